@@ -17,7 +17,7 @@ use rusqlite::types::Value;
 use rusqlite::{Connection, params_from_iter};
 
 use crate::db::{DbError, Doing, Sql};
-use crate::engine::RunError;
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite;
 
 /// The migration.
@@ -66,7 +66,7 @@ pub fn make(
     rows: u64,
     extension: Option<&Path>,
     cancel: &AtomicBool,
-) -> Result<[Replica; 2], RunError> {
+) -> Result<[Replica; 2]> {
     let [a, b] = ["a.db", "b.db"]
         .map(|name| Replica { path: folder.join(name), extension: extension.map(Path::to_owned) });
     let occupied = |path: &Path| DbError::Unusable {
@@ -135,7 +135,7 @@ impl Replica {
     }
 
     /// Rows of about 115 bytes, and their clock rows.
-    fn fill(&self, rows: u64, cancel: &AtomicBool) -> Result<(), RunError> {
+    fn fill(&self, rows: u64, cancel: &AtomicBool) -> Result<()> {
         let mut version = 0;
         while version * ROWS_PER_TRANSACTION < rows {
             if cancel.load(Ordering::Relaxed) {

@@ -64,6 +64,7 @@ pub mod doctor;
 pub mod engine;
 pub mod ensure;
 mod epoch;
+mod error;
 mod files;
 mod fleet;
 pub mod guide;

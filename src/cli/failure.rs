@@ -6,11 +6,8 @@ use super::outcome::{Ending, Outcome};
 use super::output;
 use crate::db::DbError;
 use crate::delta::DeltaError;
-use crate::engine::RunError;
+use crate::error::RunError;
 use crate::migration::MigrationError;
-use crate::plan::PlanError;
-use crate::verify::VerifyError;
-use crate::write::WriteError;
 
 /// Why a command failed.
 #[derive(Clone, Debug)]
@@ -71,12 +68,6 @@ impl From<DbError> for Failure {
     }
 }
 
-impl From<PlanError> for Failure {
-    fn from(error: PlanError) -> Self {
-        RunError::from(error).into()
-    }
-}
-
 impl From<MigrationError> for Failure {
     fn from(error: MigrationError) -> Self {
         Self::refused(error.to_string())
@@ -85,13 +76,7 @@ impl From<MigrationError> for Failure {
 
 impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
-        let of_file = match &error {
-            RunError::Db(error)
-            | RunError::Write(WriteError::Db(error))
-            | RunError::Verify(VerifyError::Db(error))
-            | RunError::Plan(PlanError::Db(error)) => error.is_of_file(),
-            _ => false,
-        };
+        let of_file = matches!(&error, RunError::Db(error) if error.is_of_file());
         let failure = Self { of_file, ..Self::new(outcome(&error), error.to_string()) };
         match error {
             RunError::Held { migration, owner, host, pid, percent } => failure
@@ -111,15 +96,16 @@ impl From<RunError> for Failure {
 
 fn outcome(error: &RunError) -> Outcome {
     match error {
-        RunError::Db(error)
-        | RunError::Plan(PlanError::Db(error))
-        | RunError::Write(WriteError::Db(error)) => match error {
+        RunError::Db(error) => match error {
             DbError::Unusable { .. } => Outcome::Refused,
             DbError::Interrupted { .. } => Outcome::Stopped,
             _ => Outcome::Failed,
         },
-        RunError::Plan(_) | RunError::Tuning(_) | RunError::Refused { .. } => Outcome::Refused,
-        RunError::Held { .. } | RunError::Write(WriteError::Replaced) => Outcome::InProgress,
+        RunError::Unfit { .. }
+        | RunError::Migration(_)
+        | RunError::Tuning(_)
+        | RunError::Refused { .. } => Outcome::Refused,
+        RunError::Held { .. } | RunError::Replaced => Outcome::InProgress,
         RunError::Stopped(_) | RunError::Interrupted { .. } | RunError::Altered { .. } => {
             Outcome::Stopped
         }
@@ -135,10 +121,6 @@ fn outcome(error: &RunError) -> Outcome {
             // What is wrong with the deltas themselves is found before anything is written.
             _ => Outcome::Refused,
         },
-        RunError::Failed { .. }
-        | RunError::Unverified { .. }
-        | RunError::Write(_)
-        | RunError::Verify(_)
-        | RunError::Panicked { .. } => Outcome::Failed,
+        _ => Outcome::Failed,
     }
 }

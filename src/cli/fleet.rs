@@ -10,7 +10,7 @@ use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::cluster::Report;
 use crate::doctor::shell::dotfill;
-use crate::engine::RunError;
+use crate::error::{Result, RunError};
 use crate::fleet::{self, End, Fleet, Wanted};
 use crate::migration::Migration;
 use crate::state::Mode;
@@ -56,7 +56,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     tell(&id, &fleet, !waits, context)
 }
 
-fn start(wanted: &mut Wanted, file: &Migration, context: &Context) -> Result<(), RunError> {
+fn start(wanted: &mut Wanted, file: &Migration, context: &Context) -> Result<()> {
     let id = file.id.as_str();
     let known = Migration::parse(&wanted.file, Path::new(id)).ok();
     let is_other = known.is_some_and(|known| known.digest != file.digest);

@@ -18,7 +18,8 @@ use super::progress::{STEPS, Show, Told};
 use super::units::{self, float};
 use super::{Context, Failure, dispatch, filled_in, output};
 use crate::db;
-use crate::engine::{self, RunError, RunOptions};
+use crate::engine::{self, RunOptions};
+use crate::error::RunError;
 use crate::files::{File, Files, Journal, Listed, Portion, share_out, workers};
 use crate::migration::Migration;
 

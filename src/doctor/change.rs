@@ -5,13 +5,13 @@ use super::{Doctor, Finding, shell, stamp};
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, Table, has_table};
 use crate::epoch::{EpochSet, is_left, pending_count};
+use crate::error::RunError;
 use crate::layout::crsqlite::{self, CrTable};
 use crate::layout::or_set::{ClosedObjects, SetTarget, ViewStage, view_schema};
 use crate::layout::{Strategy, Target, note_schema, standing};
 use crate::migration::{Change, ColumnChange, Migration};
 use crate::plan::{
-    Found, PlanError, ResolvedChange, ResolvedIndex, ResolvedSet, resolve_change,
-    resolve_shipped_change,
+    Found, ResolvedChange, ResolvedIndex, ResolvedSet, resolve_change, resolve_shipped_change,
 };
 use crate::state::{ChangeRow, IndexRow, Mode, Phase};
 use crate::write::rows_dirty;
@@ -50,7 +50,7 @@ impl Case<'_, '_> {
             Ok(ResolvedChange::OrSet(set)) => self.set(*set, position),
             Ok(ResolvedChange::Index(index)) => self.index(*index),
             Ok(ResolvedChange::Gone) => Ok(()),
-            Err(PlanError::Db(error)) if error.is_busy() => Err(error),
+            Err(RunError::Db(error)) if error.is_busy() => Err(error),
             Err(refused) => {
                 let what = format!("migration {}", self.change.migration);
                 let detail = format!(

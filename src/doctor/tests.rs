@@ -7,7 +7,8 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use rusqlite::Connection;
 
 use super::*;
-use crate::engine::{self, RunError, RunOptions};
+use crate::engine::{self, RunOptions};
+use crate::error::Result;
 use crate::lease::this_host;
 use crate::migration::Migration;
 use crate::monitor::Quiet;
@@ -65,7 +66,7 @@ impl Case {
         dir
     }
 
-    fn try_run(&self) -> Result<engine::RunReport, RunError> {
+    fn try_run(&self) -> Result<engine::RunReport> {
         let mut options = RunOptions::default();
         // More than one transaction, as in a table that is not small.
         options.tuning.batch_rows_max = 10;

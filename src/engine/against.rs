@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 
+use super::VerifyReport;
 use super::difference::{DIFF_BEGINS, DiffFile, Difference};
 use super::digest::Sums;
 use super::examine::Replica;
@@ -17,9 +18,9 @@ use super::judge::{Judged, Pair, judge};
 use super::proof::Findings;
 use super::walk::Walk;
 use super::watch::Watch;
-use super::{RunError, VerifyReport};
 use crate::db::make_durable;
 use crate::db::output::check_output;
+use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Stage};
 use crate::verify::{Compared, DigestReport, Tree, compare_leaves, leaves_of, shape};
@@ -104,7 +105,7 @@ pub fn verify_against(
     against: &Against,
     options: &CompareOptions,
     monitor: &dyn Monitor,
-) -> Result<VerifyReport, RunError> {
+) -> Result<VerifyReport> {
     let began = Instant::now();
     if let Some(path) = &options.diff {
         check_output(path, "--diff", |head| head.starts_with(DIFF_BEGINS))?;
@@ -150,7 +151,7 @@ fn open<'a>(
     migration: &Migration,
     against: &'a Against,
     watch: &'a Watch<'a>,
-) -> Result<(Replica<'a>, Other<'a>), RunError> {
+) -> Result<(Replica<'a>, Other<'a>)> {
     let here = Replica::open(db, migration, watch)?;
     here.must_have_values()?;
     here.must_be_noted()?;
@@ -200,7 +201,7 @@ impl Comparing {
         name: &str,
         there: &DigestReport,
         options: &CompareOptions,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         if options.diff.is_some() {
             return Err(self.refused(
                 format!("a digest ({name}) does not say which rows differ"),
@@ -224,7 +225,7 @@ impl Comparing {
         name: &str,
         there: &DigestReport,
         leaves: usize,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         if there.migration != self.id {
             return Err(self.refused(
                 format!("{name} is a digest of migration {}", there.migration),
@@ -269,12 +270,7 @@ impl Comparing {
     }
 
     /// The local proof of one change, kept in the report, and its tree.
-    fn prove_here(
-        &mut self,
-        here: &Replica<'_>,
-        index: usize,
-        leaves: usize,
-    ) -> Result<Tree, RunError> {
+    fn prove_here(&mut self, here: &Replica<'_>, index: usize, leaves: usize) -> Result<Tree> {
         let (findings, tree) = here.tree(index, self.threads, leaves)?;
         self.found(here, index, &findings, tree.sources);
         Ok(tree)
@@ -293,7 +289,7 @@ impl Comparing {
         there: &Replica<'_>,
         migration: &Migration,
         options: &CompareOptions,
-    ) -> Result<DigestReport, RunError> {
+    ) -> Result<DigestReport> {
         for (ours, theirs) in here.changes.iter().zip(&there.changes) {
             if shape(&ours.subject) != shape(&theirs.subject) {
                 let name = there.db.display().to_string();
@@ -318,7 +314,7 @@ impl Comparing {
         Ok(sums.finish())
     }
 
-    fn create_diff(&self, path: Option<&Path>, db: &Path) -> Result<Option<DiffFile>, RunError> {
+    fn create_diff(&self, path: Option<&Path>, db: &Path) -> Result<Option<DiffFile>> {
         let Some(path) = path else { return Ok(None) };
         let created = DiffFile::create(path, db).map_err(|error| {
             let remedy = "name a file in a folder that you may write to";

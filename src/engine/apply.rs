@@ -18,18 +18,17 @@ use std::time::Duration;
 use crossbeam::channel::bounded;
 use rusqlite::Connection;
 
-pub use self::report::ApplyReport;
-
 use self::chain::{AgainKeys, Batch, Fed, Feed, check_shapes, migration, open, pick};
 use super::epoch::ChainEpoch;
 use super::job::{Applying, Job, Purpose};
 use super::proof::reader;
 use super::ready::{Ready, prepare_again};
 use super::wal::checkpointer;
-use super::{Outcome, RunError, RunOptions, apart, fed, marks, seed, shapes};
+use super::{Outcome, RunOptions, fed, marks, seed, shapes};
 use crate::db::{Datum, Doing};
 use crate::delta::{ChainHeader, ChainReader, ChainStats, Rows, Scope};
 use crate::epoch::refuse_fed;
+use crate::error::{Result, RunError, apart};
 use crate::layout::crsqlite::CrTable;
 use crate::layout::{Overwrite, Subject, Target, note_schema_drop, pending_schema};
 use crate::monitor::{Monitor, Stage};
@@ -38,9 +37,10 @@ use crate::state::{self, AppliedRow, MigrationRow, Phase};
 use crate::threads;
 use crate::throttle::SystemClock;
 use crate::write::{
-    AppliedCount, Applier, Prepared, ShippedProof, WriteError, any_dirty, key, orphans, prepare,
-    prepare_set,
+    AppliedCount, Applier, Prepared, ShippedProof, any_dirty, key, orphans, prepare, prepare_set,
 };
+
+pub use self::report::ApplyReport;
 
 /// Rounds of writing again what a proof found missing.
 const ROUNDS: u32 = 5;
@@ -69,7 +69,7 @@ pub fn apply(
     deltas: Deltas,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<ApplyReport, RunError> {
+) -> Result<ApplyReport> {
     let place = match &deltas {
         Deltas::Folder(dir) => dir.display().to_string(),
         Deltas::Stream(_) => "-".to_owned(),
@@ -87,7 +87,7 @@ pub fn apply(
         .and_then(|apply| apply.run(chain, known.again));
     let ended = match &result {
         // Somebody else has the lease now: nothing of it is ours to give back.
-        Err(RunError::Write(WriteError::Replaced)) => Ok(()),
+        Err(RunError::Replaced) => Ok(()),
         _ => job.end(),
     };
     let mut report = result?;
@@ -140,7 +140,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         header: &ChainHeader,
         known: ChainStats,
         place: String,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self> {
         let (migration, epoch) = (job.id().to_owned(), ChainEpoch::of_facts(&known.facts));
         let known = Some(known).filter(|stats| stats.is_whole);
         if epoch == Some(ChainEpoch::Compacted) && header.scope == Scope::All {
@@ -192,7 +192,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         })
     }
 
-    fn run(mut self, chain: ChainReader, again: AgainKeys) -> Result<ApplyReport, RunError> {
+    fn run(mut self, chain: ChainReader, again: AgainKeys) -> Result<ApplyReport> {
         let mut conn = reader(&self.job.db)?;
         let done = apart(self.all(chain, again, &mut conn))?;
         for change in self.changes.iter().filter(|change| change.is_shipped) {
@@ -215,12 +215,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         }
     }
 
-    fn all(
-        &mut self,
-        chain: ChainReader,
-        again: AgainKeys,
-        conn: &mut Connection,
-    ) -> Result<(), RunError> {
+    fn all(&mut self, chain: ChainReader, again: AgainKeys, conn: &mut Connection) -> Result<()> {
         self.begin_changes()?;
         self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
         let feed = Feed::start(chain, again, self.job.options.follow)?;
@@ -242,7 +237,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Makes each change ready to have shipped values written.
-    fn begin_changes(&mut self) -> Result<(), RunError> {
+    fn begin_changes(&mut self) -> Result<()> {
         for Change { ready, .. } in self.changes.iter_mut().filter(|change| change.is_shipped) {
             marks::put_back(self.job, ready)?;
             let schema = pending_schema(ready.change.n, ready.subject.table());
@@ -259,12 +254,12 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Waits until the next transaction may begin; returns how many rows it may have.
-    fn before_batch(&mut self) -> Result<u64, RunError> {
+    fn before_batch(&mut self) -> Result<u64> {
         self.job.pace.before_batch(&mut self.job.session)
     }
 
     /// Writes and proves the whole chain, as far as it goes.
-    fn feed(&mut self, mut feed: Feed, conn: &mut Connection) -> Result<(), RunError> {
+    fn feed(&mut self, mut feed: Feed, conn: &mut Connection) -> Result<()> {
         loop {
             let rows = self.before_batch()?;
             match feed.next(rows)? {
@@ -296,7 +291,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Writes a batch while the one before is proven.
-    fn batch(&mut self, batch: Batch, conn: &mut Connection) -> Result<(), RunError> {
+    fn batch(&mut self, batch: Batch, conn: &mut Connection) -> Result<()> {
         if batch.is_again {
             // Its rows may be the same.
             self.prove_last(conn)?;
@@ -342,12 +337,7 @@ impl<'r, 'a> Apply<'r, 'a> {
 
     /// Writes rows in one transaction; in halves where the database refuses one of them without saying
     /// which.
-    fn write(
-        &mut self,
-        index: usize,
-        rows: &Rows,
-        range: Range<usize>,
-    ) -> Result<AppliedCount, RunError> {
+    fn write(&mut self, index: usize, rows: &Rows, range: Range<usize>) -> Result<AppliedCount> {
         if range.is_empty() {
             return Ok(AppliedCount::default());
         }
@@ -366,23 +356,23 @@ impl<'r, 'a> Apply<'r, 'a> {
                     // Others have noted more than one transaction settles.
                     self.before_batch()?;
                 }
-                Err(WriteError::SchemaChanged) => look_again(self.job, ready, self.replica)?,
-                Err(WriteError::TakenBack { message }) if range.len() == 1 => {
-                    return Err(applier.refused(rows, range.start, message).into());
+                Err(RunError::SchemaChanged) => look_again(self.job, ready, self.replica)?,
+                Err(RunError::TakenBack { message }) if range.len() == 1 => {
+                    return Err(applier.refused(rows, range.start, message));
                 }
-                Err(WriteError::TakenBack { .. }) => {
+                Err(RunError::TakenBack { .. }) => {
                     let middle = range.start + range.len() / 2;
                     let mut count = self.write(index, rows, range.start..middle)?;
                     count += self.write(index, rows, middle..range.end)?;
                     return Ok(count);
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
     }
 
     /// Proves what was written last.
-    fn prove_last(&mut self, conn: &Connection) -> Result<(), RunError> {
+    fn prove_last(&mut self, conn: &Connection) -> Result<()> {
         let Some(batch) = self.unproven.take() else { return Ok(()) };
         let applier = &self.changes[batch.change].applier;
         let proof = applier.prove(conn, &batch.rows, batch.range.clone())?;
@@ -390,12 +380,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Counts what a proof found, and writes again what it missed, until nothing is missing.
-    fn judge(
-        &mut self,
-        batch: Batch,
-        mut proof: ShippedProof,
-        conn: &Connection,
-    ) -> Result<(), RunError> {
+    fn judge(&mut self, batch: Batch, mut proof: ShippedProof, conn: &Connection) -> Result<()> {
         let mut rows = batch.rows;
         for _ in 0..ROUNDS {
             self.report.proved(&proof);
@@ -417,7 +402,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Writes remembered values whose row has arrived since.
-    fn fill_pending(&mut self) -> Result<(), RunError> {
+    fn fill_pending(&mut self) -> Result<()> {
         for index in 0..self.changes.len() {
             let mut after: Option<Vec<Datum>> = None;
             while self.changes[index].is_shipped {
@@ -434,7 +419,7 @@ impl<'r, 'a> Apply<'r, 'a> {
 
     /// On a replica that derives, derives again what is noted: the rows among the shipped ones that
     /// hold another value, and others.
-    fn derive_noted(&mut self) -> Result<(), RunError> {
+    fn derive_noted(&mut self) -> Result<()> {
         if self.replica != Replica::Derives {
             return Ok(());
         }
@@ -459,7 +444,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Deletes the adds of ours of objects that are not here any more: no chain tells of them.
-    fn clear_orphans(&mut self) -> Result<(), RunError> {
+    fn clear_orphans(&mut self) -> Result<()> {
         if self.replica != Replica::Fed || self.applied.is_none() {
             return Ok(());
         }
@@ -474,7 +459,7 @@ impl<'r, 'a> Apply<'r, 'a> {
                 }
                 self.job.pace.before_batch(&mut self.job.session)?;
                 match self.job.session.transact(|conn| applier.clear_adds(conn, &keys)) {
-                    Err(WriteError::SchemaChanged) => {
+                    Err(RunError::SchemaChanged) => {
                         look_again(self.job, ready, self.replica)?;
                         continue;
                     }
@@ -487,7 +472,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Everything that is there has been written and found: fills what arrives, until there is more.
-    fn follow(&mut self) -> Result<(), RunError> {
+    fn follow(&mut self) -> Result<()> {
         if self.end.is_whole && !self.is_idle {
             self.fill_pending()?;
             self.derive_noted()?;
@@ -505,7 +490,7 @@ impl<'r, 'a> Apply<'r, 'a> {
 
     /// Whether a row has arrived whose value is remembered. Settles whose the cells are that others have
     /// written; a replica that derives does so by itself.
-    fn has_arrived(&mut self) -> Result<bool, RunError> {
+    fn has_arrived(&mut self) -> Result<bool> {
         let version = self.job.session.data_version()?;
         if self.data_version.replace(version) == Some(version) {
             return Ok(false);
@@ -522,7 +507,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// What others see while the chain is followed.
-    fn mark(&mut self, phase: Phase) -> Result<(), RunError> {
+    fn mark(&mut self, phase: Phase) -> Result<()> {
         if let (Replica::Fed, Some(row)) = (self.replica, &self.applied) {
             self.job.session.transact_again(|conn| {
                 Ok(MigrationRow::set_phase(conn, &row.migration, phase, None)?)
@@ -532,7 +517,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Everything was written and found: the replica has what the chain ships.
-    fn complete(&mut self) -> Result<(), RunError> {
+    fn complete(&mut self) -> Result<()> {
         let id = self.job.id().to_owned();
         let text = serde_json::to_string(&self.report.proof()).unwrap_or_default();
         let ChainStats { files, digest, ref rows, .. } = self.end;
@@ -578,24 +563,22 @@ impl<'r, 'a> Apply<'r, 'a> {
 }
 
 /// Makes a change ready.
-fn make_ready(job: &mut Job<'_>, index: usize, replica: Replica) -> Result<Prepared, RunError> {
+fn make_ready(job: &mut Job<'_>, index: usize, replica: Replica) -> Result<Prepared> {
     let (id, resolved) = (job.id().to_owned(), job.resolved[index].clone());
-    Ok(match &resolved {
+    match &resolved {
         ResolvedChange::Column(resolved) => prepare_again(&mut job.session, |session| {
             prepare(session, (**resolved).clone(), &id, index)
         }),
         ResolvedChange::OrSet(resolved) => prepare_again(&mut job.session, |session| {
             prepare_set(session, resolved, &id, index, replica != Replica::Fed)
         }),
-        ResolvedChange::Index(_) | ResolvedChange::Gone => {
-            return Err(no_values(job.migration, index).into());
-        }
-    }?)
+        ResolvedChange::Index(_) | ResolvedChange::Gone => Err(no_values(job.migration, index)),
+    }
 }
 
 /// After a schema change by somebody else: checks that nothing that we rely on has changed. The old form
 /// of a set need not be here, unless the replica derives.
-fn look_again(job: &mut Job<'_>, ready: &Prepared, replica: Replica) -> Result<(), RunError> {
+fn look_again(job: &mut Job<'_>, ready: &Prepared, replica: Replica) -> Result<()> {
     let subject = match &ready.subject {
         Subject::OrSet(target) if replica != Replica::Derives => {
             &Subject::OrSet(Box::new((**target).clone().without_old_form()))
@@ -607,7 +590,7 @@ fn look_again(job: &mut Job<'_>, ready: &Prepared, replica: Replica) -> Result<(
 
 /// Ends the noting of what others write if something else tells whose a cell is, or nothing has to;
 /// drops the table of what waits if nothing does.
-fn end_notes(conn: &Connection, replica: Replica, ready: &Prepared) -> Result<(), WriteError> {
+fn end_notes(conn: &Connection, replica: Replica, ready: &Prepared) -> Result<()> {
     let n = ready.change.n;
     if let Subject::Column(target) = &ready.subject {
         match replica {

@@ -17,8 +17,10 @@ use super::job::{Purpose, check, has_triggers};
 use super::order::Order;
 use super::run::finished;
 use super::settings::Settings;
-use super::{ChangeReport, Outcome, RunError, RunOptions, RunReport, attest, marks};
-use crate::db::{self, DbError, Doing, Sql, locks::LockWatch};
+use super::{ChangeReport, Outcome, RunOptions, RunReport, attest, marks};
+use crate::db::locks::LockWatch;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::error::{Result, RunError};
 use crate::layout::{Subject, note_schema_drop};
 use crate::migration::{Change, Migration};
 use crate::monitor::{Monitor, Quiet};
@@ -40,7 +42,7 @@ pub(super) fn run(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<Option<RunReport>, RunError> {
+) -> Result<Option<RunReport>> {
     options.check()?;
     if !fits(db, migration, options) {
         return Ok(None);
@@ -116,7 +118,7 @@ fn fit(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
-) -> Result<Fit, RunError> {
+) -> Result<Fit> {
     static LAST: Mutex<Option<(blake3::Hash, Fit)>> = Mutex::new(None);
     let look =
         |conn: &mut Connection| Ok(Arc::new(check(conn, db, migration, Purpose::Derive, options)?));
@@ -151,7 +153,7 @@ pub(crate) fn run_at_once(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
-) -> Result<Option<RunReport>, RunError> {
+) -> Result<Option<RunReport>> {
     run(db, migration, options, &Quiet)
 }
 
@@ -193,7 +195,7 @@ fn fill(
     migration: &Migration,
     order: &[usize],
     resolved: &[ResolvedChange],
-) -> Result<Option<(RunReport, RangeDigest)>, RunError> {
+) -> Result<Option<(RunReport, RangeDigest)>> {
     let id = migration.id.as_str();
     state::create_parts(conn, &[])?;
     MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
@@ -216,7 +218,7 @@ fn verify(
     conn: &Connection,
     migration: &Migration,
     resolved: &[ResolvedChange],
-) -> Result<Option<RunReport>, RunError> {
+) -> Result<Option<RunReport>> {
     let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
     let id = migration.id.as_str();
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Following);
@@ -271,7 +273,7 @@ impl Sum {
         Prepared { subject, change }: &Prepared,
         rows: Option<&Range>,
         users: u64,
-    ) -> Result<bool, RunError> {
+    ) -> Result<bool> {
         let Subject::Column(target) = subject else { return Ok(false) };
         let proof = match rows {
             Some(rows) => Prover::new(conn, subject).prove_within(rows)?,
@@ -314,7 +316,7 @@ fn record(
     close: bool,
     report: &mut RunReport,
     digest: RangeDigest,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let id = report.migration.clone();
     let found = Proof {
         rows: digest.rows,

@@ -16,22 +16,19 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use super::attest::{attest, recorded};
 use super::claim::Claiming;
 use super::job::{check_same, percent};
 use super::revert::{failed, outstanding};
 use super::run::{pending, rolled_back, run_alone};
-use super::{
-    Attested, LookOptions, Outcome, RunError, RunOptions, RunReport, Stop, at_once, attest,
-    attest::recorded,
-};
+use super::{Attested, LookOptions, Outcome, RunOptions, RunReport, at_once};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
+use crate::error::{Result, RunError, Stop};
 use crate::lease::{Holder, SILENT, Seen, Watch};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
-use crate::plan::PlanError;
 use crate::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::throttle::{Clock, SystemClock};
-use crate::write::WriteError;
 
 /// How often a run begins again because others altered a table of it.
 const ALTERED_MAX: u32 = 1000;
@@ -50,7 +47,7 @@ pub fn run(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<RunReport, RunError> {
+) -> Result<RunReport> {
     let clock = SystemClock::new();
     let began = Instant::now();
     if let Some(report) = at_once::run(db, migration, options, monitor)? {
@@ -72,18 +69,16 @@ pub fn run(
                 continue;
             }
             // Who builds a table anew without a transaction has none of that name for a moment.
-            Err(RunError::Plan(PlanError::Refused { .. }))
-                if altered > 0 && missed < MISSED_MAX =>
-            {
+            Err(RunError::Unfit { .. }) if altered > 0 && missed < MISSED_MAX => {
                 missed += 1;
                 clock.sleep(Duration::from_millis(100));
                 continue;
             }
             Err(RunError::Held { .. }) if !options.no_wait => {}
-            Err(RunError::Write(WriteError::Replaced)) if !options.no_wait => {
+            Err(RunError::Replaced) if !options.no_wait => {
                 monitor.warn("another process has taken over; this one writes nothing more");
             }
-            Err(error) if is_interrupt(&error) => {
+            Err(RunError::Db(DbError::Interrupted { .. })) => {
                 let report = stopped(db, migration, &Stop::Interrupted)?;
                 return Ok(timed(RunReport { attached: false, ..report }, began));
             }
@@ -99,14 +94,6 @@ pub fn run(
     }
 }
 
-fn is_interrupt(error: &RunError) -> bool {
-    matches!(
-        error,
-        RunError::Db(DbError::Interrupted { .. })
-            | RunError::Write(WriteError::Db(DbError::Interrupted { .. }))
-    )
-}
-
 fn timed(mut report: RunReport, began: Instant) -> RunReport {
     report.seconds = began.elapsed().as_secs_f64();
     report
@@ -119,7 +106,7 @@ fn settled(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<Option<RunReport>, RunError> {
+) -> Result<Option<RunReport>> {
     let conn = db::open(db, Access::Read)?;
     let id = migration.id.as_str();
     let row = if state::exists(&conn)? { MigrationRow::read(&conn, id)? } else { None };
@@ -159,7 +146,7 @@ fn told(proof: Attested) -> RunReport {
 }
 
 /// The report of a process that has waited in vain.
-fn stopped(db: &Path, migration: &Migration, stop: &Stop) -> Result<RunReport, RunError> {
+fn stopped(db: &Path, migration: &Migration, stop: &Stop) -> Result<RunReport> {
     let conn = db::open(db, Access::Read)?;
     let id = migration.id.as_str();
     let mut report = RunReport {
@@ -205,7 +192,7 @@ struct Waiting<'w> {
 
 impl Waiting<'_> {
     /// Waits for whoever has the lease. `first` is the token of the first runner that was found.
-    fn wait(&self, first: &mut Option<i64>) -> Result<Ended, RunError> {
+    fn wait(&self, first: &mut Option<i64>) -> Result<Ended> {
         let file = NamedFile::at(self.db);
         let mut watched: Option<(i64, Watch)> = None;
         let mut shown = Shown::default();
@@ -254,7 +241,7 @@ impl Waiting<'_> {
         }
     }
 
-    fn look(&self, conn: &Connection) -> Result<Look, RunError> {
+    fn look(&self, conn: &Connection) -> Result<Look> {
         let id = self.migration.id.as_str();
         let snapshot = conn.unchecked_transaction().doing("read who runs the migration")?;
         let row = if state::exists(&snapshot)? { MigrationRow::read(&snapshot, id)? } else { None };
@@ -277,7 +264,7 @@ impl Waiting<'_> {
         look: &Look,
         holder: &Holder,
         first: i64,
-    ) -> Result<Option<Ended>, RunError> {
+    ) -> Result<Option<Ended>> {
         check_same(&look.row, self.migration)?;
         let free = holder.is_free();
         let wanted = match look.row.phase {
@@ -314,7 +301,7 @@ impl Waiting<'_> {
         Ok(Some(Ended::Free(Some((holder.token, holder.heartbeat)))))
     }
 
-    fn stopped(&self, stop: &Stop) -> Result<Ended, RunError> {
+    fn stopped(&self, stop: &Stop) -> Result<Ended> {
         Ok(Ended::Told(Box::new(stopped(self.db, self.migration, stop)?)))
     }
 }

@@ -17,8 +17,9 @@ use serde::Serialize;
 
 use super::job::check_same;
 use super::proof::reader;
-use super::{LookOptions, RunError, Verdict, VerifyReport, marks};
+use super::{LookOptions, Verdict, VerifyReport, marks};
 use crate::db::{DbError, Doing, make_durable};
+use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::state::{self, ChangeRow, MigrationRow, Phase, SetRow};
@@ -63,7 +64,7 @@ pub fn attest(
     migration: &Migration,
     options: &LookOptions,
     monitor: &dyn Monitor,
-) -> Result<Attested, RunError> {
+) -> Result<Attested> {
     let conn = reader(db)?;
     let id = migration.id.as_str();
     let row = if state::exists(&conn)? { MigrationRow::read(&conn, id)? } else { None };

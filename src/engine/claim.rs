@@ -3,9 +3,10 @@
 
 use rusqlite::Connection;
 
+use super::RunOptions;
 use super::job::{check_same, percent};
-use super::{RunError, RunOptions};
 use crate::db::DbError;
+use crate::error::{Result, RunError};
 use crate::lease::{Attempt, Claim, Holder, Lease, acquire, take};
 use crate::migration::{Change, Migration};
 use crate::state::{self, ChangeRow, MigrationRow, Part, Phase};
@@ -28,7 +29,7 @@ pub(super) fn lease(
     (begins, claiming): (Phase, Claiming),
     options: &RunOptions,
     clock: &dyn Clock,
-) -> Result<Lease, RunError> {
+) -> Result<Lease> {
     let id = migration.id.as_str();
     // Whoever holds the lease has the newest tables, and its migration recorded.
     let begin = |conn: &Connection| {

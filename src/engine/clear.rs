@@ -9,10 +9,11 @@ use super::job::{Job, Purpose};
 use super::marks::{is_noted, put_back};
 use super::proof::reader;
 use super::ready::Ready;
-use super::{Outcome, RunError, RunOptions, Stop, apart, gone, seed};
+use super::{Outcome, RunOptions, gone, seed};
 use crate::db::quote::ident;
 use crate::db::{self, Column, DbError, Doing, Sql, Table};
 use crate::epoch;
+use crate::error::{Result, RunError, Stop, apart};
 use crate::layout::crsqlite::CrTable;
 use crate::layout::or_set::{SetTarget, ViewStage, view_schema_drop};
 use crate::layout::{FillSql, Strategy, Subject, Target, all_sides_drop};
@@ -23,7 +24,7 @@ use crate::split::{Position, Range, Splitter};
 use crate::state::{self, AppliedRow, ChangeRow, MigrationRow, Phase, SetRow, ShippedRow};
 use crate::throttle::SystemClock;
 use crate::write::or_set::SetWriter;
-use crate::write::{Drainer, Prepared, Then, WriteError, any_dirty, replace_view};
+use crate::write::{Drainer, Prepared, Then, any_dirty, replace_view};
 
 /// Notes that one transaction takes.
 const LAST_NOTES: u64 = 500;
@@ -60,7 +61,7 @@ pub struct RollbackReport {
 }
 
 /// Refuses a migration that this database has never run; writes nothing.
-pub(crate) fn check_known(db: &Path, migration: &Migration) -> Result<(), RunError> {
+pub(crate) fn check_known(db: &Path, migration: &Migration) -> Result<()> {
     let conn = db::open(db, db::Access::Read)?;
     let id = migration.id.as_str();
     let known = state::exists(&conn)? && MigrationRow::read(&conn, id)?.is_some();
@@ -80,7 +81,7 @@ pub fn rollback(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<RollbackReport, RunError> {
+) -> Result<RollbackReport> {
     check_known(db, migration)?;
     let clock = SystemClock::new();
     let mut job = Job::begin_for(Purpose::TakeBack, db, migration, options, &clock, monitor)?;
@@ -98,7 +99,7 @@ pub fn rollback(
     })
 }
 
-fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<(), RunError> {
+fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     let id = job.id().to_owned();
     match MigrationRow::read(job.session.conn(), &id)?.map(|row| row.phase) {
         Some(Phase::RolledBack) => return Ok(()),
@@ -153,7 +154,7 @@ fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<(), RunError> {
 }
 
 /// Records that a migration was rolled back, and what became of it.
-fn finish_rollback(job: &mut Job<'_>, cleared: &Cleared) -> Result<(), RunError> {
+fn finish_rollback(job: &mut Job<'_>, cleared: &Cleared) -> Result<()> {
     let id = job.id().to_owned();
     let sets = job.resolved.iter().any(|change| matches!(change, ResolvedChange::OrSet(_)));
     let what = if sets { "cells emptied, or adds deleted" } else { "cells emptied" };
@@ -173,7 +174,7 @@ pub(super) fn take_back(
     job: &mut Job<'_>,
     ready: &mut Prepared,
     cleared: &mut Cleared,
-) -> Result<(), RunError> {
+) -> Result<()> {
     match &mut ready.subject {
         Subject::Column(target) => {
             // Whatever a value was derived from, it goes; one that was shipped has no trigger there.
@@ -215,7 +216,7 @@ pub(super) fn keeps_values(target: &Target) -> Option<String> {
 }
 
 /// Clears what is ours, from the first row on; again if rows may have been renumbered meanwhile.
-fn clear(job: &mut Job<'_>, ready: &mut Prepared, cleared: &mut Cleared) -> Result<(), RunError> {
+fn clear(job: &mut Job<'_>, ready: &mut Prepared, cleared: &mut Cleared) -> Result<()> {
     let Prepared { subject, change } = ready;
     loop {
         let done = match &*subject {
@@ -223,7 +224,7 @@ fn clear(job: &mut Job<'_>, ready: &mut Prepared, cleared: &mut Cleared) -> Resu
             Subject::OrSet(target) => clear_adds(job, target, cleared),
         };
         match done {
-            Err(RunError::Write(WriteError::SchemaChanged)) => job.look_again(subject)?,
+            Err(RunError::SchemaChanged) => job.look_again(subject)?,
             other => return other,
         };
     }
@@ -235,7 +236,7 @@ fn clear_cells(
     target: &Target,
     change: &mut ChangeRow,
     cleared: &mut Cleared,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let drainer = Drainer::new(subject, job.migration.id.as_str(), Then::Clear);
     job.pace.stage(Stage::Clearing, 0, change.rows_total);
     let conn = reader(&job.db)?;
@@ -254,7 +255,7 @@ fn clear_cells(
             job.session.within(job.pace.share());
         }
         match job.session.transact(|conn| Ok(empty_cells(conn, target, &range)?)) {
-            Err(WriteError::TooMuch) => {
+            Err(RunError::TooMuch) => {
                 job.pace.was_too_much(range.rows);
                 if let Some(rest) = rest {
                     range.join(rest);
@@ -285,11 +286,7 @@ fn empty_cells(conn: &Connection, target: &Target, range: &Range) -> Result<u64,
     Ok(cells)
 }
 
-fn clear_adds(
-    job: &mut Job<'_>,
-    target: &SetTarget,
-    cleared: &mut Cleared,
-) -> Result<(), RunError> {
+fn clear_adds(job: &mut Job<'_>, target: &SetTarget, cleared: &mut Cleared) -> Result<()> {
     let writer = SetWriter::new(target);
     job.pace.stage(Stage::Clearing, 0, 0);
     let conn = reader(&job.db)?;
@@ -311,7 +308,7 @@ fn clear_adds(
 
 /// Drops what we added for a column: triggers and side tables, and a generated column of ours, which holds nothing. Rows that
 /// are noted still were passed over, and are cleared first; the last of them in the transaction that drops the triggers.
-fn drop_column_change(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunError> {
+fn drop_column_change(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     let Subject::Column(target) = &*subject else { return Ok(()) };
     let drainer = Drainer::new(subject, job.migration.id.as_str(), Then::Clear);
@@ -347,11 +344,7 @@ fn drop_column_change(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), Run
 
 /// Drops the view of a set, what we have beside its tables, and those tables that we made, unless they hold something of a
 /// user's.
-fn drop_set_change(
-    job: &mut Job<'_>,
-    ready: &mut Prepared,
-    cleared: &mut Cleared,
-) -> Result<(), RunError> {
+fn drop_set_change(job: &mut Job<'_>, ready: &mut Prepared, cleared: &mut Cleared) -> Result<()> {
     let Prepared { subject, change } = ready;
     let Subject::OrSet(target) = &*subject else { return Ok(()) };
     let extension = job.options.crsqlite.is_some();

@@ -9,15 +9,15 @@ use super::job::{Job, Purpose};
 use super::ready::{Closing, Ready};
 use super::run::pending;
 use super::ship::drop_chain;
-use super::{Outcome, RunError, RunOptions, Stop, apart, attest, fed};
+use super::{Outcome, RunOptions, attest, fed};
 use crate::db::DbError;
 use crate::epoch;
+use crate::error::{Result, RunError, Stop, apart};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::state::{self, MigrationRow, Phase};
 use crate::throttle::SystemClock;
 use crate::verify::{Proof, RangeDigest};
-use crate::write::WriteError;
 
 /// Notes that the closing transaction itself may take: it holds the lock while it does.
 const LAST_NOTES: u64 = 500;
@@ -53,7 +53,7 @@ pub fn close(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<CloseReport, RunError> {
+) -> Result<CloseReport> {
     super::clear::check_known(db, migration)?;
     let clock = SystemClock::new();
     let mut job = Job::begin_for(Purpose::Tend, db, migration, options, &clock, monitor)?;
@@ -73,7 +73,7 @@ pub fn close(
 }
 
 /// Counts the rows that were verified until it ended.
-fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<(), RunError> {
+fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<()> {
     let id = job.id().to_owned();
     let phase = MigrationRow::read(job.session.conn(), &id)?.map(|row| row.phase);
     match phase {
@@ -111,7 +111,7 @@ fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<(), RunError> {
 }
 
 /// Keeps what was counted now instead of what an earlier runner has counted.
-fn record_proof(job: &mut Job<'_>, digest: RangeDigest, rows: u64) -> Result<(), RunError> {
+fn record_proof(job: &mut Job<'_>, digest: RangeDigest, rows: u64) -> Result<()> {
     let id = job.id().to_owned();
     let token = job.session.token();
     job.session.transact_again(|conn| {
@@ -136,7 +136,7 @@ pub(super) fn closed_proof(conn: &Connection, id: &str) -> Result<Option<String>
 
 /// Closes changes that were proven while they are followed: what was noted since is drained, the
 /// last of it in the transaction that drops the triggers.
-pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<(), RunError> {
+pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()> {
     epoch::check_may_end(job, epoch::Ending::Close)?;
     for _ in 0..TRIES {
         epoch::end_epochs(job)?;
@@ -150,7 +150,7 @@ pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()
         match drop_triggers(job, prepared) {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(RunError::Write(WriteError::SchemaChanged)) => job.session.accept_schema()?,
+            Err(RunError::SchemaChanged) => job.session.accept_schema()?,
             Err(error) => return Err(error),
         }
     }
@@ -163,7 +163,7 @@ pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()
 }
 
 /// The closing transaction. False where more was noted meanwhile than it may take.
-fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool, RunError> {
+fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool> {
     let id = job.id().to_owned();
     let closing =
         Closing { migration: &id, sets: epoch::sets_in(job.session.conn(), job.migration)? };

@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use super::RunError;
 use super::examine::Replica;
 use super::proof::Findings;
 use super::watch::{LookOptions, Watch};
 use crate::db::make_durable;
+use crate::error::Result;
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Stage};
 use crate::verify::{ChangeDigest, DigestReport, Leaf, RangeDigest, leaves_of, root, shape};
@@ -21,7 +21,7 @@ pub fn digest(
     migration: &Migration,
     options: &LookOptions,
     monitor: &dyn Monitor,
-) -> Result<DigestReport, RunError> {
+) -> Result<DigestReport> {
     let watch = Watch::new(Stage::Verifying, "reading rows", &options.cancel, monitor);
     let replica = Replica::open(db, migration, &watch)?;
     replica.must_derive()?;
@@ -45,7 +45,7 @@ pub(super) struct Sums {
 }
 
 impl Sums {
-    pub(super) fn new(replica: &Replica<'_>, migration: &Migration) -> Result<Self, RunError> {
+    pub(super) fn new(replica: &Replica<'_>, migration: &Migration) -> Result<Self> {
         let report = DigestReport {
             format: DigestReport::format(),
             migration: migration.id.to_string(),

@@ -1,11 +1,11 @@
 //! Draining noted keys until none are left, or until it is clear that others note them faster.
 
-use super::RunError;
 use super::job::Job;
+use crate::error::{Result, RunError};
 use crate::layout::{Strategy, Subject};
 use crate::monitor::Stage;
 use crate::state::ChangeRow;
-use crate::write::{Drained, Drainer, Prepared, Then, WriteError, any_dirty, rows_dirty};
+use crate::write::{Drained, Drainer, Prepared, Then, any_dirty, rows_dirty};
 
 /// Notes from which on a round that leaves as many as it began with is the last one: others note them
 /// faster than they are drained, and each further round would take longer than the one before.
@@ -13,7 +13,7 @@ pub(super) const ENOUGH: u64 = 500;
 
 /// Drains what is noted now, up to the last of these notes, and again while that leaves fewer; ends after ten rounds,
 /// because others may note for ever. Returns what is left.
-pub(super) fn drain_all(job: &mut Job<'_>, ready: &mut Prepared) -> Result<u64, RunError> {
+pub(super) fn drain_all(job: &mut Job<'_>, ready: &mut Prepared) -> Result<u64> {
     const ROUNDS: u32 = 10;
     let n = ready.change.n;
     let mut left = rows_dirty(job.session.conn(), n)?;
@@ -38,15 +38,11 @@ pub(super) fn drain_all(job: &mut Job<'_>, ready: &mut Prepared) -> Result<u64, 
 }
 
 /// Drains one batch of at most `most` notes, at the job's pace, looking again if the schema was changed.
-pub(super) fn drain_batch(
-    job: &mut Job<'_>,
-    ready: &mut Prepared,
-    most: u64,
-) -> Result<Drained, RunError> {
+pub(super) fn drain_batch(job: &mut Job<'_>, ready: &mut Prepared, most: u64) -> Result<Drained> {
     let Prepared { subject, change } = ready;
     loop {
         match drain_known(job, subject, change, most) {
-            Err(RunError::Write(WriteError::SchemaChanged)) => job.look_again(subject)?,
+            Err(RunError::SchemaChanged) => job.look_again(subject)?,
             other => return other,
         };
     }
@@ -59,7 +55,7 @@ pub(super) fn drain_known(
     subject: &Subject,
     change: &mut ChangeRow,
     most: u64,
-) -> Result<Drained, RunError> {
+) -> Result<Drained> {
     let rows = job.pace.before_batch(&mut job.session)?;
     // Whoever follows comes by five times a second: no write transaction for nothing.
     if !any_dirty(job.session.conn(), change.n)? {

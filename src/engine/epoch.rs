@@ -6,7 +6,7 @@
 
 use rusqlite::Connection;
 
-use super::RunError;
+use crate::error::Result;
 use crate::migration::{Change, Migration};
 use crate::state::{ClosedObjects, MigrationRow, Mode, ModeRow};
 
@@ -54,7 +54,7 @@ impl ChainEpoch {
 pub(super) fn fact(
     conn: &Connection,
     migration: &Migration,
-) -> Result<Option<(&'static str, String)>, RunError> {
+) -> Result<Option<(&'static str, String)>> {
     if !migration.changes.iter().any(|change| matches!(change, Change::OrSet(_))) {
         return Ok(None);
     }

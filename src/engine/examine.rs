@@ -8,19 +8,19 @@ use rusqlite::Connection;
 
 use super::epoch::ChainEpoch;
 use super::index::{self, IndexProof};
-use super::marks::is_noted;
+use super::marks::{self, is_noted};
 use super::proof::{Detail, Expected, Findings, Look, ROUNDS, Send, reader, split_all};
 use super::watch::Watch;
-use super::{RunError, marks};
 use crate::db::{DbError, Sql};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::SetTarget;
 use crate::layout::{IndexTarget, Layout, Strategy, Subject};
 use crate::migration::Migration;
-use crate::plan::{PlanError, ResolvedChange, resolve_change, resolve_shipped_change};
+use crate::plan::{ResolvedChange, resolve_change, resolve_shipped_change};
 use crate::split::Range;
 use crate::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::verify::{LeafSet, RangeProof, RowFacts, Tree};
-use crate::write::{WriteError, rows_dirty};
+use crate::write::rows_dirty;
 
 /// Sends ranges to be looked at.
 pub(super) type Cut<'c> = dyn Fn(Send<'_>) -> Result<(), DbError> + Sync + 'c;
@@ -100,11 +100,7 @@ impl<'w> Replica<'w> {
     ///
     /// # Errors
     /// [`RunError::Refused`] if the migration is not proven there.
-    pub(super) fn open(
-        db: &Path,
-        migration: &Migration,
-        watch: &'w Watch<'w>,
-    ) -> Result<Self, RunError> {
+    pub(super) fn open(db: &Path, migration: &Migration, watch: &'w Watch<'w>) -> Result<Self> {
         let mut conn = reader(db)?;
         let row = check_phase(&conn, db, migration)?;
         // What was fed by deltas is not followed either.
@@ -115,7 +111,7 @@ impl<'w> Replica<'w> {
         let not_derived = epoch.and_then(ChainEpoch::why_not_derived);
         for (index, change) in known.iter().enumerate() {
             let resolved = match resolve_change(&mut conn, migration, index) {
-                Err(PlanError::Refused { problem, .. }) if closed => {
+                Err(RunError::Unfit { problem, .. }) if closed => {
                     cannot_derive.get_or_insert(problem);
                     resolve_shipped_change(&mut conn, migration, index)?
                 }
@@ -155,7 +151,7 @@ impl<'w> Replica<'w> {
     }
 
     /// The same for a comparison of keys and cells alone.
-    pub(super) fn by_values(mut self, migration: &Migration) -> Result<Self, RunError> {
+    pub(super) fn by_values(mut self, migration: &Migration) -> Result<Self> {
         let known = ChangeRow::of(&self.conn, migration.id.as_str())?;
         for before in &mut self.changes {
             let index = before.position;
@@ -175,7 +171,7 @@ impl<'w> Replica<'w> {
     }
 
     /// Refuses a replica that cannot derive: nothing here says what its cells should hold.
-    pub(super) fn must_derive(&self) -> Result<(), RunError> {
+    pub(super) fn must_derive(&self) -> Result<()> {
         let Some(problem) = &self.cannot_derive else { return Ok(()) };
         Err(RunError::refused(
             &self.row.id,
@@ -187,12 +183,12 @@ impl<'w> Replica<'w> {
     }
 
     /// Refuses a replica on which nobody has noted what others wrote.
-    pub(super) fn must_be_noted(&self) -> Result<(), RunError> {
+    pub(super) fn must_be_noted(&self) -> Result<()> {
         marks::must_stand(&self.row.id, &self.lost)
     }
 
     /// Refuses a migration of indexes alone: nothing of it can be held against another replica.
-    pub(super) fn must_have_values(&self) -> Result<(), RunError> {
+    pub(super) fn must_have_values(&self) -> Result<()> {
         if !self.changes.is_empty() {
             return Ok(());
         }
@@ -205,11 +201,7 @@ impl<'w> Replica<'w> {
     }
 
     /// The proof of one index; `integrity` looks every row up in it.
-    pub(super) fn prove_index(
-        &self,
-        target: &IndexTarget,
-        integrity: bool,
-    ) -> Result<IndexProof, RunError> {
+    pub(super) fn prove_index(&self, target: &IndexTarget, integrity: bool) -> Result<IndexProof> {
         index::prove_on(&self.db, target, integrity, self.watch)
     }
 
@@ -232,7 +224,7 @@ impl<'w> Replica<'w> {
     }
 
     /// The local proof of one change.
-    pub(super) fn prove(&self, index: usize, threads: usize) -> Result<Findings, RunError> {
+    pub(super) fn prove(&self, index: usize, threads: usize) -> Result<Findings> {
         self.steadily(index, || self.look_at_all(index, threads, None))
     }
 
@@ -242,7 +234,7 @@ impl<'w> Replica<'w> {
         index: usize,
         threads: usize,
         leaves: usize,
-    ) -> Result<(Findings, Tree), RunError> {
+    ) -> Result<(Findings, Tree)> {
         self.steadily(index, || {
             let tree = Mutex::new(Tree::new(leaves));
             let sink = |_: &Range, rows: &[RowFacts]| tree.lock().add(rows);
@@ -260,7 +252,7 @@ impl<'w> Replica<'w> {
         leaves: usize,
         wanted: &LeafSet,
         sink: &(dyn Fn(&Range, &[RowFacts]) + Sync),
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         let detail = Detail { leaves, wanted: Some(wanted), sink };
         self.look_at_all(index, threads, Some(&detail))?;
         Ok(())
@@ -271,7 +263,7 @@ impl<'w> Replica<'w> {
         index: usize,
         threads: usize,
         detail: Option<&Detail<'_>>,
-    ) -> Result<Findings, RunError> {
+    ) -> Result<Findings> {
         let (db, gate) = (&self.db, RwLock::new(()));
         let subject = &self.changes[index].subject;
         let cut = |send: Send<'_>| split_all(db, subject, None, &gate, send);
@@ -285,7 +277,7 @@ impl<'w> Replica<'w> {
         threads: usize,
         cut: &Cut<'_>,
         detail: Option<&Detail<'_>>,
-    ) -> Result<Findings, RunError> {
+    ) -> Result<Findings> {
         let Known { subject, noted, .. } = &self.changes[index];
         let threads = super::job::readers(&self.db, threads);
         let (watch, gate) = (Some(self.watch), RwLock::new(()));
@@ -309,8 +301,8 @@ impl<'w> Replica<'w> {
     pub(super) fn steadily<T>(
         &self,
         index: usize,
-        mut work: impl FnMut() -> Result<T, RunError>,
-    ) -> Result<T, RunError> {
+        mut work: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
         let stable = self.changes[index].subject.table().scan.stable;
         for _ in 0..ROUNDS {
             let before = self.schema_version()?;
@@ -319,7 +311,7 @@ impl<'w> Replica<'w> {
                 return Ok(done);
             }
         }
-        Err(WriteError::SchemaChanged.into())
+        Err(RunError::SchemaChanged)
     }
 
     fn schema_version(&self) -> Result<i64, DbError> {
@@ -328,11 +320,7 @@ impl<'w> Replica<'w> {
 }
 
 /// The migration's row; refuses a migration that has no proof.
-fn check_phase(
-    conn: &Connection,
-    db: &Path,
-    migration: &Migration,
-) -> Result<MigrationRow, RunError> {
+fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
     let id = migration.id.as_str();
     let row = if state::exists(conn)? { MigrationRow::read(conn, id)? } else { None };
     let Some(row) = row else {

@@ -13,19 +13,21 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-pub use self::chain::SegmentSize;
-pub(super) use self::chain::{AGAIN, Chain, EXPORTED, SHIPPED};
 use self::only::Only;
 use self::source::check_phase;
-pub(super) use self::source::{Source, check_keys, nothing_to_ship, sources};
 use super::proof::reader;
 use super::watch::Watch;
-use super::{Outcome, RunError, epoch};
+use super::{Outcome, epoch};
 use crate::db::hex;
 use crate::delta::{ChainHeader, ChainWriter, Scope, StreamSink};
+use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Stage};
 use crate::state::MigrationRow;
+
+pub use self::chain::SegmentSize;
+pub(super) use self::chain::{AGAIN, Chain, EXPORTED, SHIPPED};
+pub(super) use self::source::{Source, check_keys, nothing_to_ship, sources};
 
 /// How an export works.
 #[derive(Clone, Debug, Default)]
@@ -91,7 +93,7 @@ pub fn export(
     destination: Destination,
     options: &ExportOptions,
     monitor: &dyn Monitor,
-) -> Result<ExportReport, RunError> {
+) -> Result<ExportReport> {
     let (began, id) = (Instant::now(), migration.id.as_str());
     let mut conn = reader(db)?;
     let phase = check_phase(&conn, db, migration)?;
@@ -155,12 +157,12 @@ pub(super) fn begin_stream(
     stream: Box<dyn Write + Send>,
     header: &ChainHeader,
     cancel: &Arc<AtomicBool>,
-) -> Result<ChainWriter, RunError> {
+) -> Result<ChainWriter> {
     let sink = StreamSink::new("standard output", stream, Arc::clone(cancel))?;
     Ok(ChainWriter::create(Box::new(sink), header)?)
 }
 
-fn begin_folder(dir: &Path, header: &ChainHeader, db: &Path) -> Result<ChainWriter, RunError> {
+fn begin_folder(dir: &Path, header: &ChainHeader, db: &Path) -> Result<ChainWriter> {
     let writer = ChainWriter::resume(dir, header, Some(db))?;
     let mut begun = (0..header.shapes.len()).filter_map(|change| writer.checkpoint(change));
     let (problem, remedy) = if writer.ends_in_manifest() {

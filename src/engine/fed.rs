@@ -3,13 +3,14 @@
 
 use rusqlite::Connection;
 
+use super::LookOptions;
 use super::epoch::ChainEpoch;
 use super::job::Job;
 use super::marks::is_noted;
 use super::verify::verify_fed;
-use super::{LookOptions, RunError};
 use crate::db::Doing;
 use crate::epoch;
+use crate::error::{Result, RunError};
 use crate::layout::or_set::{SetTarget, ViewStage, set_note_schema};
 use crate::layout::{
     Subject, Target, note_indexes, note_schema, note_schema_drop, side_drop, source_trigger,
@@ -17,10 +18,10 @@ use crate::layout::{
 use crate::monitor::Quiet;
 use crate::plan::ResolvedChange;
 use crate::state::{self, AppliedRow, ChangeRow, ClosedObjects, MigrationRow, ModeRow, Phase};
-use crate::write::{Drainer, Prepared, Then, WriteError, orphans, replace_view, rows_dirty};
+use crate::write::{Drainer, Prepared, Then, orphans, replace_view, rows_dirty};
 
 /// A replica that was fed derives for itself from now on: every row is looked at again.
-pub(super) fn adopt(job: &mut Job<'_>) -> Result<(), RunError> {
+pub(super) fn adopt(job: &mut Job<'_>) -> Result<()> {
     let id = job.id().to_owned();
     let phase = MigrationRow::read(job.session.conn(), &id)?.map(|row| row.phase);
     if !matches!(phase, Some(Phase::Applying | Phase::Applied)) {
@@ -70,7 +71,7 @@ pub(super) fn adopt(job: &mut Job<'_>) -> Result<(), RunError> {
 const NOTE: &str = "create the triggers that mark dirty rows";
 
 /// Has what others write to a column and its sources noted; false if it was not until now.
-fn note_column(conn: &Connection, target: &Target) -> Result<bool, WriteError> {
+fn note_column(conn: &Connection, target: &Target) -> Result<bool> {
     if !target.strategy.writes_cells() {
         return Ok(true);
     }
@@ -85,13 +86,13 @@ fn note_column(conn: &Connection, target: &Target) -> Result<bool, WriteError> {
 }
 
 /// Drops the table of values that wait for their row.
-pub(super) fn drop_pending(conn: &Connection, n: i64) -> Result<(), WriteError> {
+pub(super) fn drop_pending(conn: &Connection, n: i64) -> Result<()> {
     Ok(conn.execute_batch(&side_drop("pending", n)).doing("drop dotfill's tables")?)
 }
 
 /// Has a replica take its sets from deltas from now on, if it derives them still from an old form that is gone
 /// on the replicas that the deltas come from.
-pub(super) fn stop_deriving(job: &mut Job<'_>) -> Result<(), RunError> {
+pub(super) fn stop_deriving(job: &mut Job<'_>) -> Result<()> {
     let (id, conn) = (job.id().to_owned(), job.session.conn());
     let phase = MigrationRow::read(conn, &id)?.map(|row| row.phase);
     let is_open = ModeRow::read(conn, &id)?.closed() != ClosedObjects::All;
@@ -118,7 +119,7 @@ pub(super) fn stop_deriving(job: &mut Job<'_>) -> Result<(), RunError> {
 }
 
 /// Refuses to derive from an old form that no longer decides: adds would be deleted, or come back.
-fn refuse_closed(job: &Job<'_>) -> Result<(), RunError> {
+fn refuse_closed(job: &Job<'_>) -> Result<()> {
     let row = MigrationRow::read(job.session.conn(), job.id())?;
     let why = match row.as_ref().and_then(ChainEpoch::of_fed) {
         Some(ChainEpoch::Compacted) => {
@@ -140,7 +141,7 @@ fn refuse_closed(job: &Job<'_>) -> Result<(), RunError> {
 /// Closes what was fed: nothing may be pending, every cell that is ours holds what its row derives,
 /// and no trigger is left. Returns the rows that were proven: none where the replica cannot derive,
 /// of which `apply` has said all that can be said.
-pub(super) fn close(job: &mut Job<'_>) -> Result<u64, RunError> {
+pub(super) fn close(job: &mut Job<'_>) -> Result<u64> {
     let id = job.id().to_owned();
     let changes = ChangeRow::of(job.session.conn(), &id)?;
     let mut pending = 0;
@@ -172,7 +173,7 @@ pub(super) fn close(job: &mut Job<'_>) -> Result<u64, RunError> {
 }
 
 /// Compares what was shipped with what the rows derive here, where they can.
-fn prove(job: &Job<'_>) -> Result<u64, RunError> {
+fn prove(job: &Job<'_>) -> Result<u64> {
     let options = LookOptions { threads: job.threads(), ..LookOptions::default() };
     match verify_fed(&job.db, job.migration, &options, &Quiet)? {
         Some(report) if report.rows_different == 0 => Ok(report.rows_compared),
@@ -196,7 +197,7 @@ fn prove(job: &Job<'_>) -> Result<u64, RunError> {
 }
 
 /// Settles what others have noted of a column until now: whose each cell is.
-pub(super) fn settle(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunError> {
+pub(super) fn settle(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     if let Subject::OrSet(_) = subject {
         return Ok(());
@@ -207,7 +208,7 @@ pub(super) fn settle(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunE
         job.pace.before_batch(&mut job.session)?;
         let drainer = Drainer::new(subject, &id, Then::Leave);
         match drainer.drain(&mut job.session, change, job.pace.share()) {
-            Err(WriteError::SchemaChanged) => {
+            Err(RunError::SchemaChanged) => {
                 job.look_again(subject)?;
             }
             other => {

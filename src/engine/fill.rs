@@ -1,17 +1,18 @@
 //! Filling one change from its checkpoint to its end, beginning again if the schema changed.
 
+use super::ChangeReport;
 use super::job::Job;
 use super::pipeline::{Mode, Pipeline};
 use super::proof::Findings;
-use super::{ChangeReport, RunError};
 use crate::db::DbError;
+use crate::error::{Result, RunError};
 use crate::layout::or_set::ViewStage;
 use crate::layout::{Strategy, Subject};
 use crate::monitor::Stage;
 use crate::plan::expression_cost;
 use crate::split::Position;
 use crate::state::ChangeRow;
-use crate::write::{Prepared, WriteError, replace_view};
+use crate::write::{Prepared, replace_view};
 
 /// From about this cost of the expression per row on, parallel readers pay off (measured, see
 /// DESIGN): the writer's own UPDATE evaluates anything cheaper.
@@ -25,7 +26,7 @@ pub(super) fn fill(
     job: &mut Job<'_>,
     ready: &mut Prepared,
     report: &mut ChangeReport,
-) -> Result<Option<Findings>, RunError> {
+) -> Result<Option<Findings>> {
     let Prepared { subject, change } = ready;
     let filled = fill_all(job, subject, change, report);
     if !matches!(filled, Ok(_) | Err(RunError::Stopped(_))) {
@@ -46,7 +47,7 @@ fn fill_all(
     subject: &Subject,
     change: &mut ChangeRow,
     report: &mut ChangeReport,
-) -> Result<Option<Findings>, RunError> {
+) -> Result<Option<Findings>> {
     let mode = choose(job, subject, report)?;
     for _ in 0..RESTARTS {
         let start = start(job, subject, change);
@@ -66,7 +67,7 @@ fn fill_all(
                 let findings = findings.map(|found| Findings { seen, schema, ..found });
                 return Ok(findings.filter(|_| from_start && sound));
             }
-            Err(RunError::Write(WriteError::SchemaChanged)) => {
+            Err(RunError::SchemaChanged) => {
                 job.monitor.note("the schema changed: reading it again");
                 if job.look_again(subject)? {
                     change.checkpoint = None;
@@ -75,7 +76,7 @@ fn fill_all(
             Err(error) => return Err(error),
         }
     }
-    Err(WriteError::SchemaChanged.into())
+    Err(RunError::SchemaChanged)
 }
 
 /// Where to begin: the checkpoint, unless rows may have been renumbered since it was written.

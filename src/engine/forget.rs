@@ -7,10 +7,11 @@ use rusqlite::{Connection, TransactionBehavior};
 use serde::Serialize;
 
 use super::claim::{held, held_by};
-use super::{RunError, RunOptions, gone};
+use super::{RunOptions, gone};
 use crate::cluster::wake_agent;
 use crate::db::{self, Doing};
 use crate::epoch;
+use crate::error::{Result, RunError};
 use crate::lease::{Attempt, Claim, Fence, Lease, acquire};
 use crate::migration::Migration;
 use crate::state::{
@@ -18,13 +19,13 @@ use crate::state::{
     ShippedRow,
 };
 use crate::throttle::SystemClock;
-use crate::write::{WriteError, connect};
+use crate::write::connect;
 
 /// As [`forget_with`], with the usual options.
 ///
 /// # Errors
 /// As [`forget_with`].
-pub fn forget(db: &Path, id: &str) -> Result<ForgetReport, RunError> {
+pub fn forget(db: &Path, id: &str) -> Result<ForgetReport> {
     forget_with(db, id, &RunOptions::default())
 }
 
@@ -51,7 +52,7 @@ pub struct ForgetReport {
 /// # Errors
 /// [`RunError::Held`] while another process is at work, [`RunError::Refused`] while the migration is
 /// open or unfinished; nothing was changed then.
-pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport, RunError> {
+pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
     let mut conn = connect(db, None)?;
     if !state::exists(&conn)? {
         return Err(RunError::never_run(id, db));
@@ -88,12 +89,7 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
     done
 }
 
-fn check_forgettable(
-    conn: &Connection,
-    db: &Path,
-    id: &str,
-    unfit: Option<&str>,
-) -> Result<(), RunError> {
+fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>) -> Result<()> {
     let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
     let is_over = match row.phase {
         Phase::Closed | Phase::RolledBack | Phase::Applied => true,
@@ -122,11 +118,11 @@ fn remove(
     (id, unfit): (&str, Option<&str>),
     lease: &Lease,
     options: &RunOptions,
-) -> Result<ForgetReport, RunError> {
+) -> Result<ForgetReport> {
     let what = "forget a migration";
     let tx = db::begin_unless(conn, TransactionBehavior::Immediate, what, &options.cancel)?;
     if lease.check(&tx, None)? == Fence::Replaced {
-        return Err(WriteError::Replaced.into());
+        return Err(RunError::Replaced);
     }
     // Something may have been refused since the lease was taken.
     refuse_waiting(&tx, id)?;
@@ -162,7 +158,7 @@ fn remove(
 
 /// Refuses to forget what was never decided: rows that wait in quarantine, buffered operations.
 /// With the last migration, those of none go too.
-fn refuse_waiting(conn: &Connection, id: &str) -> Result<(), RunError> {
+fn refuse_waiting(conn: &Connection, id: &str) -> Result<()> {
     let migration = (MigrationRow::all(conn)?.len() > 1).then(|| id.to_owned());
     let buffered = state::buffered_operations(conn, migration.as_deref())?;
     let waiting = QuarantineRow::count(conn, &QuarantineFilter { migration, waiting_only: true })?;

@@ -7,17 +7,15 @@ use rusqlite::{Connection, OptionalExtension};
 
 use super::job::Job;
 use super::proof::reader;
-use super::{RunError, attest, marks};
+use super::{attest, marks};
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::{SetTarget, ViewStage, view_schema};
 use crate::layout::{Strategy, Subject, Target, all_sides_drop, standing};
 use crate::migration::Migration;
-use crate::plan::{
-    PlanError, ResolvedChange, resolve_change, resolve_shipped_change, resolve_shipped_set,
-};
+use crate::plan::{ResolvedChange, resolve_change, resolve_shipped_change, resolve_shipped_set};
 use crate::state::{self, ChangeRow, IndexRow, MigrationRow, Phase, SetRow};
-use crate::write::WriteError;
 
 /// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
 pub(super) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
@@ -29,14 +27,14 @@ pub(super) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
 }
 
 /// Names the way out where a migration that was begun here fits its database no longer.
-pub(super) fn or_forget(conn: &Connection, migration: &Migration, error: PlanError) -> PlanError {
+pub(super) fn or_forget(conn: &Connection, migration: &Migration, error: RunError) -> RunError {
     let id = migration.id.as_str();
     let known = state::exists(conn).and_then(|any| {
         Ok(any && MigrationRow::read(conn, id)?.is_some_and(|row| row.phase != Phase::Closed))
     });
     match error {
-        PlanError::Refused { at, problem, remedy } if known.as_ref().is_ok_and(|known| *known) => {
-            PlanError::Refused {
+        RunError::Unfit { at, problem, remedy } if known.as_ref().is_ok_and(|known| *known) => {
+            RunError::Unfit {
                 at,
                 problem,
                 remedy: format!(
@@ -80,7 +78,7 @@ pub(super) fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<Strin
 }
 
 /// Refuses a migration whose column was filled here and is gone: what users wrote went with it.
-pub(super) fn check(conn: &Connection, migration: &Migration) -> Result<(), PlanError> {
+pub(super) fn check(conn: &Connection, migration: &Migration) -> Result<()> {
     if !state::exists(conn)? {
         return Ok(());
     }
@@ -91,7 +89,7 @@ pub(super) fn check(conn: &Connection, migration: &Migration) -> Result<(), Plan
         }
         if let Some(problem) = gone(conn, &change)? {
             let at = usize::try_from(change.position).unwrap_or(usize::MAX);
-            return Err(PlanError::refused(
+            return Err(RunError::unfit(
                 migration.at(at, "column"),
                 format!("{problem} any more"),
                 "restore it from a backup or a replica",
@@ -124,12 +122,12 @@ pub fn problem(conn: &Connection, row: &MigrationRow) -> Result<Option<String>, 
 
 /// Why `run` and `close` can do nothing more for a migration that was begun here; `None` if they
 /// can, and where another release wrote its file.
-pub(super) fn unfit(conn: &mut Connection, id: &str) -> Result<Option<String>, RunError> {
+pub(super) fn unfit(conn: &mut Connection, id: &str) -> Result<Option<String>> {
     Ok(fit(conn, id)?.unfit)
 }
 
 /// Refuses a migration that is followed here and whose triggers are gone.
-pub(super) fn must_be_noted(conn: &mut Connection, migration: &Migration) -> Result<(), RunError> {
+pub(super) fn must_be_noted(conn: &mut Connection, migration: &Migration) -> Result<()> {
     let id = migration.id.as_str();
     if !state::exists(conn)? {
         return Ok(());
@@ -146,7 +144,7 @@ struct Fit {
     lost: Vec<String>,
 }
 
-fn fit(conn: &mut Connection, id: &str) -> Result<Fit, RunError> {
+fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
     let mut fit = Fit::default();
     let Some(row) = MigrationRow::read(conn, id)? else { return Ok(fit) };
     let Ok(migration) = Migration::parse(&row.text, Path::new(id)) else { return Ok(fit) };
@@ -160,11 +158,11 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit, RunError> {
         }
         let index = usize::try_from(change.position).unwrap_or(usize::MAX);
         let subject = match resolve_change(conn, &migration, index) {
-            Err(PlanError::Refused { problem, .. }) => {
+            Err(RunError::Unfit { problem, .. }) => {
                 fit.unfit = Some(problem);
                 break;
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
             Ok(ResolvedChange::Column(column)) => {
                 Subject::Column(Box::new(Target { n: change.n, ..column.target }))
             }
@@ -183,7 +181,7 @@ pub(super) fn resolve_rest(
     conn: &mut Connection,
     migration: &Migration,
     index: usize,
-) -> Result<ResolvedChange, PlanError> {
+) -> Result<ResolvedChange> {
     let position = i64::try_from(index).unwrap_or(i64::MAX);
     let known = ChangeRow::of(conn, migration.id.as_str())?;
     // One that was never begun has nothing to take back.
@@ -193,13 +191,13 @@ pub(super) fn resolve_rest(
         return Ok(ResolvedChange::Gone);
     }
     match resolve_change(conn, migration, index) {
-        Err(PlanError::Refused { .. }) => resolve_shipped_change(conn, migration, index),
+        Err(RunError::Unfit { .. }) => resolve_shipped_change(conn, migration, index),
         other => other,
     }
 }
 
 /// Ends a change that has nothing left to work on; says what became of it.
-pub(super) fn give_up(job: &mut Job<'_>, change: &ChangeRow) -> Result<String, RunError> {
+pub(super) fn give_up(job: &mut Job<'_>, change: &ChangeRow) -> Result<String> {
     let why = gone(job.session.conn(), change)?.unwrap_or_else(|| "it was altered".to_owned());
     job.pace.before_batch(&mut job.session)?;
     let migration = job.migration;
@@ -221,7 +219,7 @@ pub(super) fn remove(
     conn: &Connection,
     migration: Option<&Migration>,
     change: &ChangeRow,
-) -> Result<(), WriteError> {
+) -> Result<()> {
     if let Some(set) = SetRow::read(conn, change.n)? {
         leave_view(conn, migration, change, &set.view)?;
     }
@@ -237,7 +235,7 @@ fn leave_view(
     migration: Option<&Migration>,
     change: &ChangeRow,
     view: &str,
-) -> Result<(), WriteError> {
+) -> Result<()> {
     let what = "look at the view of a set";
     let sql = "SELECT sql FROM sqlite_schema WHERE type = 'view' AND name = ?1 COLLATE NOCASE";
     let text: Option<String> =
@@ -250,7 +248,7 @@ fn leave_view(
         Some(Ok(set)) if set.tables.adds && set.tables.removes => {
             view_schema(&SetTarget { n: change.n, ..set.target }, ViewStage::Alone)
         }
-        Some(Err(PlanError::Db(error))) => return Err(error.into()),
+        Some(Err(RunError::Db(error))) => return Err(error.into()),
         Some(Ok(_) | Err(_)) | None => String::new(),
     };
     let sql = format!("DROP VIEW {};\n{alone}", ident(view));

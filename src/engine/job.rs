@@ -14,15 +14,15 @@ use super::pace::Pace;
 use super::pulse::Pulse;
 use super::rest::Touched;
 use super::wal::Wal;
-use super::{RunError, RunOptions, Stop, gone, marks, settings};
+use super::{RunOptions, gone, marks, settings};
 use crate::cluster::wake_agent;
-use crate::db::{self, DbError, Doing, locks::LockWatch};
+use crate::db::locks::LockWatch;
+use crate::db::{self, DbError, Doing};
+use crate::error::{Result, RunError};
 use crate::layout::{Subject, Target, crsqlite};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress};
-use crate::plan::{
-    PlanError, Resolved, ResolvedChange, resolve, resolve_change, resolve_shipped_change,
-};
+use crate::plan::{Resolved, ResolvedChange, resolve, resolve_change, resolve_shipped_change};
 use crate::state::{self, AppliedRow, ChangeRow, MigrationRow, Phase, SetRow};
 use crate::throttle::{Clock, TuningError};
 use crate::write::{Session, connect, give_up_soon};
@@ -86,7 +86,7 @@ impl<'a> Job<'a> {
         options: &'a RunOptions,
         clock: &'a dyn Clock,
         monitor: &'a dyn Monitor,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self> {
         let claiming = if options.no_wait { Claiming::Now(None) } else { Claiming::Watch };
         Self::begin_as((purpose, claiming), db, migration, options, clock, monitor)
     }
@@ -99,8 +99,8 @@ impl<'a> Job<'a> {
         options: &'a RunOptions,
         clock: &'a dyn Clock,
         monitor: &'a dyn Monitor,
-    ) -> Result<Self, RunError> {
-        let outputs = None::<fn(&Connection, &[ResolvedChange]) -> Result<(), RunError>>;
+    ) -> Result<Self> {
+        let outputs = None::<fn(&Connection, &[ResolvedChange]) -> Result<()>>;
         let claim = (purpose, claiming);
         Ok(Self::begin_with(claim, db, migration, options, clock, monitor, outputs)?.0)
     }
@@ -114,8 +114,8 @@ impl<'a> Job<'a> {
         options: &'a RunOptions,
         clock: &'a dyn Clock,
         monitor: &'a dyn Monitor,
-        outputs: Option<impl FnOnce(&Connection, &[ResolvedChange]) -> Result<T, RunError>>,
-    ) -> Result<(Self, Option<T>), RunError> {
+        outputs: Option<impl FnOnce(&Connection, &[ResolvedChange]) -> Result<T>>,
+    ) -> Result<(Self, Option<T>)> {
         let started = Instant::now();
         options.check()?;
         let mut conn = connect(db, options.crsqlite.as_deref())?;
@@ -185,7 +185,7 @@ impl<'a> Job<'a> {
     }
 
     /// Ends the job: the WAL is left small, and the lease is given back.
-    pub(crate) fn end(&mut self) -> Result<(), RunError> {
+    pub(crate) fn end(&mut self) -> Result<()> {
         if let Err(error) = self.pulse.stop() {
             self.monitor.warn(&format!("the heartbeat could not be written: {error}"));
         }
@@ -209,7 +209,7 @@ impl<'a> Job<'a> {
 
     /// After a schema change by somebody else: checks that nothing that we rely on has changed.
     /// Whether the rows may have been renumbered.
-    pub(super) fn look_again(&mut self, subject: &Subject) -> Result<bool, RunError> {
+    pub(super) fn look_again(&mut self, subject: &Subject) -> Result<bool> {
         self.session.accept_schema()?;
         // Another migration may derive values from ours since.
         let order = Order::find(self.session.conn(), self.migration, &self.resolved);
@@ -231,7 +231,7 @@ pub(super) fn check(
     migration: &Migration,
     purpose: Purpose<'_>,
     options: &RunOptions,
-) -> Result<(Vec<ResolvedChange>, Order), RunError> {
+) -> Result<(Vec<ResolvedChange>, Order)> {
     gone::drop_broken(conn)?;
     let resolved = resolve_all(conn, migration, purpose)
         .map_err(|error| gone::or_forget(conn, migration, error))?;
@@ -246,9 +246,7 @@ pub(super) fn check(
         check_columns_are_free(conn, migration, &resolved)?;
     }
     let order = match Order::find(conn, migration, &resolved) {
-        Err(RunError::Plan(PlanError::Refused { .. })) if purpose != Purpose::Derive => {
-            Order::of_file(resolved.len())
-        }
+        Err(RunError::Unfit { .. }) if purpose != Purpose::Derive => Order::of_file(resolved.len()),
         other => other?,
     };
     if purpose == Purpose::Derive {
@@ -274,7 +272,7 @@ fn threads(asked: usize) -> usize {
 }
 
 impl RunOptions {
-    pub(super) fn check(&self) -> Result<(), RunError> {
+    pub(super) fn check(&self) -> Result<()> {
         self.tuning.validate()?;
         if !(LEASE.0..=LEASE.1).contains(&self.lease) {
             let problem = format!("is {} s; write 1 to 3600", self.lease.as_secs_f64());
@@ -293,14 +291,14 @@ fn check_triggers(
     migration: &Migration,
     resolved: &[ResolvedChange],
     options: &RunOptions,
-) -> Result<(), RunError> {
+) -> Result<()> {
     if options.user_triggers_allowed {
         return Ok(());
     }
     for (index, change) in resolved.iter().enumerate() {
         let Some(change) = change.column() else { continue };
         if let Some(trigger) = change.triggers.iter().find(|t| !t.replicated.is_empty()) {
-            return Err(PlanError::refused(
+            return Err(RunError::unfit(
                 migration.at(index, "column"),
                 format!(
                     "trigger {} fires on the column and writes {}, which is replicated: every row \
@@ -310,15 +308,14 @@ fn check_triggers(
                 ),
                 "drop the trigger for the time of the backfill, or allow it with --user-triggers \
                  allow",
-            )
-            .into());
+            ));
         }
     }
     Ok(())
 }
 
 /// Refuses another file under an id that this database knows.
-pub(super) fn check_known(conn: &Connection, migration: &Migration) -> Result<(), RunError> {
+pub(super) fn check_known(conn: &Connection, migration: &Migration) -> Result<()> {
     if !state::exists(conn)? {
         return Ok(());
     }
@@ -329,7 +326,7 @@ pub(super) fn check_known(conn: &Connection, migration: &Migration) -> Result<()
 }
 
 /// Refuses a file that is not the one that `known` was begun with, naming what differs.
-pub(super) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<(), RunError> {
+pub(super) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<()> {
     if known.digest == migration.digest {
         return Ok(());
     }
@@ -361,7 +358,7 @@ fn check_columns_are_free(
     conn: &Connection,
     migration: &Migration,
     resolved: &[ResolvedChange],
-) -> Result<(), RunError> {
+) -> Result<()> {
     if !state::exists(conn)? {
         return Ok(());
     }
@@ -414,11 +411,7 @@ fn check_columns_are_free(
 
 /// Refuses deltas for a replica whose own work on the migration they could spoil, and some rows for
 /// one that would take them for all.
-fn check_may_apply(
-    conn: &Connection,
-    migration: &Migration,
-    partial: bool,
-) -> Result<(), RunError> {
+fn check_may_apply(conn: &Connection, migration: &Migration, partial: bool) -> Result<()> {
     let id = migration.id.as_str();
     let known = if state::exists(conn)? { MigrationRow::read(conn, id)? } else { None };
     let (problem, remedy) = match known.map(|row| row.phase) {
@@ -458,7 +451,7 @@ fn resolve_all(
     conn: &mut Connection,
     migration: &Migration,
     purpose: Purpose<'_>,
-) -> Result<Vec<ResolvedChange>, PlanError> {
+) -> Result<Vec<ResolvedChange>> {
     let fed = purpose == Purpose::Tend && was_fed(conn, migration)?;
     let mut resolved = Vec::new();
     for index in 0..migration.changes.len() {
@@ -470,7 +463,7 @@ fn resolve_all(
             Purpose::Apply(_) => column(resolve(conn, migration, index)?),
             Purpose::TakeBack => gone::resolve_rest(conn, migration, index)?,
             Purpose::Tend if fed => match resolve_change(conn, migration, index) {
-                Err(PlanError::Refused { .. }) => resolve_shipped_change(conn, migration, index)?,
+                Err(RunError::Unfit { .. }) => resolve_shipped_change(conn, migration, index)?,
                 other => other?,
             },
             Purpose::Derive | Purpose::Tend => resolve_change(conn, migration, index)?,
@@ -521,16 +514,4 @@ pub fn percent(changes: &[ChangeRow]) -> f64 {
         done += if change.filled { rows } else { change.counters.rows_passed.min(rows - 1) };
     }
     if total == 0 { 0.0 } else { 100.0 * done as f64 / total as f64 }
-}
-
-/// Why a job ended before its work was done, as what `run` says.
-impl Stop {
-    /// The reason in words.
-    pub fn reason(&self) -> String {
-        match self {
-            Self::Interrupted => "interrupted by a signal".to_owned(),
-            Self::Requested => "stopped by `dotfill stop`".to_owned(),
-            Self::Window(why) | Self::Budget(why) | Self::Stage(why) => why.clone(),
-        }
-    }
 }

@@ -4,10 +4,10 @@
 
 use rusqlite::Connection;
 
-use super::RunError;
 use super::job::Job;
 use crate::db::{DbError, Doing, has_table};
 use crate::epoch::{EpochSet, note_unknown};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::{SetTarget, set_note_tables};
 use crate::layout::{Subject, Target, correct_notes, note_indexes, note_schema, standing};
 use crate::migration::Migration;
@@ -37,7 +37,7 @@ pub(super) fn lost(
 }
 
 /// Refuses what relies on our triggers while `lost` ones are gone.
-pub(super) fn must_stand(id: &str, lost: &[String]) -> Result<(), RunError> {
+pub(super) fn must_stand(id: &str, lost: &[String]) -> Result<()> {
     if lost.is_empty() { Ok(()) } else { Err(refused(id, lost)) }
 }
 
@@ -69,7 +69,7 @@ pub(super) fn why(lost: &[String]) -> String {
 }
 
 /// Refuses to go on with a change whose triggers are gone: whoever begins again puts them back.
-pub(super) fn check(job: &Job<'_>, subject: &Subject) -> Result<(), RunError> {
+pub(super) fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
     let conn = job.session.conn();
     for change in ChangeRow::of(conn, job.id())?.iter().filter(|c| c.n == subject.n()) {
         if !lost(conn, job.migration, change, subject)?.is_empty() {
@@ -101,7 +101,7 @@ pub(crate) fn set_schema(
 }
 
 /// Puts back what a change has lost, or what had ended, so that others' writes are noted again.
-pub(super) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunError> {
+pub(super) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     match subject {
         Subject::Column(target) if target.strategy.writes_cells() => {
@@ -114,7 +114,7 @@ pub(super) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), Ru
 
 /// Others' writes of a column may not be noted because cr-sqlite's clock rows tell whose a cell is, or because the table was
 /// built anew without our triggers. Whose the cells are is read again then, as [`crate::write::Seeder`] says.
-fn note_again(job: &mut Job<'_>, target: &Target, change: &mut ChangeRow) -> Result<(), RunError> {
+fn note_again(job: &mut Job<'_>, target: &Target, change: &mut ChangeRow) -> Result<()> {
     let schema = note_schema(target);
     if standing::lost(job.session.conn(), &schema)?.is_empty() {
         return Ok(());
@@ -143,7 +143,7 @@ fn note_again(job: &mut Job<'_>, target: &Target, change: &mut ChangeRow) -> Res
 
 /// What was written meanwhile to an old form that is followed is found by the proof; what a closed epoch would have refused
 /// is decided as if it had arrived by replication.
-fn put_back_set(job: &mut Job<'_>, target: &SetTarget, change: &ChangeRow) -> Result<(), RunError> {
+fn put_back_set(job: &mut Job<'_>, target: &SetTarget, change: &ChangeRow) -> Result<()> {
     let conn = job.session.conn();
     if !is_followed(conn, change)? {
         return Ok(());

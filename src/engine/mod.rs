@@ -14,7 +14,6 @@ mod difference;
 mod digest;
 mod drain;
 mod epoch;
-mod error;
 mod examine;
 mod export;
 mod fed;
@@ -58,8 +57,6 @@ pub use clear::{RollbackReport, rollback};
 pub use close::{CloseReport, close};
 pub use difference::{Difference, Held, RowVerdict};
 pub use digest::digest;
-pub use error::RunError;
-pub(crate) use error::apart;
 pub use export::{Destination, ExportOptions, ExportReport, SegmentSize, export};
 pub use forget::{ForgetReport, forget, forget_with};
 pub use gone::problem;
@@ -88,6 +85,7 @@ pub use crate::epoch::{
     HeldSettled, HeldVerdict, OutcomeCount, Readiness, acknowledge, advance, roll_back_to,
     settle_held,
 };
+pub use crate::error::{RunError, Stop};
 use crate::split::Position;
 use crate::throttle::{Limits, Tuning};
 use crate::transform::or_set::Flaw;
@@ -146,21 +144,6 @@ impl Default for RunOptions {
             cancel: Arc::new(AtomicBool::new(false)),
         }
     }
-}
-
-/// Why a job ended before its work was done. The same call continues.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// A signal.
-    Interrupted,
-    /// `dotfill stop`.
-    Requested,
-    /// Outside the time window.
-    Window(String),
-    /// The requested part of the rows is done.
-    Stage(String),
-    /// A budget was passed.
-    Budget(String),
 }
 
 /// How a job ended.

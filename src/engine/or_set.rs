@@ -2,12 +2,12 @@
 
 use rusqlite::Connection;
 
-use super::RunError;
 use crate::db::quote::ident;
 use crate::epoch::standing;
+use crate::error::{Result, RunError};
 use crate::layout::or_set::{SetTarget, ViewStage, view_schema};
 use crate::migration::Migration;
-use crate::plan::{PlanError, ResolvedChange, ResolvedSet};
+use crate::plan::{ResolvedChange, ResolvedSet};
 use crate::state::{self, ChangeRow, Phase, SetRow};
 
 /// Refuses sets whose tables are gone or cannot be made by this process, and whose view somebody else
@@ -17,7 +17,7 @@ pub(super) fn check(
     migration: &Migration,
     resolved: &[ResolvedChange],
     extension: bool,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let known = state::exists(conn)?;
     let known = if known { ChangeRow::of(conn, migration.id.as_str())? } else { Vec::new() };
     for (index, change) in resolved.iter().enumerate() {
@@ -44,8 +44,8 @@ struct Case<'c> {
 }
 
 impl Case<'_> {
-    fn refused(&self, key: &str, problem: String, remedy: String) -> PlanError {
-        PlanError::refused(self.migration.at(self.index, key), problem, remedy)
+    fn refused(&self, key: &str, problem: String, remedy: String) -> RunError {
+        RunError::unfit(self.migration.at(self.index, key), problem, remedy)
     }
 
     /// The table that is not there: its key in the file, and its name.
@@ -58,7 +58,7 @@ impl Case<'_> {
     }
 
     /// Tables of cr-sqlite are made by its extension, or by a Corrosion agent.
-    fn check_tables(&self, extension: bool) -> Result<(), PlanError> {
+    fn check_tables(&self, extension: bool) -> Result<()> {
         let corrosion = self.set.environment.corrosion;
         let Some((key, name)) = self.missing() else { return Ok(()) };
         if !self.set.replicated || (extension && !corrosion) {
@@ -79,7 +79,7 @@ impl Case<'_> {
 
     /// Where its closed epoch has ended here, the old form is no truth any more: deriving the adds from
     /// it again would delete them.
-    fn check_not_over(&self, conn: &Connection) -> Result<(), PlanError> {
+    fn check_not_over(&self, conn: &Connection) -> Result<()> {
         let stand = standing(conn, self.migration.id.as_str())?;
         if stand.is_empty() {
             return Ok(());
@@ -96,7 +96,7 @@ impl Case<'_> {
     }
 
     /// Only a view that an earlier run has left is replaced.
-    fn check_view(&self) -> Result<(), PlanError> {
+    fn check_view(&self) -> Result<()> {
         let left = view_schema(&self.set.target, ViewStage::Alone);
         let ours = |sql: &String| sql.trim() == left.trim().trim_end_matches(';');
         if self.set.view.as_ref().is_none_or(ours) {
@@ -111,7 +111,7 @@ impl Case<'_> {
     }
 
     /// A table that was there when the migration began here.
-    fn check_lost(&self) -> Result<(), PlanError> {
+    fn check_lost(&self) -> Result<()> {
         let Some((key, name)) = self.missing() else { return Ok(()) };
         Err(self.refused(
             key,

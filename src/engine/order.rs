@@ -3,12 +3,12 @@
 
 use rusqlite::Connection;
 
-use super::RunError;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::OldForm;
 use crate::migration::Migration;
-use crate::plan::{PlanError, ResolvedChange};
+use crate::plan::ResolvedChange;
 use crate::state::{self, ChangeRow, MigrationRow, Phase, SetRow};
 
 /// How the changes of a migration depend on one another.
@@ -56,19 +56,19 @@ impl Order {
     /// Finds it.
     ///
     /// # Errors
-    /// [`PlanError::Refused`] for a circle, and for a set of values that are derived.
+    /// [`RunError::Unfit`] for a circle, and for a set of values that are derived.
     pub(super) fn find(
         conn: &Connection,
         migration: &Migration,
         resolved: &[ResolvedChange],
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self> {
         let mut nodes: Vec<Node> = resolved.iter().map(of_change).collect();
         nodes.extend(of_others(conn, migration.id.as_str())?);
         let mut walk = Walk { nodes: &nodes, path: Vec::new(), done: Vec::new() };
         for index in 0..resolved.len() {
             if let Some(circle) = walk.visit(index) {
                 let names: Vec<String> = circle.iter().map(|&at| nodes[at].name()).collect();
-                return Err(PlanError::refused(
+                return Err(RunError::unfit(
                     migration.at(index, "value"),
                     format!(
                         "the values of table {} are derived from each other in a circle, which \
@@ -77,8 +77,7 @@ impl Order {
                         names.join(" reads ")
                     ),
                     "derive one of them from other columns",
-                )
-                .into());
+                ));
             }
         }
         let mut changes = walk.done;
@@ -87,7 +86,7 @@ impl Order {
             let reader = nodes.iter().enumerate().find(|(_, reader)| reader.reads(node));
             let Some((at, reader)) = reader.filter(|(_, reader)| reader.is_set) else { continue };
             if index.min(at) < resolved.len() {
-                return Err(set_of_derived(migration, index.min(at), node, reader).into());
+                return Err(set_of_derived(migration, index.min(at), node, reader));
             }
         }
         let is_read =
@@ -96,9 +95,9 @@ impl Order {
     }
 }
 
-fn set_of_derived(migration: &Migration, index: usize, node: &Node, set: &Node) -> PlanError {
+fn set_of_derived(migration: &Migration, index: usize, node: &Node, set: &Node) -> RunError {
     let id = node.other.as_ref().or(set.other.as_ref());
-    PlanError::refused(
+    RunError::unfit(
         migration.at(index, "source"),
         format!(
             "column {} of table {} is filled by one change, and another change reads a set from \

@@ -7,12 +7,12 @@ use std::thread::Scope;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use parking_lot::RwLock;
 
-use super::RunError;
 use crate::db::DbError;
+use crate::error::{Result, RunError};
 use crate::split::{Range, Splitter};
 use crate::threads;
 
-type Numbered<T> = (usize, Result<T, RunError>);
+type Numbered<T> = (usize, Result<T>);
 
 /// Calls `work` for each item that `cut` hands out, which ends when it is told that nobody wants more. Each
 /// of `threads` threads, or of as many as the system allows, has a state of its own; with 0 the thread that cuts
@@ -20,10 +20,10 @@ type Numbered<T> = (usize, Result<T, RunError>);
 pub(super) fn ordered<'scope, I: Send + 'scope, S: Send + 'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     (threads, ahead): (usize, usize),
-    cut: impl FnOnce(&mut dyn FnMut(I) -> bool) -> Result<(), RunError> + Send + 'scope,
-    open: impl Fn() -> Result<S, RunError> + Send + Copy + 'scope,
-    work: impl Fn(&S, I) -> Result<T, RunError> + Send + Copy + 'scope,
-) -> Result<Ordered<T>, RunError> {
+    cut: impl FnOnce(&mut dyn FnMut(I) -> bool) -> Result<()> + Send + 'scope,
+    open: impl Fn() -> Result<S> + Send + Copy + 'scope,
+    work: impl Fn(&S, I) -> Result<T> + Send + Copy + 'scope,
+) -> Result<Ordered<T>> {
     let (give, tickets) = bounded(ahead);
     let (send_item, items) = bounded::<(usize, I)>(ahead);
     let (send, results) = bounded::<Numbered<T>>(ahead);
@@ -79,7 +79,7 @@ pub(super) fn hand_out_ranges(
 }
 
 /// A panic as an error, so that nobody waits for what never comes.
-fn caught<T>(work: impl FnOnce() -> Result<T, RunError>) -> Result<T, RunError> {
+fn caught<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     let panicked = |_| Err(RunError::Panicked { doing: "reading rows" });
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(panicked)
 }
@@ -89,11 +89,11 @@ pub(super) struct Ordered<T> {
     results: Receiver<Numbered<T>>,
     tickets: Sender<()>,
     next: usize,
-    early: BTreeMap<usize, Result<T, RunError>>,
+    early: BTreeMap<usize, Result<T>>,
 }
 
 impl<T> Iterator for Ordered<T> {
-    type Item = Result<T, RunError>;
+    type Item = Result<T>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {

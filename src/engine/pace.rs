@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 use parking_lot::RwLock;
 use rusqlite::Connection;
 
+use super::RunOptions;
 use super::ask::Asked;
 use super::settings::Settings;
 use super::wal::Wal;
-use super::{RunError, RunOptions, Stop};
-use crate::db::{self, NamedFile, locks::LockWatch};
+use crate::db::locks::LockWatch;
+use crate::db::{self, NamedFile};
+use crate::error::{Result, RunError, Stop};
 use crate::lease::Fence;
 use crate::migration::MigrationId;
 use crate::monitor::{Monitor, Progress, Stage};
@@ -21,7 +23,7 @@ use crate::state;
 use crate::throttle::{
     Clock, Limits, Pause, Politeness, Throttles, Tuning, TuningError, Verdict, Work,
 };
-use crate::write::{Committed, Session, Share, WriteError};
+use crate::write::{Committed, Session, Share};
 
 /// The longest sleep between two looks at the cancel flag.
 const SLICE: Duration = Duration::from_millis(50);
@@ -85,7 +87,7 @@ impl<'a> Pace<'a> {
         clock: &'a dyn Clock,
         monitor: &'a dyn Monitor,
         migration: &'a MigrationId,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self> {
         let tuning = options.tuning.clone();
         if let Some(sql) = &tuning.pause_when {
             super::ask::check(conn, sql)?;
@@ -178,7 +180,7 @@ impl<'a> Pace<'a> {
     ///
     /// # Errors
     /// [`RunError::Stopped`] if the job is to end.
-    pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64, RunError> {
+    pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64> {
         loop {
             self.file.check()?;
             if let Some(stop) = self.asked_to_stop() {
@@ -211,7 +213,7 @@ impl<'a> Pace<'a> {
         self.stop.clone()
     }
 
-    fn verdict(&mut self, session: &mut Session<'_>) -> Result<Verdict, RunError> {
+    fn verdict(&mut self, session: &mut Session<'_>) -> Result<Verdict> {
         if let Err(error) = self.hear(session)? {
             return Ok(Verdict::Pause(unreadable(&error)));
         }
@@ -229,7 +231,7 @@ impl<'a> Pace<'a> {
 
     /// Records warnings as events, for whoever asks for the status later. What cannot be recorded
     /// now, because others hold the lock or have changed the schema, is recorded the next time.
-    fn record_warnings(&mut self, session: &mut Session<'_>) -> Result<(), RunError> {
+    fn record_warnings(&mut self, session: &mut Session<'_>) -> Result<()> {
         let id = self.migration.as_str();
         while let Some(warning) = self.warnings.last() {
             if self.locks.writer().is_some() {
@@ -238,8 +240,8 @@ impl<'a> Pace<'a> {
             match session.transact(|conn| Ok(state::event(conn, id, "warning", warning)?)) {
                 Ok(done) if done.stop => self.stop(Stop::Requested),
                 Ok(_) => {}
-                Err(WriteError::SchemaChanged) => break,
-                Err(error) => return Err(error.into()),
+                Err(RunError::SchemaChanged) => break,
+                Err(error) => return Err(error),
             }
             self.warnings.pop();
         }
@@ -253,7 +255,7 @@ impl<'a> Pace<'a> {
     }
 
     /// Hears what operators ask for.
-    fn hear(&mut self, session: &Session<'_>) -> Result<Result<(), TuningError>, RunError> {
+    fn hear(&mut self, session: &Session<'_>) -> Result<Result<(), TuningError>> {
         let (known, at) = &self.asked_for;
         if at.is_some_and(|at| at.elapsed() < HEARS) {
             return Ok(Ok(()));
@@ -277,7 +279,7 @@ impl<'a> Pace<'a> {
         self.tuning = tuning;
     }
 
-    fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<(), RunError> {
+    fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
         let is_rate = pause.signal.ends_with("per-second");
         let reason = (!is_rate || pause.wait > Duration::from_secs(1)).then(|| pause.to_string());
         let began = session.throttle().is_some() != reason.is_some();
@@ -301,7 +303,7 @@ impl<'a> Pace<'a> {
 
     /// Hears whether the job is to stop, or was replaced. Writes nothing: that we live is told by the
     /// pulse.
-    fn listen(&mut self, session: &Session<'_>) -> Result<(), RunError> {
+    fn listen(&mut self, session: &Session<'_>) -> Result<()> {
         if self.listened.elapsed() < self.listens {
             return Ok(());
         }
@@ -312,7 +314,7 @@ impl<'a> Pace<'a> {
                 self.stop(Stop::Requested);
                 Ok(())
             }
-            Ok(Fence::Replaced) => Err(WriteError::Replaced.into()),
+            Ok(Fence::Replaced) => Err(RunError::Replaced),
             Err(error) if error.is_busy() => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -321,7 +323,7 @@ impl<'a> Pace<'a> {
     /// Writes down why the job pauses; later where somebody is in a write transaction: an agent that
     /// applies a large version may be for a minute, and waiting for the lock would not hear an
     /// interrupt.
-    fn tell_unless_locked(&mut self, session: &mut Session<'_>) -> Result<(), RunError> {
+    fn tell_unless_locked(&mut self, session: &mut Session<'_>) -> Result<()> {
         if self.locks.writer().is_some() {
             return Ok(());
         }
@@ -329,8 +331,8 @@ impl<'a> Pace<'a> {
         match session.transact(|_| Ok(())) {
             Ok(done) if done.stop => self.stop(Stop::Requested),
             // The next batch finds out what changed.
-            Ok(_) | Err(WriteError::SchemaChanged) => {}
-            Err(error) => return Err(error.into()),
+            Ok(_) | Err(RunError::SchemaChanged) => {}
+            Err(error) => return Err(error),
         }
         Ok(())
     }
@@ -409,11 +411,7 @@ impl<'a> Pace<'a> {
     ///
     /// # Errors
     /// [`RunError::Stopped`] if the job is to end.
-    pub(super) fn idle(
-        &mut self,
-        session: &mut Session<'_>,
-        time: Duration,
-    ) -> Result<(), RunError> {
+    pub(super) fn idle(&mut self, session: &mut Session<'_>, time: Duration) -> Result<()> {
         let mut left = time;
         while left > Duration::ZERO {
             let slice = left.min(SLICE);

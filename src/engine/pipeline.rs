@@ -16,13 +16,13 @@ use crossbeam::channel::bounded;
 use parking_lot::{Mutex, RwLock};
 use rusqlite::Connection;
 
-use super::RunError;
 use super::job::Job;
 use super::ordered::{Ordered, hand_out_ranges, ordered};
 use super::proof::{Findings, Look, Task, reader};
 use super::wal::checkpointer;
 use super::writer::Writer;
 use crate::db::{DbError, Table};
+use crate::error::{Result, RunError};
 use crate::layout::{Strategy, Subject};
 use crate::scan::derive;
 use crate::split::{Position, Range, Splitter};
@@ -77,7 +77,7 @@ impl Pipeline<'_> {
         &self,
         job: &mut Job<'_>,
         change: &mut ChangeRow,
-    ) -> Result<Option<Findings>, RunError> {
+    ) -> Result<Option<Findings>> {
         let (db, gate) = (&job.db.clone(), &*Arc::clone(&job.pace.gate));
         let (subject, findings) = (self.subject, Mutex::new(Findings::default()));
         let shared = &Shared {
@@ -137,7 +137,7 @@ impl Pipeline<'_> {
         shared: &'s Shared<'s>,
         grain: u64,
         readers: usize,
-    ) -> Result<Ordered<Input>, RunError> {
+    ) -> Result<Ordered<Input>> {
         let start = self.start.clone();
         let cut = move |hand_out: &mut dyn FnMut(Range) -> bool| {
             let (conn, table) = (reader(shared.db)?, shared.subject.table());
@@ -177,7 +177,7 @@ impl Pipeline<'_> {
 fn joined<E: Into<RunError>>(
     result: std::thread::Result<Result<(), E>>,
     doing: &'static str,
-) -> Result<(), RunError> {
+) -> Result<()> {
     match result {
         Ok(done) => done.map_err(Into::into),
         Err(_) => Err(RunError::Panicked { doing }),

@@ -8,22 +8,21 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 use parking_lot::{Mutex, RwLock};
 
-use super::RunError;
 use super::drain::drain_all;
 use super::job::Job;
 use super::ordered::hand_out_ranges;
 use super::rest::prove_rest;
 use super::watch::Watch;
 use crate::db::{self, Access, DbError, Doing, Sql};
-use crate::layout::crsqlite;
+use crate::error::{Result, RunError};
 use crate::layout::keys::side_keys;
 use crate::layout::or_set::SetSql;
-use crate::layout::{FillSql, Subject, Target};
+use crate::layout::{FillSql, Subject, Target, crsqlite};
 use crate::monitor::{Quiet, Stage};
 use crate::split::{Pick, Position, Range, Splitter};
 use crate::threads;
-use crate::verify::{Checked, LeafSet, Prover, RangeProof, RowFacts, VerifyError};
-use crate::write::{Prepared, WriteError};
+use crate::verify::{Checked, LeafSet, Prover, RangeProof, RowFacts};
+use crate::write::Prepared;
 
 /// Rows of one range to prove.
 pub(super) const RANGE_ROWS: u64 = 8192;
@@ -105,7 +104,7 @@ impl Look<'_> {
         self,
         threads: usize,
         cut: &(dyn Fn(SendTask<'_>) -> Result<(), DbError> + Sync),
-    ) -> Result<Findings, RunError> {
+    ) -> Result<Findings> {
         let findings = Mutex::new(Findings::default());
         let (send, tasks) = bounded::<Task>(QUEUE);
         std::thread::scope(|scope| {
@@ -126,11 +125,7 @@ impl Look<'_> {
     }
 
     /// Proves ranges until the channel ends. Any number of threads may do this at once.
-    pub(super) fn work(
-        self,
-        tasks: &Receiver<Task>,
-        findings: &Mutex<Findings>,
-    ) -> Result<(), VerifyError> {
+    pub(super) fn work(self, tasks: &Receiver<Task>, findings: &Mutex<Findings>) -> Result<()> {
         let mut conn = reader(self.db)?;
         if let Some(watch) = self.watch {
             watch.guard(&mut conn)?;
@@ -192,7 +187,7 @@ pub(super) fn split_all(
 
 /// Proves every row of a table, with as many threads as the job may use; again if its rows may have been renumbered
 /// meanwhile. Ends early if the operator says so.
-pub(super) fn prove_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findings, RunError> {
+pub(super) fn prove_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findings> {
     let subject = &ready.subject;
     for _ in 0..ROUNDS {
         // Whoever is touched from now on is looked at again.
@@ -208,7 +203,7 @@ pub(super) fn prove_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Finding
         }
         job.look_again(subject)?;
     }
-    Err(WriteError::SchemaChanged.into())
+    Err(RunError::SchemaChanged)
 }
 
 /// Proves the ranges that `cut` sends on other threads, which end early if the job is to end.
@@ -216,7 +211,7 @@ pub(super) fn prove_heard(
     job: &mut Job<'_>,
     subject: &Subject,
     cut: impl Fn(&Look<'_>, SendTask<'_>) -> Result<(), DbError> + Sync + std::marker::Send,
-) -> Result<Findings, RunError> {
+) -> Result<Findings> {
     let (db, threads, gate) = (job.db.clone(), job.threads(), Arc::clone(&job.pace.gate));
     heard(job, &Arc::default(), &mut |_| Ok(()), |watch| {
         let look = Look { db: &db, subject, gate: &gate, detail: None, watch: Some(watch) };
@@ -225,7 +220,7 @@ pub(super) fn prove_heard(
 }
 
 /// What a job does now and then while it waits.
-type Meanwhile<'m> = &'m mut dyn FnMut(&mut Job<'_>) -> Result<(), RunError>;
+type Meanwhile<'m> = &'m mut dyn FnMut(&mut Job<'_>) -> Result<()>;
 
 /// Has `work` done on another thread, which ends early if the job is to end: `leave` is set then. Meanwhile the job
 /// looks after its lease.
@@ -233,8 +228,8 @@ pub(super) fn heard<T: std::marker::Send>(
     job: &mut Job<'_>,
     leave: &Arc<AtomicBool>,
     meanwhile: Meanwhile<'_>,
-    work: impl FnOnce(&Watch<'_>) -> Result<T, RunError> + std::marker::Send,
-) -> Result<T, RunError> {
+    work: impl FnOnce(&Watch<'_>) -> Result<T> + std::marker::Send,
+) -> Result<T> {
     if let Some(stop) = job.pace.asked_to_stop() {
         return Err(RunError::Stopped(stop));
     }
@@ -259,7 +254,7 @@ fn hear(
     watch: &Watch<'_>,
     ended: &Receiver<()>,
     meanwhile: Meanwhile<'_>,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let mut shown = 0;
     loop {
         let is_over = ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Disconnected);
@@ -279,14 +274,14 @@ pub(super) fn complete(
     job: &mut Job<'_>,
     ready: &mut Prepared,
     mut findings: Findings,
-) -> Result<Findings, RunError> {
+) -> Result<Findings> {
     let derives = ready.subject.is_followed();
     for _ in 0..ROUNDS {
         if derives {
             for (range, _) in findings.ranges.iter().filter(|(_, proof)| proof.unproven > 0) {
                 match note(job, &ready.subject, range) {
                     // The ranges may hold other rows now: the next round finds what is missing.
-                    Err(WriteError::SchemaChanged) => {
+                    Err(RunError::SchemaChanged) => {
                         job.look_again(&ready.subject)?;
                         break;
                     }
@@ -312,7 +307,7 @@ pub(super) fn complete(
 }
 
 /// Notes what is wrong in a range, so that the drain derives it.
-fn note(job: &mut Job<'_>, subject: &Subject, range: &Range) -> Result<(), WriteError> {
+fn note(job: &mut Job<'_>, subject: &Subject, range: &Range) -> Result<()> {
     let done = job.session.transact(|conn| {
         let insert = |sql: &str| {
             let what = "note rows that verification found missing";
@@ -337,7 +332,7 @@ fn note(job: &mut Job<'_>, subject: &Subject, range: &Range) -> Result<(), Write
 }
 
 /// Notes the rows whose value the table has refused: it may take it now.
-pub(super) fn try_refused(job: &mut Job<'_>, target: &Target) -> Result<(), RunError> {
+pub(super) fn try_refused(job: &mut Job<'_>, target: &Target) -> Result<()> {
     if !target.skip_errors || !target.strategy.writes_cells() {
         return Ok(());
     }

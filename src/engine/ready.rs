@@ -6,9 +6,10 @@ use super::drain::{drain_all, drain_batch};
 use super::index::{self, IndexProof};
 use super::job::Job;
 use super::proof::{Findings, complete, prove_table};
-use super::{RunError, marks, seed};
+use super::{marks, seed};
 use crate::db::{DbError, Doing};
 use crate::epoch::{EpochSet, end_epoch};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::ViewStage;
 use crate::layout::{Subject, note_schema_drop, side_drop};
 use crate::migration::Migration;
@@ -16,8 +17,8 @@ use crate::plan::{Found, ResolvedChange};
 use crate::state::{ChangeRow, Phase};
 use crate::verify::RangeDigest;
 use crate::write::{
-    Drained, Drainer, Prepared, PreparedIndex, Session, Then, WriteError, any_dirty, prepare,
-    prepare_set, replace_view, rows_dirty,
+    Drained, Drainer, Prepared, PreparedIndex, Session, Then, any_dirty, prepare, prepare_set,
+    replace_view, rows_dirty,
 };
 
 /// A change that is ready.
@@ -56,21 +57,21 @@ impl Proven {
 /// Prepares, looking again if the schema was changed meanwhile.
 pub(super) fn prepare_again<'a>(
     session: &mut Session<'a>,
-    mut prepare: impl FnMut(&mut Session<'a>) -> Result<Prepared, WriteError>,
-) -> Result<Prepared, WriteError> {
+    mut prepare: impl FnMut(&mut Session<'a>) -> Result<Prepared>,
+) -> Result<Prepared> {
     const TRIES: u32 = 10;
     for _ in 0..TRIES {
         match prepare(session) {
-            Err(WriteError::SchemaChanged) => session.accept_schema()?,
+            Err(RunError::SchemaChanged) => session.accept_schema()?,
             other => return other,
         }
     }
-    Err(WriteError::SchemaChanged)
+    Err(RunError::SchemaChanged)
 }
 
 impl Ready {
     /// Makes change number `index` ready.
-    pub(crate) fn prepare(job: &mut Job<'_>, index: usize) -> Result<Self, RunError> {
+    pub(crate) fn prepare(job: &mut Job<'_>, index: usize) -> Result<Self> {
         let id = job.id().to_owned();
         let mut ready = match job.resolved[index].clone() {
             ResolvedChange::Column(resolved) => prepare_again(&mut job.session, |session| {
@@ -128,7 +129,7 @@ impl Ready {
     }
 
     /// Drains what is noted; returns what is left.
-    pub(crate) fn drain_all(&mut self, job: &mut Job<'_>) -> Result<u64, RunError> {
+    pub(crate) fn drain_all(&mut self, job: &mut Job<'_>) -> Result<u64> {
         match self {
             Self::Values(ready) if ready.subject.is_followed() => {
                 // Triggers that were put back do not tell whose the cells are.
@@ -140,7 +141,7 @@ impl Ready {
     }
 
     /// Drains one batch.
-    pub(super) fn drain_batch(&mut self, job: &mut Job<'_>) -> Result<Drained, RunError> {
+    pub(super) fn drain_batch(&mut self, job: &mut Job<'_>) -> Result<Drained> {
         match self {
             Self::Values(ready) => drain_batch(job, ready, u64::MAX),
             Self::Index(_) => Ok(Drained::default()),
@@ -148,11 +149,7 @@ impl Ready {
     }
 
     /// Drains what is noted, proves the whole change and derives what is missing; `known` is what was proven before.
-    pub(super) fn prove(
-        &mut self,
-        job: &mut Job<'_>,
-        known: Option<Findings>,
-    ) -> Result<Proven, RunError> {
+    pub(super) fn prove(&mut self, job: &mut Job<'_>, known: Option<Findings>) -> Result<Proven> {
         if known.is_none() {
             self.drain_all(job)?;
         }
@@ -183,7 +180,7 @@ impl Ready {
         conn: &Connection,
         closing: &Closing<'_>,
         limit: u64,
-    ) -> Result<Option<ChangeRow>, WriteError> {
+    ) -> Result<Option<ChangeRow>> {
         let mut change = self.change().clone();
         match self {
             Self::Values(Prepared { subject, .. }) if subject.is_followed() => {

@@ -5,10 +5,10 @@ use std::ops::Bound;
 
 use rusqlite::Connection;
 
-use super::RunError;
 use super::job::Job;
 use super::proof::{Expected, Findings, prove_heard, prove_table, split_all};
 use crate::db::{Datum, DbError, Sql};
+use crate::error::Result;
 use crate::layout::{RangeSql, Subject};
 use crate::split::{Position, Range};
 use crate::verify::RangeProof;
@@ -91,11 +91,7 @@ impl Findings {
 /// Brings the proof of a table up to what it holds now. Ranges in which no row was derived again are not read but
 /// counted, which finds what a connection without triggers has inserted or deleted; if nobody has written at all,
 /// nothing is done.
-pub(super) fn prove_rest(
-    job: &mut Job<'_>,
-    ready: &Prepared,
-    found: Findings,
-) -> Result<Findings, RunError> {
+pub(super) fn prove_rest(job: &mut Job<'_>, ready: &Prepared, found: Findings) -> Result<Findings> {
     let subject = &ready.subject;
     let touched = job.touched.remove(&subject.n()).unwrap_or_default();
     let seen = job.session.data_version()?;

@@ -22,14 +22,14 @@ use rusqlite::Connection;
 use super::clear::{Cleared, keeps_values, take_back};
 use super::job::Job;
 use super::ready::prepare_again;
-use super::{RunError, apart};
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql, Table};
+use crate::error::{Result, RunError, apart};
 use crate::layout::{Subject, Target};
 use crate::migration::{Migration, OnFailure};
 use crate::plan::{Resolved, ResolvedChange, ResolvedSet};
 use crate::state::{self, ChangeRow, MigrationRow, Phase, ShippedRow};
-use crate::write::{WriteError, prepare, prepare_set};
+use crate::write::{prepare, prepare_set};
 
 /// Rows of a table whose column is dropped while others have the database open: about a tenth of a
 /// second of the write lock.
@@ -62,7 +62,7 @@ pub fn failure(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
 }
 
 /// Records the failure, takes back what it leaves behind, and returns what everybody is told.
-pub(super) fn fail(job: &mut Job<'_>, error: &WriteError) -> Result<RunError, RunError> {
+pub(super) fn fail(job: &mut Job<'_>, error: &RunError) -> Result<RunError> {
     let (id, message) = (job.id().to_owned(), error.to_string());
     job.session.transact_again(|conn| {
         state::event(conn, &id, FAILED, &message)?;
@@ -100,7 +100,7 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
 }
 
 /// Takes back what a failed migration leaves behind, as far as it may; again after a stop.
-pub(super) fn revert(job: &mut Job<'_>) -> Result<(), RunError> {
+pub(super) fn revert(job: &mut Job<'_>) -> Result<()> {
     for change in outstanding(job.session.conn(), job.migration)?.into_iter().rev() {
         let index = usize::try_from(change.position).unwrap_or(usize::MAX);
         match job.resolved.get(index).cloned() {
@@ -113,7 +113,7 @@ pub(super) fn revert(job: &mut Job<'_>) -> Result<(), RunError> {
     Ok(())
 }
 
-fn revert_column(job: &mut Job<'_>, resolved: Resolved, index: usize) -> Result<(), RunError> {
+fn revert_column(job: &mut Job<'_>, resolved: Resolved, index: usize) -> Result<()> {
     let id = job.id().to_owned();
     let mut ready = prepare(&mut job.session, resolved, &id, index)?;
     if ready.change.phase != Phase::RolledBack {
@@ -130,7 +130,7 @@ fn revert_set(
     resolved: &ResolvedSet,
     index: usize,
     change: &ChangeRow,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let (id, mut cleared) = (job.id().to_owned(), Cleared::default());
     // One that is rolled back has nothing left to be made ready.
     if change.phase != Phase::RolledBack {
@@ -170,7 +170,7 @@ fn exists(conn: &Connection, table: &str) -> Result<bool, DbError> {
 }
 
 /// Drops the column where that is right, and forgets the change.
-fn finish(job: &mut Job<'_>, target: &Target, change: &ChangeRow) -> Result<(), RunError> {
+fn finish(job: &mut Job<'_>, target: &Target, change: &ChangeRow) -> Result<()> {
     let id = job.id().to_owned();
     let alone = !job.pace.has_neighbour();
     job.session.transact_again(|conn| {

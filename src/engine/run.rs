@@ -14,13 +14,14 @@ use super::fill::fill;
 use super::job::{Job, Purpose};
 use super::proof::{Findings, try_refused};
 use super::ready::{Proven, Ready};
-use super::ship::Ship;
+use super::ship::{self, Ship};
 use super::{
-    ChangeReport, Destination, IndexReport, Outcome, RunError, RunOptions, RunReport, Stop, apart,
-    close, fed, index, revert, seed, ship,
+    ChangeReport, Destination, IndexReport, Outcome, RunOptions, RunReport, close, fed, index,
+    revert, seed,
 };
 use crate::db::DbError;
 use crate::epoch::{Follower, pending_of};
+use crate::error::{Result, RunError, Stop, apart};
 use crate::layout::Subject;
 use crate::layout::crsqlite::Publisher;
 use crate::migration::Migration;
@@ -28,7 +29,7 @@ use crate::monitor::Monitor;
 use crate::plan::{ResolvedChange, record_bytes};
 use crate::state::{self, ChangeRow, Counters, MigrationRow, Phase, ShippedRow};
 use crate::throttle::{Clock, SystemClock};
-use crate::write::{Prepared, WriteError, rows_dirty};
+use crate::write::{Prepared, rows_dirty};
 
 /// Runs a migration as the one who has its lease: fills, proves, and leaves it open or closed.
 pub(super) fn run_alone(
@@ -38,7 +39,7 @@ pub(super) fn run_alone(
     options: &RunOptions,
     clock: &dyn Clock,
     monitor: &dyn Monitor,
-) -> Result<RunReport, RunError> {
+) -> Result<RunReport> {
     let claim = (Purpose::Derive, claiming);
     let mut job = Job::begin_as(claim, db, migration, options, clock, monitor)?;
     let result = Run::new(&mut job).run();
@@ -60,7 +61,7 @@ pub fn run_with_deltas(
     destination: Destination,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<RunReport, RunError> {
+) -> Result<RunReport> {
     let clock = SystemClock::new();
     let open = |conn: &Connection, resolved: &[ResolvedChange]| {
         ship::open((db, conn), migration, resolved, destination, options, monitor)
@@ -75,19 +76,19 @@ pub fn run_with_deltas(
 }
 
 /// Ends a job, whatever came of it.
-fn conclude(mut job: Job<'_>, result: Result<RunReport, RunError>) -> Result<RunReport, RunError> {
+fn conclude(mut job: Job<'_>, result: Result<RunReport>) -> Result<RunReport> {
     let result = match result {
-        Err(RunError::Write(
-            error @ (WriteError::Row { .. }
-            | WriteError::TakenBack { .. }
-            | WriteError::Set(_)
-            | WriteError::Index { .. }),
-        )) => Err(revert::fail(&mut job, &error).unwrap_or_else(|error| error)),
+        Err(
+            error @ (RunError::Row { .. }
+            | RunError::TakenBack { .. }
+            | RunError::Malformed { .. }
+            | RunError::Index { .. }),
+        ) => Err(revert::fail(&mut job, &error).unwrap_or_else(|error| error)),
         other => other,
     };
     let ended = match &result {
         // Somebody else has the lease now: nothing of it is ours to give back.
-        Err(RunError::Write(WriteError::Replaced)) => Ok(()),
+        Err(RunError::Replaced) => Ok(()),
         _ => job.end(),
     };
     let mut report = result?;
@@ -144,7 +145,7 @@ pub(super) fn over_budget(job: &Job<'_>, counters: &Counters) -> Option<String> 
 
 /// Refuses what cannot be run from this phase. One that is closed can where a chain of deltas is
 /// still to be completed (`feeds`).
-pub(super) fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<(), RunError> {
+pub(super) fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> {
     match phase {
         Some(Phase::RollingBack | Phase::RolledBack) => Err(rolled_back(id)),
         Some(Phase::Closed) if !feeds => Err(RunError::refused(
@@ -234,7 +235,7 @@ impl<'r, 'a> Run<'r, 'a> {
         Self { job, report, proven: Vec::new(), ship: None }
     }
 
-    fn run(mut self) -> Result<RunReport, RunError> {
+    fn run(mut self) -> Result<RunReport> {
         if self.check_phase()? == Some(Phase::Closed) {
             let changes = ChangeRow::of(self.job.session.conn(), self.job.id())?;
             self.report.rows_total = changes.iter().map(|change| change.rows_total).sum();
@@ -257,7 +258,7 @@ impl<'r, 'a> Run<'r, 'a> {
     }
 
     /// Does each change, then what follows.
-    fn work(&mut self, order: &[usize], prepared: &mut Vec<Ready>) -> Result<(), RunError> {
+    fn work(&mut self, order: &[usize], prepared: &mut Vec<Ready>) -> Result<()> {
         for &index in order {
             self.change(index, prepared)?;
         }
@@ -266,7 +267,7 @@ impl<'r, 'a> Run<'r, 'a> {
     }
 
     /// What is left to do once every change is proven.
-    fn after_proof(&mut self, prepared: &mut [Ready]) -> Result<(), RunError> {
+    fn after_proof(&mut self, prepared: &mut [Ready]) -> Result<()> {
         let mut follower = Follower::new(self.job)?;
         self.settle(&mut follower)?;
         let shipped = self.ship.as_mut().map_or(Ok(()), |ship| ship.all(self.job, prepared));
@@ -286,14 +287,14 @@ impl<'r, 'a> Run<'r, 'a> {
     }
 
     /// The migration is closed, and its chain lacks what was derived last.
-    fn complete_chain(&mut self) -> Result<(), RunError> {
+    fn complete_chain(&mut self) -> Result<()> {
         let Some(ship) = &mut self.ship else { return Ok(()) };
         ship.all(self.job, &mut [])?;
         ship.finish(self.job)
     }
 
     /// Refuses what cannot be run; begins anew what is to be tried again.
-    fn check_phase(&mut self) -> Result<Option<Phase>, RunError> {
+    fn check_phase(&mut self) -> Result<Option<Phase>> {
         let id = self.job.id().to_owned();
         let row = MigrationRow::read(self.job.session.conn(), &id)?;
         let phase = row.as_ref().map(|row| row.phase);
@@ -315,7 +316,7 @@ impl<'r, 'a> Run<'r, 'a> {
     }
 
     /// One change from where it stands to its proof.
-    fn change(&mut self, index: usize, prepared: &mut Vec<Ready>) -> Result<(), RunError> {
+    fn change(&mut self, index: usize, prepared: &mut Vec<Ready>) -> Result<()> {
         let began = Instant::now();
         let mut ready = Ready::prepare(self.job, index)?;
         let change = ready.change();
@@ -346,22 +347,14 @@ impl<'r, 'a> Run<'r, 'a> {
         result
     }
 
-    fn fill_and_prove(
-        &mut self,
-        ready: &mut Ready,
-        report: &mut ChangeReport,
-    ) -> Result<(), RunError> {
+    fn fill_and_prove(&mut self, ready: &mut Ready, report: &mut ChangeReport) -> Result<()> {
         let findings = self.fill(ready, report)?;
         let proven = ready.prove(self.job, findings)?;
         self.record_proof(ready, proven, report)
     }
 
     /// Fills what is not filled yet; returns what was proven on the way.
-    fn fill(
-        &mut self,
-        ready: &mut Ready,
-        report: &mut ChangeReport,
-    ) -> Result<Option<Findings>, RunError> {
+    fn fill(&mut self, ready: &mut Ready, report: &mut ChangeReport) -> Result<Option<Findings>> {
         let ready = match ready {
             Ready::Values(ready) => ready,
             Ready::Index(ready) => {
@@ -380,7 +373,7 @@ impl<'r, 'a> Run<'r, 'a> {
         Ok(None)
     }
 
-    fn finish(mut self, prepared: &[Ready], stop: Option<Stop>) -> Result<RunReport, RunError> {
+    fn finish(mut self, prepared: &[Ready], stop: Option<Stop>) -> Result<RunReport> {
         let conn = self.job.session.conn();
         self.report.phase = MigrationRow::read(conn, self.job.id())?
             .map_or_else(String::new, |row| row.phase.to_string());
@@ -409,7 +402,7 @@ impl<'r, 'a> Run<'r, 'a> {
     }
 
     /// The bytes of the records that this migration's publisher has published from here.
-    fn wire_bytes(&self, prepared: &[Ready]) -> Result<u64, RunError> {
+    fn wire_bytes(&self, prepared: &[Ready]) -> Result<u64> {
         let conn = self.job.session.conn();
         let publishers = Publisher::ordinals(conn, self.job.id())?;
         let mut bytes = 0;

@@ -1,14 +1,14 @@
 //! Reading whose cells are users' already, before the first cell is filled.
 
-use super::RunError;
 use super::job::Job;
 use super::proof::reader;
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::CrTable;
 use crate::layout::{Subject, Target};
 use crate::monitor::Stage;
 use crate::split::Splitter;
 use crate::state::ChangeRow;
-use crate::write::{Drainer, Prepared, Seeder, Then, WriteError};
+use crate::write::{Drainer, Prepared, Seeder, Then};
 
 /// Notes that one transaction settles, at most.
 const NOTES: u64 = 500;
@@ -17,7 +17,7 @@ const RANGE_ROWS: u64 = 2000;
 
 /// Seeds the users' keys of a column, unless that has been done. Begins again after a stop, which does no harm: a key is
 /// noted once. A set needs none: whose an add is can be told from the add.
-pub(super) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunError> {
+pub(super) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     let Subject::Column(target) = &*subject else { return Ok(()) };
     if change.seeded {
@@ -31,7 +31,7 @@ pub(super) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunErr
         };
         match result {
             // Rows may have been renumbered: begin again.
-            Err(RunError::Write(WriteError::SchemaChanged)) => job.look_again(subject)?,
+            Err(RunError::SchemaChanged) => job.look_again(subject)?,
             other => break other?,
         };
     }
@@ -41,12 +41,7 @@ pub(super) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<(), RunErr
 /// Ends the seeding. In a plain table the notes made meanwhile are settled first, the last of them
 /// in the transaction that ends it: from then on each is read as a change to what was seeded. If
 /// cells of ours hold values already (`again`), each was from the beginning.
-fn settle(
-    job: &mut Job<'_>,
-    target: &Target,
-    change: &mut ChangeRow,
-    again: bool,
-) -> Result<(), RunError> {
+fn settle(job: &mut Job<'_>, target: &Target, change: &mut ChangeRow, again: bool) -> Result<()> {
     let mut seeded = change.clone();
     seeded.seeded = true;
     let drainer = Drainer::of_cells(target, job.migration.id.as_str(), Then::Derive);
@@ -72,7 +67,7 @@ fn seed_rows(
     target: &Target,
     seeder: &Seeder<'_>,
     change: &ChangeRow,
-) -> Result<(), RunError> {
+) -> Result<()> {
     job.pace.stage(Stage::Scanning, 0, change.rows_total);
     let conn = reader(&job.db)?;
     let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
@@ -93,7 +88,7 @@ fn seed_clock(
     seeder: &Seeder<'_>,
     cr: &CrTable,
     change: &mut ChangeRow,
-) -> Result<(), RunError> {
+) -> Result<()> {
     const SLICE_KEYS: i64 = 4000;
     let conn = reader(&job.db)?;
     let end = seeder.clock_end(&conn, cr)?;

@@ -13,9 +13,10 @@ use std::path::Path;
 use rusqlite::{Connection, TransactionBehavior};
 use serde::Serialize;
 
+use super::RunOptions;
 use super::proof::reader;
-use super::{RunError, RunOptions};
 use crate::db::{self, DbError, Doing, Sql, has_table};
+use crate::error::{Result, RunError};
 use crate::lease::this_host;
 use crate::migration::Migration;
 use crate::monitor::Monitor;
@@ -77,7 +78,7 @@ pub fn ask(
     db: &Path,
     migration: &str,
     change: impl FnOnce(&mut Settings, &str),
-) -> Result<Settings, RunError> {
+) -> Result<Settings> {
     let what = "ask for other limits";
     let mut conn = connect(db, None)?;
     let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
@@ -116,7 +117,7 @@ pub(crate) fn asker(conn: &Connection) -> Result<(String, String), DbError> {
 ///
 /// # Errors
 /// [`RunError`], if the database cannot be read.
-pub fn asked(db: &Path, migration: &str) -> Result<Settings, RunError> {
+pub fn asked(db: &Path, migration: &str) -> Result<Settings> {
     Ok(Settings::read(&reader(db)?, migration)?)
 }
 
@@ -127,7 +128,7 @@ pub(super) fn begin(
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<Tuning, RunError> {
+) -> Result<Tuning> {
     let id = migration.id.as_str();
     let mut settings = Settings::read(conn, id)?;
     let left = settings.flags.clone();

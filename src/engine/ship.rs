@@ -18,9 +18,10 @@ use super::proof::{heard, reader};
 use super::ready::Ready;
 use super::run::{check_may_run, pending};
 use super::watch::Watch;
-use super::{Destination, RunError, RunOptions, RunReport, Stop, apart, epoch, shapes};
+use super::{Destination, RunOptions, RunReport, epoch, shapes};
 use crate::db::{DbError, Doing, hex};
 use crate::delta::{ChainHeader, ChainWriter, DeltaError, Scope};
+use crate::error::{Result, RunError, Stop, apart};
 use crate::layout::{Strategy, Subject, reship_schema, side_drop};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Quiet, Stage};
@@ -60,7 +61,7 @@ pub(super) fn open<'s>(
     destination: Destination,
     options: &RunOptions,
     monitor: &'s dyn Monitor,
-) -> Result<Ship<'s>, RunError> {
+) -> Result<Ship<'s>> {
     let id = migration.id.as_str();
     let exists = state::exists(conn)?;
     let known = if exists { ChangeRow::of(conn, id)? } else { Vec::new() };
@@ -82,7 +83,7 @@ pub(super) fn open<'s>(
                 (Subject::OrSet(Box::new(set.target.clone())), Strategy::Derive)
             }
             ResolvedChange::Index(_) | ResolvedChange::Gone => {
-                return Err(no_values(migration, index).into());
+                return Err(no_values(migration, index));
             }
         };
         strategies.push(strategy);
@@ -121,7 +122,7 @@ fn check_chain(
     header: &ChainHeader,
     writer: &ChainWriter,
     row: Option<&ShippedRow>,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let (id, dir) = (header.migration.as_str(), writer.place());
     let checkpoint = |change: usize| writer.checkpoint(change).unwrap_or_default();
     let is_ours = |row: &&ShippedRow| {
@@ -167,11 +168,7 @@ fn check_chain(
 impl Ship<'_> {
     /// Exports every row that the chain lacks, then what is derived again meanwhile; drains what others note
     /// of the changes that are `followed`.
-    pub(super) fn all(
-        &mut self,
-        job: &mut Job<'_>,
-        followed: &mut [Ready],
-    ) -> Result<(), RunError> {
+    pub(super) fn all(&mut self, job: &mut Job<'_>, followed: &mut [Ready]) -> Result<()> {
         if !self.is_ending {
             let phase = MigrationRow::read(job.session.conn(), job.id())?.map(|row| row.phase);
             let phase = phase.unwrap_or(Phase::Following);
@@ -201,7 +198,7 @@ impl Ship<'_> {
     }
 
     /// Has the database know of the chain from the beginning: one that is never completed is told of.
-    pub(super) fn begin(&self, job: &mut Job<'_>) -> Result<(), RunError> {
+    pub(super) fn begin(&self, job: &mut Job<'_>) -> Result<()> {
         if self.row.is_none() {
             let row = self.new_row(job);
             job.session.transact_again(|conn| Ok(row.save(conn)?))?;
@@ -221,7 +218,7 @@ impl Ship<'_> {
     }
 
     /// From now on every drain remembers what is to be exported again.
-    fn remember(&mut self, job: &mut Job<'_>) -> Result<(), RunError> {
+    fn remember(&mut self, job: &mut Job<'_>) -> Result<()> {
         let (is_new, row) = (self.row.is_none(), self.new_row(job));
         let shipped = self.sources.iter().filter(|source| source.ownership.is_some());
         let changes: Vec<_> = shipped.map(|s| (s.subject.n(), s.subject.table())).collect();
@@ -238,7 +235,7 @@ impl Ship<'_> {
     }
 
     /// Exports the present values of what was derived again, and forgets it.
-    pub(super) fn again(&mut self, job: &mut Job<'_>) -> Result<(), RunError> {
+    pub(super) fn again(&mut self, job: &mut Job<'_>) -> Result<()> {
         for change in 0..self.sources.len() {
             let source = &self.sources[change];
             if source.ownership.is_none() {
@@ -268,7 +265,7 @@ impl Ship<'_> {
     }
 
     /// Ends the chain, which the database forgets then.
-    pub(super) fn finish(&mut self, job: &mut Job<'_>) -> Result<(), RunError> {
+    pub(super) fn finish(&mut self, job: &mut Job<'_>) -> Result<()> {
         self.write_manifest(job)?;
         let (id, place) = (job.id().to_owned(), self.place.clone());
         let numbers: Vec<i64> = self.sources.iter().map(|source| source.subject.n()).collect();
@@ -279,7 +276,7 @@ impl Ship<'_> {
         Ok(())
     }
 
-    fn write_manifest(&mut self, job: &mut Job<'_>) -> Result<(), RunError> {
+    fn write_manifest(&mut self, job: &mut Job<'_>) -> Result<()> {
         let conn = job.session.conn();
         let mut facts = vec![("rows_dirty", pending(conn, job.id())?.to_string())];
         facts.extend(epoch::fact(conn, job.migration)?);
@@ -290,7 +287,7 @@ impl Ship<'_> {
 
     /// A run that follows was stopped: its chain is made whole, if that takes a short while only. The
     /// database goes on remembering, so that the next run continues it.
-    pub(super) fn end_followed(&mut self, job: &mut Job<'_>) -> Result<(), RunError> {
+    pub(super) fn end_followed(&mut self, job: &mut Job<'_>) -> Result<()> {
         self.is_ending = true;
         self.leave.store(false, Ordering::Relaxed);
         let leave = Arc::clone(&self.leave);
@@ -308,8 +305,8 @@ impl Ship<'_> {
         &mut self,
         job: &mut Job<'_>,
         followed: &mut [Ready],
-        work: impl FnOnce(&mut Chain<'_>, &[Source], &Watch<'_>) -> Result<T, RunError> + Send,
-    ) -> Result<T, RunError> {
+        work: impl FnOnce(&mut Chain<'_>, &[Source], &Watch<'_>) -> Result<T> + Send,
+    ) -> Result<T> {
         let Self { chain, sources, leave, .. } = self;
         if !self.is_ending {
             let mut drain = |job: &mut Job<'_>| {
@@ -352,7 +349,7 @@ pub(super) fn drop_chain(
 }
 
 /// Forgets the chain of a stream, which nobody can continue.
-pub(super) fn forget_stream(job: &mut Job<'_>) -> Result<(), RunError> {
+pub(super) fn forget_stream(job: &mut Job<'_>) -> Result<()> {
     let (id, conn) = (job.id().to_owned(), job.session.conn());
     if ShippedRow::read(conn, &id)?.is_none_or(|row| row.place != STREAM) {
         return Ok(());

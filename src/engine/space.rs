@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use super::RunError;
+use crate::error::{Result, RunError};
 use crate::migration::Migration;
-use crate::plan::{PlanError, ResolvedChange, predicted_growth};
+use crate::plan::{ResolvedChange, predicted_growth};
 use crate::throttle::Tuning;
 
 /// Checks the free space of the database's file system against what the changes will need: the
@@ -15,7 +15,7 @@ pub(super) fn check(
     migration: &Migration,
     resolved: &[ResolvedChange],
     tuning: &Tuning,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let writes = |change: &ResolvedChange| {
         change.column().is_none_or(|change| change.target.strategy.writes_cells())
     };
@@ -36,10 +36,9 @@ pub(super) fn check(
     if free >= need {
         return Ok(());
     }
-    Err(PlanError::refused(
+    Err(RunError::unfit(
         db.display().to_string(),
         format!("the file will need about {need} bytes of disk (growth {growth}), {free} are free"),
         "free some space, or lower --wal-bytes-max",
-    )
-    .into())
+    ))
 }

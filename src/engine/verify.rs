@@ -9,8 +9,9 @@ use super::examine::Replica;
 use super::index::IndexProof;
 use super::proof::Findings;
 use super::watch::{LookOptions, Watch};
-use super::{Comparison, RunError, SetReport, marks};
+use super::{Comparison, SetReport, marks};
 use crate::db::make_durable;
+use crate::error::Result;
 use crate::layout::{IndexTarget, Subject};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Stage};
@@ -122,7 +123,7 @@ pub fn verify(
     migration: &Migration,
     options: &LookOptions,
     monitor: &dyn Monitor,
-) -> Result<VerifyReport, RunError> {
+) -> Result<VerifyReport> {
     let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
     let replica = Replica::open(db, migration, &watch)?;
     replica.must_derive()?;
@@ -135,7 +136,7 @@ pub(super) fn verify_fed(
     migration: &Migration,
     options: &LookOptions,
     monitor: &dyn Monitor,
-) -> Result<Option<VerifyReport>, RunError> {
+) -> Result<Option<VerifyReport>> {
     let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
     let replica = Replica::open(db, migration, &watch)?;
     if replica.cannot_derive.is_some() {
@@ -149,7 +150,7 @@ fn prove(
     migration: &Migration,
     options: &LookOptions,
     watch: &Watch<'_>,
-) -> Result<VerifyReport, RunError> {
+) -> Result<VerifyReport> {
     let began = Instant::now();
     let mut report = VerifyReport::new(migration);
     if replica.lost.iter().any(|name| marks::is_table(name)) {

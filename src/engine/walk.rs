@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 
 use self::ranges::groups;
 use self::unmatched::{Found, Side, Unmatched};
-use super::RunError;
 use super::difference::{DiffFile, Difference, RowVerdict, held};
 use super::examine::Replica;
 use super::proof::{Findings, reader};
 use crate::db::{Datum, DbError, to_json};
+use crate::error::Result;
 use crate::layout::Subject;
 use crate::split::{Position, Range};
 use crate::verify::{LeafSet, RowFacts, compare_leaves};
@@ -83,7 +83,7 @@ impl Differing<'_> {
 
 impl Walk<'_> {
     /// Finds the rows that differ.
-    pub(super) fn run(&self, diff: Option<&mut DiffFile>) -> Result<Walked, RunError> {
+    pub(super) fn run(&self, diff: Option<&mut DiffFile>) -> Result<Walked> {
         let subject = self.subject();
         let mut differing =
             Differing { subject, diff, in_flight: 0, diverged: 0, shown: Vec::new() };
@@ -101,7 +101,7 @@ impl Walk<'_> {
         &self.here.changes[self.index].subject
     }
 
-    fn by_ranges(&self, differing: &mut Differing<'_>) -> Result<(Proven, Proven), RunError> {
+    fn by_ranges(&self, differing: &mut Differing<'_>) -> Result<(Proven, Proven)> {
         let (here, there) = self.read_ranges()?;
         for group in groups(&here, &there, self.bytes_max) {
             let unmatched = self.unmatched(&|keep| self.rows_of_group(&group, keep))?;
@@ -112,7 +112,7 @@ impl Walk<'_> {
         Ok((proven(here), proven(there)))
     }
 
-    fn by_leaves(&self, differing: &mut Differing<'_>) -> Result<(Proven, Proven), RunError> {
+    fn by_leaves(&self, differing: &mut Differing<'_>) -> Result<(Proven, Proven)> {
         let (index, threads, leaves) = (self.index, self.threads, self.leaves());
         let (here, ours) = self.here.tree(index, threads, leaves)?;
         let (there, theirs) = self.there.tree(index, threads, leaves)?;
@@ -145,10 +145,7 @@ impl Walk<'_> {
     }
 
     /// The rows, of those that `read` hands on, that have no equal on the other side.
-    fn unmatched(
-        &self,
-        read: &dyn Fn(Keep<'_>) -> Result<(), RunError>,
-    ) -> Result<Unmatched, RunError> {
+    fn unmatched(&self, read: &dyn Fn(Keep<'_>) -> Result<()>) -> Result<Unmatched> {
         let unmatched = Mutex::new(Unmatched::new(self.bytes_max));
         let failed = Mutex::new(None);
         read(&|side, rows| {
@@ -163,7 +160,7 @@ impl Walk<'_> {
     }
 
     /// Looks up what each side holds.
-    fn show(&self, rows: Vec<(Vec<Datum>, RowVerdict)>) -> Result<Vec<Difference>, RunError> {
+    fn show(&self, rows: Vec<(Vec<Datum>, RowVerdict)>) -> Result<Vec<Difference>> {
         if rows.is_empty() {
             return Ok(Vec::new());
         }

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::RunError;
 use crate::db::{DbError, Doing};
+use crate::error::{Result, RunError};
 use crate::monitor::{Monitor, Progress, Stage};
 
 /// How often progress is shown at most.
@@ -97,7 +97,7 @@ impl<'w> Watch<'w> {
     }
 
     /// What came of some work; where the signal has come, that, whatever it was.
-    pub(super) fn unless_cancelled<T>(&self, result: Result<T, RunError>) -> Result<T, RunError> {
+    pub(super) fn unless_cancelled<T>(&self, result: Result<T>) -> Result<T> {
         if self.is_cancelled() {
             return Err(RunError::Interrupted { doing: self.doing });
         }

@@ -6,16 +6,17 @@ use std::sync::atomic::Ordering;
 
 use crossbeam::channel::Sender;
 
+use super::drain;
 use super::job::Job;
 use super::ordered::Ordered;
 use super::pipeline::{AHEAD, Mode, Pipeline, Shared};
 use super::proof::{Expected, Task};
-use super::{RunError, Stop, drain};
+use crate::error::{Result, RunError, Stop};
 use crate::layout::{Strategy, Subject};
 use crate::split::{Position, Range};
 use crate::state::ChangeRow;
 use crate::verify::Checked;
-use crate::write::{Filler, Input, WriteError, any_dirty};
+use crate::write::{Filler, Input, any_dirty};
 
 /// Batches of fewer rows are as large as they are because each of these weighs much.
 const FEW: u64 = 16;
@@ -51,7 +52,7 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes until the input ends. Dropping the writer ends the other stages.
-    pub(super) fn run(mut self, job: &mut Job<'_>) -> Result<(), RunError> {
+    pub(super) fn run(mut self, job: &mut Job<'_>) -> Result<()> {
         let mut filler = Filler::new(self.pipeline.subject, self.change.clone());
         let result = self.write_all(job, &mut filler);
         *self.change = filler.change;
@@ -72,7 +73,7 @@ impl<'w> Writer<'w> {
         matches!(self.pipeline.subject, Subject::Column(t) if t.strategy == Strategy::Replicate)
     }
 
-    fn write_all(&mut self, job: &mut Job<'_>, filler: &mut Filler<'_>) -> Result<(), RunError> {
+    fn write_all(&mut self, job: &mut Job<'_>, filler: &mut Filler<'_>) -> Result<()> {
         loop {
             let mut rows = job.pace.before_batch(&mut job.session)?;
             if self.replicates() {
@@ -87,7 +88,7 @@ impl<'w> Writer<'w> {
         }
     }
 
-    fn next(&mut self) -> Result<Option<Input>, RunError> {
+    fn next(&mut self) -> Result<Option<Input>> {
         if let Some(input) = self.waiting.pop() {
             return Ok(Some(input));
         }
@@ -99,7 +100,7 @@ impl<'w> Writer<'w> {
     }
 
     /// The next batch: ranges are joined until they have about `rows` rows.
-    fn gather(&mut self, rows: u64) -> Result<Option<Input>, RunError> {
+    fn gather(&mut self, rows: u64) -> Result<Option<Input>> {
         let mut joined = match self.next()? {
             Some(Input::Range(range)) => range,
             other => return Ok(other),
@@ -123,7 +124,7 @@ impl<'w> Writer<'w> {
         filler: &mut Filler<'_>,
         input: Input,
         rows: u64,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         let (mut input, rest) = if self.is_too_large(job, input.writes(), rows) {
             input.cut(job.session.conn(), self.pipeline.subject.table(), rows)?
         } else {
@@ -133,7 +134,7 @@ impl<'w> Writer<'w> {
             job.session.within(job.pace.share());
         }
         let done = match filler.write(&mut job.session, &input) {
-            Err(WriteError::TooMuch) => {
+            Err(RunError::TooMuch) => {
                 job.pace.was_too_much(input.writes());
                 if let Some(rest) = rest {
                     input.join(rest);
@@ -203,7 +204,7 @@ impl<'w> Writer<'w> {
     }
 
     /// Takes some of the keys that others have noted meanwhile.
-    fn drain(&mut self, job: &mut Job<'_>, filler: &mut Filler<'_>) -> Result<(), RunError> {
+    fn drain(&mut self, job: &mut Job<'_>, filler: &mut Filler<'_>) -> Result<()> {
         if !any_dirty(job.session.conn(), filler.change.n)? {
             return Ok(());
         }

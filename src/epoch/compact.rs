@@ -23,7 +23,8 @@ use super::{EpochSet, cells, parameters, same};
 use crate::db::output::{append, check_output};
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Sql, Table, to_json};
-use crate::engine::{Job, RunError, reader};
+use crate::engine::{Job, reader};
+use crate::error::{Result, RunError};
 use crate::layout::RangeSql;
 use crate::layout::crsqlite::CrTable;
 use crate::layout::or_set::OldForm;
@@ -53,7 +54,7 @@ pub(super) fn compact(
     sets: &[EpochSet],
     export: Option<&Path>,
     done: &mut Compaction,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let mut keeper = export.map(|path| Keeper::open(path, &job.db)).transpose()?;
     done.export = export.map(Path::to_owned);
     for set in sets {
@@ -198,7 +199,7 @@ fn remove(
     set: &EpochSet,
     keeper: &mut Option<Keeper>,
     done: &mut Compaction,
-) -> Result<u64, RunError> {
+) -> Result<u64> {
     let (what, before, conn) = ("remove the old form", done.rows_removed, reader(&job.db)?);
     let mut table = Table::read(&conn, set.old_table())?;
     table.walk_by_key();

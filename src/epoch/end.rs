@@ -16,13 +16,13 @@ use super::triggers::standing;
 use super::{EpochSet, is_left, pending_count, pending_of, sets_in};
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
-use crate::engine::{Job, RunError};
+use crate::engine::Job;
+use crate::error::{Result, RunError};
 use crate::layout::or_set::{OldForm, SetTarget};
 use crate::layout::standing::put_back;
 use crate::migration::Migration;
 use crate::plan::ResolvedChange;
 use crate::state::{Mode, ModeRow};
-use crate::write::WriteError;
 
 /// How a migration is to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub(crate) enum Ending {
 }
 
 /// Refuses to end a migration in a mode in which it may not.
-pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<(), RunError> {
+pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
     let id = job.id();
     let mode = ModeRow::read(job.session.conn(), id)?.mode;
     let back = if job.resolved.iter().any(|change| matches!(change, ResolvedChange::Gone)) {
@@ -72,7 +72,7 @@ pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<(), RunErro
 
 /// Does what has to be done before closed epochs end, and refuses what nobody could do afterwards.
 /// Nothing if none is closed.
-pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<(), RunError> {
+pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
     let id = job.id().to_owned();
     if ModeRow::read(job.session.conn(), &id)?.mode != Mode::CompactOld {
         return Ok(());
@@ -103,7 +103,7 @@ pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<(), RunError> {
 
 /// Ends the closed epoch of a set, inside the closing transaction. False if a write arrived since
 /// [`end_epochs`].
-pub(crate) fn end_epoch(conn: &Connection, set: &EpochSet) -> Result<bool, WriteError> {
+pub(crate) fn end_epoch(conn: &Connection, set: &EpochSet) -> Result<bool> {
     let is_settled = pending_count(conn, set.target.n)? == 0;
     if is_settled {
         set.leave(conn)?;
@@ -112,7 +112,7 @@ pub(crate) fn end_epoch(conn: &Connection, set: &EpochSet) -> Result<bool, Write
 }
 
 /// Puts back the triggers that refuse old writes after a closed epoch has ended, if they were lost.
-pub(crate) fn refuse_again(job: &mut Job<'_>) -> Result<(), RunError> {
+pub(crate) fn refuse_again(job: &mut Job<'_>) -> Result<()> {
     let sets = sets_in(job.session.conn(), job.migration)?;
     for set in sets.iter().filter(|set| !set.target.is_followed()) {
         let schema = set.kept_schema();
@@ -151,7 +151,7 @@ pub(crate) fn accept_again(conn: &Connection, migration: &str) -> Result<(), DbE
 }
 
 /// Refuses to forget a migration while there are old writes that nobody has looked at.
-pub(crate) fn refuse_pending(conn: &Connection, id: &str) -> Result<(), RunError> {
+pub(crate) fn refuse_pending(conn: &Connection, id: &str) -> Result<()> {
     match pending_of(conn, id)? {
         0 => Ok(()),
         pending => Err(RunError::refused(

@@ -30,7 +30,8 @@ use super::{check_has_sets, sets_in, site};
 use crate::cluster::Cluster;
 use crate::db::output::{NewFile, make_folder};
 use crate::db::{self, Datum, DbError, Doing};
-use crate::engine::{RunError, check_known, reader};
+use crate::engine::{check_known, reader};
+use crate::error::{Result, RunError};
 use crate::input;
 use crate::migration::Migration;
 use crate::state::{FleetRow, Mode, ModeRow};
@@ -358,7 +359,7 @@ pub fn acknowledge(
     migration: &Migration,
     asked: &AckOptions,
     cancel: &AtomicBool,
-) -> Result<AckReport, RunError> {
+) -> Result<AckReport> {
     check_has_sets(migration)?;
     check_known(db, migration)?;
     let id = migration.id.as_str();

@@ -18,13 +18,13 @@ use rusqlite::{Connection, params_from_iter};
 use super::{EpochSet, cells, parameters, same, side_table, visible_adds};
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Sql, rows_of};
-use crate::engine::{RunError, Stop, reader};
+use crate::engine::reader;
+use crate::error::{Result, RunError, Stop};
 use crate::layout::or_set::{ClosedObjects, SetSql};
-use crate::scan::or_set::{SetError, each_object, one_object};
+use crate::scan::or_set::{each_object, one_object};
 use crate::split::{Pick, Splitter};
 use crate::transform::dot::DotDeriver;
 use crate::transform::or_set::{Element, Elements};
-use crate::write::WriteError;
 
 /// Objects that are compared in one snapshot.
 const RANGE_OBJECTS: u64 = 4096;
@@ -127,7 +127,7 @@ impl<'s> Forms<'s> {
         key: &[Datum],
         elements: &Elements<'_>,
         found: &mut Agreement,
-    ) -> Result<(), SetError> {
+    ) -> Result<()> {
         let key_is = || params_from_iter(key);
         if let Some(left_out) = &self.left_out
             && conn.has("look for an object of the cohort", left_out, key_is())?
@@ -145,7 +145,7 @@ impl<'s> Forms<'s> {
     /// Compares the objects of at most `limit` notes again, and lists those that differ; returns
     /// how many notes are done. An object that is dirty stays noted. The caller holds a write
     /// transaction.
-    pub fn compare_touched(&self, conn: &Connection, limit: u64) -> Result<u64, WriteError> {
+    pub fn compare_touched(&self, conn: &Connection, limit: u64) -> Result<u64> {
         let (what, target) = ("compare changed objects", &self.set.target);
         let (touched, listed) = (self.set.side("touched"), self.set.side("disagree"));
         let (sides, values) = (target.side_keys(), parameters(target.table.key.len()));
@@ -198,7 +198,7 @@ pub(super) fn compare(
     sets: &[EpochSet],
     all: bool,
     cancel: &AtomicBool,
-) -> Result<Agreement, RunError> {
+) -> Result<Agreement> {
     let conn = reader(db)?;
     let mut found = Agreement::default();
     for set in sets {
@@ -210,8 +210,7 @@ pub(super) fn compare(
             }
             each_object(&conn, &set.target, &forms.sql, Pick::Range(&range), &mut |key, old| {
                 forms.object(&conn, key, &old.elements(), &mut found)
-            })
-            .map_err(WriteError::from)?;
+            })?;
         }
     }
     Ok(found)

@@ -13,7 +13,7 @@ use super::forms::{Agreement, compare};
 use super::old_writes::{NEW_ELEMENT, NOTHING_NEW, REMOVED_ELEMENT, pending_of};
 use crate::cluster::Cluster;
 use crate::db::{DbError, Sql, environment, hex};
-use crate::engine::RunError;
+use crate::error::Result;
 use crate::layout::crsqlite::Publisher;
 use crate::migration::Migration;
 use crate::state::{self, ChangeRow, ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
@@ -113,7 +113,7 @@ impl Facts {
         sets: &[EpochSet],
         all: bool,
         cancel: &AtomicBool,
-    ) -> Result<Self, RunError> {
+    ) -> Result<Self> {
         let id = migration.id.as_str();
         let agreement = compare(db, sets, all, cancel)?;
         let phase = MigrationRow::read(conn, id)?.map_or(Phase::Filling, |row| row.phase);

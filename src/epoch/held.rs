@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::old_writes::Decider;
 use super::sets_in;
 use crate::db::{self, Datum, Doing, from_json};
-use crate::engine::RunError;
+use crate::error::{Result, RunError};
 use crate::migration::{Migration, OldWrites};
 use crate::state::{self, MigrationRow, QuarantineRow, QuarantineSource, QuarantineStatus};
 use crate::write::connect;
@@ -54,7 +54,7 @@ pub enum HeldSettled {
 ///
 /// # Errors
 /// [`RunError`]; nothing was changed then.
-pub fn settle_held(db: &Path, id: i64, verdict: HeldVerdict) -> Result<HeldSettled, RunError> {
+pub fn settle_held(db: &Path, id: i64, verdict: HeldVerdict) -> Result<HeldSettled> {
     let what = "decide a write in quarantine";
     let mut conn = connect(db, None)?;
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(what)?;
@@ -83,7 +83,7 @@ pub fn settle_held(db: &Path, id: i64, verdict: HeldVerdict) -> Result<HeldSettl
 }
 
 /// Adds the new elements of a write, unless `translate` has done so.
-fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64, RunError> {
+fn publish(conn: &Connection, db: &Path, row: &QuarantineRow) -> Result<u64> {
     let datums = |array: &Value| -> Vec<Datum> {
         array.as_array().into_iter().flatten().filter_map(from_json).collect()
     };

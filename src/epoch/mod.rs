@@ -17,6 +17,15 @@ mod triggers;
 
 use rusqlite::{Connection, Row};
 
+use crate::db::quote::ident;
+use crate::db::{Datum, DbError, Table};
+use crate::error::{Result, RunError};
+use crate::layout::crsqlite::CrTable;
+use crate::layout::or_set::{OldForm, SetTarget};
+use crate::migration::{Change, Migration, OldWrites};
+use crate::plan::resolve_set;
+use crate::state::{ChangeRow, FleetRow, MigrationRow, ModeRow, Phase};
+
 pub use compact::Compaction;
 pub(crate) use compact::is_left;
 pub(crate) use end::{
@@ -33,15 +42,6 @@ pub(crate) use old_writes::{outcomes, pending_count, pending_of};
 pub(crate) use settle::Follower;
 pub use steps::{AdvanceOptions, AdvanceReport, BackReport, advance, roll_back_to};
 pub(crate) use triggers::{MERGING_TABLE, forget, note_unknown, standing};
-
-use crate::db::quote::ident;
-use crate::db::{Datum, DbError, Table};
-use crate::engine::RunError;
-use crate::layout::crsqlite::CrTable;
-use crate::layout::or_set::{OldForm, SetTarget};
-use crate::migration::{Change, Migration, OldWrites};
-use crate::plan::resolve_set;
-use crate::state::{ChangeRow, FleetRow, MigrationRow, ModeRow, Phase};
 
 /// How often something begins again because others wrote while it was read.
 const TRIES: u32 = 20;
@@ -130,7 +130,7 @@ pub(crate) fn upgrade(minimum_client: Option<&str>) -> String {
 }
 
 /// Refuses a migration without sets: modes are about them.
-pub(crate) fn check_has_sets(migration: &Migration) -> Result<(), RunError> {
+pub(crate) fn check_has_sets(migration: &Migration) -> Result<()> {
     if migration.changes.iter().any(|change| matches!(change, Change::OrSet(_))) {
         return Ok(());
     }
@@ -143,7 +143,7 @@ pub(crate) fn check_has_sets(migration: &Migration) -> Result<(), RunError> {
 
 /// The sets of a migration that was begun here. A replica that was fed by deltas follows no old form,
 /// so it has no mode.
-pub(crate) fn sets_in(conn: &Connection, migration: &Migration) -> Result<Vec<EpochSet>, RunError> {
+pub(crate) fn sets_in(conn: &Connection, migration: &Migration) -> Result<Vec<EpochSet>> {
     let id = migration.id.as_str();
     let phase = MigrationRow::read(conn, id)?.map(|row| row.phase);
     if matches!(phase, Some(Phase::Applying | Phase::Applied)) {

@@ -39,6 +39,7 @@ use super::triggers::{GONE, SHIPPED, WRITTEN};
 use super::{EpochSet, add_columns, parameters, same, side_table};
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Sql, encode, environment, has_table, rows_of, to_json};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::{CrTable, Publisher};
 use crate::layout::or_set::{OldForm, SetSql};
 use crate::migration::OldWrites;
@@ -47,7 +48,7 @@ use crate::split::Pick;
 use crate::state::{self, ChangeRow, QuarantineSource, Refusal};
 use crate::transform::dot::{Dot, DotDeriver};
 use crate::transform::or_set::{Element, Elements};
-use crate::write::{Reship, WriteError};
+use crate::write::Reship;
 
 /// The reasons of old writes, by what they brought.
 pub(super) const NEW_ELEMENT: &str = "new-element";
@@ -149,12 +150,7 @@ impl Take {
 
     /// Decides at most `limit` notes. The caller holds a write transaction, in which triggers do
     /// not fire. Ends before a note that would have to publish something that is only owed.
-    pub fn decide(
-        self,
-        conn: &Connection,
-        set: &EpochSet,
-        limit: u64,
-    ) -> Result<Settled, WriteError> {
+    pub fn decide(self, conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
         let (what, target) = ("decide an old write", &set.target);
         let notes = format!(
             "SELECT id, written, source, {} FROM {} ORDER BY id LIMIT ?1",
@@ -258,7 +254,7 @@ impl<'s> Decider<'s> {
     }
 
     /// Decides one note; returns how many new elements it brought.
-    fn one(&mut self, take: Take, note: &Note) -> Result<u64, WriteError> {
+    fn one(&mut self, take: Take, note: &Note) -> Result<u64> {
         let (conn, key) = (self.conn, &note.key);
         let mut dots = self.set.target.dots.clone();
         if note.why == SHIPPED {
@@ -270,7 +266,7 @@ impl<'s> Decider<'s> {
             return Ok(0);
         }
         let now = one_object(conn, &self.set.target, &self.sql, key, |elements| {
-            Ok::<_, WriteError>(elements.sound.iter().map(Element::to_datum).collect::<Vec<_>>())
+            Ok::<_, RunError>(elements.sound.iter().map(Element::to_datum).collect::<Vec<_>>())
         })?;
         let adds = adds(conn, &self.sql, Pick::One(key))?.into_iter().flat_map(|(_, adds)| adds);
         let adds: Vec<Datum> = adds.map(|(_, dot)| dot).collect();
@@ -357,12 +353,7 @@ impl<'s> Decider<'s> {
 
     /// Decides the elements of a write, counts it, and lists it in quarantine if somebody has to
     /// know of it.
-    fn written(
-        &mut self,
-        note: &Note,
-        adds: &[Datum],
-        dots: &mut DotDeriver,
-    ) -> Result<u64, WriteError> {
+    fn written(&mut self, note: &Note, adds: &[Datum], dots: &mut DotDeriver) -> Result<u64> {
         let (conn, set) = (self.conn, self.set);
         let elements = self.elements(note);
         dots.object(note.key.iter().map(Datum::as_ref));

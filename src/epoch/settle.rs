@@ -30,13 +30,13 @@ use super::{EpochSet, TRIES, cells, parameters, sets_in};
 use crate::cluster::agent_of;
 use crate::db::quote::list;
 use crate::db::{Datum, DbError, Sql, has_table, rows_of};
-use crate::engine::{Job, RunError, reader};
+use crate::engine::{Job, reader};
+use crate::error::Result;
 use crate::layout::RangeSql;
 use crate::migration::OldWrites;
 use crate::split::Splitter;
 use crate::state::{self, ClosedObjects, FleetRow, Mode, ModeRow};
 use crate::transform::cohort::bucket;
-use crate::write::WriteError;
 
 /// Notes of touched objects that one transaction takes.
 const COMPARED_MAX: u64 = 500;
@@ -48,7 +48,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// How often others are asked whether they refuse old writes too.
 const ASKS: Duration = Duration::from_secs(1);
 
-pub(super) fn event(job: &mut Job<'_>, kind: &str, detail: &str) -> Result<(), RunError> {
+pub(super) fn event(job: &mut Job<'_>, kind: &str, detail: &str) -> Result<()> {
     let id = job.id().to_owned();
     job.session.transact_again(|conn| Ok(state::event(conn, &id, kind, detail)?))?;
     Ok(())
@@ -63,7 +63,7 @@ pub(super) fn enter(
     is_compared: bool,
     why: &str,
     may: impl Fn(&Connection) -> Result<bool, DbError>,
-) -> Result<bool, RunError> {
+) -> Result<bool> {
     let id = job.id().to_owned();
     let entered = job.session.transact_again(|conn| {
         if !may(conn)? {
@@ -95,7 +95,7 @@ pub(super) fn settle(
     sets: &mut [EpochSet],
     again: bool,
     is_back: bool,
-) -> Result<Settled, RunError> {
+) -> Result<Settled> {
     let mut all = take(job, sets, Take::Shipped)?;
     agree(job, sets)?;
     if is_back && sets.iter().any(|set| set.mode.is_closing) {
@@ -147,7 +147,7 @@ pub(super) fn settle(
 }
 
 /// Takes the old writes that are noted now.
-fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<Settled, RunError> {
+fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<Settled> {
     // Each may publish a few records.
     let limit = (job.pace.tuning().records_per_transaction / 4).max(1);
     let mut all = Settled::default();
@@ -177,8 +177,8 @@ fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<Settled, Ru
 fn in_batches(
     job: &mut Job<'_>,
     mut left: u64,
-    take: impl Fn(&Connection) -> Result<Settled, WriteError>,
-) -> Result<Settled, RunError> {
+    take: impl Fn(&Connection) -> Result<Settled>,
+) -> Result<Settled> {
     let mut all = Settled::default();
     while left > 0 {
         job.pace.before_batch(&mut job.session)?;
@@ -194,7 +194,7 @@ fn in_batches(
 }
 
 /// Notes the objects whose set has to end because they were deleted before.
-fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<(), RunError> {
+fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
     let (what, target) = ("look for deleted objects", &set.target);
     let keys = job.session.conn().all(what, &deleted_with_set(set), [], cells)?;
     let insert = format!(
@@ -213,7 +213,7 @@ fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<(), RunError> {
 }
 
 /// Lets the objects of a share join the cohort; returns how many joined.
-pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<u64, RunError> {
+pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<u64> {
     let (what, reader) = ("close the epoch of objects", reader(&job.db)?);
     let mut joined = 0;
     for EpochSet { target, migration, .. } in sets {
@@ -246,7 +246,7 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
 }
 
 /// Finds out whether the epoch that this replica closes is closed everywhere, or was opened again.
-fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<(), RunError> {
+fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<()> {
     let (conn, id) = (job.session.conn(), job.id().to_owned());
     let mut row = ModeRow::read(conn, &id)?;
     let fleet = FleetRow::read(conn, &id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
@@ -293,12 +293,7 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<(), RunError> {
 
 /// Tells the others where this replica stands, with what it holds if that was just compared; without that
 /// nothing unless they have heard something else.
-pub(super) fn tell(
-    job: &Job<'_>,
-    fleet: &FleetRow,
-    row: ModeRow,
-    own: Option<Ack>,
-) -> Result<(), RunError> {
+pub(super) fn tell(job: &Job<'_>, fleet: &FleetRow, row: ModeRow, own: Option<Ack>) -> Result<()> {
     let meeting = Meeting::at(&job.db, &fleet.place)?;
     let before = meeting.read(job.id(), &fleet.replica)?;
     let own = own.map(|own| Ack { replica: fleet.replica.clone(), ..own });
@@ -317,7 +312,7 @@ fn report(
     sets: &[EpochSet],
     fleet: &FleetRow,
     row: ModeRow,
-) -> Result<Option<String>, RunError> {
+) -> Result<Option<String>> {
     let before = Meeting::at(&job.db, &fleet.place)?.read(job.id(), &fleet.replica)?;
     let is_marked = noted(job.session.conn(), sets)?.iter().all(|(_, unmarked)| *unmarked == 0);
     let is_known = |ack: &Ack| is_marked && ack.is_closing && ack.round == row.round;
@@ -378,13 +373,13 @@ pub(crate) struct Follower {
 
 impl Follower {
     /// For the sets of a job, all of which have begun.
-    pub fn new(job: &Job<'_>) -> Result<Self, RunError> {
+    pub fn new(job: &Job<'_>) -> Result<Self> {
         let sets = sets_in(job.session.conn(), job.migration)?;
         Ok(Self { sets, grown: None, looked: false, rests: None })
     }
 
     /// Settles what is noted, and lets new objects join the cohort, at most so often.
-    pub fn settle(&mut self, job: &mut Job<'_>) -> Result<Settled, RunError> {
+    pub fn settle(&mut self, job: &mut Job<'_>) -> Result<Settled> {
         let row = ModeRow::read(job.session.conn(), job.id())?;
         if row.closed() == ClosedObjects::Cohort
             && self.grown.is_none_or(|at| at.elapsed() >= PATIENCE)

@@ -15,7 +15,8 @@ use super::settle::{enter, event, grow, settle, tell};
 use super::triggers::triggers;
 use super::{EpochSet, TRIES, check_has_sets, sets_in};
 use crate::db::rows_of;
-use crate::engine::{Job, Outcome, Purpose, Ready, RunError, RunOptions, apart, check_known};
+use crate::engine::{Job, Outcome, Purpose, Ready, RunOptions, check_known};
+use crate::error::{Result, RunError, apart};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::plan::ResolvedChange;
@@ -110,7 +111,7 @@ pub fn advance(
     advance: &AdvanceOptions,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<AdvanceReport, RunError> {
+) -> Result<AdvanceReport> {
     check_options(migration, advance)?;
     let (report, _) =
         walk(db, migration, advance.to, options, monitor, |walk| walk.forward(advance))?;
@@ -127,7 +128,7 @@ pub fn roll_back_to(
     to: Mode,
     options: &RunOptions,
     monitor: &dyn Monitor,
-) -> Result<BackReport, RunError> {
+) -> Result<BackReport> {
     let (report, triggers_kept) = walk(db, migration, to, options, monitor, |walk| walk.back(to))?;
     let AdvanceReport { migration, from, mode, gate, outcome, reason, conditions, .. } = report;
     let safe = gate;
@@ -141,8 +142,8 @@ fn walk(
     to: Mode,
     options: &RunOptions,
     monitor: &dyn Monitor,
-    go: impl FnOnce(&mut Walk<'_, '_>) -> Result<(), RunError>,
-) -> Result<(AdvanceReport, Vec<String>), RunError> {
+    go: impl FnOnce(&mut Walk<'_, '_>) -> Result<()>,
+) -> Result<(AdvanceReport, Vec<String>)> {
     check_has_sets(migration)?;
     check_known(db, migration)?;
     let clock = SystemClock::new();
@@ -176,7 +177,7 @@ fn walk(
     result
 }
 
-fn check_options(migration: &Migration, advance: &AdvanceOptions) -> Result<(), RunError> {
+fn check_options(migration: &Migration, advance: &AdvanceOptions) -> Result<()> {
     let (compacts, exports) = (advance.to == Mode::CompactOld, advance.export.is_some());
     let (problem, remedy) = if advance.percent.is_some() && advance.to != Mode::ReadNewWriteNew {
         (
@@ -200,7 +201,7 @@ fn check_options(migration: &Migration, advance: &AdvanceOptions) -> Result<(), 
 }
 
 /// Who else has to agree, as the operator names them.
-fn others(job: &Job<'_>, asked: &AdvanceOptions) -> Result<Others, RunError> {
+fn others(job: &Job<'_>, asked: &AdvanceOptions) -> Result<Others> {
     Ok(match &asked.fleet {
         Some(fleet) => Others::Fleet(Meeting::at(&job.db, &absolute(fleet))?.reports(job.id())?),
         None if asked.alone => Others::Alone,
@@ -209,7 +210,7 @@ fn others(job: &Job<'_>, asked: &AdvanceOptions) -> Result<Others, RunError> {
 }
 
 /// Makes the sets of a job ready, which puts back the triggers that they have lost.
-fn prepare(job: &mut Job<'_>) -> Result<Vec<Ready>, RunError> {
+fn prepare(job: &mut Job<'_>) -> Result<Vec<Ready>> {
     let is_set = |index: &usize| matches!(job.resolved[*index], ResolvedChange::OrSet(_));
     let sets: Vec<usize> = (0..job.resolved.len()).filter(is_set).collect();
     sets.into_iter().map(|index| Ready::prepare(job, index)).collect()
@@ -230,7 +231,7 @@ struct Walk<'r, 'a> {
 }
 
 impl<'r, 'a> Walk<'r, 'a> {
-    fn new(job: &'r mut Job<'a>) -> Result<Self, RunError> {
+    fn new(job: &'r mut Job<'a>) -> Result<Self> {
         let sets = sets_in(job.session.conn(), job.migration)?;
         // Puts back the triggers of a table that was rebuilt.
         prepare(job)?;
@@ -240,11 +241,11 @@ impl<'r, 'a> Walk<'r, 'a> {
         Ok(Self { job, sets, row, is_over, gate, advanced: false, joined: 0, compaction: None })
     }
 
-    fn refused<T>(&self, problem: String, remedy: String) -> Result<T, RunError> {
+    fn refused<T>(&self, problem: String, remedy: String) -> Result<T> {
         Err(RunError::refused(self.job.id(), problem, remedy))
     }
 
-    fn check_not_over(&self) -> Result<(), RunError> {
+    fn check_not_over(&self) -> Result<()> {
         if !self.is_over {
             return Ok(());
         }
@@ -255,7 +256,7 @@ impl<'r, 'a> Walk<'r, 'a> {
         )
     }
 
-    fn forward(&mut self, asked: &AdvanceOptions) -> Result<(), RunError> {
+    fn forward(&mut self, asked: &AdvanceOptions) -> Result<()> {
         let (id, mode, to) = (self.job.id().to_owned(), self.row.mode, asked.to);
         if to == mode {
             if to == Mode::CompactOld {
@@ -315,13 +316,13 @@ impl<'r, 'a> Walk<'r, 'a> {
         if to == Mode::CompactOld { self.compact(asked) } else { Ok(()) }
     }
 
-    fn compact(&mut self, asked: &AdvanceOptions) -> Result<(), RunError> {
+    fn compact(&mut self, asked: &AdvanceOptions) -> Result<()> {
         let done = self.compaction.insert(Compaction::default());
         compact(self.job, &self.sets, asked.export.as_deref(), done)
     }
 
     /// Where the migration stands once it has taken the step.
-    fn row_after(&self, asked: &AdvanceOptions, known: &Others) -> Result<ModeRow, RunError> {
+    fn row_after(&self, asked: &AdvanceOptions, known: &Others) -> Result<ModeRow> {
         let (id, ModeRow { mode, cohort_percent, .. }) = (self.job.id(), self.row);
         if asked.to != Mode::ReadNewWriteNew {
             return Ok(ModeRow { mode: asked.to, is_closing: false, ..self.row });
@@ -348,7 +349,7 @@ impl<'r, 'a> Walk<'r, 'a> {
         }
     }
 
-    fn back(&mut self, to: Mode) -> Result<(), RunError> {
+    fn back(&mut self, to: Mode) -> Result<()> {
         let (id, row) = (self.job.id().to_owned(), self.row);
         // Within one mode, the way back is to open the epoch of the cohort again.
         if row.mode == to && row.closed() != ClosedObjects::Cohort {
@@ -391,7 +392,7 @@ impl<'r, 'a> Walk<'r, 'a> {
     }
 
     /// Has touched objects noted, or no longer, in a mode in which they are not.
-    fn note_touched(&mut self, noted: bool) -> Result<(), RunError> {
+    fn note_touched(&mut self, noted: bool) -> Result<()> {
         if self.row.mode != Mode::ReadNewWriteBoth {
             enter(self.job, &mut self.sets, self.row, noted, "", |_| Ok(true))?;
         }
@@ -399,7 +400,7 @@ impl<'r, 'a> Walk<'r, 'a> {
     }
 
     /// Decides old writes as far as that may be done.
-    fn settle(&mut self, is_back: bool) -> Result<(), RunError> {
+    fn settle(&mut self, is_back: bool) -> Result<()> {
         settle(self.job, &mut self.sets, true, is_back)?;
         self.row = ModeRow::read(self.job.session.conn(), self.job.id())?;
         Ok(())
@@ -412,8 +413,8 @@ impl<'r, 'a> Walk<'r, 'a> {
         to: ModeRow,
         is_back: bool,
         fleet: Option<&FleetRow>,
-        gate: impl Fn(&Job<'_>, &Facts) -> Result<Gate, RunError>,
-    ) -> Result<Option<Facts>, RunError> {
+        gate: impl Fn(&Job<'_>, &Facts) -> Result<Gate>,
+    ) -> Result<Option<Facts>> {
         for _ in 0..TRIES {
             // What old clients wrote last is not derived yet, and would look like a difference.
             for mut ready in prepare(self.job)? {
@@ -443,12 +444,7 @@ impl<'r, 'a> Walk<'r, 'a> {
 
     /// The transaction of a step. If nothing may come between, it does nothing if something was
     /// noted since the gate was evaluated, and returns false.
-    fn enter(
-        &mut self,
-        to: ModeRow,
-        is_back: bool,
-        fleet: Option<&FleetRow>,
-    ) -> Result<bool, RunError> {
+    fn enter(&mut self, to: ModeRow, is_back: bool, fleet: Option<&FleetRow>) -> Result<bool> {
         let (id, from) = (self.job.id().to_owned(), self.row);
         if let Some(fleet) = fleet.filter(|_| is_back) {
             // The others have to know before the first old write is accepted.

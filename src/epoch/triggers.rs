@@ -44,6 +44,7 @@ use rusqlite::Connection;
 use super::{EpochSet, add_columns, is_visible, same, side_table, visible_adds};
 use crate::db::quote::{ident, list, text};
 use crate::db::{Affinity, Datum, DbError, Doing, Sql, default_value};
+use crate::error::Result;
 use crate::layout::crsqlite::CrTable;
 use crate::layout::or_set::{
     ClosedObjects, OldForm, SetTarget, ViewStage, row_value, set_note_schema, without_add,
@@ -51,7 +52,7 @@ use crate::layout::or_set::{
 use crate::layout::standing::put_back;
 use crate::migration::{OldWrites, SetFormat};
 use crate::state::{self, ModeRow};
-use crate::write::{WriteError, replace_view};
+use crate::write::replace_view;
 
 /// The table of plain databases that tells merges from local writes.
 pub(crate) const MERGING_TABLE: &str = "_dotfill_merging";
@@ -182,12 +183,7 @@ impl EpochSet {
 
     /// Makes what belongs to a mode stand, instead of what belongs to the one in which the set is.
     /// The caller holds a write transaction.
-    pub fn enter(
-        &self,
-        conn: &Connection,
-        to: ModeRow,
-        is_compared: bool,
-    ) -> Result<(), WriteError> {
+    pub fn enter(&self, conn: &Connection, to: ModeRow, is_compared: bool) -> Result<()> {
         let mut after = self.clone();
         (after.mode, after.target.closed) = (to, to.closed());
         replace(conn, self.target.n, &after.schema(is_compared))?;

@@ -13,8 +13,9 @@ use rusqlite::Connection;
 use super::orders::{End, REMOVED, Wanted, order_in};
 use crate::cluster::{Cluster, Report};
 use crate::db::{Datum, DbError};
-use crate::engine::{self, Ack, AckOptions, AdvanceOptions, Outcome, RunError, RunOptions, Stop};
+use crate::engine::{self, Ack, AckOptions, AdvanceOptions, Outcome, RunOptions};
 use crate::epoch::site;
+use crate::error::{Result, RunError, Stop};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::state::{FleetRow, Mode, Phase, Sample};
@@ -42,12 +43,7 @@ const SLICE: Duration = Duration::from_millis(50);
 /// # Errors
 /// [`RunError`] if the database has no cluster that it can write to. What fails later is reported,
 /// and tried again.
-pub fn serve(
-    db: &Path,
-    node: &str,
-    options: &RunOptions,
-    monitor: &dyn Monitor,
-) -> Result<(), RunError> {
+pub fn serve(db: &Path, node: &str, options: &RunOptions, monitor: &dyn Monitor) -> Result<()> {
     let cluster = Cluster::of(db, options.agent.as_deref(), options.crsqlite.as_deref())?;
     let node = Node { db, name: node, cluster, options, monitor };
     std::thread::scope(|scope| {
@@ -133,7 +129,7 @@ impl Node<'_> {
         &'s self,
         scope: &'s Scope<'s, '_>,
         jobs: &mut BTreeMap<String, Arc<Job>>,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         let conn = self.cluster.reader()?;
         for (id, text) in Cluster::orders(&conn)? {
             let wanted = Wanted::parse(&id, &text)?;
@@ -174,7 +170,7 @@ impl Node<'_> {
 
     /// Notices a database that is not the one of the last report: every row is verified now, as
     /// whenever a service begins, and what is missing is derived.
-    fn recognise(&self, conn: &Connection, id: &str) -> Result<(), RunError> {
+    fn recognise(&self, conn: &Connection, id: &str) -> Result<()> {
         let reports = Cluster::reports(conn, id)?;
         let before = reports.into_iter().find(|report| report.node == self.name);
         let now = site(conn, id)?.0.unwrap_or_default();
@@ -195,7 +191,7 @@ impl Node<'_> {
 
     /// Has whoever works on it know what is wanted. Limits are kept to at once; for the rest it
     /// looks again.
-    fn tell(&self, job: &Job, wanted: &Wanted) -> Result<(), RunError> {
+    fn tell(&self, job: &Job, wanted: &Wanted) -> Result<()> {
         let known = job.state.lock().wanted.clone();
         if known == *wanted {
             return Ok(());
@@ -233,7 +229,7 @@ impl Node<'_> {
     }
 
     /// Does what is wanted, and goes on following until it is woken.
-    fn carry_out(&self, job: &Job, wanted: &Wanted, is_new: bool) -> Result<(), RunError> {
+    fn carry_out(&self, job: &Job, wanted: &Wanted, is_new: bool) -> Result<()> {
         let migration = wanted.migration(&job.id)?;
         let status = self.status(job)?;
         let phase = status.as_ref().map(|status| status.phase);
@@ -283,7 +279,7 @@ impl Node<'_> {
         status: &MigrationStatus,
         migration: &Migration,
         options: &RunOptions,
-    ) -> Result<Option<String>, RunError> {
+    ) -> Result<Option<String>> {
         let (Some(now), Some(to)) = (status.mode, wanted.mode) else { return Ok(None) };
         let is_share = |percent: &u8| to == Mode::ReadNewWriteNew && (1..100).contains(percent);
         let share = wanted.percent.filter(is_share);
@@ -320,7 +316,7 @@ impl Node<'_> {
         job: &Arc<Job>,
         status: &MigrationStatus,
         conn: &Connection,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         let (Some(mode), Phase::Following) = (status.mode, status.phase) else { return Ok(()) };
         let (wanted, rests) = {
             let state = job.state.lock();
@@ -360,7 +356,7 @@ impl Node<'_> {
         Ok(())
     }
 
-    fn acknowledge_now(&self, job: &Job, wanted: &Wanted) -> Result<(), RunError> {
+    fn acknowledge_now(&self, job: &Job, wanted: &Wanted) -> Result<()> {
         let asked = AckOptions {
             fleet: PathBuf::from(self.cluster.place()),
             replica: Some(self.name.to_owned()),
@@ -372,12 +368,7 @@ impl Node<'_> {
     }
 
     /// Reports how far a migration is here, if the others do not know that.
-    fn report(
-        &self,
-        job: &Job,
-        status: Option<&MigrationStatus>,
-        conn: &Connection,
-    ) -> Result<(), RunError> {
+    fn report(&self, job: &Job, status: Option<&MigrationStatus>, conn: &Connection) -> Result<()> {
         let (says, end, told) = {
             let state = job.state.lock();
             (state.says.clone(), state.wanted.end, state.told.clone())

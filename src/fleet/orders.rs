@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, Report};
 use crate::db::{self, Access};
-use crate::engine::{Ack, Readiness, RunError, asker};
+use crate::engine::{Ack, Readiness, asker};
+use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::state::{Mode, Phase};
 use crate::throttle::Limits;
@@ -54,19 +55,19 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    fn read(conn: &Connection, id: &str) -> Result<Option<Self>, RunError> {
+    fn read(conn: &Connection, id: &str) -> Result<Option<Self>> {
         let text = Cluster::orders(conn)?.into_iter().find(|(one, _)| one == id);
         text.map(|(_, text)| Self::parse(id, &text)).transpose()
     }
 
     /// Reads an order that has arrived.
-    pub(super) fn parse(id: &str, text: &str) -> Result<Self, RunError> {
+    pub(super) fn parse(id: &str, text: &str) -> Result<Self> {
         let refused =
             |error| unreadable(id, format!("what is wanted of it cannot be read: {error}"));
         serde_json::from_str(text).map_err(refused)
     }
 
-    pub(super) fn migration(&self, id: &str) -> Result<Migration, RunError> {
+    pub(super) fn migration(&self, id: &str) -> Result<Migration> {
         Migration::parse(&self.file, Path::new(id)).map_err(|e| unreadable(id, e.to_string()))
     }
 
@@ -109,7 +110,7 @@ impl Fleet {
 }
 
 /// Looks at a fleet, as far as the node with `db` has heard of it.
-pub fn look(db: &Path, id: &str) -> Result<Fleet, RunError> {
+pub fn look(db: &Path, id: &str) -> Result<Fleet> {
     let conn = db::open(db, Access::Read)?;
     let known =
         if db::has_table(&conn, "dotfill_migrations")? { Wanted::read(&conn, id)? } else { None };
@@ -135,8 +136,8 @@ pub fn look(db: &Path, id: &str) -> Result<Fleet, RunError> {
 pub(crate) fn order_in(
     cluster: &Cluster,
     id: &str,
-    change: impl FnOnce(&mut Wanted) -> Result<(), RunError>,
-) -> Result<Wanted, RunError> {
+    change: impl FnOnce(&mut Wanted) -> Result<()>,
+) -> Result<Wanted> {
     let conn = cluster.reader()?;
     let mut wanted = Wanted::read(&conn, id)?.unwrap_or_default();
     change(&mut wanted)?;
@@ -158,7 +159,7 @@ pub(crate) fn order_in(
 pub fn order(
     (db, agent, extension): (&Path, Option<&Path>, Option<&Path>),
     id: &str,
-    change: impl FnOnce(&mut Wanted) -> Result<(), RunError>,
-) -> Result<Wanted, RunError> {
+    change: impl FnOnce(&mut Wanted) -> Result<()>,
+) -> Result<Wanted> {
     order_in(&Cluster::of(db, agent, extension)?, id, change)
 }

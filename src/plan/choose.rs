@@ -1,10 +1,10 @@
 //! Which strategy a change gets, and why: the file's choice where it can be had, else the cheapest.
 
-use super::PlanError;
 use super::resolve_index::NEVER_FAIL;
 use crate::db::expr::SCHEMA_TEXT_MAX;
 use crate::db::quote::ident;
 use crate::db::{Affinity, Datum, Environment, Table, default_value};
+use crate::error::{Result, RunError};
 use crate::layout::{Layout, Strategy};
 use crate::migration::{ColumnChange, Strategy as Wish};
 
@@ -27,7 +27,7 @@ pub(super) struct Choice {
 }
 
 /// Chooses.
-pub(super) fn choose(question: &Question<'_>) -> Result<Choice, PlanError> {
+pub(super) fn choose(question: &Question<'_>) -> Result<Choice> {
     let change = question.change;
     let chosen = |strategy, why: &str| Ok(Choice { strategy, why: why.to_owned() });
     match change.strategy {
@@ -50,7 +50,7 @@ pub(super) fn choose(question: &Question<'_>) -> Result<Choice, PlanError> {
         Wish::Generated => {
             question.check_generated()?;
             if let Some(harm) = question.harm() {
-                return Err(PlanError::refused(
+                return Err(RunError::unfit(
                     (question.at)("strategy"),
                     harm,
                     format!("use strategy = \"derive\", or only {}", NEVER_FAIL.join(", ")),
@@ -92,7 +92,7 @@ impl Question<'_> {
         !self.change.overwrite && (stays || column.is_none_or(|column| column.not_null))
     }
 
-    fn not_elidable(&self) -> PlanError {
+    fn not_elidable(&self) -> RunError {
         let problem = match self.constant {
             None => {
                 "strategy = \"default\" needs a value that is the same for every row".to_owned()
@@ -107,7 +107,7 @@ impl Question<'_> {
                 ident(&self.change.column)
             ),
         };
-        PlanError::refused((self.at)("strategy"), problem, "use strategy = \"derive\"")
+        RunError::unfit((self.at)("strategy"), problem, "use strategy = \"derive\"")
     }
 
     /// Why a generated column of ours could make a statement of the application fail.
@@ -137,9 +137,9 @@ impl Question<'_> {
         })
     }
 
-    fn check_generated(&self) -> Result<(), PlanError> {
+    fn check_generated(&self) -> Result<()> {
         match self.table.column(&self.change.column) {
-            Some(column) if !column.generated => Err(PlanError::refused(
+            Some(column) if !column.generated => Err(RunError::unfit(
                 (self.at)("strategy"),
                 format!("column {} exists and is stored", ident(&column.name)),
                 "a stored column cannot become a generated one: use strategy = \"derive\" with \
@@ -149,9 +149,9 @@ impl Question<'_> {
         }
     }
 
-    fn check_replicate(&self) -> Result<(), PlanError> {
+    fn check_replicate(&self) -> Result<()> {
         let refused = |problem: &str, remedy: &str| {
-            Err(PlanError::refused((self.at)("strategy"), problem, remedy))
+            Err(RunError::unfit((self.at)("strategy"), problem, remedy))
         };
         if matches!(self.layout, Layout::Plain) {
             return refused(

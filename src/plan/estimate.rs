@@ -5,7 +5,6 @@ use std::path::Path;
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::PlanError;
 use super::cells::Cells;
 use super::column::plan_column;
 use super::cost::Cost;
@@ -16,8 +15,8 @@ use super::scratch::pragma;
 use super::set::{SetPlan, plan_set};
 use super::triggers::UserTrigger;
 use crate::db::{self, Access, DbError, environment};
-use crate::layout::Strategy;
-use crate::layout::crsqlite;
+use crate::error::Result;
+use crate::layout::{Strategy, crsqlite};
 use crate::migration::{Change, Migration};
 
 /// Rows of one range, which is one batch of a run that is alone.
@@ -122,12 +121,12 @@ impl Plan {
 }
 
 /// Bytes by which the file at `path` will grow when `migration` runs; the WAL comes on top.
-pub fn predicted_growth(path: &Path, migration: &Migration) -> Result<u64, PlanError> {
+pub fn predicted_growth(path: &Path, migration: &Migration) -> Result<u64> {
     Ok(plan(path, migration, &PlanOptions::default())?.file_bytes())
 }
 
 /// Plans `migration` for the database at `path`, which is only read.
-pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan, PlanError> {
+pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan> {
     let mut conn = db::open(path, Access::Read)?;
     if environment(&conn)?.crsqlite_version.is_some() {
         crsqlite::register(&conn)?;

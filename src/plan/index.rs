@@ -9,12 +9,12 @@
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::PlanError;
 use super::cells::scaled;
 use super::resolve_index::{Found, ResolvedIndex, one_line, resolve_index};
 use super::scratch::Scratch;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
+use crate::error::Result;
 use crate::layout::IndexTarget;
 use crate::migration::{ColumnChange, IndexChange, Migration};
 use crate::throttle::Tuning;
@@ -120,7 +120,7 @@ pub(super) fn plan_index(
     migration: &Migration,
     index: usize,
     change: &IndexChange,
-) -> Result<IndexPlan, PlanError> {
+) -> Result<IndexPlan> {
     let resolved = resolve_index(conn, migration, index, change)?;
     resolved.check(migration, index)?;
     let target = &resolved.target;

@@ -6,7 +6,6 @@ mod cells;
 mod choose;
 mod column;
 mod cost;
-mod error;
 mod estimate;
 mod expression;
 mod index;
@@ -22,7 +21,6 @@ mod triggers;
 
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
-pub use error::PlanError;
 pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
 pub use expression::expression_cost;
 pub use index::{BuildCost, IndexPlan, build_cost};

@@ -5,12 +5,12 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::pending::{add_pending, read_pending};
-use super::resolve_index::never_fails;
+use super::resolve_index::{never_fails, resolve_index};
 use super::triggers::{UserTrigger, refusal, user_triggers};
-use super::{
-    PlanError, ResolvedIndex, ResolvedSet, choose, resolve_index, resolve_set, resolve_shipped_set,
-};
-use crate::db::{Datum, DbError, Environment, Table, clock, environment, expr, quote::ident};
+use super::{ResolvedIndex, ResolvedSet, choose, resolve_set, resolve_shipped_set};
+use crate::db::quote::ident;
+use crate::db::{Datum, DbError, Environment, Table, clock, environment, expr};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::{self, CrTable};
 use crate::layout::{Layout, Strategy, Target, default_of};
 use crate::migration::{Change, ColumnChange, Migration, OnError};
@@ -43,7 +43,7 @@ pub fn resolve_change(
     conn: &mut Connection,
     migration: &Migration,
     index: usize,
-) -> Result<ResolvedChange, PlanError> {
+) -> Result<ResolvedChange> {
     match &migration.changes[index] {
         Change::Column(_) => Ok(ResolvedChange::Column(Box::new(resolve(conn, migration, index)?))),
         Change::OrSet(change) => {
@@ -75,11 +75,7 @@ pub struct Resolved {
 }
 
 /// Resolves change number `index` of the migration.
-pub fn resolve(
-    conn: &mut Connection,
-    migration: &Migration,
-    index: usize,
-) -> Result<Resolved, PlanError> {
+pub fn resolve(conn: &mut Connection, migration: &Migration, index: usize) -> Result<Resolved> {
     let at = |key: &str| migration.at(index, key);
     let Site { change, environment, table, existing, layout } = site(conn, migration, index)?;
     let mut whole = table.clone();
@@ -139,9 +135,9 @@ fn triggers(
     table: &Table,
     change: &ColumnChange,
     at: &dyn Fn(&str) -> String,
-) -> Result<Vec<UserTrigger>, PlanError> {
+) -> Result<Vec<UserTrigger>> {
     user_triggers(conn, table, &change.column).map_err(|error| match refusal(&error) {
-        Some(says) => PlanError::refused(
+        Some(says) => RunError::unfit(
             at("column"),
             format!(
                 "column {} of table {} cannot be written here: {says}",
@@ -162,7 +158,7 @@ pub fn resolve_shipped_change(
     conn: &mut Connection,
     migration: &Migration,
     index: usize,
-) -> Result<ResolvedChange, PlanError> {
+) -> Result<ResolvedChange> {
     match &migration.changes[index] {
         Change::Column(_) => {
             Ok(ResolvedChange::Column(Box::new(resolve_shipped(conn, migration, index)?)))
@@ -180,10 +176,10 @@ pub fn resolve_shipped(
     conn: &mut Connection,
     migration: &Migration,
     index: usize,
-) -> Result<Resolved, PlanError> {
+) -> Result<Resolved> {
     let Site { change, environment, table, existing, layout } = site(conn, migration, index)?;
     if let Some(column) = table.column(&change.column).filter(|column| column.generated) {
-        return Err(PlanError::refused(
+        return Err(RunError::unfit(
             migration.at(index, "column"),
             format!(
                 "column {} is a generated column here, which nobody can write",
@@ -193,7 +189,7 @@ pub fn resolve_shipped(
         ));
     }
     if change.overwrite && change.filter.is_some() {
-        return Err(PlanError::refused(
+        return Err(RunError::unfit(
             migration.at(index, "overwrite"),
             "overwrite = true with a \"where\" can only be judged from the rows themselves",
             "run the migration on this replica instead",
@@ -238,11 +234,7 @@ struct Site<'m> {
     layout: Layout,
 }
 
-fn site<'m>(
-    conn: &Connection,
-    migration: &'m Migration,
-    index: usize,
-) -> Result<Site<'m>, PlanError> {
+fn site<'m>(conn: &Connection, migration: &'m Migration, index: usize) -> Result<Site<'m>> {
     let change = match &migration.changes[index] {
         Change::Column(change) => change,
         Change::OrSet(_) | Change::Index(_) => return Err(no_values(migration, index)),
@@ -257,7 +249,7 @@ fn site<'m>(
         None => Layout::Plain,
     };
     if change.overwrite && matches!(layout, Layout::CrSqlite(_)) {
-        return Err(PlanError::refused(
+        return Err(RunError::unfit(
             at("overwrite"),
             format!(
                 "overwrite = true would change what users wrote in table {}, which cr-sqlite \
@@ -276,8 +268,8 @@ fn site<'m>(
 
 /// Refuses what is done with values only, of a change that has none: an index; or of another kind
 /// than the caller takes.
-pub fn no_values(migration: &Migration, index: usize) -> PlanError {
-    PlanError::refused(
+pub fn no_values(migration: &Migration, index: usize) -> RunError {
+    RunError::unfit(
         migration.at(index, "kind"),
         "kind = \"index\" has no column values that could be exported or applied",
         "each replica makes it for itself: run the migration on every one; give it a migration of \
@@ -285,10 +277,10 @@ pub fn no_values(migration: &Migration, index: usize) -> PlanError {
     )
 }
 
-pub(super) fn check_version(conn: &Connection, environment: &Environment) -> Result<(), PlanError> {
+pub(super) fn check_version(conn: &Connection, environment: &Environment) -> Result<()> {
     match environment.crsqlite_version {
         None | Some(crsqlite::VERSION) => Ok(()),
-        Some(found) => Err(PlanError::refused(
+        Some(found) => Err(RunError::unfit(
             conn.path().unwrap_or_default(),
             format!("its tables were made by cr-sqlite version {found}"),
             format!(
@@ -308,7 +300,7 @@ fn check_corrosion(
     change: &ColumnChange,
     existing: bool,
     at: &str,
-) -> Result<(), PlanError> {
+) -> Result<()> {
     let column = ident(&change.column);
     let reload = format!(
         "add `{}` to table {} in the schema files of every node and reload every agent \
@@ -322,10 +314,10 @@ fn check_corrosion(
              Corrosion agent, which would not know a column that dotfill adds",
             table.sql()
         );
-        return Err(PlanError::refused(at, problem, reload));
+        return Err(RunError::unfit(at, problem, reload));
     }
     match crsqlite::check_triggers(conn, table) {
-        Err(DbError::Unusable { problem, .. }) => Err(PlanError::refused(
+        Err(DbError::Unusable { problem, .. }) => Err(RunError::unfit(
             at,
             format!(
                 "the Corrosion agent would not send what users write to column {column}: {problem}"
@@ -341,10 +333,10 @@ fn check_corrosion(
     }
 }
 
-fn read_table(conn: &Connection, change: &ColumnChange, at: &str) -> Result<Table, PlanError> {
+fn read_table(conn: &Connection, change: &ColumnChange, at: &str) -> Result<Table> {
     Table::read(conn, &change.table).map_err(|error| match error {
         DbError::Unusable { problem, remedy, path } => {
-            PlanError::refused(at, format!("{}: {problem}", path.display()), remedy)
+            RunError::unfit(at, format!("{}: {problem}", path.display()), remedy)
         }
         other => other.into(),
     })
@@ -356,13 +348,13 @@ fn check_target(
     change: &ColumnChange,
     migration: &Migration,
     index: usize,
-) -> Result<bool, PlanError> {
+) -> Result<bool> {
     let Some(column) = table.column(&change.column) else {
         return Ok(false);
     };
     let name = ident(&column.name);
     let refused = |key: &str, problem: String, remedy: &str| {
-        Err(PlanError::refused(migration.at(index, key), problem, remedy))
+        Err(RunError::unfit(migration.at(index, key), problem, remedy))
     };
     let in_key = column.key_position > 0 || table.key.iter().any(|key| key.name == column.name);
     if in_key {
@@ -401,14 +393,10 @@ struct Expressions {
 }
 
 impl Expressions {
-    fn judge(
-        table: &Table,
-        change: &ColumnChange,
-        at: &dyn Fn(&str) -> String,
-    ) -> Result<Self, PlanError> {
+    fn judge(table: &Table, change: &ColumnChange, at: &dyn Fn(&str) -> String) -> Result<Self> {
         let judge = |key: &str, sql: &str| {
             expr::judge(table, &change.column, sql).map_err(|problem| {
-                PlanError::refused(
+                RunError::unfit(
                     at(key),
                     format!("{key} = {sql:?} is refused: {problem}"),
                     "write deterministic SQL over the columns of the same row",
@@ -427,7 +415,7 @@ impl Expressions {
         if let Some(own) = bases.iter().find(|name| name.eq_ignore_ascii_case(&change.column)) {
             let by = sources.iter().find(|name| table.with_bases(&[(*name).clone()]).contains(own));
             let (own, by) = (ident(own), ident(by.unwrap_or(own)));
-            return Err(PlanError::refused(
+            return Err(RunError::unfit(
                 at("value"),
                 format!(
                     "it reads {own}, the column that it fills, through the generated column {by}"

@@ -5,12 +5,12 @@
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::PlanError;
 use super::pending::add_pending;
 use super::resolve::check_version;
 use crate::db::index::{IndexShape, IndexTerm, Named, named, term_of, value_of};
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, Environment, KeyKind, Table, absent, environment, expr};
+use crate::error::{Result, RunError};
 use crate::layout::IndexTarget;
 use crate::layout::crsqlite::CrTable;
 use crate::migration::{ColumnChange, IndexChange, IndexTerms, Migration};
@@ -102,7 +102,7 @@ pub fn resolve_index(
     migration: &Migration,
     index: usize,
     change: &IndexChange,
-) -> Result<ResolvedIndex, PlanError> {
+) -> Result<ResolvedIndex> {
     let case = Case { conn, migration, index, change };
     let environment = environment(conn)?;
     check_version(conn, &environment)?;
@@ -127,10 +127,10 @@ pub(super) fn never_fails(function: &str) -> bool {
 impl ResolvedIndex {
     /// Refuses an index that cannot be built here: its name is taken by something else, or a Corrosion
     /// agent owns the schema of its table.
-    pub fn check(&self, migration: &Migration, index: usize) -> Result<(), PlanError> {
+    pub fn check(&self, migration: &Migration, index: usize) -> Result<()> {
         let name = ident(&self.target.name);
         match &self.found {
-            Found::Other(differences) => Err(PlanError::refused(
+            Found::Other(differences) => Err(RunError::unfit(
                 migration.at(index, "name"),
                 format!("{name} exists with another definition: {differences}"),
                 format!(
@@ -138,22 +138,20 @@ impl ResolvedIndex {
                      migration file; or `DROP INDEX {name}` if nobody needs it any more"
                 ),
             )),
-            Found::Absent if self.environment.corrosion && self.replicated => {
-                Err(PlanError::refused(
-                    migration.at(index, "name"),
-                    format!(
-                        "the database belongs to a Corrosion agent, whose schema files own the \
+            Found::Absent if self.environment.corrosion && self.replicated => Err(RunError::unfit(
+                migration.at(index, "name"),
+                format!(
+                    "the database belongs to a Corrosion agent, whose schema files own the \
                          indexes of its tables (a reload may drop one that they do not name), and \
                          {name} is missing here"
-                    ),
-                    format!(
-                        "add `{};` to the schema files of every node and reload every agent \
+                ),
+                format!(
+                    "add `{};` to the schema files of every node and reload every agent \
                          (`corrosion reload`), which also builds it in one transaction; then run \
                          the migration on each node, which verifies it",
-                        one_line(&self.target.create())
-                    ),
-                ))
-            }
+                    one_line(&self.target.create())
+                ),
+            )),
             Found::Absent | Found::Same => Ok(()),
         }
     }
@@ -170,12 +168,12 @@ impl Case<'_> {
         key: &str,
         problem: impl Into<String>,
         remedy: impl Into<String>,
-    ) -> PlanError {
-        PlanError::refused(self.migration.at(self.index, key), problem, remedy)
+    ) -> RunError {
+        RunError::unfit(self.migration.at(self.index, key), problem, remedy)
     }
 
     /// Refuses what only servers have.
-    fn check_keys(&self) -> Result<(), PlanError> {
+    fn check_keys(&self) -> Result<()> {
         let change = self.change;
         let key = match (&change.using, change.include.is_empty(), change.nulls_distinct) {
             (Some(_), ..) => "using",
@@ -191,7 +189,7 @@ impl Case<'_> {
     }
 
     /// The table with the columns that other changes of the file add to it.
-    fn table(&self) -> Result<(Table, Vec<ColumnChange>), PlanError> {
+    fn table(&self) -> Result<(Table, Vec<ColumnChange>)> {
         let mut table =
             Table::read_to_index(self.conn, &self.change.table).map_err(|error| match error {
                 DbError::Unusable { problem, remedy, path } => {
@@ -205,7 +203,7 @@ impl Case<'_> {
 
     /// Has `SQLite` judge the expressions; returns the functions that they call, and the columns that
     /// the index is of.
-    fn judge(&self, table: &Table) -> Result<(Vec<String>, Vec<String>), PlanError> {
+    fn judge(&self, table: &Table) -> Result<(Vec<String>, Vec<String>)> {
         let (mut functions, mut reads, mut columns) = (Vec::new(), Vec::new(), Vec::new());
         let mut judge = |key: &str, sql: &str| {
             if sql.len() > expr::SCHEMA_TEXT_MAX {
@@ -228,7 +226,7 @@ impl Case<'_> {
             })?;
             functions.extend(judged.functions);
             reads.extend(judged.sources);
-            Ok::<_, PlanError>(())
+            Ok::<_, RunError>(())
         };
         for term in self.change.terms.parts() {
             match (term.column, term.expression) {
@@ -246,7 +244,7 @@ impl Case<'_> {
         Ok((functions, table.with_bases(&reads)))
     }
 
-    fn check_columns(&self, table: &Table, names: &[String]) -> Result<(), PlanError> {
+    fn check_columns(&self, table: &Table, names: &[String]) -> Result<()> {
         let Some(missing) = names.iter().find(|name| table.column(name).is_none()) else {
             return Ok(());
         };
@@ -263,7 +261,7 @@ impl Case<'_> {
     }
 
     /// Nothing that we leave behind may make a merge fail.
-    fn check_harmless(&self, table: &Table, fallible: &[String]) -> Result<(), PlanError> {
+    fn check_harmless(&self, table: &Table, fallible: &[String]) -> Result<()> {
         let table = table.sql();
         if self.change.unique {
             return Err(self.refused(
@@ -297,7 +295,7 @@ impl Case<'_> {
     }
 
     /// Refuses a term that only the application can sort.
-    fn check_collations(&self, shape: &IndexShape) -> Result<(), PlanError> {
+    fn check_collations(&self, shape: &IndexShape) -> Result<()> {
         let known = |term: &&IndexTerm| ["BINARY", "NOCASE", "RTRIM"].contains(&&*term.collation);
         let Some(term) = shape.terms.iter().find(|term| !known(term)) else { return Ok(()) };
         Err(self.refused(
@@ -308,7 +306,7 @@ impl Case<'_> {
         ))
     }
 
-    fn target(&self, table: Table) -> Result<IndexTarget, PlanError> {
+    fn target(&self, table: Table) -> Result<IndexTarget> {
         let change = self.change;
         let parts = change.terms.parts();
         let stored_by = stored_by(self.conn, &table)?;
@@ -335,11 +333,7 @@ impl Case<'_> {
     }
 
     /// What the schema has once the index is built: read off an empty copy of the table.
-    fn shape(
-        &self,
-        target: &IndexTarget,
-        pending: &[ColumnChange],
-    ) -> Result<IndexShape, PlanError> {
+    fn shape(&self, target: &IndexTarget, pending: &[ColumnChange]) -> Result<IndexShape> {
         let refused = |error: &rusqlite::Error| {
             self.refused(
                 self.change.terms.key(),

@@ -3,10 +3,10 @@
 
 use rusqlite::{Connection, OptionalExtension};
 
-use super::PlanError;
 use super::resolve::check_version;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Environment, Table, environment};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::CrTable;
 use crate::layout::or_set::{OldForm, SetLayout, SetTables, SetTarget, check_adds, check_removes};
 use crate::migration::{Change, Malformed, Migration, OrSetChange, SetSource};
@@ -42,15 +42,15 @@ pub fn resolve_set(
     migration: &Migration,
     index: usize,
     change: &OrSetChange,
-) -> Result<ResolvedSet, PlanError> {
+) -> Result<ResolvedSet> {
     resolve_with(conn, (migration, index, change), Case::old_form)
 }
 
 fn resolve_with<'m>(
     conn: &'m Connection,
     (migration, index, change): (&'m Migration, usize, &'m OrSetChange),
-    old_form: impl FnOnce(&Case<'m>, &Table) -> Result<OldForm, PlanError>,
-) -> Result<ResolvedSet, PlanError> {
+    old_form: impl FnOnce(&Case<'m>, &Table) -> Result<OldForm>,
+) -> Result<ResolvedSet> {
     let case = Case { conn, migration, index, change };
     let environment = environment(conn)?;
     check_version(conn, &environment)?;
@@ -84,10 +84,10 @@ pub fn resolve_set_at(
     conn: &Connection,
     migration: &Migration,
     index: usize,
-) -> Result<ResolvedSet, PlanError> {
+) -> Result<ResolvedSet> {
     match migration.changes.get(index) {
         Some(Change::OrSet(change)) => resolve_set(conn, migration, index, change),
-        Some(Change::Column(_) | Change::Index(_)) | None => Err(PlanError::refused(
+        Some(Change::Column(_) | Change::Index(_)) | None => Err(RunError::unfit(
             migration.at(index, "kind"),
             "it is not a set",
             "this is a defect of dotfill: please report it",
@@ -101,7 +101,7 @@ pub fn resolve_shipped_set(
     conn: &Connection,
     migration: &Migration,
     index: usize,
-) -> Result<ResolvedSet, PlanError> {
+) -> Result<ResolvedSet> {
     let Some(Change::OrSet(change)) = migration.changes.get(index) else {
         return resolve_set_at(conn, migration, index);
     };
@@ -116,7 +116,7 @@ pub fn resolve_shipped_set(
         },
     };
     resolve_with(conn, (migration, index, change), |case, table| match case.old_form(table) {
-        Err(PlanError::Refused { .. }) => Ok(named(case, table)),
+        Err(RunError::Unfit { .. }) => Ok(named(case, table)),
         other => other,
     })
 }
@@ -127,11 +127,11 @@ impl Case<'_> {
         key: &str,
         problem: impl Into<String>,
         remedy: impl Into<String>,
-    ) -> PlanError {
-        PlanError::refused(self.migration.at(self.index, key), problem, remedy)
+    ) -> RunError {
+        RunError::unfit(self.migration.at(self.index, key), problem, remedy)
     }
 
-    fn table(&self, key: &str, name: &str) -> Result<Table, PlanError> {
+    fn table(&self, key: &str, name: &str) -> Result<Table> {
         Table::read(self.conn, name).map_err(|error| match error {
             DbError::Unusable { problem, remedy, path } => {
                 self.refused(key, format!("{}: {problem}", path.display()), remedy)
@@ -154,7 +154,7 @@ impl Case<'_> {
     }
 
     /// The SQL of the view that is there.
-    fn view(&self) -> Result<Option<String>, PlanError> {
+    fn view(&self) -> Result<Option<String>> {
         let name = &self.change.view;
         match self.kind_of(name)? {
             None => Ok(None),
@@ -172,7 +172,7 @@ impl Case<'_> {
         }
     }
 
-    fn check_key(&self, table: &Table) -> Result<(), PlanError> {
+    fn check_key(&self, table: &Table) -> Result<()> {
         for key in &table.key {
             let name = ident(&key.name);
             if key.collation != "BINARY" {
@@ -203,7 +203,7 @@ impl Case<'_> {
     }
 
     /// An object without a key cannot have adds.
-    fn refuse_null_keys(&self, table: &Table) -> Result<(), PlanError> {
+    fn refuse_null_keys(&self, table: &Table) -> Result<()> {
         let nullable: Vec<_> =
             table.key.iter().filter(|key| table.may_be_null(&key.name)).collect();
         for key in nullable {
@@ -221,7 +221,7 @@ impl Case<'_> {
         Ok(())
     }
 
-    fn old_form(&self, table: &Table) -> Result<OldForm, PlanError> {
+    fn old_form(&self, table: &Table) -> Result<OldForm> {
         match &self.change.source {
             SetSource::Column { column, format } => {
                 let Some(found) = table.column(column) else {
@@ -254,7 +254,7 @@ impl Case<'_> {
         rows: &Table,
         element: &str,
         key: Option<&[String]>,
-    ) -> Result<OldForm, PlanError> {
+    ) -> Result<OldForm> {
         let find = |toml_key: &str, name: &str| match rows.column(name) {
             Some(column) => Ok(column.name.clone()),
             None => Err(self.refused(
@@ -283,7 +283,7 @@ impl Case<'_> {
     }
 
     /// Without an index every look at one object's elements reads the whole table.
-    fn check_index(&self, rows: &Table, key: &[String]) -> Result<(), PlanError> {
+    fn check_index(&self, rows: &Table, key: &[String]) -> Result<()> {
         let indexes = "SELECT 1 FROM pragma_index_list(?1) AS l WHERE NOT l.partial AND \
                        (SELECT count(*) FROM pragma_index_info(l.name) AS i \
                         WHERE i.seqno < ?2 AND i.name COLLATE NOCASE IN (SELECT value FROM \
@@ -312,7 +312,7 @@ impl Case<'_> {
     }
 
     /// The tables of the new form that are there, and where it lives once all are.
-    fn tables(&self, table: &Table, replicated: bool) -> Result<(SetTables, SetLayout), PlanError> {
+    fn tables(&self, table: &Table, replicated: bool) -> Result<(SetTables, SetLayout)> {
         let change = self.change;
         let mut layout = SetLayout::Plain;
         let mut tables = SetTables::default();
@@ -362,7 +362,7 @@ impl Case<'_> {
         found: &Table,
         table: &Table,
         replicated: bool,
-    ) -> PlanError {
+    ) -> RunError {
         let (a, b) = if replicated { (table, found) } else { (found, table) };
         let remedy = if replicated {
             format!(

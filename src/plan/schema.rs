@@ -7,13 +7,13 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::PlanError;
 use super::resolve_index::{Found, one_line, resolve_index};
 use crate::cluster::TABLES;
 use crate::db::quote::{ident, text};
 use crate::db::{
     self, Access, DbError, Environment, Sql, Table, environment, has_table, with_column,
 };
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::{self, CrTable};
 use crate::layout::or_set::{adds_schema, removes_schema};
 use crate::migration::{Change, ColumnChange, Migration, OrSetChange};
@@ -31,7 +31,7 @@ pub struct SchemaStatement {
 }
 
 /// The statements for `migration`, with keys as the database at `path` has them.
-pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>, PlanError> {
+pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>> {
     let conn = db::open(path, Access::Read)?;
     let Environment { corrosion, crsqlite_version } = environment(&conn)?;
     if crsqlite_version.is_some() {
@@ -42,7 +42,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
         let read = |name: &str| {
             Table::read(&conn, name).map_err(|error| match error {
                 DbError::Unusable { problem, remedy, .. } => {
-                    PlanError::refused(migration.at(index, "table"), problem, remedy)
+                    RunError::unfit(migration.at(index, "table"), problem, remedy)
                 }
                 other => other.into(),
             })

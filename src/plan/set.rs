@@ -13,7 +13,6 @@ use std::time::Instant;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params_from_iter};
 
-use super::PlanError;
 use super::cells::{Cells, Estimate, scaled};
 use super::cost::{Cost, Scale, Trial, Way};
 use super::estimate::{ChangePlan, PlanOptions, free_bytes};
@@ -22,6 +21,7 @@ use super::resolve_set::ResolvedSet;
 use super::scratch::{Scratch, pragma, stretches, used_bytes};
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Doing, Sql};
+use crate::error::Result;
 use crate::layout::Strategy;
 use crate::layout::or_set::{
     OldForm, SetSql, SetTarget, ViewStage, adds_schema, removes_schema, set_note_schema,
@@ -75,7 +75,7 @@ pub(super) fn plan_set(
     conn: &Connection,
     resolved: &ResolvedSet,
     options: &PlanOptions,
-) -> Result<ChangePlan, PlanError> {
+) -> Result<ChangePlan> {
     let (target, replicated) = (&resolved.target, resolved.replicated);
     let rows = target.table.count_rows(conn)?;
     let began = Instant::now();
@@ -142,12 +142,7 @@ pub(super) fn plan_set(
 
 /// Derives the adds of about `most` objects, and keeps those that are not there yet, unless all
 /// objects are counted.
-fn look(
-    conn: &Connection,
-    resolved: &ResolvedSet,
-    rows: u64,
-    most: u64,
-) -> Result<Found, PlanError> {
+fn look(conn: &Connection, resolved: &ResolvedSet, rows: u64, most: u64) -> Result<Found> {
     let target = &resolved.target;
     let (sql, mut dots, mut found) = (SetSql::new(target), target.dots.clone(), Found::default());
     let ranges = if rows <= most {
@@ -194,7 +189,7 @@ fn look(
 
 /// Our own tables and those of the new form in a scratch database, and the bytes by which the file grows
 /// for those of them that it does not have yet.
-fn prepare(conn: &Connection, resolved: &ResolvedSet) -> Result<(Scratch, u64), PlanError> {
+fn prepare(conn: &Connection, resolved: &ResolvedSet) -> Result<(Scratch, u64)> {
     let ResolvedSet { target, tables, replicated, .. } = resolved;
     let (scratch, what) = (Scratch::like(conn)?, "make our tables beside the plan's sample");
     let mut sources = vec![target.table.name.clone()];
@@ -229,12 +224,7 @@ fn prepare(conn: &Connection, resolved: &ResolvedSet) -> Result<(Scratch, u64), 
 
 /// Writes the sample's adds as a run writes them, or as an application would whose writes cr-sqlite
 /// records.
-fn write(
-    mut scratch: Scratch,
-    target: &SetTarget,
-    found: &Found,
-    recorded: bool,
-) -> Result<Trial, PlanError> {
+fn write(mut scratch: Scratch, target: &SetTarget, found: &Found, recorded: bool) -> Result<Trial> {
     let (what, keys) = ("write the plan's sample", list(target.keys()));
     let values = list((1..=target.keys().len() + 2).map(|i| format!("?{i}")));
     let mut inserts = vec![format!("INSERT INTO {} VALUES ({values})", ident(&target.adds))];

@@ -4,18 +4,19 @@
 mod export;
 pub mod or_set;
 
-pub use export::{ExportReader, Exported, TooLarge};
-
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
-use self::or_set::{SetError, each_object, encode_adds};
+use self::or_set::{each_object, encode_adds};
 use crate::db::absent::has_compared;
 use crate::db::{Datum, DbError, Doing, encode, is_row_error};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::{SetSql, SetTarget};
 use crate::layout::{FillSql, Subject, Target};
 use crate::split::{Pick, Position, Range};
 use crate::verify::{Checked, RangeCheck, SetFound};
+
+pub use export::{ExportReader, Exported, TooLarge};
 
 /// What was derived for one row.
 #[derive(Clone, Debug, PartialEq)]
@@ -96,7 +97,7 @@ pub fn derive(
     let is_read = match subject {
         Subject::Column(target) => derived.read_cells(conn, target, range, bytes_max)?,
         Subject::OrSet(target) => match derived.read_sets(conn, target, range) {
-            Err(SetError::Db(error)) => return Err(error),
+            Err(RunError::Db(error)) => return Err(error),
             read => read.is_ok() && derived.bytes <= bytes_max,
         },
     };
@@ -164,13 +165,13 @@ impl Derived {
         conn: &Connection,
         target: &SetTarget,
         range: &Range,
-    ) -> Result<(), SetError> {
+    ) -> Result<()> {
         let mut dots = target.dots.clone();
         each_object(conn, target, &SetSql::new(target), Pick::Range(range), &mut |key, old| {
             let elements = old.elements();
             self.flaws.note(key, &elements.flaws);
             if let (Some(flaw), false) = (elements.flaws.first(), target.skip_malformed) {
-                return Err(SetError::malformed(target, key, *flaw));
+                return Err(target.malformed(key, *flaw));
             }
             let mut value = Vec::new();
             dots.object(key.iter().map(Datum::as_ref));

@@ -3,48 +3,22 @@
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
 
-use crate::db::quote::shown;
 use crate::db::{Datum, DbError, Doing, Sql, decode, encode};
+use crate::error::RunError;
 use crate::layout::or_set::{OldForm, SetSql, SetTarget};
 use crate::migration::SetFormat;
 use crate::split::{Pick, Position};
 use crate::transform::dot::{Dot, DotDeriver};
 use crate::transform::or_set::{Elements, Flaw};
 
-/// Why the old form of objects was not read.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum SetError {
-    /// The database failed.
-    #[error(transparent)]
-    Db(#[from] DbError),
-    /// The old form holds something that is not an element.
-    #[error(
-        "table {table}, row ({}), {source_name}: {reason}; correct the row, or set \
-         malformed = \"skip\", then repeat the command (`run` with --retry)",
-        shown(key),
-        reason = .flaw.reason()
-    )]
-    Malformed {
-        /// The table.
-        table: String,
-        /// The key, as SQL literals.
-        key: String,
-        /// The column, or the child table.
-        source_name: String,
-        /// What is wrong.
-        flaw: Flaw,
-    },
-}
-
-impl SetError {
-    /// The error that names the object.
-    pub fn malformed(target: &SetTarget, key: &[Datum], flaw: Flaw) -> Self {
-        Self::Malformed {
-            table: target.table.name.clone(),
+impl SetTarget {
+    /// The error that names an object with a malformed element.
+    pub fn malformed(&self, key: &[Datum], flaw: Flaw) -> RunError {
+        RunError::Malformed {
+            table: self.table.name.clone(),
             key: Position(key.to_vec()).to_string(),
-            source_name: target.source().to_owned(),
-            flaw,
+            source_name: self.source().to_owned(),
+            reason: flaw.reason(),
         }
     }
 }

@@ -11,7 +11,7 @@ mod tree;
 
 pub use compare::{Compared, LeafVerdict, compare_leaves};
 pub use digest::{Checked, RangeCheck, RangeDigest};
-pub use prover::{LeafSet, Prover, RangeProof, VerifyError};
+pub use prover::{LeafSet, Prover, RangeProof};
 pub use report::{ChangeDigest, DigestProblem, DigestReport};
 pub use set::SetFound;
 pub use tree::{Leaf, RowFacts, Tree, leaves_of, root, shape};

@@ -8,8 +8,8 @@ use rusqlite::{Connection, params_from_iter};
 use super::set::{SetFound, see_objects};
 use super::tree::{change_keys, hash, leaf_of};
 use super::{Checked, RangeCheck, RangeDigest, RowFacts};
-use crate::db::quote::shown;
 use crate::db::{Datum, DbError, Doing, Sql, encode, expr, has_table, is_row_error};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::SetSql;
 use crate::layout::{Evaluate, FillSql, Subject, Target};
 use crate::split::{Pick, Position, Range};
@@ -48,25 +48,6 @@ impl RangeProof {
         self.examples.extend(other.examples.into_iter().take(room));
         self.set.add(other.set);
     }
-}
-
-/// Why a range could not be looked at.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum VerifyError {
-    /// The database failed.
-    #[error(transparent)]
-    Db(#[from] DbError),
-    /// A row's expression failed, so nothing is proven of it.
-    #[error("verification of table {table} stopped at row ({}): {message}", shown(key))]
-    Row {
-        /// The table.
-        table: String,
-        /// The key, as SQL literals.
-        key: String,
-        /// What `SQLite` said.
-        message: String,
-    },
 }
 
 /// What a row holds.
@@ -132,11 +113,7 @@ impl<'a> Prover<'a> {
 
     /// Proves one range. If `expected` is what readers derived from the same source values,
     /// and the rows hold just that, nothing is derived again (and no facts are collected).
-    pub fn prove(
-        &mut self,
-        range: &Range,
-        expected: Option<Checked>,
-    ) -> Result<RangeProof, VerifyError> {
+    pub fn prove(&mut self, range: &Range, expected: Option<Checked>) -> Result<RangeProof> {
         let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
         if let Some(Checked { hash, flaws }) = expected {
             let mut found = self.scan(range, Evaluate::Nothing)?;
@@ -151,13 +128,13 @@ impl<'a> Prover<'a> {
 
     /// Proves a range again of which some rows were derived since: these, and those that were proven, are
     /// not evaluated again. What came without a note has no value.
-    pub fn prove_derived(&mut self, range: &Range) -> Result<RangeProof, VerifyError> {
+    pub fn prove_derived(&mut self, range: &Range) -> Result<RangeProof> {
         let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
         self.compare(range, Evaluate::Empty)
     }
 
     /// Proves one range inside the caller's transaction.
-    pub fn prove_within(&mut self, range: &Range) -> Result<RangeProof, VerifyError> {
+    pub fn prove_within(&mut self, range: &Range) -> Result<RangeProof> {
         self.compare(range, Evaluate::All)
     }
 
@@ -175,7 +152,7 @@ impl<'a> Prover<'a> {
         Ok(counted == Some((proof.digest.rows, proof.cells)))
     }
 
-    fn compare(&mut self, range: &Range, evaluate: Evaluate) -> Result<RangeProof, VerifyError> {
+    fn compare(&mut self, range: &Range, evaluate: Evaluate) -> Result<RangeProof> {
         self.rows.clear();
         match self.scan(range, evaluate) {
             Err(DbError::Sql { source, .. }) if is_row_error(&source) => self.row_by_row(range),
@@ -241,7 +218,7 @@ impl<'a> Prover<'a> {
     }
 
     /// Proves a range in which some row's expression fails, one row at a time.
-    fn row_by_row(&mut self, range: &Range) -> Result<RangeProof, VerifyError> {
+    fn row_by_row(&mut self, range: &Range) -> Result<RangeProof> {
         self.rows.clear();
         let (mut proof, table) = (RangeProof::default(), self.subject.table());
         for one in range.one_by_one(self.conn, table)? {
@@ -256,7 +233,7 @@ impl<'a> Prover<'a> {
             let found = self.scan(&one, Evaluate::Failing)?;
             let may_skip = matches!(self.subject, Subject::Column(target) if target.skip_errors);
             if let (Some(key), false) = (found.examples.first(), may_skip) {
-                return Err(VerifyError::Row {
+                return Err(RunError::Unverifiable {
                     table: table.name.clone(),
                     key: key.to_string(),
                     message: expr::plain(&source),

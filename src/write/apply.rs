@@ -18,9 +18,10 @@ use rusqlite::{Connection, Statement, params_from_iter};
 
 use super::drain::{Drainer, Then};
 use super::or_set::SetWriter;
-use super::{Committed, Session, WriteError};
+use super::{Committed, Session};
 use crate::db::{Datum, DbError, Doing, Sql, expr, is_row_error, rows_of};
 use crate::delta::{Rows, set_elements};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::{ClockSql, CrTable};
 use crate::layout::or_set::SetTarget;
 use crate::layout::{
@@ -116,7 +117,7 @@ impl Applier {
         rows: &Rows,
         range: &Range<usize>,
         change: &mut ChangeRow,
-    ) -> Result<Committed<Option<AppliedCount>>, WriteError> {
+    ) -> Result<Committed<Option<AppliedCount>>> {
         session.transact_change(change, |conn, change| {
             if !self.settle(conn, change)? {
                 return Ok(None);
@@ -128,7 +129,7 @@ impl Applier {
     }
 
     /// Settles whose the cells are, as others have noted it; false if there is more to be settled.
-    fn settle(&self, conn: &Connection, change: &mut ChangeRow) -> Result<bool, WriteError> {
+    fn settle(&self, conn: &Connection, change: &mut ChangeRow) -> Result<bool> {
         let Subject::Column(target) = &self.subject else { return Ok(true) };
         if self.overwrite == Overwrite::Missing {
             // It derives, and drains by itself.
@@ -146,7 +147,7 @@ impl Applier {
         rows: &Rows,
         range: Range<usize>,
         change: &ChangeRow,
-    ) -> Result<AppliedCount, WriteError> {
+    ) -> Result<AppliedCount> {
         let mut count = AppliedCount::default();
         let mut write = match &self.subject {
             Subject::Column(target) => self.cell_writer(conn, target, change)?,
@@ -195,7 +196,7 @@ impl Applier {
         conn: &'c Connection,
         target: &'c Target,
         change: &ChangeRow,
-    ) -> Result<ForRow<'c, Option<AppliedCount>, WriteError>, DbError> {
+    ) -> Result<ForRow<'c, Option<AppliedCount>, RunError>, DbError> {
         let what = "write a shipped value";
         let sql = ApplySql::new(target, self.overwrite);
         let mut update =
@@ -242,7 +243,7 @@ impl Applier {
         &'c self,
         conn: &'c Connection,
         target: &'c SetTarget,
-    ) -> ForRow<'c, Option<AppliedCount>, WriteError> {
+    ) -> ForRow<'c, Option<AppliedCount>, RunError> {
         let writer = SetWriter::new(target);
         Box::new(move |rows, i| {
             let key = key(rows, i);
@@ -381,7 +382,7 @@ impl Applier {
     }
 
     /// Deletes the adds of ours of these objects, as far as they are still not here.
-    pub fn clear_adds(&self, conn: &Connection, keys: &[Vec<Datum>]) -> Result<(), WriteError> {
+    pub fn clear_adds(&self, conn: &Connection, keys: &[Vec<Datum>]) -> Result<()> {
         let Subject::OrSet(target) = &self.subject else { return Ok(()) };
         let writer = SetWriter::new(target);
         for key in keys {
@@ -393,9 +394,9 @@ impl Applier {
     }
 
     /// The database refuses row `i`.
-    pub fn refused(&self, rows: &Rows, i: usize, message: String) -> WriteError {
+    pub fn refused(&self, rows: &Rows, i: usize, message: String) -> RunError {
         let key = Position(key(rows, i)).to_string();
-        WriteError::Value { table: self.subject.table().name.clone(), key, message }
+        RunError::Value { table: self.subject.table().name.clone(), key, message }
     }
 }
 

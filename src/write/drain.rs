@@ -13,8 +13,9 @@ use rusqlite::Connection;
 
 use self::cells::Cells;
 use super::or_set::SetWriter;
-use super::{Committed, Session, Share, WriteError};
+use super::{Committed, Session, Share};
 use crate::db::{DbError, Sql, rows_of};
+use crate::error::{Result, RunError};
 use crate::layout::{Strategy, Subject, Target};
 use crate::state::{ChangeRow, Counters};
 
@@ -96,7 +97,7 @@ impl<'a> Drainer<'a> {
         session: &mut Session<'_>,
         change: &mut ChangeRow,
         share: Share,
-    ) -> Result<Committed<Drained>, WriteError> {
+    ) -> Result<Committed<Drained>> {
         let done = session.transact_change(change, |conn, change| {
             let drained = self.drain_share(conn, share)?;
             change.counters += drained.counters;
@@ -104,10 +105,10 @@ impl<'a> Drainer<'a> {
             Ok(drained)
         });
         match (done, &self.kind) {
-            (Err(WriteError::TakenBack { .. }), _) if share.rows > 1 => {
+            (Err(RunError::TakenBack { .. }), _) if share.rows > 1 => {
                 self.drain(session, change, share.at_most(share.rows / 2))
             }
-            (Err(WriteError::TakenBack { message }), Kind::Cells(cells)) => {
+            (Err(RunError::TakenBack { message }), Kind::Cells(cells)) => {
                 let skips = self.then != Then::Leave;
                 session.transact_change(change, |conn, change| {
                     change.counters.rows_skipped += 1;
@@ -118,7 +119,7 @@ impl<'a> Drainer<'a> {
         }
     }
 
-    fn drain_share(&self, conn: &Connection, share: Share) -> Result<Drained, WriteError> {
+    fn drain_share(&self, conn: &Connection, share: Share) -> Result<Drained> {
         if let Kind::Cells(cells) = &self.kind
             && cells.target.strategy == Strategy::Replicate
         {
@@ -130,13 +131,13 @@ impl<'a> Drainer<'a> {
             let more = self.drain_in(conn, notes)?;
             let taken = more.notes;
             drained.join(more);
-            Ok::<_, WriteError>(taken)
+            Ok::<_, RunError>(taken)
         })?;
         Ok(drained)
     }
 
     /// Takes at most `limit` notes inside the caller's transaction.
-    pub fn drain_in(&self, conn: &Connection, limit: u64) -> Result<Drained, WriteError> {
+    pub fn drain_in(&self, conn: &Connection, limit: u64) -> Result<Drained> {
         match &self.kind {
             Kind::Cells(cells) => cells.drain_in(conn, limit, self.then),
             Kind::Adds(writer) => writer.drain_in(conn, limit),
@@ -145,7 +146,7 @@ impl<'a> Drainer<'a> {
 
     /// Takes at most `limit` notes of a plain table, inside the caller's transaction, before the first cell is filled: a
     /// cell that holds a value is a user's, whatever the notes say. Returns how many it took.
-    pub fn settle_in(&self, conn: &Connection, limit: u64) -> Result<u64, WriteError> {
+    pub fn settle_in(&self, conn: &Connection, limit: u64) -> Result<u64> {
         match &self.kind {
             Kind::Cells(cells) => cells.settle_in(conn, limit),
             Kind::Adds(_) => Ok(0),

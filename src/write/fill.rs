@@ -6,8 +6,9 @@ use rusqlite::types::ToSql;
 use rusqlite::{Connection, params_from_iter};
 
 use super::or_set::SetWriter;
-use super::{Committed, Session, WriteError};
+use super::{Committed, Session};
 use crate::db::{DbError, Doing, Sql, Table, encoded, expr, is_row_error};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::{CrTable, Publisher};
 use crate::layout::{FillSql, Filter, Strategy, Subject, Target};
 use crate::scan::ChangeBatch;
@@ -116,7 +117,7 @@ impl<'a> Filler<'a> {
         &mut self,
         session: &mut Session<'_>,
         input: &Input,
-    ) -> Result<Committed<Counters>, WriteError> {
+    ) -> Result<Committed<Counters>> {
         let (subject, drained, schema) = (self.subject, &self.drained, session.schema_version());
         let done = session.transact_change(&mut self.change, |conn, change| {
             let count = match subject {
@@ -128,7 +129,7 @@ impl<'a> Filler<'a> {
             Ok(advance(change, input.range(), count, schema))
         });
         match done {
-            Err(WriteError::TakenBack { message }) => {
+            Err(RunError::TakenBack { message }) => {
                 self.write_halves(session, input.range(), message)
             }
             done => done,
@@ -141,7 +142,7 @@ impl<'a> Filler<'a> {
         session: &mut Session<'_>,
         range: &Range,
         message: String,
-    ) -> Result<Committed<Counters>, WriteError> {
+    ) -> Result<Committed<Counters>> {
         let table = self.subject.table();
         let rows = range.one_by_one(session.conn(), table)?;
         if let [_, .., _] = rows[..] {
@@ -166,7 +167,7 @@ impl<'a> Filler<'a> {
         };
         if let (Some(row), None) = (rows.first(), skips) {
             let key = row.through.key(session.conn(), table)?.to_string();
-            return Err(WriteError::Row { table: table.name.clone(), key, message });
+            return Err(RunError::Row { table: table.name.clone(), key, message });
         }
         let schema = session.schema_version();
         session.transact_change(&mut self.change, |conn, change| {
@@ -202,7 +203,7 @@ pub(super) struct Batch<'a> {
 }
 
 impl Batch<'_> {
-    fn write(&self, input: &Input, drained: &DrainedKeys) -> Result<Counters, WriteError> {
+    fn write(&self, input: &Input, drained: &DrainedKeys) -> Result<Counters> {
         match input {
             Input::Derived(batch) if self.target.strategy != Strategy::Replicate => {
                 self.apply(batch, drained)
@@ -212,7 +213,7 @@ impl Batch<'_> {
         }
     }
 
-    pub(super) fn update(&self, range: &Range) -> Result<Counters, WriteError> {
+    pub(super) fn update(&self, range: &Range) -> Result<Counters> {
         let filter = Filter::now(self.conn, self.target)?;
         match self.statements(range, filter) {
             Err(error) if error.is_row_error() && !self.is_over() => self.row_by_row(range, filter),
@@ -299,7 +300,7 @@ impl Batch<'_> {
     }
 
     /// Finds the rows whose expression fails: each row of the range is a range of its own.
-    fn row_by_row(&self, range: &Range, filter: Filter) -> Result<Counters, WriteError> {
+    fn row_by_row(&self, range: &Range, filter: Filter) -> Result<Counters> {
         let mut total = Counters::default();
         for one in range.one_by_one(self.conn, &self.target.table)? {
             match self.statements(&one, filter) {
@@ -318,7 +319,7 @@ impl Batch<'_> {
         Ok(total)
     }
 
-    fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters, WriteError> {
+    fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters> {
         let filter = Filter::now(self.conn, self.target)?;
         let sql = self.sql.update_one(filter);
         let mut statement = self.conn.prepare_cached(&sql).doing("prepare a batch")?;
@@ -352,12 +353,12 @@ pub(super) fn row_failed(
     target: &Target,
     at: &Position,
     error: DbError,
-) -> WriteError {
+) -> RunError {
     match error {
         // Which rows are skipped is found out in transactions that stand.
         error if target.skip_errors && conn.is_autocommit() => error.into(),
         DbError::Sql { source, .. } if is_row_error(&source) => match at.key(conn, &target.table) {
-            Ok(key) => WriteError::Row {
+            Ok(key) => RunError::Row {
                 table: target.table.name.clone(),
                 key: key.to_string(),
                 message: expr::plain(&source),

@@ -4,9 +4,10 @@
 use rusqlite::Connection;
 
 use super::prepare::known_or;
-use super::{Committed, Session, WriteError};
+use super::{Committed, Session};
 use crate::db::quote::ident;
 use crate::db::{Doing, Table};
+use crate::error::Result;
 use crate::layout::IndexTarget;
 use crate::state::{self, ChangeRow, IndexRow, Phase};
 
@@ -27,7 +28,7 @@ pub fn prepare_index(
     target: &IndexTarget,
     migration: &str,
     position: usize,
-) -> Result<PreparedIndex, WriteError> {
+) -> Result<PreparedIndex> {
     let change = known_or(session, migration, position, |conn, position| {
         record(conn, target, migration, position)
     })?;
@@ -44,7 +45,7 @@ fn record(
     target: &IndexTarget,
     migration: &str,
     position: i64,
-) -> Result<ChangeRow, WriteError> {
+) -> Result<ChangeRow> {
     let n = state::next_change_number(conn)?;
     let change = ChangeRow::new(n, migration, position, &target.table.name, &target.name);
     change.insert(conn)?;
@@ -59,7 +60,7 @@ fn record(
 pub fn build_index(
     session: &mut Session<'_>,
     ready: &PreparedIndex,
-) -> Result<Committed<PreparedIndex>, WriteError> {
+) -> Result<Committed<PreparedIndex>> {
     let mut after = ready.clone();
     after.change.filled = true;
     after.made.made = true;
@@ -79,8 +80,8 @@ pub fn drop_index(
     session: &mut Session<'_>,
     ready: &PreparedIndex,
     phase: Phase,
-    same: impl Fn(&Connection) -> Result<bool, WriteError>,
-) -> Result<bool, WriteError> {
+    same: impl Fn(&Connection) -> Result<bool>,
+) -> Result<bool> {
     let mut after = ready.clone();
     after.change.phase = phase;
     after.made.made = false;

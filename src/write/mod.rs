@@ -5,7 +5,6 @@
 mod alarm;
 mod apply;
 mod drain;
-mod error;
 mod fill;
 mod index;
 pub mod or_set;
@@ -19,7 +18,6 @@ mod whole;
 pub(crate) use alarm::watch;
 pub use apply::{AppliedCount, Applier, ShippedProof, key, orphans};
 pub use drain::{Drained, Drainer, Then, any_dirty, rows_dirty};
-pub use error::WriteError;
 pub use fill::{Filler, Input};
 pub use index::{PreparedIndex, build_index, drop_index, prepare_index};
 pub(crate) use prepare::replace_view;

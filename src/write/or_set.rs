@@ -10,13 +10,14 @@ use std::collections::HashSet;
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
 
+use super::Reship;
 use super::drain::Drained;
 use super::fill::{DrainedKeys, Input, is_drained};
-use super::{Reship, WriteError};
 use crate::db::{Datum, DbError, Doing, Sql, encoded};
+use crate::error::Result;
 use crate::layout::or_set::{SetSql, SetTarget};
 use crate::scan::Derived;
-use crate::scan::or_set::{SetError, encoded_adds, one_object, ours_of, own_adds};
+use crate::scan::or_set::{encoded_adds, one_object, ours_of, own_adds};
 use crate::split::{Pick, Range};
 use crate::state::Counters;
 use crate::transform::dot::Dot;
@@ -66,7 +67,7 @@ impl<'t> SetWriter<'t> {
         conn: &Connection,
         input: &Input,
         drained: &DrainedKeys,
-    ) -> Result<Counters, WriteError> {
+    ) -> Result<Counters> {
         let (what, mut now) = ("append adds", Derived::default());
         let (rows, epoch, rows_skipped) = match input {
             Input::Derived(batch) => (&batch.rows, batch.epoch, batch.skipped),
@@ -101,7 +102,7 @@ impl<'t> SetWriter<'t> {
     }
 
     /// Derives at most `limit` noted objects again.
-    pub(super) fn drain_in(&self, conn: &Connection, limit: u64) -> Result<Drained, WriteError> {
+    pub(super) fn drain_in(&self, conn: &Connection, limit: u64) -> Result<Drained> {
         let what = "read the dirty rows";
         let noted = conn.all(what, &self.sql.take, [limit], |row| {
             let key =
@@ -132,12 +133,10 @@ impl<'t> SetWriter<'t> {
     }
 
     /// What the old form of an object says; nothing if there is no such object.
-    fn wanted(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<Datum>, WriteError> {
+    fn wanted(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<Datum>> {
         let want = one_object(conn, self.target, &self.sql, key, |elements| {
             match elements.flaws.first() {
-                Some(flaw) if !self.target.skip_malformed => {
-                    Err(SetError::malformed(self.target, key, *flaw))
-                }
+                Some(flaw) if !self.target.skip_malformed => Err(self.target.malformed(key, *flaw)),
                 _ => Ok(elements.sound.iter().map(Element::to_datum).collect()),
             }
         })?;
@@ -190,7 +189,7 @@ impl<'t> SetWriter<'t> {
     }
 
     /// Deletes the adds of ours of a range of keys; how many they were.
-    pub fn clear(&self, conn: &Connection, range: &Range) -> Result<u64, WriteError> {
+    pub fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
         let (mut dots, mut removed) = (self.target.dots.clone(), 0);
         for (key, surplus) in own_adds(conn, &self.sql, &mut dots, Pick::Range(range))? {
             removed += surplus.len() as u64;

@@ -3,9 +3,10 @@
 
 use rusqlite::Connection;
 
-use super::{Session, WriteError};
+use super::Session;
 use crate::db::quote::ident;
 use crate::db::{Datum, Doing, Table, has_table};
+use crate::error::Result;
 use crate::layout::crsqlite::add_column;
 use crate::layout::or_set::{
     SetLayout, SetTarget, ViewStage, adds_schema, removes_schema, set_note_schema, view_schema,
@@ -32,8 +33,8 @@ pub(super) fn known_or(
     session: &mut Session<'_>,
     migration: &str,
     position: usize,
-    create: impl FnOnce(&Connection, i64) -> Result<ChangeRow, WriteError>,
-) -> Result<ChangeRow, WriteError> {
+    create: impl FnOnce(&Connection, i64) -> Result<ChangeRow>,
+) -> Result<ChangeRow> {
     let position = i64::try_from(position).unwrap_or(i64::MAX);
     let mut known = ChangeRow::of(session.conn(), migration)?.into_iter();
     match known.find(|change| change.position == position) {
@@ -48,7 +49,7 @@ pub fn prepare(
     resolved: Resolved,
     migration: &str,
     position: usize,
-) -> Result<Prepared, WriteError> {
+) -> Result<Prepared> {
     let Resolved { mut target, column_exists, .. } = resolved;
     let change = known_or(session, migration, position, |conn, position| {
         let change = create(conn, &mut target, !column_exists, migration, position)?;
@@ -87,7 +88,7 @@ pub(super) fn create(
     add: bool,
     migration: &str,
     position: i64,
-) -> Result<ChangeRow, WriteError> {
+) -> Result<ChangeRow> {
     target.n = state::next_change_number(conn)?;
     if add {
         let (definition, table) = (definition(target), target.table.sql());
@@ -147,7 +148,7 @@ pub fn prepare_set(
     migration: &str,
     position: usize,
     derives: bool,
-) -> Result<Prepared, WriteError> {
+) -> Result<Prepared> {
     let change = known_or(session, migration, position, |conn, position| {
         create_set(conn, resolved, (migration, position), derives)
     })?;
@@ -164,7 +165,7 @@ fn create_set(
     resolved: &ResolvedSet,
     (migration, position): (&str, i64),
     derives: bool,
-) -> Result<ChangeRow, WriteError> {
+) -> Result<ChangeRow> {
     let target = SetTarget { n: state::next_change_number(conn)?, ..resolved.target.clone() };
     let made = SetRow {
         n: target.n,
@@ -196,7 +197,7 @@ fn create_set(
     Ok(change)
 }
 
-fn make_tables(conn: &Connection, target: &SetTarget, made: &SetRow) -> Result<(), WriteError> {
+fn make_tables(conn: &Connection, target: &SetTarget, made: &SetRow) -> Result<()> {
     let replicated = matches!(target.layout, SetLayout::CrSqlite { .. });
     let adds = adds_schema(&target.table, &target.adds, replicated);
     let removes = removes_schema(&target.removes, replicated);
@@ -215,11 +216,7 @@ fn make_tables(conn: &Connection, target: &SetTarget, made: &SetRow) -> Result<(
 }
 
 /// Makes the view anew, for `stage`. The caller holds a write transaction.
-pub(crate) fn replace_view(
-    conn: &Connection,
-    target: &SetTarget,
-    stage: ViewStage,
-) -> Result<(), WriteError> {
+pub(crate) fn replace_view(conn: &Connection, target: &SetTarget, stage: ViewStage) -> Result<()> {
     let sql = view_schema_drop(target) + &view_schema(target, stage);
     Ok(conn.execute_batch(&sql).doing(format!("create view {}", ident(&target.view)))?)
 }

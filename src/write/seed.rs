@@ -9,9 +9,10 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::{Committed, Session, WriteError};
+use super::{Committed, Session};
 use crate::db::quote::{list, text};
 use crate::db::{DbError, Sql};
+use crate::error::Result;
 use crate::layout::crsqlite::{CrTable, Publisher};
 use crate::layout::keys::{has_row_key, row_keys, side_keys};
 use crate::layout::{RangeSql, Target};
@@ -124,7 +125,7 @@ impl<'a> Seeder<'a> {
         cr: &CrTable,
         slice: (i64, i64),
         change: &mut ChangeRow,
-    ) -> Result<Committed<u64>, WriteError> {
+    ) -> Result<Committed<u64>> {
         session.transact_change(change, |conn, change| {
             let publishers = Publisher::ordinals(conn, &change.migration)?;
             let noted = conn.run(WHAT, &cr.seed(self.target, &publishers), slice)?;

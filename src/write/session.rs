@@ -10,9 +10,10 @@ use rusqlite::config::DbConfig;
 use rusqlite::hooks::Wal;
 use rusqlite::{Connection, TransactionBehavior};
 
+use super::Share;
 use super::alarm::Alarm;
-use super::{Share, WriteError};
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite;
 use crate::lease::{Fence, Lease};
 use crate::monitor::Monitor;
@@ -119,16 +120,16 @@ impl<T> Committed<T> {
 }
 
 /// The failure of a transaction that is no longer open; one that names its row stays as it is.
-fn taken_back(error: Option<WriteError>) -> WriteError {
+fn taken_back(error: Option<RunError>) -> RunError {
     match error {
         // Whoever interrupted it knows why.
-        Some(WriteError::Db(DbError::Sql { source, .. }))
+        Some(RunError::Db(DbError::Sql { source, .. }))
             if source.sqlite_error_code() != Some(rusqlite::ErrorCode::OperationInterrupted) =>
         {
-            WriteError::TakenBack { message: db::expr::plain(&source) }
+            RunError::TakenBack { message: db::expr::plain(&source) }
         }
         Some(other) => other,
-        None => WriteError::TakenBack { message: "a trigger ended it".to_owned() },
+        None => RunError::TakenBack { message: "a trigger ended it".to_owned() },
     }
 }
 
@@ -211,24 +212,24 @@ impl<'a> Session<'a> {
     /// schema was changed.
     pub fn transact_again<T>(
         &mut self,
-        mut body: impl FnMut(&Connection) -> Result<T, WriteError>,
-    ) -> Result<Committed<T>, WriteError> {
+        mut body: impl FnMut(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
         const TRIES: u32 = 20;
         for _ in 0..TRIES {
             match self.transact(&mut body) {
-                Err(WriteError::SchemaChanged) => self.accept_schema()?,
+                Err(RunError::SchemaChanged) => self.accept_schema()?,
                 other => return other,
             }
         }
-        Err(WriteError::SchemaChanged)
+        Err(RunError::SchemaChanged)
     }
 
     /// Runs `body` in a write transaction that also saves `change`, as `body` leaves it.
     pub fn transact_change<T>(
         &mut self,
         change: &mut ChangeRow,
-        body: impl FnOnce(&Connection, &mut ChangeRow) -> Result<T, WriteError>,
-    ) -> Result<Committed<T>, WriteError> {
+        body: impl FnOnce(&Connection, &mut ChangeRow) -> Result<T>,
+    ) -> Result<Committed<T>> {
         let mut after = change.clone();
         let done = self.transact(|conn| {
             let value = body(conn, &mut after)?;
@@ -248,7 +249,7 @@ impl<'a> Session<'a> {
         self.conn.value(&format!("read {name}"), &format!("PRAGMA {name}"), [])
     }
 
-    /// Ends the next transaction with [`WriteError::TooMuch`] once it writes more than `share` allows.
+    /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `share` allows.
     pub fn within(&mut self, share: Share) {
         self.within = Some(share);
     }
@@ -256,22 +257,18 @@ impl<'a> Session<'a> {
     /// Runs `body` in one write transaction that also checks the fencing token and the schema.
     pub fn transact<T>(
         &mut self,
-        body: impl FnOnce(&Connection) -> Result<T, WriteError>,
-    ) -> Result<Committed<T>, WriteError> {
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
         let Some(share) = self.within.take() else { return self.transact_all(body) };
         let alarm = Alarm::set(&mut self.conn, share)?;
         let result = self.transact_all(body);
-        if alarm.end(&mut self.conn)? && result.is_err() {
-            Err(WriteError::TooMuch)
-        } else {
-            result
-        }
+        if alarm.end(&mut self.conn)? && result.is_err() { Err(RunError::TooMuch) } else { result }
     }
 
     fn transact_all<T>(
         &mut self,
-        body: impl FnOnce(&Connection) -> Result<T, WriteError>,
-    ) -> Result<Committed<T>, WriteError> {
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
@@ -284,10 +281,10 @@ impl<'a> Session<'a> {
         };
         let fence = self.lease.check(conn, self.throttle.as_deref())?;
         if fence == Fence::Replaced {
-            return Err(WriteError::Replaced);
+            return Err(RunError::Replaced);
         }
         if read("schema_version")? != self.schema_version {
-            return Err(WriteError::SchemaChanged);
+            return Err(RunError::SchemaChanged);
         }
         let data_version = read("data_version")?;
         let pauses = self.throttle.is_some();
@@ -304,7 +301,7 @@ impl<'a> Session<'a> {
         let _ = db::absent::has_compared();
         let result = body(conn);
         if db::absent::has_compared() {
-            return Err(WriteError::TakenBack { message: db::absent::NEEDS_COLLATION.to_owned() });
+            return Err(RunError::TakenBack { message: db::absent::NEEDS_COLLATION.to_owned() });
         }
         if conn.is_autocommit() {
             return Err(taken_back(result.err()));
@@ -338,8 +335,8 @@ impl<'a> Session<'a> {
     /// nothing written, instead of after the transaction.
     pub fn transact_interruptible<T>(
         &mut self,
-        body: impl FnOnce(&Connection) -> Result<T, WriteError>,
-    ) -> Result<Committed<T>, WriteError> {
+        body: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<Committed<T>> {
         /// Instructions of `SQLite`'s machine between two looks at the signal.
         const INSTRUCTIONS: i32 = 10_000;
         let cancel = Arc::clone(&self.cancel);

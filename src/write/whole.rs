@@ -5,7 +5,8 @@ use rusqlite::Connection;
 
 use super::fill::Batch;
 use super::prepare::create;
-use super::{Prepared, Seeder, WriteError};
+use super::{Prepared, Seeder};
+use crate::error::Result;
 use crate::layout::{FillSql, Subject};
 use crate::plan::Resolved;
 use crate::split::{Range, Splitter};
@@ -31,7 +32,7 @@ pub fn fill_whole(
     resolved: Resolved,
     migration: &str,
     position: usize,
-) -> Result<Whole, WriteError> {
+) -> Result<Whole> {
     let Resolved { mut target, column_exists, .. } = resolved;
     let position = i64::try_from(position).unwrap_or(i64::MAX);
     let mut change = create(conn, &mut target, !column_exists, migration, position)?;

@@ -59,7 +59,7 @@ fn by_forget_which_keeps_what_was_written() {
             job.expect_error(&["dotfill forget m"]),
             engine::close(&job.db, &job.migration, &job.options, &Quiet).expect_err(sql),
         ] {
-            assert!(matches!(error, RunError::Plan(_)), "{error}");
+            assert!(matches!(error, RunError::Unfit { .. }), "{error}");
         }
         let report = engine::forget(&job.db, "m").unwrap();
         assert!(report.unverified.is_some_and(|said| said.contains(why)), "{sql}");

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use dotfill::engine::RunError;
 use dotfill::monitor::Monitor;
-use dotfill::write::WriteError;
+
 use rusqlite::Connection;
 use rusqlite::types::Value;
 use tempfile::TempDir;
@@ -71,7 +71,7 @@ pub fn steal_everywhere(least: u64, prepare: &dyn Fn(&Path), command: Command<'_
         assert!(stolen == dump(&db), "something was written after commit {k}");
         match result {
             // Or it had nothing more to write.
-            Err(RunError::Write(WriteError::Replaced)) | Ok(()) => {}
+            Err(RunError::Replaced) | Ok(()) => {}
             Err(error) => panic!("after commit {k}: {error}"),
         }
     }

@@ -38,7 +38,7 @@ fn another_definition_is_refused_and_shown() {
         let job = job(db.db(), rest);
         let error =
             job.expect_error(&["migration.toml:4", says, "give the new index another name"]);
-        assert!(matches!(error, engine::RunError::Plan(_)), "{error:?}");
+        assert!(matches!(error, engine::RunError::Unfit { .. }), "{error:?}");
         let planned = plan(&job.db, &job.migration, &PlanOptions::default()).unwrap_err();
         assert_eq!(planned.to_string(), error.to_string());
         assert_eq!(objects(&db, "\\_dotfill\\_%"), Vec::<String>::new(), "{there}");

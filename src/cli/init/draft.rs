@@ -10,10 +10,11 @@ use crate::cli::plan::wrap;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{Datum, DbError, Doing, Table, environment};
 use crate::doctor::shell::dotfill;
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::CrTable;
 use crate::layout::default_of;
 use crate::migration::{Migration, SetFormat};
-use crate::plan::{Plan, PlanError, PlanOptions, plan};
+use crate::plan::{Plan, PlanOptions, plan};
 
 /// A migration file that is to be written.
 pub(super) struct Draft {
@@ -242,18 +243,16 @@ impl Subject<'_> {
     }
 
     /// What `plan` says of a file with `body`.
-    fn plan(&self, body: &str) -> Result<Plan, PlanError> {
+    fn plan(&self, body: &str) -> Result<Plan> {
         let migration = Migration::parse(body, Path::new(&format!("{}.toml", self.id)))?;
         plan(self.db, &migration, &PlanOptions::default())
     }
 }
 
 /// Why nothing is written, without the line of a file that is not there.
-fn refusal(error: PlanError) -> Failure {
+fn refusal(error: RunError) -> Failure {
     match error {
-        PlanError::Refused { problem, remedy, .. } => {
-            Failure::refused(format!("{problem}; {remedy}"))
-        }
+        RunError::Unfit { problem, remedy, .. } => Failure::refused(format!("{problem}; {remedy}")),
         other => other.into(),
     }
 }

@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use events::Events;
 use parking_lot::Mutex;
 use tiny_http::{Header, Method, Request, Response, Server};
 
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
 use super::{Context, Failure};
-use crate::engine::RunError;
+use crate::error::Result;
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
-use crate::plan::{self, PlanOptions};
+use crate::plan::PlanOptions;
 use crate::status::StatusReader;
-use crate::threads;
-use events::Events;
+use crate::{plan, threads};
 
 /// Runs `report`.
 pub fn report(context: &Context) -> Result<Outcome, Failure> {
@@ -49,7 +49,7 @@ pub fn estimate(migration: &Migration, context: &Context) -> Option<String> {
 pub fn beside<T>(
     id: Option<&str>,
     context: &Context,
-    work: impl FnOnce(&dyn Monitor) -> Result<T, RunError>,
+    work: impl FnOnce(&dyn Monitor) -> Result<T>,
 ) -> Result<T, Failure> {
     let db = &context.db;
     context.watch(|show| {

@@ -17,12 +17,12 @@ use crate::db::{DbError, Doing, Sql};
 use crate::delta::{
     ChainHeader, ChainReader, ChainStats, Coming, DeltaError, Fault, Item, Rows, Segment,
 };
-use crate::engine::RunError;
 use crate::engine::proof::reader;
 use crate::engine::shapes::{is_shipped, misfit, shape_of};
+use crate::error::{Result, RunError};
 use crate::layout::Subject;
 use crate::migration::{Change, Migration};
-use crate::plan::{PlanError, no_values, resolve_shipped, resolve_shipped_set};
+use crate::plan::{no_values, resolve_shipped, resolve_shipped_set};
 use crate::threads;
 
 /// How often a signal is looked for while a stream has not begun.
@@ -42,7 +42,7 @@ pub(super) struct Known {
 }
 
 /// Opens a chain; of a folder everything is verified first.
-pub(super) fn open(deltas: Deltas, cancel: &AtomicBool) -> Result<(ChainReader, Known), RunError> {
+pub(super) fn open(deltas: Deltas, cancel: &AtomicBool) -> Result<(ChainReader, Known)> {
     let dir = match deltas {
         Deltas::Stream(stream) => return Ok((begin(stream, cancel)?, Known::default())),
         Deltas::Folder(dir) => dir,
@@ -64,7 +64,7 @@ pub(super) fn open(deltas: Deltas, cancel: &AtomicBool) -> Result<(ChainReader, 
 }
 
 /// Waits for the beginning of a stream, which may never come, or for a signal.
-fn begin(stream: Box<dyn Read + Send>, cancel: &AtomicBool) -> Result<ChainReader, RunError> {
+fn begin(stream: Box<dyn Read + Send>, cancel: &AtomicBool) -> Result<ChainReader> {
     // Nobody waits for this thread: it may be reading from a pipe that says nothing.
     let opening = threads::detached(|| ChainReader::open_stream("standard input", stream))?;
     while !opening.is_finished() {
@@ -77,10 +77,10 @@ fn begin(stream: Box<dyn Read + Send>, cancel: &AtomicBool) -> Result<ChainReade
 }
 
 /// The migration that a chain carries.
-pub(super) fn migration(header: &ChainHeader) -> Result<Migration, RunError> {
+pub(super) fn migration(header: &ChainHeader) -> Result<Migration> {
     let name = format!("{}.toml", header.migration);
     let migration =
-        Migration::parse(&header.migration_text, Path::new(&name)).map_err(PlanError::Migration)?;
+        Migration::parse(&header.migration_text, Path::new(&name)).map_err(RunError::Migration)?;
     let sound = migration.id == header.migration
         && migration.digest == header.migration_digest
         && migration.changes.len() == header.shapes.len();
@@ -95,11 +95,7 @@ pub(super) fn migration(header: &ChainHeader) -> Result<Migration, RunError> {
 }
 
 /// Refuses rows of another table than this replica has.
-pub(super) fn check_shapes(
-    db: &Path,
-    migration: &Migration,
-    header: &ChainHeader,
-) -> Result<(), RunError> {
+pub(super) fn check_shapes(db: &Path, migration: &Migration, header: &ChainHeader) -> Result<()> {
     let mut conn = reader(db)?;
     let shapes = header.shapes.iter().zip(&migration.changes).enumerate();
     for (index, (shape, change)) in shapes.filter(|(_, (shape, _))| is_shipped(shape)) {
@@ -110,7 +106,7 @@ pub(super) fn check_shapes(
             Change::Column(_) => {
                 Subject::Column(Box::new(resolve_shipped(&mut conn, migration, index)?.target))
             }
-            Change::Index(_) => return Err(no_values(migration, index).into()),
+            Change::Index(_) => return Err(no_values(migration, index)),
         };
         if let Some(problem) = misfit(shape, &shape_of(&subject, true)) {
             let table = subject.table().sql();
@@ -131,7 +127,7 @@ pub(super) fn check_shapes(
 pub(super) struct AgainKeys(Option<Connection>);
 
 impl AgainKeys {
-    fn add(&mut self, segment: &Segment, header: &ChainHeader) -> Result<(), RunError> {
+    fn add(&mut self, segment: &Segment, header: &ChainHeader) -> Result<()> {
         let what = "remember the rows that come again";
         if self.0.is_none() {
             let conn = Connection::open("").doing(what)?;
@@ -194,7 +190,7 @@ pub(super) enum Fed {
 
 /// Batches of a chain, in order.
 pub(super) struct Feed {
-    blocks: Receiver<Result<Fed, RunError>>,
+    blocks: Receiver<Result<Fed>>,
     rest: Option<Batch>,
 }
 
@@ -219,7 +215,7 @@ impl Feed {
     }
 
     /// The next batch of at most `rows` rows.
-    pub(super) fn next(&mut self, rows: u64) -> Result<Fed, RunError> {
+    pub(super) fn next(&mut self, rows: u64) -> Result<Fed> {
         let mut batch = match self.rest.take() {
             Some(rest) => rest,
             None => match self.blocks.recv_timeout(WAIT) {
@@ -246,8 +242,8 @@ fn decode(
     mut chain: ChainReader,
     again: &AgainKeys,
     follow: bool,
-    blocks: &Sender<Result<Fed, RunError>>,
-) -> Result<(), RunError> {
+    blocks: &Sender<Result<Fed>>,
+) -> Result<()> {
     let header = chain.header().clone();
     loop {
         let segment = match chain.next_item()? {
@@ -284,7 +280,7 @@ fn block(
     is_again: bool,
     header: &ChainHeader,
     again: &AgainKeys,
-) -> Result<Batch, RunError> {
+) -> Result<Batch> {
     let mut rows = segment.decode(i, header)?;
     let read = rows.len();
     if is_again || again.0.is_some() {

@@ -5,9 +5,10 @@ use serde_json::{Value, json};
 
 use crate::db::DbError;
 use crate::delta::ChainStats;
-use crate::engine::epoch::ChainEpoch;
+use crate::engine::Outcome;
+use crate::engine::epoch::{self, ChainEpoch};
 use crate::engine::job::Job;
-use crate::engine::{Outcome, Stop, epoch};
+use crate::error::Stop;
 use crate::state::MigrationRow;
 use crate::write::{AppliedCount, ShippedProof};
 

@@ -15,10 +15,10 @@ use super::Source;
 use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Doing, make_durable};
 use crate::delta::{ChainHeader, ChainWriter, DeltaError, EncodedBlock, encode_block};
-use crate::engine::RunError;
 use crate::engine::ordered::ordered;
 use crate::engine::proof::reader;
 use crate::engine::watch::Watch;
+use crate::error::{Result, RunError};
 use crate::layout::Ownership;
 use crate::monitor::Monitor;
 use crate::scan::{ExportReader, Exported, TooLarge};
@@ -127,7 +127,7 @@ impl<'c> Chain<'c> {
         sources: &[Source],
         threads: usize,
         watch: &Watch<'_>,
-    ) -> Result<bool, RunError> {
+    ) -> Result<bool> {
         let shipped = sources.iter().filter(|source| source.ownership.is_some());
         watch.expect(shipped.map(|source| source.rows_total).sum());
         for (change, source) in sources.iter().enumerate() {
@@ -145,7 +145,7 @@ impl<'c> Chain<'c> {
         source: &Source,
         threads: usize,
         watch: &Watch<'_>,
-    ) -> Result<bool, RunError> {
+    ) -> Result<bool> {
         let mut at = match self.writer.checkpoint(change) {
             None => Reached::default(),
             Some(text) => match text.strip_prefix(self.word).and_then(Reached::parse) {
@@ -207,7 +207,7 @@ impl<'c> Chain<'c> {
         source: &Source,
         keys: &[Vec<Datum>],
         checkpoint: &dyn Fn(usize) -> String,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         let conn = reader(&self.db)?;
         let (rows, mut done) = (source.reader(&conn), 0);
         while done < keys.len() {
@@ -232,7 +232,7 @@ impl<'c> Chain<'c> {
     }
 
     /// Writes the segment that is gathered.
-    fn push(&mut self, change: usize, checkpoint: Option<String>) -> Result<(), RunError> {
+    fn push(&mut self, change: usize, checkpoint: Option<String>) -> Result<()> {
         let (blocks, Some(checkpoint)) = (std::mem::take(&mut self.blocks), checkpoint) else {
             return Ok(());
         };
@@ -240,7 +240,7 @@ impl<'c> Chain<'c> {
     }
 
     /// Ends the chain with a manifest, if it has none yet.
-    pub(in crate::engine) fn finish(&mut self, facts: &[(&str, String)]) -> Result<(), RunError> {
+    pub(in crate::engine) fn finish(&mut self, facts: &[(&str, String)]) -> Result<()> {
         if self.writer.ends_in_manifest() {
             return Ok(());
         }
@@ -252,7 +252,7 @@ impl<'c> Chain<'c> {
     fn write(
         &mut self,
         write: impl FnOnce(&mut ChainWriter) -> Result<(), DeltaError>,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         make_durable(&self.db)?;
         self.monitor.commit(false);
         write(&mut self.writer)?;
@@ -275,7 +275,7 @@ fn encode(
     header: &ChainHeader,
     change: usize,
     mut found: Exported,
-) -> Result<(Vec<EncodedBlock>, Exported), RunError> {
+) -> Result<(Vec<EncodedBlock>, Exported)> {
     let shape = header.shape(change)?;
     if let Some(TooLarge { key, bytes, limit }) = &found.too_large {
         let (table, column) = (ident(&shape.table), ident(&shape.column));

@@ -20,8 +20,8 @@ use serde_json::Value;
 use super::{Chain, EXPORTED, Source};
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Sql, Table, from_json};
-use crate::engine::RunError;
 use crate::engine::proof::reader;
+use crate::error::{Result, RunError};
 use crate::input;
 use crate::split::Position;
 
@@ -46,11 +46,7 @@ struct Named {
 impl<'o> Only<'o> {
     /// The list at `path`, whose every line names a change and a key of `sources`; refuses it by the line
     /// that does not.
-    pub(super) fn open(
-        path: &'o Path,
-        migration: &'o str,
-        sources: &[Source],
-    ) -> Result<Self, RunError> {
+    pub(super) fn open(path: &'o Path, migration: &'o str, sources: &[Source]) -> Result<Self> {
         let only = Self { path, migration };
         only.each(|line, Named { table, column, key }| {
             let named = |source: &&Source| source.is_named(&table, column.as_deref());
@@ -79,10 +75,7 @@ impl<'o> Only<'o> {
     }
 
     /// Calls `body` with each line's number, from 1, and what it names.
-    fn each(
-        &self,
-        mut body: impl FnMut(usize, Named) -> Result<(), RunError>,
-    ) -> Result<(), RunError> {
+    fn each(&self, mut body: impl FnMut(usize, Named) -> Result<()>) -> Result<()> {
         let unreadable = |error: std::io::Error| {
             RunError::refused(
                 self.migration,
@@ -110,11 +103,7 @@ impl<'o> Only<'o> {
     }
 
     /// Exports the rows; always true, for all of them.
-    pub(super) fn export(
-        &self,
-        sources: &[Source],
-        chain: &mut Chain<'_>,
-    ) -> Result<bool, RunError> {
+    pub(super) fn export(&self, sources: &[Source], chain: &mut Chain<'_>) -> Result<bool> {
         for (change, source) in sources.iter().enumerate() {
             let (conn, mut seen, mut keys) = (reader(&chain.db)?, HashSet::new(), Vec::new());
             let mut export = |keys: Vec<Vec<Datum>>| {

@@ -7,19 +7,16 @@ use rusqlite::Connection;
 use crate::db::Sql;
 use crate::delta::Shape;
 use crate::engine::job::check_same;
-use crate::engine::{RunError, marks, shapes};
+use crate::engine::{marks, shapes};
+use crate::error::{Result, RunError};
 use crate::layout::or_set::SetTarget;
 use crate::layout::{Layout, Ownership, Strategy, Subject, Target, any_null_key};
 use crate::migration::{Change, Migration};
-use crate::plan::{PlanError, resolve, resolve_set_at, resolve_shipped, resolve_shipped_set};
+use crate::plan::{resolve, resolve_set_at, resolve_shipped, resolve_shipped_set};
 use crate::state::{self, ChangeRow, MigrationRow, Phase};
 
 /// The phase, where there is something to export.
-pub(super) fn check_phase(
-    conn: &Connection,
-    db: &Path,
-    migration: &Migration,
-) -> Result<Phase, RunError> {
+pub(super) fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<Phase> {
     let id = migration.id.as_str();
     let row = if state::exists(conn)? { MigrationRow::read(conn, id)? } else { None };
     let Some(row) = row else {
@@ -45,7 +42,7 @@ pub(in crate::engine) fn sources(
     conn: &mut Connection,
     migration: &Migration,
     phase: Phase,
-) -> Result<Vec<Source>, RunError> {
+) -> Result<Vec<Source>> {
     let mut sources = Vec::new();
     for (index, change) in ChangeRow::of(conn, migration.id.as_str())?.into_iter().enumerate() {
         sources.push(source(conn, migration, phase, index, &change)?);
@@ -80,7 +77,7 @@ fn source(
     phase: Phase,
     index: usize,
     change: &ChangeRow,
-) -> Result<Source, RunError> {
+) -> Result<Source> {
     let source = source_of(conn, migration, phase, index, change)?;
     marks::must_stand(&change.migration, &marks::lost(conn, migration, change, &source.subject)?)?;
     Ok(source)
@@ -92,16 +89,16 @@ fn source_of(
     phase: Phase,
     index: usize,
     change: &ChangeRow,
-) -> Result<Source, RunError> {
+) -> Result<Source> {
     if let Some(Change::OrSet(_)) = migration.changes.get(index) {
         return source_of_set(conn, migration, phase, index, change);
     }
     let (mut target, derives) = match resolve(conn, migration, index) {
         Ok(resolved) => (resolved.target, true),
-        Err(PlanError::Refused { .. }) if phase != Phase::Following => {
+        Err(RunError::Unfit { .. }) if phase != Phase::Following => {
             (resolve_shipped(conn, migration, index)?.target, false)
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(error),
     };
     target.n = change.n;
     target.strategy = Strategy::named(&change.strategy).unwrap_or(target.strategy);
@@ -128,9 +125,9 @@ fn source_of_set(
     phase: Phase,
     index: usize,
     change: &ChangeRow,
-) -> Result<Source, RunError> {
+) -> Result<Source> {
     let mut target: SetTarget = match resolve_set_at(conn, migration, index) {
-        Err(PlanError::Refused { .. }) if phase != Phase::Following => {
+        Err(RunError::Unfit { .. }) if phase != Phase::Following => {
             resolve_shipped_set(conn, migration, index)?.target
         }
         other => other?.target,
@@ -145,12 +142,7 @@ fn source_of_set(
 
 /// How it is told whose a cell of `target` is, while its migration is in `phase`; `derives` where its
 /// expression can be evaluated.
-fn ownership(
-    conn: &Connection,
-    target: &Target,
-    phase: Phase,
-    derives: bool,
-) -> Result<Ownership, RunError> {
+fn ownership(conn: &Connection, target: &Target, phase: Phase, derives: bool) -> Result<Ownership> {
     Ok(match (&target.layout, marks::is_noted(conn, target.n)?) {
         (_, true) => Ownership::Marks { nulls: phase == Phase::Following },
         (Layout::CrSqlite(_), false) => {
@@ -165,7 +157,7 @@ pub(in crate::engine) fn check_keys(
     conn: &Connection,
     migration: &Migration,
     target: &Target,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let Some(sql) = any_null_key(target) else { return Ok(()) };
     if !conn.has("look at the keys", &sql, [])? {
         return Ok(());

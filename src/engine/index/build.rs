@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use super::look::{is_interrupted, look, problem};
 use crate::db::quote::ident;
 use crate::engine::job::Job;
-use crate::engine::{RunError, Stop};
+use crate::error::{Result, RunError, Stop};
 use crate::monitor::Stage;
 use crate::plan::{Found, build_cost};
 use crate::state;
-use crate::write::{Committed, PreparedIndex, WriteError, build_index};
+use crate::write::{Committed, PreparedIndex, build_index};
 
 /// The longest gap that is left to others after the build.
 const GAP_MAX: Duration = Duration::from_secs(1);
@@ -22,11 +22,8 @@ const TRIES: u32 = 20;
 /// Builds the index, unless it is there. Returns the seconds that the build took.
 ///
 /// # Errors
-/// [`WriteError::Index`] naming what stands in the way; nothing was built then.
-pub(in crate::engine) fn fill(
-    job: &mut Job<'_>,
-    ready: &mut PreparedIndex,
-) -> Result<Option<f64>, RunError> {
+/// [`RunError::Index`] naming what stands in the way; nothing was built then.
+pub(in crate::engine) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
     let mut last = None;
     for _ in 0..TRIES {
         job.session.accept_schema()?;
@@ -48,27 +45,26 @@ pub(in crate::engine) fn fill(
                 job.pace.passed(ready.change.rows_total);
                 return Ok(Some(began.elapsed().as_secs_f64()));
             }
-            Err(WriteError::SchemaChanged) => {}
-            Err(WriteError::Db(error)) if is_interrupted(&error) => {
+            Err(RunError::SchemaChanged) => {}
+            Err(RunError::Db(error)) if is_interrupted(&error) => {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
             // Somebody has written such a row since we looked: the next look names it.
-            Err(WriteError::Db(error)) if error.is_row_error() => last = Some(error.to_string()),
-            Err(error) => return Err(error.into()),
+            Err(RunError::Db(error)) if error.is_row_error() => last = Some(error.to_string()),
+            Err(error) => return Err(error),
         }
     }
     match last {
         Some(says) => Err(problem(
             &ready.target,
             &format!("others go on writing rows that it does not allow: {says}"),
-        )
-        .into()),
-        None => Err(WriteError::SchemaChanged.into()),
+        )),
+        None => Err(RunError::SchemaChanged),
     }
 }
 
 /// One that is there with that definition is not built again; whose it is stays as it is recorded.
-fn adopt(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>, RunError> {
+fn adopt(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
     if !ready.change.filled {
         let mut after = ready.change.clone();
         after.filled = true;
@@ -91,7 +87,7 @@ fn taken(job: &Job<'_>, ready: &PreparedIndex, differences: &str) -> RunError {
 }
 
 /// Says how long nobody else will be able to write, and records it for whoever asks for the status.
-fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<(), RunError> {
+fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
     let rows = ready.change.rows_total;
     let (name, table) = (ident(&ready.target.name), ready.target.table.sql());
     let building = format!("building index {name} of {table} is one transaction");

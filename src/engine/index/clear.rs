@@ -3,12 +3,12 @@
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
-use crate::engine::RunError;
 use crate::engine::clear::Cleared;
 use crate::engine::job::Job;
+use crate::error::Result;
 use crate::plan::{Found, ResolvedIndex};
 use crate::state::{self, IndexRow, Phase};
-use crate::write::{PreparedIndex, WriteError, drop_index};
+use crate::write::{PreparedIndex, drop_index};
 
 /// The kind of the event that says what was taken back.
 const REVERTED: &str = "reverted";
@@ -18,7 +18,7 @@ pub(in crate::engine) fn roll_back(
     job: &mut Job<'_>,
     ready: &mut PreparedIndex,
     cleared: &mut Cleared,
-) -> Result<(), RunError> {
+) -> Result<()> {
     job.pace.before_batch(&mut job.session)?;
     let what = take_back(job, ready, Phase::RolledBack)?;
     cleared.kept.push(what);
@@ -30,7 +30,7 @@ pub(in crate::engine) fn revert(
     job: &mut Job<'_>,
     resolved: &ResolvedIndex,
     index: usize,
-) -> Result<(), RunError> {
+) -> Result<()> {
     let mut ready = super::prepare(job, resolved, index)?;
     let what = take_back(job, &mut ready, Phase::RolledBack)?;
     let id = job.id().to_owned();
@@ -43,15 +43,10 @@ pub(in crate::engine) fn revert(
 }
 
 /// Drops it or keeps it, and says which.
-fn take_back(
-    job: &mut Job<'_>,
-    ready: &mut PreparedIndex,
-    phase: Phase,
-) -> Result<String, RunError> {
+fn take_back(job: &mut Job<'_>, ready: &mut PreparedIndex, phase: Phase) -> Result<String> {
     let target = ready.target.clone();
-    let same = |conn: &Connection| -> Result<bool, WriteError> {
-        Ok(Found::look(conn, &target)? == Found::Same)
-    };
+    let same =
+        |conn: &Connection| -> Result<bool> { Ok(Found::look(conn, &target)? == Found::Same) };
     let dropped = drop_index(&mut job.session, ready, phase, same)?;
     let name = ident(&target.name);
     let stays = match Found::look(job.session.conn(), &target)? {

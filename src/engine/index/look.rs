@@ -7,11 +7,10 @@ use rusqlite::Connection;
 use crate::db::{Datum, DbError, Doing, is_row_error};
 use crate::engine::job::Job;
 use crate::engine::proof::reader;
-use crate::engine::{RunError, Stop};
+use crate::error::{Result, RunError, Stop};
 use crate::layout::{IndexTarget, RangeSql};
 use crate::monitor::Stage;
 use crate::split::{Position, Range, Splitter};
-use crate::write::WriteError;
 
 /// Rows that are evaluated in one statement.
 const RANGE_ROWS: u64 = 10_000;
@@ -22,8 +21,8 @@ const EXAMPLES: u32 = 3;
 /// Looks at every row. Returns the rows that the table has, or why it stopped early.
 ///
 /// # Errors
-/// [`WriteError::Index`] naming rows that stand in the way.
-pub(super) fn look(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64, RunError> {
+/// [`RunError::Index`] naming rows that stand in the way.
+pub(super) fn look(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64> {
     let conn = reader(&job.db)?;
     let rows = evaluate(job, &conn, target)?;
     if target.unique {
@@ -37,7 +36,7 @@ pub(super) fn look(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64, RunEr
             }
             Err(error) => return Err(error.into()),
             Ok(found) if found.is_empty() => {}
-            Ok(found) => return Err(problem(target, &not_unique(target, &found)).into()),
+            Ok(found) => return Err(problem(target, &not_unique(target, &found))),
         }
     }
     Ok(rows)
@@ -50,8 +49,8 @@ pub(super) fn is_interrupted(error: &DbError) -> bool {
 }
 
 /// What stands in the way of an index.
-pub(super) fn problem(target: &IndexTarget, problem: &str) -> WriteError {
-    WriteError::Index {
+pub(super) fn problem(target: &IndexTarget, problem: &str) -> RunError {
+    RunError::Index {
         index: target.name.clone(),
         table: target.table.name.clone(),
         problem: problem.to_owned(),
@@ -59,7 +58,7 @@ pub(super) fn problem(target: &IndexTarget, problem: &str) -> WriteError {
 }
 
 /// Walks the table, and evaluates what the index evaluates; returns the table's rows.
-fn evaluate(job: &mut Job<'_>, conn: &Connection, target: &IndexTarget) -> Result<u64, RunError> {
+fn evaluate(job: &mut Job<'_>, conn: &Connection, target: &IndexTarget) -> Result<u64> {
     let range_sql = RangeSql::new(&target.table.scan);
     job.pace.stage(Stage::Preparing, 0, 0);
     // The build itself looks at what is inserted behind it.
@@ -72,7 +71,7 @@ fn evaluate(job: &mut Job<'_>, conn: &Connection, target: &IndexTarget) -> Resul
             let sql = target.evaluate(&range_sql, range.bounded());
             match count(conn, &sql, &range) {
                 Err(error) if is_row_error(&error) => {
-                    return Err(failing_row(conn, target, &range_sql, &range, &error)?.into());
+                    return Err(failing_row(conn, target, &range_sql, &range, &error)?);
                 }
                 other => other.doing("evaluate what is to be indexed")?,
             }
@@ -95,7 +94,7 @@ fn failing_row(
     sql: &RangeSql,
     range: &Range,
     error: &rusqlite::Error,
-) -> Result<WriteError, DbError> {
+) -> Result<RunError, DbError> {
     let (mut which, mut says) = (String::new(), crate::db::expr::plain(error));
     for one in range.one_by_one(conn, &target.table)? {
         if let Err(error) = count(conn, &target.evaluate(sql, one.bounded()), &one) {

@@ -10,28 +10,28 @@ mod clear;
 mod look;
 mod proof;
 
-pub(super) use build::fill;
-pub(super) use clear::{revert, roll_back};
-pub(super) use proof::{IndexProof, prove, prove_on};
-
 use rusqlite::Connection;
 
-use super::RunError;
 use super::job::Job;
 use crate::db::quote::ident;
+use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::plan::{ResolvedChange, ResolvedIndex};
 use crate::state::{self, ChangeRow, IndexRow, MigrationRow, Phase};
 use crate::write::{PreparedIndex, prepare_index};
+
+pub(super) use build::fill;
+pub(super) use clear::{revert, roll_back};
+pub(super) use proof::{IndexProof, prove, prove_on};
 
 /// Makes an index ready to be built.
 pub(super) fn prepare(
     job: &mut Job<'_>,
     resolved: &ResolvedIndex,
     index: usize,
-) -> Result<PreparedIndex, RunError> {
+) -> Result<PreparedIndex> {
     let id = job.id().to_owned();
-    Ok(prepare_index(&mut job.session, &resolved.target, &id, index)?)
+    prepare_index(&mut job.session, &resolved.target, &id, index)
 }
 
 /// Refuses indexes that cannot be built here, and names that another migration has taken, before
@@ -40,7 +40,7 @@ pub(super) fn check(
     conn: &Connection,
     migration: &Migration,
     resolved: &[ResolvedChange],
-) -> Result<(), RunError> {
+) -> Result<()> {
     for (index, change) in resolved.iter().enumerate() {
         let ResolvedChange::Index(change) = change else { continue };
         change.check(migration, index)?;
@@ -50,7 +50,7 @@ pub(super) fn check(
 }
 
 /// Refuses an index that another migration has built here: its rollback would drop it.
-fn check_is_free(conn: &Connection, migration: &Migration, name: &str) -> Result<(), RunError> {
+fn check_is_free(conn: &Connection, migration: &Migration, name: &str) -> Result<()> {
     if !state::exists(conn)? {
         return Ok(());
     }

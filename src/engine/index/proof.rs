@@ -17,7 +17,7 @@ use crate::db::{DbError, Doing};
 use crate::engine::job::Job;
 use crate::engine::proof::reader;
 use crate::engine::watch::Watch;
-use crate::engine::{RunError, Stop};
+use crate::error::{Result, RunError, Stop};
 use crate::layout::IndexTarget;
 use crate::monitor::Stage;
 use crate::plan::Found;
@@ -77,10 +77,7 @@ impl IndexProof {
 }
 
 /// Proves an index that a run has built or found.
-pub(in crate::engine) fn prove(
-    job: &mut Job<'_>,
-    ready: &PreparedIndex,
-) -> Result<IndexProof, RunError> {
+pub(in crate::engine) fn prove(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexProof> {
     job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
     job.pace.before_batch(&mut job.session)?;
     let watch = Watch::new(Stage::Verifying, "counting entries", &job.options.cancel, job.monitor);
@@ -96,7 +93,7 @@ pub(in crate::engine) fn prove(
             match proof.problem(&ready.target) {
                 Some(says) => {
                     let says = format!("{says}; then repeat the command (`run` with --retry)");
-                    Err(problem(&ready.target, &says).into())
+                    Err(problem(&ready.target, &says))
                 }
                 None => Ok(proof),
             }
@@ -110,7 +107,7 @@ pub(in crate::engine) fn prove_on(
     target: &IndexTarget,
     integrity: bool,
     watch: &Watch<'_>,
-) -> Result<IndexProof, RunError> {
+) -> Result<IndexProof> {
     let mut conn = reader(db)?;
     watch.guard(&mut conn)?;
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use super::{Run, over_budget};
 use crate::engine::ready::Ready;
-use crate::engine::{RunError, Stop};
 use crate::epoch::Follower;
+use crate::error::{Result, RunError, Stop};
 use crate::monitor::Stage;
 use crate::state::Counters;
 
@@ -14,7 +14,7 @@ const FOLLOW_IDLE: Duration = Duration::from_millis(200);
 
 impl Run<'_, '_> {
     /// Settles what was noted between two modes; returns how many notes were taken.
-    pub(super) fn settle(&mut self, follower: &mut Follower) -> Result<u64, RunError> {
+    pub(super) fn settle(&mut self, follower: &mut Follower) -> Result<u64> {
         let settled = follower.settle(self.job);
         if let Ok(settled) = &settled {
             self.report.change_records_written += settled.records;
@@ -33,11 +33,7 @@ impl Run<'_, '_> {
     }
 
     /// Drains until told to stop, which is how it ends.
-    pub(super) fn follow(
-        &mut self,
-        prepared: &mut [Ready],
-        follower: &mut Follower,
-    ) -> Result<(), RunError> {
+    pub(super) fn follow(&mut self, prepared: &mut [Ready], follower: &mut Follower) -> Result<()> {
         self.job.monitor.note("verified; following until stopped");
         self.job.pace.stage(Stage::Following, 0, 0);
         let mut some = true;

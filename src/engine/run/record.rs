@@ -4,7 +4,8 @@ use super::Run;
 use crate::db::Sql;
 use crate::engine::drain::ENOUGH;
 use crate::engine::ready::{Proven, Ready};
-use crate::engine::{ChangeReport, RunError, SetReport, attest};
+use crate::engine::{ChangeReport, SetReport, attest};
+use crate::error::{Result, RunError};
 use crate::layout::Subject;
 use crate::state::{self, Counters, MigrationRow, Phase};
 use crate::verify::{Proof, RangeDigest};
@@ -23,7 +24,7 @@ pub(super) fn rows_total(report: &ChangeReport, ready: &Ready) -> u64 {
 impl Run<'_, '_> {
     /// Brings the proofs up to what is there until nothing has come since the last look, or it is clear
     /// that others are faster: what they note is derived again by the next run.
-    pub(super) fn prove_until_open(&mut self, prepared: &mut [Ready]) -> Result<(), RunError> {
+    pub(super) fn prove_until_open(&mut self, prepared: &mut [Ready]) -> Result<()> {
         const ROUNDS: u32 = 3;
         for round in 0..=ROUNDS {
             if round > 0 || prepared.len() > 1 {
@@ -39,7 +40,7 @@ impl Run<'_, '_> {
 
     /// While later changes were worked on, others may have written to the tables of earlier ones, and
     /// so have we where a value is derived from another: the proofs are brought up to what is there now.
-    fn prove_again(&mut self, prepared: &mut [Ready]) -> Result<(), RunError> {
+    fn prove_again(&mut self, prepared: &mut [Ready]) -> Result<()> {
         let proven = std::mem::take(&mut self.proven);
         self.report.rows_total = 0;
         (self.report.rows_user_owned, self.report.rows_dirty) = (0, 0);
@@ -72,7 +73,7 @@ impl Run<'_, '_> {
         ready: &mut Ready,
         proven: Proven,
         report: &mut ChangeReport,
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         report.rows_verified = proven.rows();
         report.digest = proven.digest().map(RangeDigest::to_hex);
         let change = ready.change_mut();
@@ -116,7 +117,7 @@ impl Run<'_, '_> {
 
     /// Every change is proven: the migration is open from now on. False, with nothing changed, if rows
     /// have come since they were counted; `last` does not ask.
-    pub(super) fn open(&mut self, prepared: &[Ready], last: bool) -> Result<bool, RunError> {
+    pub(super) fn open(&mut self, prepared: &[Ready], last: bool) -> Result<bool> {
         let id = self.job.id().to_owned();
         let token = self.job.session.token();
         let mut digest = RangeDigest::default();

@@ -15,20 +15,21 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use lines::Lines;
 use serde::Serialize;
 
+use super::Outcome;
 use super::examine::Replica;
 use super::watch::Watch;
-use super::{Outcome, RunError};
 use crate::db::output::{NewFile, check_output};
 use crate::db::{Doing, make_durable};
 use crate::delta::DeltaError;
 use crate::epoch::{check_has_sets, sets_in, waiting};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite;
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Stage};
 use crate::state::{Mode, ModeRow};
-use lines::Lines;
 
 pub use lines::Counts;
 
@@ -76,7 +77,7 @@ pub fn snapshot(
     to: SnapshotTo,
     cancel: &Arc<AtomicBool>,
     monitor: &dyn Monitor,
-) -> Result<SnapshotReport, RunError> {
+) -> Result<SnapshotReport> {
     check_has_sets(migration)?;
     if let SnapshotTo::File(path) = &to {
         check_output(path, "--snapshot", |head| head.contains(lines::FORMAT))?;
@@ -138,7 +139,7 @@ fn to_file(
     migration: &Migration,
     path: &Path,
     watch: &Watch<'_>,
-) -> Result<(Mode, lines::Whole), RunError> {
+) -> Result<(Mode, lines::Whole)> {
     let failed = |error: io::Error| Failed::Io(error).at(path);
     let mut file = NewFile::create(path, Some(db)).map_err(failed)?;
     let written = write(db, migration, &mut file, watch).map_err(|e| e.at(path))?;

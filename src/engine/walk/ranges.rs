@@ -7,12 +7,12 @@ use std::path::Path;
 
 use parking_lot::{Mutex, RwLock};
 
-use super::unmatched::ROW_BYTES;
-use super::{Side, Walk};
+use super::Walk;
+use super::unmatched::{ROW_BYTES, Side};
 use crate::db::{Datum, DbError, Table};
-use crate::engine::RunError;
 use crate::engine::examine::{Cut, Replica};
 use crate::engine::proof::{Detail, Findings, RANGE_ROWS, Send, reader, split_all};
+use crate::error::Result;
 use crate::layout::Subject;
 use crate::split::{Range, Splitter};
 use crate::verify::{LeafSet, RowFacts, Tree};
@@ -70,7 +70,7 @@ impl Walk<'_> {
     }
 
     /// Reads both tables once.
-    pub(super) fn read_ranges(&self) -> Result<(Ranges, Ranges), RunError> {
+    pub(super) fn read_ranges(&self) -> Result<(Ranges, Ranges)> {
         let db = &self.here.db;
         let subject = &self.here.changes[self.index].subject;
         let gate = RwLock::new(());
@@ -91,7 +91,7 @@ impl Walk<'_> {
         &self,
         replica: &Replica<'_>,
         cut: &(dyn Fn(Take<'_>) -> Result<(), DbError> + Sync),
-    ) -> Result<Ranges, RunError> {
+    ) -> Result<Ranges> {
         let ranges = Mutex::new(Vec::new());
         let sums = Mutex::new(HashMap::<String, Sum>::new());
         let tree = Mutex::new(Tree::new(1));
@@ -127,7 +127,7 @@ impl Walk<'_> {
         &self,
         group: &Group,
         keep: &(dyn Fn(Side, &[RowFacts]) + Sync),
-    ) -> Result<(), RunError> {
+    ) -> Result<()> {
         let wanted = LeafSet::from([0]);
         for (side, replica, ranges) in
             [(Side::Here, self.here, &group.here), (Side::There, self.there, &group.there)]

@@ -12,12 +12,13 @@ use super::sql::DrainSql;
 use super::{Drained, Then};
 use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Sql, encoded};
+use crate::error::{Result, RunError};
 use crate::layout::crsqlite::{Cell, ClockSql, Publisher};
 use crate::layout::{Strategy, Target};
 use crate::split::Position;
 use crate::state::Counters;
+use crate::write::Reship;
 use crate::write::fill::row_failed;
-use crate::write::{Reship, WriteError};
 
 /// The cells of one target.
 #[derive(Debug)]
@@ -48,12 +49,12 @@ impl<'a> Cells<'a> {
         conn: &Connection,
         skips: bool,
         message: String,
-    ) -> Result<Drained, WriteError> {
+    ) -> Result<Drained> {
         let noted = self.take(conn, 1)?.keys;
         if !self.target.skip_errors || !skips {
             let key = Position(noted.into_iter().next().map(|(key, _)| key).unwrap_or_default());
             let table = self.target.table.name.clone();
-            return Err(WriteError::Row { table, key: key.to_string(), message });
+            return Err(RunError::Row { table, key: key.to_string(), message });
         }
         let drained = self.drain_in(conn, 1, Then::Leave)?;
         noted.iter().try_for_each(|(key, _)| on_key(conn, &self.sql.add_refused, key))?;
@@ -61,7 +62,7 @@ impl<'a> Cells<'a> {
     }
 
     /// A row that got another key may have slipped past the seeder.
-    pub(super) fn settle_in(&self, conn: &Connection, limit: u64) -> Result<u64, WriteError> {
+    pub(super) fn settle_in(&self, conn: &Connection, limit: u64) -> Result<u64> {
         let noted = self.take(conn, limit)?;
         let Some(last) = noted.last else { return Ok(0) };
         for (key, claim) in &noted.keys {
@@ -81,12 +82,7 @@ impl<'a> Cells<'a> {
         Ok(conn.run("remove the marks of derived rows", &self.sql.remove, [last])?)
     }
 
-    pub(super) fn drain_in(
-        &self,
-        conn: &Connection,
-        limit: u64,
-        then: Then,
-    ) -> Result<Drained, WriteError> {
+    pub(super) fn drain_in(&self, conn: &Connection, limit: u64, then: Then) -> Result<Drained> {
         let noted = self.take(conn, limit)?;
         let mut drained = Drained::default();
         let Some(last) = noted.last else { return Ok(drained) };
@@ -127,7 +123,7 @@ impl<'a> Cells<'a> {
         key: &[Datum],
         claim: Claim,
         drained: &mut Drained,
-    ) -> Result<(), WriteError> {
+    ) -> Result<()> {
         let conn = batch.conn;
         if self.target.skip_errors {
             on_key(conn, &self.sql.remove_refused, key)?;
@@ -218,7 +214,7 @@ impl<'a> Cells<'a> {
         row: &NotedRow<'_>,
         owner: Cell,
         counters: &mut Counters,
-    ) -> Result<(), WriteError> {
+    ) -> Result<()> {
         let conn = batch.conn;
         let replicate = self.target.strategy == Strategy::Replicate;
         if replicate && !self.target.is_empty_value(row.cell) {
@@ -227,7 +223,7 @@ impl<'a> Cells<'a> {
         }
         let value = self.value(conn, row.position, counters)?;
         let written = match self.set(conn, row.position, &value) {
-            Err(WriteError::Row { .. }) if self.target.skip_errors => {
+            Err(RunError::Row { .. }) if self.target.skip_errors => {
                 counters.rows_skipped += 1;
                 return self.refused(conn, row);
             }
@@ -254,22 +250,17 @@ impl<'a> Cells<'a> {
     }
 
     /// The table refuses the derived value: what the cell holds was derived from an older source, and goes if it may.
-    fn refused(&self, conn: &Connection, row: &NotedRow<'_>) -> Result<(), WriteError> {
+    fn refused(&self, conn: &Connection, row: &NotedRow<'_>) -> Result<()> {
         on_key(conn, &self.sql.add_refused, row.key)?;
         match self.set(conn, row.position, &self.emptied(conn, row.position)?) {
-            Ok(_) | Err(WriteError::Row { .. }) => Ok(()),
+            Ok(_) | Err(RunError::Row { .. }) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
     /// The derived value; that of an empty cell if the expression fails and the row is skipped, so that replicas with the
     /// same source have the same cell.
-    fn value(
-        &self,
-        conn: &Connection,
-        at: &Position,
-        counters: &mut Counters,
-    ) -> Result<Datum, WriteError> {
+    fn value(&self, conn: &Connection, at: &Position, counters: &mut Counters) -> Result<Datum> {
         match conn.value("derive a dirty row", &self.sql.value, params_from_iter(&at.0)) {
             Err(error) if error.is_row_error() && self.target.skip_errors => {
                 counters.rows_skipped += 1;
@@ -280,11 +271,11 @@ impl<'a> Cells<'a> {
     }
 
     /// What the cell holds once no value of ours is in it: what it does already if it is empty.
-    fn emptied(&self, conn: &Connection, at: &Position) -> Result<Datum, WriteError> {
+    fn emptied(&self, conn: &Connection, at: &Position) -> Result<Datum> {
         Ok(conn.value("look at a dirty row", &self.sql.emptied, params_from_iter(&at.0))?)
     }
 
-    fn set(&self, conn: &Connection, at: &Position, value: &Datum) -> Result<u64, WriteError> {
+    fn set(&self, conn: &Connection, at: &Position, value: &Datum) -> Result<u64> {
         let what = format!("write {}", ident(&self.target.column));
         conn.run(&what, &self.sql.set, params_from_iter(at.0.iter().chain([value])))
             .map_err(|error| row_failed(conn, self.target, at, error))

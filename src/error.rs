@@ -2,38 +2,120 @@
 
 use std::path::Path;
 
-use super::Stop;
 use crate::db::DbError;
+use crate::db::quote::shown;
 use crate::delta::DeltaError;
-use crate::plan::PlanError;
+use crate::migration::MigrationError;
 use crate::state::Phase;
 use crate::throttle::TuningError;
-use crate::verify::VerifyError;
-use crate::write::WriteError;
 
 /// Why a job failed. The variant tells the caller whether to correct something, to wait or to
 /// repeat.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RunError {
-    /// The migration cannot be run here; nothing was written.
-    #[error(transparent)]
-    Plan(#[from] PlanError),
     /// The options are wrong; nothing was written.
     #[error(transparent)]
     Tuning(#[from] TuningError),
     /// The database failed.
     #[error(transparent)]
     Db(#[from] DbError),
-    /// A batch could not be written.
-    #[error(transparent)]
-    Write(#[from] WriteError),
     /// Delta segments are damaged, foreign, or cannot be written or read.
     #[error(transparent)]
     Delta(#[from] DeltaError),
-    /// Rows could not be verified.
+    /// The migration file is wrong.
     #[error(transparent)]
-    Verify(#[from] VerifyError),
+    Migration(#[from] MigrationError),
+    /// The migration does not fit the database.
+    #[error("{at}: {problem}; {remedy}")]
+    Unfit {
+        /// File and line of what is refused.
+        at: String,
+        /// What does not fit.
+        problem: String,
+        /// What the operator can do.
+        remedy: String,
+    },
+    /// Somebody else has taken the lease: stop, write nothing more.
+    #[error("another dotfill process has taken over this migration; this one wrote nothing more")]
+    Replaced,
+    /// What was asked for is more than one transaction may write: ask for fewer rows.
+    #[error("the rows of one transaction are larger than it may be")]
+    TooMuch,
+    /// The schema changed under us: look again, then go on.
+    #[error("the schema of the database changed while the job was running")]
+    SchemaChanged,
+    /// A trigger with RAISE(ROLLBACK) ended our transaction, or a constraint failed as it was
+    /// committed: one of its rows is the cause, and it does not say which.
+    #[error("the database rolled our transaction back: {message}; nothing of it was written")]
+    TakenBack {
+        /// What `SQLite` said.
+        message: String,
+    },
+    /// The database refuses a value that another replica has.
+    #[error(
+        "table {table}, row ({}) refuses its value from the deltas: {message}; correct what \
+         prevents it here, then repeat the command: it continues where it stopped",
+        shown(key)
+    )]
+    Value {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// What `SQLite` said.
+        message: String,
+    },
+    /// An index cannot be built, or is not what its table holds.
+    #[error("index {index} of table {table}: {problem}")]
+    Index {
+        /// The index.
+        index: String,
+        /// The table.
+        table: String,
+        /// What stands in its way, with the remedy.
+        problem: String,
+    },
+    /// The expression or a constraint failed for one row.
+    #[error(
+        "table {table}, row ({}): {message}; correct the row or the expression, or set \
+         on_error = \"skip\", then repeat the command (`run` with --retry)",
+        shown(key)
+    )]
+    Row {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// What `SQLite` said.
+        message: String,
+    },
+    /// A row's expression failed, so nothing is proven of it.
+    #[error("verification of table {table} stopped at row ({}): {message}", shown(key))]
+    Unverifiable {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// What `SQLite` said.
+        message: String,
+    },
+    /// The old form holds something that is not an element.
+    #[error(
+        "table {table}, row ({}), {source_name}: {reason}; correct the row, or set \
+         malformed = \"skip\", then repeat the command (`run` with --retry)",
+        shown(key)
+    )]
+    Malformed {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// The column, or the child table.
+        source_name: String,
+        /// What is wrong.
+        reason: &'static str,
+    },
     /// Another process runs this migration; nothing was written.
     #[error(
         "migration {migration} is in progress: {owner} runs it ({percent:.1} % done); `dotfill \
@@ -133,7 +215,7 @@ pub enum RunError {
 }
 
 /// Tells a job that was ended from one that has failed.
-pub(crate) fn apart<T>(result: Result<T, RunError>) -> Result<Result<T, Stop>, RunError> {
+pub(crate) fn apart<T>(result: Result<T>) -> Result<Result<T, Stop>> {
     match result {
         Err(RunError::Stopped(stop)) => Ok(Err(stop)),
         other => other.map(Ok),
@@ -141,12 +223,12 @@ pub(crate) fn apart<T>(result: Result<T, RunError>) -> Result<Result<T, Stop>, R
 }
 
 impl RunError {
-    pub(super) fn altered(migration: &str, table: &str) -> Self {
+    pub(crate) fn altered(migration: &str, table: &str) -> Self {
         Self::Altered { migration: migration.to_owned(), table: table.to_owned() }
     }
 
     /// The database has never run it.
-    pub(super) fn never_run(migration: &str, db: &Path) -> Self {
+    pub(crate) fn never_run(migration: &str, db: &Path) -> Self {
         let db = db.display();
         Self::refused(
             migration,
@@ -159,7 +241,7 @@ impl RunError {
     }
 
     /// The command needs verified rows, and in this phase there are none.
-    pub(super) fn not_verified(migration: &str, phase: Phase) -> Self {
+    pub(crate) fn not_verified(migration: &str, phase: Phase) -> Self {
         let remedy = match phase {
             Phase::RollingBack | Phase::RolledBack => {
                 format!("`dotfill forget {migration} --db FILE`, then run it again")
@@ -184,8 +266,46 @@ impl RunError {
             remedy: remedy.into(),
         }
     }
+
+    /// The migration does not fit the database.
+    pub(crate) fn unfit(
+        at: impl Into<String>,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self::Unfit { at: at.into(), problem: problem.into(), remedy: remedy.into() }
+    }
 }
 
 fn such_as(example: Option<&str>) -> String {
     example.map_or_else(String::new, |example| format!(", for example ({example})"))
 }
+
+/// Why a job ended before its work was done. The same call continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// A signal.
+    Interrupted,
+    /// `dotfill stop`.
+    Requested,
+    /// Outside the time window.
+    Window(String),
+    /// The requested part of the rows is done.
+    Stage(String),
+    /// A budget was passed.
+    Budget(String),
+}
+
+impl Stop {
+    /// The reason in words.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::Interrupted => "interrupted by a signal".to_owned(),
+            Self::Requested => "stopped by `dotfill stop`".to_owned(),
+            Self::Window(why) | Self::Budget(why) | Self::Stage(why) => why.clone(),
+        }
+    }
+}
+
+/// The result of whatever a job does.
+pub type Result<T, E = RunError> = std::result::Result<T, E>;
