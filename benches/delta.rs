@@ -3,10 +3,10 @@
 use std::hint::black_box;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::delta::{
+use dotfill::migration::MigrationId;
+use dotfill::segment::{
     ChainHeader, ChainWriter, Item, KeyShape, Rows, Scope, Segment, Shape, encode_block,
 };
-use dotfill::migration::MigrationId;
 use rusqlite::types::ValueRef;
 
 #[path = "../tests/deltas/memory.rs"]

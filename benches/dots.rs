@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::transform::dot::DotDeriver;
+use dotfill::digest::dot::DotDeriver;
 use rusqlite::types::ValueRef;
 
 const DOTS: i64 = 10_000;

@@ -4,12 +4,11 @@ mod common;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::engine::{RunOptions, run};
-use dotfill::layout::Subject;
-use dotfill::migration::{Change, Migration};
+
+use dotfill::db::{Range, Splitter};
+use dotfill::migration::Migration;
 use dotfill::monitor::Quiet;
-use dotfill::plan::resolve_set;
-use dotfill::scan::derive;
-use dotfill::split::{Range, Splitter};
+use dotfill::stages::{At, Origin};
 use rusqlite::Connection;
 
 /// Tags of an object.
@@ -42,10 +41,12 @@ fn migration() -> Migration {
 fn or_set(c: &mut Criterion) {
     let fixture = fixture();
     let migration = migration();
-    let Change::OrSet(change) = &migration.changes[0] else { panic!("a set") };
+
     let conn = common::reader(&fixture.db);
-    let target = resolve_set(&conn, &migration, 0, change).expect("resolved").target;
-    let subject = Subject::OrSet(Box::new(target));
+    let resolved = At(&migration, 0)
+        .resolve(&mut common::reader(&fixture.db), Origin::Rows)
+        .expect("resolved");
+    let subject = resolved.values().expect("a set");
     let mut splitter = Splitter::new(&conn, subject.table(), 1000, None);
     let mut ranges = Vec::new();
     while let Some(range) = splitter.next_range().expect("a range") {
@@ -54,8 +55,8 @@ fn or_set(c: &mut Criterion) {
     let read = |ranges: &[Range]| {
         let conn = common::reader(&fixture.db);
         let adds = |range: &Range| {
-            let batch = derive(&conn, &subject, range, 0, u64::MAX).expect("adds");
-            batch.expect("no flaw").writes()
+            let batch = subject.derive(&conn, range, u64::MAX).expect("adds");
+            batch.expect("no flaw").rows.iter().map(|row| row.writes).sum::<u64>()
         };
         ranges.iter().map(adds).sum::<u64>()
     };

@@ -3,9 +3,8 @@
 mod common;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::layout::Subject;
-use dotfill::scan::derive;
-use dotfill::split::Splitter;
+use dotfill::db::Splitter;
+use dotfill::stages::Subject;
 
 fn scan(c: &mut Criterion) {
     let fixture = common::plain();
@@ -14,13 +13,14 @@ fn scan(c: &mut Criterion) {
     let mut group = c.benchmark_group("scan");
     group.throughput(Throughput::Elements(common::ROWS));
     for (name, value) in [("cheap expression", common::VALUE), ("dear expression", &dear)] {
-        let subject = Subject::Column(Box::new(common::target(&conn, value)));
+        let subject: Subject = Box::new(common::target(&conn, value));
         group.bench_function(name, |b| {
             b.iter(|| {
                 let mut splitter = Splitter::new(&conn, subject.table(), 1000, None);
                 let mut rows = 0;
                 while let Some(range) = splitter.next_range().expect("a range") {
-                    rows += derive(&conn, &subject, &range, 0, u64::MAX)
+                    rows += subject
+                        .derive(&conn, &range, u64::MAX)
                         .expect("rows")
                         .expect("no failure")
                         .rows

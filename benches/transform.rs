@@ -3,14 +3,14 @@
 mod common;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use dotfill::layout::Subject;
-use dotfill::split::Splitter;
-use dotfill::verify::Prover;
+use dotfill::db::Splitter;
+use dotfill::stages::Prover;
+use dotfill::stages::Subject;
 
 fn transform(c: &mut Criterion) {
     let fixture = common::plain();
     let conn = common::reader(&fixture.db);
-    let subject = Subject::Column(Box::new(common::target(&conn, "note")));
+    let subject: Subject = Box::new(common::target(&conn, "note"));
     let mut splitter = Splitter::new(&conn, subject.table(), 8192, None);
     let mut ranges = Vec::new();
     while let Some(range) = splitter.next_range().expect("a range") {

@@ -16,9 +16,9 @@ use rusqlite::config::DbConfig;
 use rusqlite::types::Value;
 use rusqlite::{Connection, params_from_iter};
 
+use crate::crdt::crsqlite;
 use crate::db::{DbError, Doing, Sql};
 use crate::error::{Result, RunError};
-use crate::layout::crsqlite;
 
 /// The migration.
 pub const MIGRATION: &str = r#"id = "machines-owner"

@@ -4,8 +4,8 @@ use std::path::Path;
 
 use crate::db::DbError;
 use crate::db::quote::shown;
-use crate::delta::DeltaError;
 use crate::migration::MigrationError;
+use crate::segment::DeltaError;
 use crate::state::Phase;
 use crate::throttle::TuningError;
 

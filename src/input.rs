@@ -8,8 +8,6 @@ use std::path::Path;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-use crate::threads;
-
 /// How long a pipe may have nobody who writes to it.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -37,7 +35,7 @@ pub fn open_stream(path: &Path) -> io::Result<File> {
     let (send, opened) = channel();
     let pipe = path.to_owned();
     // Opening waits for a writer, and cannot be told to end.
-    threads::detached(move || send.send(File::open(pipe))).map_err(Error::other)?;
+    std::thread::Builder::new().spawn(move || send.send(File::open(pipe)))?;
     let nobody = |_| Error::new(ErrorKind::TimedOut, "no program writes to this pipe");
     opened.recv_timeout(PATIENCE).map_err(nobody)?
 }

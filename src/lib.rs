@@ -57,10 +57,11 @@ mod words;
 pub mod admit;
 pub mod cli;
 mod cluster;
+mod compare;
+mod crdt;
 pub mod db;
-pub mod delta;
 pub mod demo;
-pub mod doctor;
+pub mod digest;
 pub mod engine;
 pub mod ensure;
 mod epoch;
@@ -69,17 +70,31 @@ mod files;
 mod fleet;
 pub mod guide;
 pub mod input;
-pub mod layout;
-mod lease;
+mod kind;
 pub mod migration;
 pub mod monitor;
+mod pipeline;
 pub mod plan;
-pub mod scan;
-pub mod split;
+mod replicas;
+pub mod segment;
 pub mod state;
-pub mod status;
 mod threads;
 pub mod throttle;
-pub mod transform;
-pub mod verify;
-pub mod write;
+mod watch;
+
+pub use watch::{doctor, status};
+
+/// The stages of the pipeline one by one, for benches, tests and fuzzers. Not for applications.
+#[doc(hidden)]
+pub mod stages {
+    pub use crate::crdt::Layout;
+    pub use crate::crdt::crsqlite::record::{Records, record_bytes};
+    pub use crate::crdt::crsqlite::{Publisher, add_column, register};
+    pub use crate::kind::Subject;
+    pub use crate::kind::column::resolve::{Resolved, resolve_column};
+    pub use crate::kind::column::{Target, notes::note_schema, owner::Filter, sql::FillSql};
+    pub use crate::kind::resolve::{At, Origin};
+    pub use crate::kind::set::elements::Elements;
+    pub use crate::pipeline::verifier::Prover;
+    pub use crate::state::Strategy;
+}

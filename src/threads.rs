@@ -16,20 +16,6 @@ pub(crate) fn spawn<'scope, T: Send + 'scope>(
     Builder::new().spawn_scoped(scope, work).map_err(|source| DbError::Thread { source })
 }
 
-/// Starts `most` threads of `scope`, or as many as the system allows.
-///
-/// # Errors
-/// [`DbError::Thread`] where that is none.
-pub(crate) fn pool<'scope, T: Send + 'scope, W: FnOnce() -> T + Send + 'scope>(
-    scope: &'scope Scope<'scope, '_>,
-    most: usize,
-    mut work: impl FnMut() -> W,
-) -> Result<Vec<ScopedJoinHandle<'scope, T>>, DbError> {
-    let mut threads = vec![spawn(scope, work())?];
-    threads.extend((1..most).map_while(|_| spawn(scope, work()).ok()));
-    Ok(threads)
-}
-
 /// Starts a thread that nobody needs to wait for.
 ///
 /// # Errors

@@ -4,13 +4,13 @@
 
 use std::path::{Path, PathBuf};
 
-use dotfill::layout::crsqlite::{self, Publisher};
-use dotfill::layout::{FillSql, Filter, Layout, Strategy, note_schema};
+use dotfill::db::{Position, Splitter};
 use dotfill::migration::Migration;
-use dotfill::plan::{
-    ChangePlan, Cost, PlanOptions, Records, Resolved, Way, plan, record_bytes, resolve,
+use dotfill::plan::{ChangePlan, Cost, PlanOptions, Way, plan};
+use dotfill::stages::{
+    At, Origin, Publisher, Records, Resolved, add_column, record_bytes, register, resolve_column,
 };
-use dotfill::split::{Position, Splitter};
+use dotfill::stages::{FillSql, Filter, Layout, Strategy, note_schema};
 use dotfill::{db, state};
 use rusqlite::Connection;
 use rusqlite::types::ToSql;
@@ -86,7 +86,7 @@ impl Shape {
             of("NEW"),
             of("OLD")
         );
-        crsqlite::register(conn).expect("functions");
+        register(conn).expect("functions");
         conn.execute_batch(&format!(
             "CREATE TABLE crsql_master (key TEXT PRIMARY KEY, value ANY);
              INSERT INTO crsql_master VALUES ('crsqlite_version', 170000);
@@ -161,9 +161,12 @@ fn run(fixture: &Fixture, migration: &Migration, batch: u64) -> Real {
     let path = &fixture.path;
     let before = std::fs::metadata(path).expect("the file").len();
     let mut conn = db::open(path, db::Access::Write).expect("open");
-    crsqlite::register(&conn).expect("functions");
+    register(&conn).expect("functions");
+    let dotfill::migration::Change::Column(change) = &migration.changes[0] else {
+        panic!("a column")
+    };
     let Resolved { target, column_exists, .. } =
-        resolve(&mut conn, migration, 0).expect("resolved");
+        resolve_column(&mut conn, At(migration, 0), change, Origin::Rows).expect("resolved");
     conn.execute_batch("PRAGMA wal_autocheckpoint = 0; PRAGMA synchronous = OFF;")
         .expect("pragmas");
     conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
@@ -175,7 +178,7 @@ fn run(fixture: &Fixture, migration: &Migration, batch: u64) -> Real {
             tx.execute_batch("ALTER TABLE machines ADD COLUMN owner TEXT").expect("a column");
         }
         (Layout::CrSqlite(_), _) => {
-            crsqlite::add_column(&tx, &target.table, "owner TEXT").expect("a column");
+            add_column(&tx, &target.table, "owner TEXT").expect("a column");
         }
     }
     state::create(&tx).expect("our tables");
@@ -190,7 +193,9 @@ fn run(fixture: &Fixture, migration: &Migration, batch: u64) -> Real {
     let wal = path.with_extension("db-wal");
     let wal_bytes = std::fs::metadata(wal).expect("the WAL").len();
     let records = match ordinal {
-        Some(ordinal) => record_bytes(&conn, &target, ordinal, 0).expect("records"),
+        Some(ordinal) => {
+            record_bytes(&conn, (&target.table, &target.column), ordinal, 0).expect("records")
+        }
         None => Records::default(),
     };
     conn.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |_| Ok(())).expect("a checkpoint");
@@ -198,7 +203,7 @@ fn run(fixture: &Fixture, migration: &Migration, batch: u64) -> Real {
     Real { file_bytes, wal_bytes, records }
 }
 
-fn fill(conn: &mut Connection, target: &dotfill::layout::Target, batch: u64) -> Option<i64> {
+fn fill(conn: &mut Connection, target: &dotfill::stages::Target, batch: u64) -> Option<i64> {
     let sql = FillSql::new(target);
     let filter = Filter { dirty: false, user: target.overwrite };
     let mut after: Option<Position> = None;
@@ -316,9 +321,9 @@ fn derive_on_a_replicated_table_grows_as_predicted() {
 fn users_cells_of_a_replicated_table_stay_out_of_the_bill() {
     let fixture = Shape { replicated: true, ..PLAIN }.build();
     let conn = db::open(&fixture.path, db::Access::Write).expect("open");
-    crsqlite::register(&conn).expect("functions");
+    register(&conn).expect("functions");
     let table = db::Table::read(&conn, "machines").expect("a table");
-    crsqlite::add_column(&conn, &table, "owner TEXT").expect("a column");
+    add_column(&conn, &table, "owner TEXT").expect("a column");
     conn.execute_batch(
         "UPDATE machines SET owner = 'me' WHERE id % 3 = 0; \
          INSERT INTO machines__crsql_clock \

@@ -5,8 +5,8 @@
 use std::path::{Path, PathBuf};
 
 use dotfill::db::{self, Access, Table};
-use dotfill::layout::{Layout, Strategy, Target};
 use dotfill::migration::Migration;
+use dotfill::stages::{Layout, Strategy, Target};
 use rusqlite::Connection;
 use tempfile::TempDir;
 
@@ -145,6 +145,7 @@ pub fn target(conn: &Connection, value: &str) -> Target {
         skip_errors: false,
         overwrite: true,
         strategy: Strategy::Derive,
+        triggers: Vec::new(),
         layout: Layout::Plain,
     }
 }

@@ -16,9 +16,7 @@ use rusqlite::{Connection, params_from_iter};
 use serde_json::{Value, json};
 
 use super::decide::decide;
-use super::decision::{Decision, Missing, Reason, Rejection};
-use super::operation::{Object, Operation};
-use super::registry::Registry;
+use super::{Decision, Missing, Object, Operation, Reason, Registry, Rejection};
 use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql, Table, json_column};
 use crate::monitor::Monitor;

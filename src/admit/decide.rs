@@ -10,15 +10,16 @@ use std::collections::BTreeSet;
 use rusqlite::types::ValueRef;
 use serde_json::{Map, Value, json};
 
-use super::decision::{Decision, FormOfData, Missing, Reason};
-use super::operation::{Object, Operation};
-use super::registry::{Elements, NEW_VERSION, OLD_VERSION, Registry, SetEntry};
+use super::registry::{NEW_VERSION, OLD_VERSION};
+use super::{
+    Decision, Elements, FormOfData, Missing, Object, Operation, Reason, Registry, SetEntry,
+};
 use crate::db::{Affinity, Datum};
-use crate::epoch::{rejection, upgrade};
+use crate::digest::dot::{Dot, DotDeriver};
+use crate::kind::set::elements::{self, Element};
+use crate::kind::set::mode::{rejection, upgrade};
 use crate::migration::{OldWrites, SetFormat};
 use crate::state::Mode;
-use crate::transform::dot::{Dot, DotDeriver};
-use crate::transform::or_set::{self, Element};
 
 /// What is to be done with `operation` by a replica that knows `registry`. The same arguments give
 /// the same decision, and nothing is remembered. What the operation `needs` is not looked at: that
@@ -241,7 +242,7 @@ fn element(elements: Elements, value: &Value) -> Result<Datum, String> {
         Err(format!("{start}{more} is no element: {why}"))
     };
     let text = json!([value]).to_string();
-    let found = or_set::Elements::of_text(ValueRef::Text(text.as_bytes()), SetFormat::Json);
+    let found = elements::Elements::of_text(ValueRef::Text(text.as_bytes()), SetFormat::Json);
     let element = match (found.sound.first(), found.flaws.first()) {
         (Some(element), None) => element.to_datum(),
         (_, flaw) => return refuse(flaw.map_or("SQLite cannot store it", |flaw| flaw.reason())),
@@ -303,7 +304,7 @@ fn stored(affinity: Affinity, value: Datum) -> Result<Datum, String> {
 
 /// A number as an integer, if it is one.
 fn normal(value: Datum) -> Datum {
-    let found = or_set::Elements::of_values([value.as_ref()]).sound;
+    let found = elements::Elements::of_values([value.as_ref()]).sound;
     found.first().map(Element::to_datum).unwrap_or(value)
 }
 

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::operation::{Object, Operation};
+use super::{Object, Operation};
 use crate::state::Mode;
 
 /// What is to be done with one operation. Never a part of it: an operation is applied whole,

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::operation::Operation;
+use super::Operation;
 use crate::db::{Affinity, DbError, Table};
 use crate::migration::{Change, Migration, OldWrites, OrSetChange, SetFormat, SetSource};
-use crate::state::{self, MigrationRow, ModeRow, Phase};
+use crate::state::{MigrationRow, ModeRow, Phase};
 
 /// The version of a set's operations before its migration.
 pub(super) const OLD_VERSION: u32 = 1;
@@ -179,7 +179,7 @@ impl Registry {
     /// or was rolled back says nothing of a set that another one describes.
     pub(super) fn of_database(conn: &Connection) -> Result<Self, DbError> {
         let mut registry = Self::new();
-        let mut rows = if state::exists(conn)? { MigrationRow::all(conn)? } else { Vec::new() };
+        let mut rows = MigrationRow::all(conn)?;
         let is_taken_back =
             |row: &MigrationRow| matches!(row.phase, Phase::Failed | Phase::RolledBack);
         rows.sort_by_key(is_taken_back);

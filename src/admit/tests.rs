@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::operation::{FIELDS_MAX, KEY_BYTES_MAX, NAME_BYTES_MAX};
 use super::*;
 use crate::db::Affinity;
+use crate::digest::dot::DotDeriver;
 use crate::migration::{OldWrites, SetFormat};
 use crate::state::{Mode, ModeRow};
-use crate::transform::dot::DotDeriver;
 
 fn tags(mode: Mode, old_writes: OldWrites) -> SetEntry {
     SetEntry {

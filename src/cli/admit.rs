@@ -14,9 +14,9 @@ use serde_json::{Value, json};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::admit::{Admission, AdmitLimits, Admitted, LINE_BYTES_MAX, Operation};
-use crate::doctor::shell::word;
 use crate::input;
 use crate::monitor::Quiet;
+use crate::watch::doctor::shell::word;
 
 /// The most lines that are answered together: the disk is waited for once for all of them.
 const BATCH_LINES_MAX: usize = 1000;

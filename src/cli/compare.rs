@@ -8,14 +8,14 @@ use serde_json::Value;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, filled_in, output, units};
-use crate::db;
+use crate::compare::against::{Against, CompareOptions, Comparison};
+use crate::compare::difference::{Difference, RowVerdict};
+use crate::compare::verify::{Verdict, VerifyReport};
 use crate::db::quote::shown;
-use crate::engine::{
-    self, Against, CompareOptions, Comparison, Difference, Held, LookOptions, RowVerdict, Verdict,
-    VerifyReport,
-};
-use crate::input;
-use crate::verify::DigestReport;
+use crate::digest::DigestReport;
+use crate::kind::contents::Held;
+use crate::pipeline::progress::LookOptions;
+use crate::{db, engine, input};
 
 /// Bytes of a digest that are read: many times what it takes.
 const BYTES_MAX: u64 = 4 << 20;

@@ -14,11 +14,13 @@ use super::Failure;
 use super::args::Cli;
 use super::many::Answer;
 use crate::db::{self, Access, DbError};
-use crate::doctor::shell::{dotfill, word};
-use crate::engine::{LookOptions, Readiness, RunOptions};
+use crate::epoch::Readiness;
 use crate::migration::{Migration, MigrationId};
-use crate::state::{self, MigrationRow};
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::progress::LookOptions;
+use crate::state::MigrationRow;
 use crate::throttle::{Tuning, Window};
+use crate::watch::doctor::shell::{dotfill, word};
 
 /// What every command may use.
 #[derive(Clone)]
@@ -81,7 +83,7 @@ impl Context {
             return Ok(Migration::load(path)?);
         }
         let conn = db::open(&self.db, Access::Read)?;
-        let row = if state::exists(&conn)? { MigrationRow::read(&conn, name)? } else { None };
+        let row = MigrationRow::read(&conn, name)?;
         match row {
             Some(row) => Ok(Migration::parse(&row.text, path)?),
             None => Err(self.unknown(name)),

@@ -11,13 +11,14 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, ramp, units};
 use crate::db::quote::ident;
-use crate::delta::{ChangeSurvey, Scope, Survey, survey};
-use crate::doctor::shell::{self, dotfill, place};
-use crate::engine::{
-    self, ApplyReport, Deltas, Destination, ExportOptions, ExportReport, RunOptions,
-    SnapshotReport, SnapshotTo,
-};
+use crate::engine;
 use crate::monitor::{Monitor, Progress, Stage};
+use crate::pipeline::options::RunOptions;
+use crate::replicas::apply::{ApplyReport, Deltas};
+use crate::replicas::export::{Destination, ExportOptions, ExportReport};
+use crate::replicas::snapshot::{SnapshotReport, SnapshotTo};
+use crate::segment::{ChangeSurvey, Scope, Survey, survey};
+use crate::watch::doctor::shell::{self, dotfill, place};
 
 /// How often `inspect` shows its progress at most.
 const SHOW_EVERY: Duration = Duration::from_millis(100);

@@ -13,8 +13,10 @@ use super::progress::Show;
 use super::{Context, Failure, many, output, plan, units};
 use crate::db::DbError;
 use crate::demo::{self, FILE, MIGRATION, Replica, find_extension};
-use crate::engine::{self, RunOptions, RunReport};
+use crate::engine;
 use crate::migration::Migration;
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::report::RunReport;
 use crate::plan::{PlanOptions, plan as estimate};
 
 /// What one types for a database of one's own.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, modes, output, units};
 use crate::db::quote::ident;
-use crate::engine::{self, CloseReport, ForgetReport, RollbackReport, RunOptions};
-use crate::migration::{Change, Migration};
+use crate::engine::{self, CloseReport, ForgetReport, RollbackReport};
+use crate::migration::Migration;
+use crate::pipeline::options::RunOptions;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {
@@ -49,7 +50,7 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
 }
 
 fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context) -> String {
-    let is_set = migration.changes.iter().any(|change| matches!(change, Change::OrSet(_)));
+    let is_set = migration.has_sets();
     let what = if is_set { "cells emptied or adds deleted" } else { "cells emptied" };
     let mut lines = vec![
         ("rows", format!("{} {what}", units::count(report.rows_cleared))),

@@ -4,7 +4,6 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::Args;
-
 use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome, list};
@@ -24,7 +23,7 @@ pub struct EnsureArgs {
     #[arg(long, value_name = "URL")]
     pub url: String,
     /// Give up after this long, such as 90s, 10m or 2h; a build goes on
-    #[arg(long, value_name = "TIME", value_parser = super::time::parse)]
+    #[arg(long, value_name = "TIME", value_parser = crate::cli::time::parse)]
     pub timeout: Option<Duration>,
     /// End at once, with exit code 5, if another process is at work
     #[arg(long)]

@@ -9,11 +9,11 @@ use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::cluster::Report;
-use crate::doctor::shell::dotfill;
 use crate::error::{Result, RunError};
 use crate::fleet::{self, End, Fleet, Wanted};
 use crate::migration::Migration;
 use crate::state::Mode;
+use crate::watch::doctor::shell::dotfill;
 
 /// Time between two looks at the reports.
 const LOOK_EVERY: Duration = Duration::from_millis(250);

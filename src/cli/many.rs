@@ -17,11 +17,12 @@ use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::units::{self, float};
 use super::{Context, Failure, dispatch, filled_in, output};
-use crate::db;
-use crate::engine::{self, RunOptions};
 use crate::error::RunError;
 use crate::files::{File, Files, Journal, Listed, Portion, share_out, workers};
 use crate::migration::Migration;
+use crate::monitor::Quiet;
+use crate::pipeline::options::RunOptions;
+use crate::{db, engine};
 
 /// How the command ends if files end in several ways: the first of these that occurs.
 const WORST_FIRST: [Outcome; 7] = [
@@ -360,8 +361,8 @@ impl AtOnce {
 
     /// `None` if the file needs the long way.
     fn run(&self, context: &Context) -> Result<Option<Outcome>, Failure> {
-        match engine::run_at_once(&context.db, &self.migration, &self.options) {
-            Ok(report) => report.map(|report| super::run::tell(&report, context)).transpose(),
+        match engine::run_at_once(&context.db, &self.migration, &self.options, &Quiet) {
+            Ok(report) => report.map(|report| crate::cli::run::tell(&report, context)).transpose(),
             Err(RunError::Db(error)) if error.is_busy() => Ok(None),
             Err(error) => Err(error.into()),
         }

@@ -42,7 +42,7 @@ pub use failure::Failure;
 use outcome::Outcome;
 
 use crate::db;
-use crate::doctor::shell::word;
+use crate::watch::doctor::shell::word;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\

@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::engine::{self, AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition};
+use crate::engine;
+use crate::epoch::{AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition};
 use crate::state::Mode;
 
 /// Runs `advance`: one mode forward, if every condition of the gate holds.

@@ -6,9 +6,9 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::db::quote::{ident, list};
-use crate::plan::{
-    self, ChangePlan, Cost, Estimate, IndexPlan, Plan, PlanOptions, SetPlan, UserTrigger, Way,
-};
+use crate::kind::column::triggers::UserTrigger;
+use crate::plan;
+use crate::plan::{ChangePlan, Cost, Estimate, IndexPlan, Plan, PlanOptions, SetPlan, Way};
 
 /// Columns of a terminal that the text fits into.
 const WIDTH: usize = 100;
@@ -262,6 +262,7 @@ pub(super) fn wrap(indent: &str, text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+
     use std::path::Path;
 
     use super::*;

@@ -12,10 +12,11 @@ use super::{Context, Failure, output, units};
 use crate::admit::{Admission, Admitted, Settled};
 use crate::db::quote::shown;
 use crate::db::{self, Access};
-use crate::doctor::shell::word;
-use crate::engine::{self, HeldSettled, HeldVerdict};
+use crate::engine;
+use crate::epoch::{HeldSettled, HeldVerdict};
 use crate::monitor::Quiet;
 use crate::state::{self, QuarantineFilter, QuarantineRow, QuarantineStatus};
+use crate::watch::doctor::shell::word;
 
 /// Rows that are read at a time.
 const PAGE: u32 = 500;

@@ -8,8 +8,9 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure};
-use crate::db::{self, Access, Doing, environment};
-use crate::lease::this_host;
+use crate::crdt::environment;
+use crate::db::{self, Access, Doing};
+use crate::state::lease::this_host;
 
 /// Why the replica is outside the ramp; `None` if it is inside, or if there is none.
 pub fn outside(context: &Context) -> Result<Option<String>, Failure> {

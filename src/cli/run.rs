@@ -5,9 +5,9 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, deltas, output, ramp, units, watch};
 use crate::db::quote::ident;
-use crate::doctor::shell::ship;
-use crate::engine::{self, ChangeReport, RunReport};
-use crate::fleet;
+use crate::pipeline::report::{ChangeReport, RunReport};
+use crate::watch::doctor::shell::ship;
+use crate::{engine, fleet};
 
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {

@@ -7,9 +7,10 @@ use serde_json::{Map, Value, json};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::db::{self, Access};
-use crate::engine::{self, Settings};
-use crate::lease::request_stop;
-use crate::status::StatusReader;
+use crate::engine;
+use crate::pipeline::settings::Settings;
+use crate::state::lease::request_stop;
+use crate::watch::status::StatusReader;
 
 /// How long the lock, and then the runner, is waited for.
 const PATIENCE: Duration = Duration::from_secs(10);

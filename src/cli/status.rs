@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, ensure, output, settings, units};
-use crate::doctor::shell::dotfill;
-use crate::doctor::{self, Finding, Severity};
 use crate::state::{Mode, Phase};
-use crate::status::{MigrationStatus, StatusReader};
+use crate::watch::doctor::shell::dotfill;
+use crate::watch::doctor::{self, Finding, Severity};
+use crate::watch::status::{MigrationStatus, StatusReader};
 
 /// Time between two looks while somebody watches.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

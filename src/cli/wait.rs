@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::engine::{self, LookOptions};
+use crate::engine;
+use crate::pipeline::progress::LookOptions;
 use crate::state::Phase;
-use crate::status::{MigrationStatus, StatusReader};
+use crate::watch::status::{MigrationStatus, StatusReader};
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

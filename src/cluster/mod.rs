@@ -21,13 +21,14 @@ use std::time::Duration;
 use rusqlite::{Connection, Row};
 use serde::Serialize;
 
-pub(crate) use agent::Agent;
-
+use crate::crdt::crsqlite::{finalize, load_extension};
+use crate::crdt::environment;
 use crate::db::locks::LockWatch;
 use crate::db::quote::{ident, list, text};
-use crate::db::{self, Access, Datum, DbError, Doing, Sql, environment, has_table};
-use crate::layout::crsqlite::{finalize, load_extension};
+use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 use crate::threads;
+
+pub(crate) use agent::Agent;
 
 /// The tables, as schema files have them: an agent wants key columns without quotes.
 pub(crate) const TABLES: [(&str, &str); 2] = [

@@ -116,7 +116,9 @@ impl fmt::Display for Datum {
             Self::Null => f.write_str("NULL"),
             Self::Integer(i) => write!(f, "{i}"),
             Self::Real(r) => write!(f, "{r:?}"),
-            Self::Text(bytes) => f.write_str(&super::quote::text(&String::from_utf8_lossy(bytes))),
+            Self::Text(bytes) => {
+                f.write_str(&crate::db::quote::text(&String::from_utf8_lossy(bytes)))
+            }
             Self::Blob(bytes) => write!(f, "x'{}'", hex(bytes)),
         }
     }

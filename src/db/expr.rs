@@ -163,6 +163,35 @@ fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> St
     format!("{message}{}", remedy.map_or("", |(_, remedy)| remedy))
 }
 
+/// Functions that never fail, whatever they are given, in every `SQLite` of the last ten years: what an
+/// index of a replicated table may call, and a generated column.
+pub(crate) const NEVER_FAIL: [&str; 20] = [
+    "coalesce",
+    "hex",
+    "ifnull",
+    "instr",
+    "length",
+    "likelihood",
+    "likely",
+    "lower",
+    "ltrim",
+    "max",
+    "min",
+    "nullif",
+    "round",
+    "rtrim",
+    "substr",
+    "trim",
+    "typeof",
+    "unicode",
+    "unlikely",
+    "upper",
+];
+
+pub(crate) fn never_fails(function: &str) -> bool {
+    NEVER_FAIL.contains(&function)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

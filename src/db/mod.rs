@@ -10,15 +10,17 @@ mod error;
 pub(crate) mod expr;
 mod file;
 pub(crate) mod index;
-mod layout_of;
+pub(crate) mod keys;
 pub(crate) mod locks;
 mod memory;
 mod names;
 mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
+mod split;
 mod sql;
 mod sql_tokens;
+pub(crate) mod standing;
 mod table;
 
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
@@ -28,13 +30,16 @@ pub(crate) use default::default_value;
 pub use error::DbError;
 pub(crate) use error::{Doing, is_busy, is_row_error};
 pub(crate) use file::{beside, let_go, make_closed_durable, make_durable};
-pub(crate) use layout_of::{Environment, environment};
 pub(crate) use memory::PagesWritten;
 pub use memory::without_memory_statistics;
 pub(crate) use names::{NamedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{begins_as_database, is_database, is_in_wal_mode};
+pub(crate) use split::Pick;
+pub use split::{Position, Range, Splitter};
 pub(crate) use sql::{Sql, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
-pub(crate) use table::{Column, KeyColumn, KeyKind, ScanKey, ScanTerm, has_table, rows_of};
+pub(crate) use table::{
+    Column, KeyColumn, KeyKind, ScanKey, ScanTerm, definition, has_table, rows_of,
+};

@@ -57,7 +57,8 @@ pub(super) fn check_log(path: &Path) -> Result<(), DbError> {
         }
         std::thread::sleep(LOOK_AGAIN);
     }
-    let process = found.map_or_else(String::new, |pid| format!(" ({})", super::locks::name(pid)));
+    let process =
+        found.map_or_else(String::new, |pid| format!(" ({})", crate::db::locks::name(pid)));
     Err(DbError::unusable(
         path,
         format!("another program{process} has this file open by another name"),

@@ -375,6 +375,12 @@ fn read_columns(
     Ok(columns)
 }
 
+/// The statement that made the `table`, `view` or `trigger` of that name, if there is one.
+pub fn definition(conn: &Connection, kind: &str, name: &str) -> Result<Option<String>, DbError> {
+    let sql = "SELECT sql FROM sqlite_schema WHERE type = lower(?1) AND name = ?2 COLLATE NOCASE";
+    conn.first("read the schema", sql, [kind, name], |row| row.get(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,24 +12,32 @@ use parking_lot::Mutex;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
-use super::close::closed_proof;
-use super::job::{Purpose, check, has_triggers};
-use super::order::Order;
-use super::run::finished;
-use super::settings::Settings;
-use super::{ChangeReport, Outcome, RunOptions, RunReport, attest, marks};
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{self, DbError, Doing, Range, Splitter, Sql};
+use crate::digest::RangeDigest;
 use crate::error::{Result, RunError};
-use crate::layout::{Subject, note_schema_drop};
+use crate::kind::Subject;
+use crate::kind::resolve::ResolvedChange;
+use crate::kind::rows::{DrainedKeys, Input};
 use crate::migration::{Change, Migration};
-use crate::monitor::{Monitor, Quiet};
-use crate::plan::ResolvedChange;
-use crate::split::{Range, Splitter};
-use crate::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::monitor::Monitor;
+use crate::pipeline::alarm::watch;
+use crate::pipeline::check::{Purpose, check};
+use crate::pipeline::marks;
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::order::Order;
+use crate::pipeline::prepare::create;
+use crate::pipeline::report::{ChangeReport, Outcome, RunReport};
+use crate::pipeline::session::connect;
+use crate::pipeline::settings::Settings;
+use crate::pipeline::share::Share;
+use crate::pipeline::verifier::{Prover, RangeProof};
+use crate::state::proof::{self, Proof};
+use crate::state::{self, ChangeRow, MigrationRow, Phase, any_dirty, note_schema_drop};
 use crate::throttle::Tuning;
-use crate::verify::{Proof, Prover, RangeDigest, RangeProof};
-use crate::write::{ALL_ROWS, Prepared, Share, any_dirty, connect, fill_whole, watch};
+
+/// More rows than a table has.
+const ALL_ROWS: u64 = 1 << 62;
 
 /// The largest file that is worth a try.
 const BYTES_MAX: u64 = 8 << 20;
@@ -37,7 +45,7 @@ const BYTES_MAX: u64 = 8 << 20;
 const HOLD: Duration = Duration::from_millis(50);
 
 /// Runs `migration` at once; `None` if it has to go the long way, with nothing written.
-pub(super) fn run(
+pub(crate) fn run(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
@@ -49,19 +57,15 @@ pub(super) fn run(
     }
     let began = Instant::now();
     let mut conn = connect(db, None)?;
-    let known =
-        state::exists(&conn)? && MigrationRow::read(&conn, migration.id.as_str())?.is_some();
+    let known = MigrationRow::read(&conn, migration.id.as_str())?.is_some();
     let schema = version(&conn)?;
     let fit = fit(&mut conn, db, migration, options)?;
     let (resolved, order) = &*fit;
-    let plain = |change: &ResolvedChange| {
-        change.column().is_some_and(|change| change.target.layout.is_plain())
-    };
-    if !resolved.iter().all(plain) {
-        return Ok(None);
-    }
-    for change in resolved.iter().filter_map(ResolvedChange::column) {
-        if change.target.table.count_rows(&conn)? > options.tuning.batch_rows_max {
+    let resolved = &resolved.iter().filter_map(ResolvedChange::values).collect::<Vec<_>>();
+    for subject in resolved {
+        if subject.is_replicated()
+            || subject.table().count_rows(&conn)? > options.tuning.batch_rows_max
+        {
             return Ok(None);
         }
     }
@@ -71,9 +75,9 @@ pub(super) fn run(
             return Ok(None);
         }
         let (verified, _) = watch(&mut conn, share, |conn| verify(conn, migration, resolved))?;
-        return Ok(verified.unwrap_or(None).map(|report| timed(report, began)));
+        return Ok(verified.unwrap_or(None).map(|report| report.timed(began)));
     }
-    if order.is_read || has_triggers(resolved) {
+    if order.fires_triggers {
         return Ok(None);
     }
     // Our own triggers are not to note what we write.
@@ -102,11 +106,7 @@ pub(super) fn run(
     debug_assert!(!late, "what was interrupted is not committed");
     conn.close().map_err(|(_, source)| DbError::Sql { doing: "close it".to_owned(), source })?;
     db::make_closed_durable(db)?;
-    Ok(Some(timed(report, began)))
-}
-
-fn timed(report: RunReport, began: Instant) -> RunReport {
-    finished(RunReport { seconds: began.elapsed().as_secs_f64(), ..report })
+    Ok(Some(report.timed(began)))
 }
 
 /// The changes as they fit a database, and their order.
@@ -147,16 +147,6 @@ pub(crate) fn may_run_at_once(bytes: u64) -> bool {
     bytes <= BYTES_MAX
 }
 
-/// As [`super::run`], for callers who come back to the file if this is `None`: others have it open, or it
-/// needs more than one transaction.
-pub(crate) fn run_at_once(
-    db: &Path,
-    migration: &Migration,
-    options: &RunOptions,
-) -> Result<Option<RunReport>> {
-    run(db, migration, options, &Quiet)
-}
-
 /// Whether the file and what is asked for are of the kind that the short way is for.
 fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
     let is_column = |change: &Change| matches!(change, Change::Column(_));
@@ -194,17 +184,30 @@ fn fill(
     conn: &Connection,
     migration: &Migration,
     order: &[usize],
-    resolved: &[ResolvedChange],
+    resolved: &[&Subject],
 ) -> Result<Option<(RunReport, RangeDigest)>> {
     let id = migration.id.as_str();
     state::create_parts(conn, &[])?;
     MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
     let mut sum = Sum::new(id);
     for &index in order {
-        let Some(change) = resolved[index].column() else { return Ok(None) };
-        let whole = fill_whole(conn, change.clone(), id, index)?;
-        sum.report.rows_written += whole.prepared.change.counters.rows_written;
-        if !sum.verify(conn, index, &whole.prepared, whole.rows.as_ref(), whole.users)? {
+        let mut subject = resolved[index].clone();
+        let (mut change, _) = create(conn, &mut subject, (id, index), true)?;
+        let rows = Splitter::new(conn, subject.table(), ALL_ROWS, None).next_range()?;
+        if let Some(rows) = &rows {
+            if let Some(seeder) = subject.seeder(&change).filter(|_| !change.seeded) {
+                seeder.note(conn, rows)?;
+            }
+            if !change.filled {
+                let all = Input::Range(rows.clone());
+                change.counters = subject.fill(conn, &change, &all, &DrainedKeys::new())?;
+            }
+            (change.rows_total, change.counters.rows_passed) = (rows.rows, rows.rows);
+        }
+        (change.seeded, change.filled, change.phase) = (true, true, Phase::Following);
+        change.save(conn)?;
+        sum.report.rows_written += change.counters.rows_written;
+        if !sum.verify(conn, &subject, &change, rows.as_ref())? {
             return Ok(None);
         }
     }
@@ -217,33 +220,25 @@ fn fill(
 fn verify(
     conn: &Connection,
     migration: &Migration,
-    resolved: &[ResolvedChange],
+    resolved: &[&Subject],
 ) -> Result<Option<RunReport>> {
     let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
     let id = migration.id.as_str();
     let row = MigrationRow::read(&conn, id)?.filter(|row| row.phase == Phase::Following);
-    let Some(proof) = row.as_ref().and_then(attest::recorded) else { return Ok(None) };
-    if !attest::is_unchanged(&conn, id, &proof)? {
+    let Some(proof) = row.as_ref().and_then(proof::recorded) else { return Ok(None) };
+    if !proof::is_unchanged(&conn, id, &proof)? {
         return Ok(None);
     }
     let mut sum = Sum::new(id);
-    for (index, (change, resolved)) in
-        ChangeRow::of(&conn, id)?.into_iter().zip(resolved).enumerate()
-    {
-        let Some(resolved) = resolved.column() else { return Ok(None) };
-        let (mut target, mut users) = (Box::new(resolved.target.clone()), 0);
-        target.recorded(&change);
-        let prepared = Prepared { subject: Subject::Column(target.clone()), change };
-        if target.strategy.writes_cells() {
-            let lost = marks::lost(&conn, migration, &prepared.change, &prepared.subject)?;
-            if !lost.is_empty() || any_dirty(&conn, target.n)? {
-                return Ok(None);
-            }
-            let sql = format!("SELECT count(*) FROM {}", target.user_table());
-            users = conn.value("count user-owned cells", &sql, [])?;
+    for change in ChangeRow::of(&conn, id)? {
+        let mut subject = resolved[change.position].clone();
+        subject.recorded(&change);
+        let lost = marks::lost(&conn, migration, &change, &subject)?;
+        if !lost.is_empty() || subject.is_followed() && any_dirty(&conn, change.n)? {
+            return Ok(None);
         }
-        let rows = Splitter::new(&conn, &target.table, ALL_ROWS, None).next_range()?;
-        if !sum.verify(&conn, index, &prepared, rows.as_ref(), users)? {
+        let rows = Splitter::new(&conn, subject.table(), ALL_ROWS, None).next_range()?;
+        if !sum.verify(&conn, &subject, &change, rows.as_ref())? {
             return Ok(None);
         }
     }
@@ -264,40 +259,36 @@ impl Sum {
         Self { report, digest: RangeDigest::default(), changes: Vec::new() }
     }
 
-    /// Verifies `rows` of change number `index`, of whose cells users own so many; false if some do not hold
-    /// what they should.
+    /// Verifies `rows` of a change; false if some do not hold what they should.
     fn verify(
         &mut self,
         conn: &Connection,
-        index: usize,
-        Prepared { subject, change }: &Prepared,
+        subject: &Subject,
+        change: &ChangeRow,
         rows: Option<&Range>,
-        users: u64,
     ) -> Result<bool> {
-        let Subject::Column(target) = subject else { return Ok(false) };
         let proof = match rows {
             Some(rows) => Prover::new(conn, subject).prove_within(rows)?,
             None => RangeProof::default(),
         };
-        let users = if target.strategy.writes_cells() { users } else { proof.differing };
+
         self.report.rows_total += proof.digest.rows;
         self.report.rows_skipped += proof.skipped;
-        self.report.rows_user_owned += users;
-        self.report.rows_overwritable += if target.overwrite { 0 } else { users };
+        self.report.add(conn, subject, &proof)?;
         self.digest += proof.digest;
-        let writes = self.report.rows_written > 0 && target.strategy.writes_cells();
+        let writes = self.report.rows_written > 0 && subject.is_followed();
         let told = ChangeReport {
             table: change.table.clone(),
             column: change.column.clone(),
-            strategy: change.strategy.clone(),
+            strategy: change.strategy.to_string(),
             evaluated_by: if writes { "writer" } else { "nobody" }.to_owned(),
-            empty: target.empty_words(),
+            empty: subject.empty_words(),
             column_added: writes && change.column_added,
             rows_verified: proof.digest.rows,
             digest: Some(proof.digest.to_hex()),
             ..ChangeReport::default()
         };
-        self.changes.push((index, told));
+        self.changes.push((change.position, told));
         Ok(proof.unproven == 0)
     }
 
@@ -318,16 +309,14 @@ fn record(
     digest: RangeDigest,
 ) -> Result<()> {
     let id = report.migration.clone();
-    let found = Proof {
+    let mut found = Proof {
         rows: digest.rows,
         rows_skipped: report.rows_skipped,
         rows_user_owned: report.rows_user_owned,
         digest: digest.to_hex(),
         ..Proof::default()
     };
-    let proof = attest::signed(found, conn, &id, 0)?;
-    let text = serde_json::to_string(&proof).unwrap_or_default();
-    MigrationRow::set_phase(conn, &id, Phase::Following, Some(&text))?;
+
     let mut phase = Phase::Following;
     if close {
         phase = Phase::Closed;
@@ -335,9 +324,8 @@ fn record(
             conn.execute_batch(&note_schema_drop(change.n)).doing("drop dotfill's triggers")?;
             ChangeRow { phase, ..change }.save(conn)?;
         }
-        let proof = closed_proof(conn, &id)?;
-        MigrationRow::set_phase(conn, &id, phase, proof.as_deref())?;
     }
+    found.save(conn, &id, phase)?;
     report.phase = phase.to_string();
     Ok(())
 }

@@ -16,18 +16,23 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::attest::{attest, recorded};
-use super::claim::Claiming;
-use super::job::{check_same, percent};
 use super::revert::{failed, outstanding};
-use super::run::{pending, rolled_back, run_alone};
-use super::{Attested, LookOptions, Outcome, RunOptions, RunReport, at_once};
+use super::run::run_job;
+use super::{Attested, at_once, attest};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
+use crate::epoch::pending;
 use crate::error::{Result, RunError, Stop};
-use crate::lease::{Holder, SILENT, Seen, Watch};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
-use crate::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::pipeline::check::{Purpose, check_same, rolled_back};
+use crate::pipeline::claim::Claiming;
+use crate::pipeline::job::Planned;
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::progress::LookOptions;
+use crate::pipeline::report::{Outcome, RunReport};
+use crate::state::lease::{Holder, SILENT, Seen, Watch};
+use crate::state::proof::recorded;
+use crate::state::{self, ChangeRow, MigrationRow, Phase, percent};
 use crate::throttle::{Clock, SystemClock};
 
 /// How often a run begins again because others altered a table of it.
@@ -54,13 +59,14 @@ pub fn run(
         return Ok(report);
     }
     if let Some(report) = settled(db, migration, options, monitor)? {
-        return Ok(timed(report, began));
+        return Ok(report.timed(began));
     }
     let mut options = options.clone();
     let mut claiming = Claiming::Now(None);
     let (mut first, mut altered, mut missed) = (None, 0, 0);
     loop {
-        match run_alone(claiming, db, migration, &options, &clock, monitor) {
+        let planned = Planned::new(Purpose::Derive, db, migration, &options);
+        match planned.and_then(|planned| run_job(planned.claim(claiming, monitor)?, None)) {
             // The table is looked at again, and triggers that went with an old one are put back.
             Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
                 monitor.warn(&format!("table {table} was altered: looking at it again"));
@@ -80,7 +86,7 @@ pub fn run(
             }
             Err(RunError::Db(DbError::Interrupted { .. })) => {
                 let report = stopped(db, migration, &Stop::Interrupted)?;
-                return Ok(timed(RunReport { attached: false, ..report }, began));
+                return Ok(RunReport { attached: false, ..report }.timed(began));
             }
             other => return other,
         }
@@ -89,14 +95,9 @@ pub fn run(
         let waiting = Waiting { db, migration, options: &options, clock: &clock, monitor };
         match waiting.wait(&mut first)? {
             Ended::Free(expired) => claiming = Claiming::Now(expired),
-            Ended::Told(report) => return Ok(timed(*report, began)),
+            Ended::Told(report) => return Ok(report.timed(began)),
         }
     }
-}
-
-fn timed(mut report: RunReport, began: Instant) -> RunReport {
-    report.seconds = began.elapsed().as_secs_f64();
-    report
 }
 
 /// What is known without a lease: that the migration has failed for good, or is closed already where
@@ -109,7 +110,7 @@ fn settled(
 ) -> Result<Option<RunReport>> {
     let conn = db::open(db, Access::Read)?;
     let id = migration.id.as_str();
-    let row = if state::exists(&conn)? { MigrationRow::read(&conn, id)? } else { None };
+    let row = MigrationRow::read(&conn, id)?;
     let Some(row) = row else { return Ok(None) };
     check_same(&row, migration)?;
     if Holder::read(&conn, id)?.is_some_and(|holder| !holder.is_free()) {
@@ -244,7 +245,7 @@ impl Waiting<'_> {
     fn look(&self, conn: &Connection) -> Result<Look> {
         let id = self.migration.id.as_str();
         let snapshot = conn.unchecked_transaction().doing("read who runs the migration")?;
-        let row = if state::exists(&snapshot)? { MigrationRow::read(&snapshot, id)? } else { None };
+        let row = MigrationRow::read(&snapshot, id)?;
         let Some(row) = row else {
             return Err(RunError::refused(
                 id,

@@ -12,18 +12,20 @@
 
 use std::path::Path;
 
-use rusqlite::Connection;
 use serde::Serialize;
 
-use super::job::check_same;
-use super::proof::reader;
-use super::{LookOptions, Verdict, VerifyReport, marks};
-use crate::db::{DbError, Doing, make_durable};
+use crate::compare::verify::{Verdict, VerifyReport};
+use crate::crdt::reader;
+use crate::db::make_durable;
+use crate::epoch::pending;
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
-use crate::state::{self, ChangeRow, MigrationRow, Phase, SetRow};
-use crate::verify::Proof;
+use crate::pipeline::check::check_same;
+use crate::pipeline::marks;
+use crate::pipeline::progress::LookOptions;
+use crate::state::proof::{Proof, is_unchanged, recorded};
+use crate::state::{MigrationRow, Phase};
 
 /// The result of a verification that still holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -67,7 +69,7 @@ pub fn attest(
 ) -> Result<Attested> {
     let conn = reader(db)?;
     let id = migration.id.as_str();
-    let row = if state::exists(&conn)? { MigrationRow::read(&conn, id)? } else { None };
+    let row = MigrationRow::read(&conn, id)?;
     let Some(row) = row else {
         return Err(RunError::never_run(id, db));
     };
@@ -76,10 +78,10 @@ pub fn attest(
         (Some(proof), phase @ (Phase::Following | Phase::Closed | Phase::Applied)) => {
             (proof, phase)
         }
-        (_, Phase::Failed) => return Err(super::revert::failed(&conn, id)?),
+        (_, Phase::Failed) => return Err(crate::engine::revert::failed(&conn, id)?),
         (_, phase) => return Err(RunError::not_verified(id, phase)),
     };
-    let pending = (super::run::pending(&conn, id)?, crate::epoch::undecided(&conn, id)?);
+    let pending = (pending(&conn, id)?, crate::epoch::undecided(&conn, id)?);
     let stands = match phase {
         // Nobody promised that rows stay as they were when it was closed.
         Phase::Applied | Phase::Closed => true,
@@ -90,7 +92,7 @@ pub fn attest(
         return Ok(Attested::recorded(id, phase, proof, pending));
     }
     drop(conn);
-    match super::verify(db, migration, options, monitor) {
+    match crate::compare::verify::verify(db, migration, options, monitor) {
         Ok(report) if is_verified(&report, pending.1) => {
             let counted = Attested::counted(id, phase, report, pending.1);
             Ok(Attested { rows_user_owned: proof.rows_user_owned, ..counted })
@@ -115,21 +117,6 @@ fn is_verified(report: &VerifyReport, undecided: u64) -> bool {
 }
 
 impl Attested {
-    fn recorded(id: &str, phase: Phase, proof: Proof, (rows_dirty, undecided): (u64, u64)) -> Self {
-        Self {
-            migration: id.to_owned(),
-            phase,
-            rows: proof.rows,
-            rows_user_owned: proof.rows_user_owned,
-            rows_dirty,
-            undecided,
-            digest: known(proof.digest),
-            sqlite_version: known(proof.sqlite_version),
-            dotfill_version: known(proof.dotfill_version),
-            counted: false,
-        }
-    }
-
     fn counted(id: &str, phase: Phase, report: VerifyReport, undecided: u64) -> Self {
         Self {
             migration: id.to_owned(),
@@ -144,77 +131,26 @@ impl Attested {
             counted: true,
         }
     }
+
+    fn recorded(id: &str, phase: Phase, proof: Proof, (rows_dirty, undecided): (u64, u64)) -> Self {
+        Self {
+            migration: id.to_owned(),
+            phase,
+            rows: proof.rows,
+            rows_user_owned: proof.rows_user_owned,
+            rows_dirty,
+            undecided,
+            digest: known(proof.digest),
+            sqlite_version: known(proof.sqlite_version),
+            dotfill_version: known(proof.dotfill_version),
+            counted: false,
+        }
+    }
 }
 
 /// What a proof says, where it says it.
 fn known(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
-}
-
-/// The proof of a migration, if it has one that this release can read.
-pub(super) fn recorded(row: &MigrationRow) -> Option<Proof> {
-    // One of another form was written by another release: it says nothing here.
-    row.proof.as_deref().and_then(|text| serde_json::from_str(text).ok())
-}
-
-/// What was counted, with who counted it: inside the transaction that records it.
-pub(super) fn signed(
-    found: Proof,
-    conn: &Connection,
-    id: &str,
-    token: i64,
-) -> Result<Proof, DbError> {
-    Ok(Proof {
-        sqlite_version: rusqlite::version().to_owned(),
-        dotfill_version: env!("CARGO_PKG_VERSION").to_owned(),
-        token,
-        schema: schema(conn, id)?,
-        ..found
-    })
-}
-
-/// Whether the tables are defined as when the proof was made, by the same programs.
-pub(super) fn is_unchanged(conn: &Connection, id: &str, proof: &Proof) -> Result<bool, DbError> {
-    Ok(proof.sqlite_version == rusqlite::version()
-        && proof.dotfill_version == env!("CARGO_PKG_VERSION")
-        && proof.schema == schema(conn, id)?)
-}
-
-/// A digest of the definitions of the tables of a migration, with their indexes and triggers. Of a set
-/// these are also its adds, its removes, its view and the table of the old form.
-pub(super) fn schema(conn: &Connection, id: &str) -> Result<String, DbError> {
-    let mut hasher = blake3::Hasher::new();
-    let what = "read the definitions of the tables";
-    let mut statement = conn
-        .prepare_cached(
-            "SELECT type, name, coalesce(sql, '') FROM sqlite_schema \
-             WHERE tbl_name = ?1 COLLATE NOCASE ORDER BY type, name",
-        )
-        .doing(what)?;
-    for change in ChangeRow::of(conn, id)? {
-        for name in names(conn, change)? {
-            let mut rows = statement.query([&name]).doing(what)?;
-            while let Some(row) = rows.next().doing(what)? {
-                for column in 0..3 {
-                    let text: String = row.get(column).doing(what)?;
-                    hasher.update(&(text.len() as u64).to_le_bytes());
-                    hasher.update(text.as_bytes());
-                }
-            }
-        }
-    }
-    Ok(hasher.finalize().to_hex()[..16].to_owned())
-}
-
-/// The tables and views that the proof of a change is about.
-fn names(conn: &Connection, change: ChangeRow) -> Result<Vec<String>, DbError> {
-    let mut names = vec![change.table];
-    if let Some(set) = SetRow::read(conn, change.n)? {
-        // The old form is a column of the table, or a table of its own: one that only has the
-        // column's name is looked at in vain.
-        names.extend([change.column, set.adds, set.removes, set.view]);
-    }
-    Ok(names)
 }
 
 fn unproven(id: &str, report: &VerifyReport) -> RunError {

@@ -5,19 +5,26 @@ use std::path::Path;
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::job::{Job, Purpose};
-use super::ready::{Closing, Ready};
-use super::run::pending;
-use super::ship::drop_chain;
-use super::{Outcome, RunOptions, attest, fed};
-use crate::db::DbError;
-use crate::epoch;
+use crate::db::Doing;
+use crate::db::quote::list;
+use crate::digest::RangeDigest;
+use crate::epoch::{self, pending, pending_count};
 use crate::error::{Result, RunError, Stop, apart};
+use crate::kind::Kind;
+use crate::kind::rows::Then;
+use crate::kind::set::epoch::standing;
+use crate::kind::set::view::ViewStage;
 use crate::migration::Migration;
 use crate::monitor::Monitor;
-use crate::state::{self, MigrationRow, Phase};
-use crate::throttle::SystemClock;
-use crate::verify::{Proof, RangeDigest};
+use crate::pipeline::change::Ready;
+use crate::pipeline::check::Purpose;
+use crate::pipeline::job::{Job, Planned};
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::report::Outcome;
+use crate::replicas::fed;
+use crate::replicas::ship::drop_chain;
+use crate::state::proof::Proof;
+use crate::state::{self, ChangeRow, Phase, note_schema_drop, side_drop};
 
 /// Notes that the closing transaction itself may take: it holds the lock while it does.
 const LAST_NOTES: u64 = 500;
@@ -54,14 +61,11 @@ pub fn close(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<CloseReport> {
-    super::clear::check_known(db, migration)?;
-    let clock = SystemClock::new();
-    let mut job = Job::begin_for(Purpose::Tend, db, migration, options, &clock, monitor)?;
+    let mut job = Planned::new(Purpose::Tend, db, migration, options)?.begin(monitor)?;
     let mut rows_verified = 0;
     let result = apart(close_known(&mut job, &mut rows_verified));
-    let triggers_kept = epoch::standing(job.session.conn(), migration.id.as_str());
-    job.end()?;
-    let stop = result?.err();
+    let triggers_kept = standing(job.conn(), migration.id.as_str());
+    let stop = job.end(result)?.err();
     Ok(CloseReport {
         migration: migration.id.to_string(),
         outcome: if stop.is_some() { Outcome::Interrupted } else { Outcome::Complete },
@@ -74,8 +78,8 @@ pub fn close(
 
 /// Counts the rows that were verified until it ended.
 fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<()> {
-    let id = job.id().to_owned();
-    let phase = MigrationRow::read(job.session.conn(), &id)?.map(|row| row.phase);
+    let id = job.id();
+    let phase = job.phase()?;
     match phase {
         Some(Phase::Following) => {}
         Some(Phase::Closed) => return epoch::refuse_again(job),
@@ -83,17 +87,17 @@ fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<()> {
             *rows = fed::close(job)?;
             return Ok(());
         }
-        Some(phase) => return Err(RunError::not_verified(&id, phase)),
-        None => return Err(RunError::never_run(&id, &job.db)),
+        Some(phase) => return Err(RunError::not_verified(id, phase)),
+        None => return Err(RunError::never_run(id, &job.db)),
     }
     epoch::check_may_end(job, epoch::Ending::Close)?;
     let mut prepared = Vec::new();
     for index in job.order.changes.clone() {
         let ready = Ready::prepare(job, index)?;
-        if !ready.has_marks(job.session.conn(), job.migration)? {
+        if !ready.has_marks(job.conn(), job.migration)? {
             let change = ready.change();
             return Err(RunError::refused(
-                &id,
+                id,
                 format!("index {} of table {} is gone", change.column, change.table),
                 format!("`dotfill run {id} --db FILE` builds it again"),
             ));
@@ -106,32 +110,13 @@ fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<()> {
         *rows += proven.rows();
         digest += proven.digest().unwrap_or_default();
     }
-    record_proof(job, digest, *rows)?;
-    close_open(job, &mut prepared)
-}
-
-/// Keeps what was counted now instead of what an earlier runner has counted.
-fn record_proof(job: &mut Job<'_>, digest: RangeDigest, rows: u64) -> Result<()> {
-    let id = job.id().to_owned();
-    let token = job.session.token();
+    let (token, rows) = (job.session.token(), *rows);
     job.session.transact_again(|conn| {
-        let row = MigrationRow::read(conn, &id)?;
-        let before = row.as_ref().and_then(attest::recorded).unwrap_or_default();
-        let rows_dirty = pending(conn, &id)?;
-        let found = Proof { rows, rows_dirty, digest: digest.to_hex(), ..before };
-        let proof = attest::signed(found, conn, &id, token)?;
-        let text = serde_json::to_string(&proof).unwrap_or_default();
-        Ok(MigrationRow::set_phase(conn, &id, Phase::Following, Some(&text))?)
+        let (rows_dirty, digest) = (pending(conn, id)?, digest.to_hex());
+        let mut proof = Proof { rows, rows_dirty, digest, token, ..Proof::read(conn, id)? };
+        Ok(proof.save(conn, id, Phase::Following)?)
     })?;
-    Ok(())
-}
-
-/// The proof of a migration as it is once our triggers are gone, inside the closing transaction.
-pub(super) fn closed_proof(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
-    let row = MigrationRow::read(conn, id)?;
-    let Some(proof) = row.as_ref().and_then(attest::recorded) else { return Ok(None) };
-    let proof = Proof { rows_dirty: 0, schema: attest::schema(conn, id)?, ..proof };
-    Ok(serde_json::to_string(&proof).ok())
+    close_open(job, &mut prepared)
 }
 
 /// Closes changes that were proven while they are followed: what was noted since is drained, the
@@ -164,56 +149,51 @@ pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()
 
 /// The closing transaction. False where more was noted meanwhile than it may take.
 fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool> {
-    let id = job.id().to_owned();
-    let closing =
-        Closing { migration: &id, sets: epoch::sets_in(job.session.conn(), job.migration)? };
-    // What the last notes derive has to reach the chain that is written.
-    let feeds = job.ships;
-    let migration = job.migration;
-    let mut unmarked = None;
+    let (id, migration, ships) = (job.id(), job.migration, job.ships);
+    let mut ended = epoch::sets_in(job.conn(), migration)?;
+    ended.retain(|set| !set.target.is_followed());
     let done = job.session.transact(|conn| {
-        let mut closed = Vec::new();
         for ready in prepared.iter() {
             if !ready.has_marks(conn, migration)? {
-                unmarked = Some(ready.change().table.clone());
-                return Ok(None);
+                return Err(RunError::altered(id, &ready.change().table));
+            }
+            if ready.notes(conn)? > LAST_NOTES || pending_count(conn, ready.change().n)? > 0 {
+                return Ok(false);
             }
         }
-        if !feeds {
-            let numbers: Vec<i64> = prepared.iter().map(|ready| ready.change().n).collect();
-            drop_chain(conn, &id, &numbers)?;
+        // What the last notes derive has to reach a chain that is being written.
+        if !ships {
+            drop_chain(conn, id)?;
         }
-        for ready in prepared.iter() {
-            if ready.notes(conn)? > LAST_NOTES {
-                return Ok(None);
-            }
+        for ready in prepared.iter_mut() {
+            *ready.change_mut() = close_change(conn, ready)?;
         }
-        for ready in prepared.iter() {
-            let Some(change) = ready.finish_in(conn, &closing, LAST_NOTES)? else {
-                return Ok(None);
-            };
-            closed.push(change);
-        }
-        let proof = closed_proof(conn, &id)?;
-        MigrationRow::set_phase(conn, &id, Phase::Closed, proof.as_deref())?;
-        let stay: Vec<String> = closing.ended().collect();
-        let detail = match stay.as_slice() {
-            [] => "dirty rows derived, all rows verified, triggers dropped".to_owned(),
-            stay => {
-                format!("all rows verified; old writes are still refused on {}", stay.join(", "))
-            }
+        ended.iter().try_for_each(|set| set.leave(conn))?;
+        Proof { rows_dirty: 0, ..Proof::read(conn, id)? }.save(conn, id, Phase::Closed)?;
+        let detail = if ended.is_empty() {
+            "dirty rows derived, all rows verified, triggers dropped".to_owned()
+        } else {
+            let tables = list(ended.iter().map(|set| set.target.table.sql()));
+            format!("all rows verified; old writes are still refused on {tables}")
         };
-        state::event(conn, &id, "closed", &detail)?;
-        Ok(Some(closed))
+        state::event(conn, id, "closed", &detail)?;
+        Ok(true)
     })?;
-    if let Some(table) = unmarked {
-        return Err(RunError::altered(&id, &table));
+    Ok(done.value)
+}
+
+/// Derives the last dirty rows of a change, those too that closing an earlier one has just made dirty, and
+/// stops following.
+fn close_change(conn: &Connection, ready: &Ready) -> Result<ChangeRow> {
+    let mut change = ChangeRow { phase: Phase::Closed, ..ready.change().clone() };
+    if let Some(subject) = ready.subject()
+        && let Some(drainer) = subject.drainer(&change.migration, Then::Derive)
+    {
+        change.counters += drainer.drain(conn, ready.notes(conn)?)?.counters;
+        subject.show(conn, ViewStage::Alone)?;
+        let drop = note_schema_drop(change.n) + &side_drop("pending", change.n);
+        conn.execute_batch(&drop).doing("drop dotfill's triggers")?;
     }
-    let Some(closed) = done.value else {
-        return Ok(false);
-    };
-    for (ready, change) in prepared.iter_mut().zip(closed) {
-        *ready.change_mut() = change;
-    }
-    Ok(true)
+    change.save(conn)?;
+    Ok(change)
 }

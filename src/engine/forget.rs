@@ -6,20 +6,22 @@ use std::sync::atomic::Ordering;
 use rusqlite::{Connection, TransactionBehavior};
 use serde::Serialize;
 
-use super::claim::{held, held_by};
-use super::{RunOptions, gone};
 use crate::cluster::wake_agent;
 use crate::db::{self, Doing};
 use crate::epoch;
 use crate::error::{Result, RunError};
-use crate::lease::{Attempt, Claim, Fence, Lease, acquire};
+use crate::kind::set::epoch::standing;
 use crate::migration::Migration;
+use crate::pipeline::claim::{held, held_by};
+use crate::pipeline::gone;
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::session::connect;
+use crate::state::lease::{Attempt, Claim, Fence, Lease, acquire};
 use crate::state::{
     self, AppliedRow, ChangeRow, MigrationRow, Part, Phase, QuarantineFilter, QuarantineRow,
     ShippedRow,
 };
 use crate::throttle::SystemClock;
-use crate::write::connect;
 
 /// As [`forget_with`], with the usual options.
 ///
@@ -127,7 +129,7 @@ fn remove(
     // Something may have been refused since the lease was taken.
     refuse_waiting(&tx, id)?;
     let changes = ChangeRow::of(&tx, id)?;
-    let triggers_kept = epoch::standing(&tx, id)?;
+    let triggers_kept = standing(&tx, id)?;
     let text = MigrationRow::read(&tx, id)?.map(|row| row.text).unwrap_or_default();
     let migration = Migration::parse(&text, Path::new(id)).ok();
     for change in changes {

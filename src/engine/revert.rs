@@ -19,21 +19,12 @@
 
 use rusqlite::Connection;
 
-use super::clear::{Cleared, keeps_values, take_back};
-use super::job::Job;
-use super::ready::prepare_again;
-use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Sql, Table};
+use crate::db::DbError;
 use crate::error::{Result, RunError, apart};
-use crate::layout::{Subject, Target};
 use crate::migration::{Migration, OnFailure};
-use crate::plan::{Resolved, ResolvedChange, ResolvedSet};
-use crate::state::{self, ChangeRow, MigrationRow, Phase, ShippedRow};
-use crate::write::{prepare, prepare_set};
-
-/// Rows of a table whose column is dropped while others have the database open: about a tenth of a
-/// second of the write lock.
-const DROP_ROWS_MAX: u64 = 50_000;
+use crate::pipeline::clear::{Cleared, take_back};
+use crate::pipeline::job::Job;
+use crate::state::{self, ChangeRow, IndexRow, MigrationRow, Phase, ShippedRow};
 
 /// The kinds of the events.
 const FAILED: &str = "failed";
@@ -63,14 +54,14 @@ pub fn failure(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
 
 /// Records the failure, takes back what it leaves behind, and returns what everybody is told.
 pub(super) fn fail(job: &mut Job<'_>, error: &RunError) -> Result<RunError> {
-    let (id, message) = (job.id().to_owned(), error.to_string());
+    let (id, message) = (job.id(), error.to_string());
     job.session.transact_again(|conn| {
-        state::event(conn, &id, FAILED, &message)?;
-        Ok(MigrationRow::set_phase(conn, &id, Phase::Failed, None)?)
+        state::event(conn, id, FAILED, &message)?;
+        Ok(MigrationRow::set_phase(conn, id, Phase::Failed, None)?)
     })?;
     // A stop leaves the rest to the next runner; the failure stands.
     let _ = apart(revert(job))?;
-    Ok(failed(job.session.conn(), &id)?)
+    Ok(failed(job.conn(), id)?)
 }
 
 /// The changes that a failed migration still has to take back.
@@ -90,7 +81,7 @@ pub(super) fn outstanding(
 }
 
 fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
-    let position = usize::try_from(change.position).unwrap_or(usize::MAX);
+    let position = change.position;
     let reverts = migration
         .changes
         .get(position)
@@ -101,141 +92,26 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
 
 /// Takes back what a failed migration leaves behind, as far as it may; again after a stop.
 pub(super) fn revert(job: &mut Job<'_>) -> Result<()> {
-    for change in outstanding(job.session.conn(), job.migration)?.into_iter().rev() {
-        let index = usize::try_from(change.position).unwrap_or(usize::MAX);
-        match job.resolved.get(index).cloned() {
-            Some(ResolvedChange::Column(resolved)) => revert_column(job, *resolved, index)?,
-            Some(ResolvedChange::OrSet(resolved)) => revert_set(job, &resolved, index, &change)?,
-            Some(ResolvedChange::Index(resolved)) => super::index::revert(job, &resolved, index)?,
-            Some(ResolvedChange::Gone) | None => {}
+    for change in outstanding(job.conn(), job.migration)?.into_iter().rev() {
+        let mut cleared = Cleared::default();
+        let mut subject = job.resolved[change.position].values().cloned();
+        if change.phase != Phase::RolledBack || subject.is_none() {
+            take_back(job, change.position, &mut cleared)?;
         }
-    }
-    Ok(())
-}
-
-fn revert_column(job: &mut Job<'_>, resolved: Resolved, index: usize) -> Result<()> {
-    let id = job.id().to_owned();
-    let mut ready = prepare(&mut job.session, resolved, &id, index)?;
-    if ready.change.phase != Phase::RolledBack {
-        take_back(job, &mut ready, &mut Cleared::default())?;
-    }
-    match &ready.subject {
-        Subject::Column(target) => finish(job, target, &ready.change),
-        Subject::OrSet(_) => Ok(()),
-    }
-}
-
-fn revert_set(
-    job: &mut Job<'_>,
-    resolved: &ResolvedSet,
-    index: usize,
-    change: &ChangeRow,
-) -> Result<()> {
-    let (id, mut cleared) = (job.id().to_owned(), Cleared::default());
-    // One that is rolled back has nothing left to be made ready.
-    if change.phase != Phase::RolledBack {
-        let mut ready = prepare_again(&mut job.session, |session| {
-            prepare_set(session, resolved, &id, index, true)
-        })?;
-        super::marks::put_back(job, &mut ready)?;
-        take_back(job, &mut ready, &mut cleared)?;
-    }
-    let target = &resolved.target;
-    let what = format!(
-        "the adds, triggers and view {} that dotfill made were taken back",
-        ident(&target.view)
-    );
-    job.session.transact_again(|conn| {
-        let mut parts = vec![what.clone()];
-        parts.extend(cleared.kept.iter().cloned());
-        if cleared.kept.is_empty() {
-            for name in [&target.adds, &target.removes] {
-                if exists(conn, name)? {
-                    parts.push(format!("table {} stays", ident(name)));
+        let (id, is_alone) = (job.id(), !job.pace.has_neighbour());
+        job.session.transact_again(|conn| {
+            let what = match &mut subject {
+                Some(subject) => {
+                    subject.recorded(&change);
+                    subject.revert(conn, &change, &cleared.kept, is_alone)?
                 }
-            }
-        }
-        change.remove(conn)?;
-        Ok(state::event(conn, &id, REVERTED, &parts.join("; "))?)
-    })?;
+                None => cleared.kept.concat(),
+            };
+            change.remove(conn)?;
+            IndexRow::remove(conn, change.n)?;
+            ShippedRow::remove(conn, id)?;
+            Ok(state::event(conn, id, REVERTED, &what)?)
+        })?;
+    }
     Ok(())
-}
-
-fn exists(conn: &Connection, table: &str) -> Result<bool, DbError> {
-    conn.has(
-        "look for the tables of a set",
-        "SELECT 1 FROM sqlite_schema WHERE name = ?1 COLLATE NOCASE",
-        [table],
-    )
-}
-
-/// Drops the column where that is right, and forgets the change.
-fn finish(job: &mut Job<'_>, target: &Target, change: &ChangeRow) -> Result<()> {
-    let id = job.id().to_owned();
-    let alone = !job.pace.has_neighbour();
-    job.session.transact_again(|conn| {
-        let column = format!("column {} of table {}", target.column, target.table.name);
-        let what = match (column_stays(conn, target, change, alone)?, keeps_values(target)) {
-            (Some(_), Some(why)) => format!("dotfill's triggers were dropped; {why}"),
-            (Some(why), None) => format!(
-                "the derived values and dotfill's triggers were taken back; {column} stays: {why}"
-            ),
-            (None, _) => format!("{column} was taken back"),
-        };
-        change.remove(conn)?;
-        ShippedRow::remove(conn, &id)?;
-        Ok(state::event(conn, &id, REVERTED, &what)?)
-    })?;
-    Ok(())
-}
-
-/// Drops the column; or says why it stays.
-fn column_stays(
-    conn: &Connection,
-    target: &Target,
-    change: &ChangeRow,
-    alone: bool,
-) -> Result<Option<String>, DbError> {
-    let now = Table::read(conn, &target.table.name)?;
-    if now.column(&target.column).is_none() {
-        return Ok(None);
-    }
-    if !change.column_added {
-        return Ok(Some("it was there before".to_owned()));
-    }
-    let (table, column) = (target.table.sql(), target.column_sql());
-    let drop = format!("ALTER TABLE {table} DROP COLUMN {column}");
-    if !target.layout.is_plain() {
-        return Ok(Some(
-            "connections of applications may remember the columns of a replicated table; the \
-             column is empty except where somebody else has written it"
-                .to_owned(),
-        ));
-    }
-    let exists = |sql: String| {
-        conn.query_row(&sql, [], |row| row.get::<_, bool>(0)).doing("look at the column")
-    };
-    let default = match &target.constant {
-        Some(value) => format!("{column} IS NOT {value}"),
-        None => format!("{column} IS NOT NULL"),
-    };
-    if exists(format!("SELECT EXISTS (SELECT 1 FROM {table} WHERE {default})"))? {
-        return Ok(Some("others have written it".to_owned()));
-    }
-    let large = format!("SELECT EXISTS (SELECT 1 FROM {table} LIMIT 1 OFFSET {DROP_ROWS_MAX})");
-    if !alone && exists(large)? {
-        return Ok(Some(format!(
-            "it is empty, and dropping it rewrites every row at once while others use the \
-             database; run `{drop}` when the database is less busy"
-        )));
-    }
-    conn.execute_batch("SAVEPOINT dropping").doing("drop the column")?;
-    let dropped = conn.execute_batch(&drop);
-    let end = match &dropped {
-        Ok(()) => "RELEASE dropping",
-        Err(_) => "ROLLBACK TO dropping; RELEASE dropping",
-    };
-    conn.execute_batch(end).doing("drop the column")?;
-    // An index, a view or a trigger of the application uses it.
-    Ok(dropped.err().map(|error| format!("{} ({drop})", crate::db::expr::plain(&error))))
 }

@@ -1,12 +1,10 @@
-//! One call of [`super::ensure`]: the time that it has, the signals that end it, and the first
+//! One call of [`crate::ensure::ensure`]: the time that it has, the signals that end it, and the first
 //! connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use super::fault::{Fault, Nature};
-use super::session::Link;
-use super::{Target, pooler};
+use super::{Fault, Link, Nature, Target, pooler};
 use crate::monitor::Monitor;
 
 /// How long the first connection is tried without a timeout: a service may be started beside its
@@ -15,7 +13,7 @@ const CONNECT_MAX: Duration = Duration::from_secs(10);
 /// The longest piece of a pause between two looks at the signal.
 const HEARD_WITHIN: Duration = Duration::from_millis(50);
 
-/// A call of [`super::ensure`].
+/// A call of [`crate::ensure::ensure`].
 pub(crate) struct Call<'a> {
     /// Give up after this long, and say what was found; a build that runs is left to the server.
     /// `None`: never.
@@ -94,7 +92,7 @@ impl Call<'_> {
     /// `CockroachDB v23.1.11`.
     pub(super) fn reach(&self, migration: &str, target: &Target) -> Result<(Link, String), Fault> {
         // Who has a session, as the server's own views show it; they keep 63 bytes.
-        let (host, process) = (crate::lease::this_host(), std::process::id());
+        let (host, process) = (crate::state::lease::this_host(), std::process::id());
         let name = format!("dotfill {migration:.30} {host}:{process}");
         let link = Link::new(&target.clone().named(&name))?;
         let reached = self.ask(CONNECT_MAX, || {

@@ -20,14 +20,13 @@
 
 pub mod lease;
 
+use lease::Lease;
 use serde::Deserialize;
 
-use super::fault::Fault;
 use super::server::{AtIt, Table};
-use super::session::Session;
+use super::{Fault, Session};
 use crate::db::quote;
 use crate::monitor::IndexProgress;
-use lease::Lease;
 
 pub(super) const LOOK: &str = "SET statement_timeout = '10s'";
 

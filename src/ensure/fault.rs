@@ -19,7 +19,7 @@ pub struct Fault {
     pub(crate) details: Value,
 }
 
-/// What a fault means. [`super::ensure`] ends with one of the first four; it deals with the others.
+/// What a fault means. [`crate::ensure::ensure`] ends with one of the first four; it deals with the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Nature {
     /// Mend the file, the URL or what the role may do; nothing was built.

@@ -4,13 +4,11 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::call::Call;
-use super::fault::{Fault, Nature};
 use super::seen::Seen;
 use super::server::Server;
 use super::tree::Work;
 use super::verdict::{Cause, Example, Verdict, told_by};
-use super::{How, IndexReport, State};
+use super::{Call, Fault, How, IndexReport, Nature, State};
 use crate::migration::{IndexChange, OnFailure};
 use crate::monitor::IndexProgress;
 

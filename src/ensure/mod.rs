@@ -28,7 +28,14 @@ mod wanted;
 
 use std::time::Instant;
 
+use job::Job;
+use seen::Seen;
 use serde::Serialize;
+use server::Server;
+use verdict::Example;
+
+use crate::migration::{Change, ColumnChange, IndexChange, Migration, OrSetChange};
+use crate::monitor::IndexProgress;
 
 pub use fault::Fault;
 pub use session::{Link, Session};
@@ -36,14 +43,6 @@ pub use target::Target;
 
 pub(crate) use call::Call;
 pub(crate) use fault::Nature;
-
-use job::Job;
-use seen::Seen;
-use server::Server;
-use verdict::Example;
-
-use crate::migration::{Change, ColumnChange, IndexChange, Migration, OrSetChange};
-use crate::monitor::IndexProgress;
 
 /// What is known of the indexes of a migration.
 #[derive(Serialize)]

@@ -6,8 +6,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
-use super::fault::{Fault, Nature};
-use super::session::{Link, Session};
+use super::{Fault, Link, Nature, Session};
 
 /// A parameter that nobody but the server keeps: a pooler refuses it or drops it.
 const OWN: &str = "-c dotfill.session=own";

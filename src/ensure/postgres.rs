@@ -21,10 +21,9 @@
 //! (REINDEX): no other session has the lock on the table that both hold from beginning to end. Such
 //! an index cannot become valid by itself, and its name keeps others from building it.
 
-use super::fault::Fault;
 use super::server::Table;
-use super::session::Session;
 use super::tree::Index;
+use super::{Fault, Session};
 use crate::db::quote;
 
 /// What a session sets for itself, whatever the server, the database or the role says. A question is

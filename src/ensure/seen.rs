@@ -111,8 +111,8 @@ impl fmt::Display for Seen {
 
 #[cfg(test)]
 mod tests {
-    use super::super::verdict::Cause;
     use super::*;
+    use crate::ensure::verdict::Cause;
 
     /// Every combination of what can be seen: a table, an index, that it is whole, that it differs,
     /// somebody in the way, and a verdict.

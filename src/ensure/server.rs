@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
-use super::cockroach::{self, lease::Lease};
-use super::fault::{Fault, Nature};
-use super::postgres;
+use super::cockroach::lease::Lease;
 use super::seen::Seen;
-use super::session::{Link, Session, as_json, parsed};
+use super::session::{as_json, parsed};
 use super::tree::{Index, Part, Step, Tree, Work};
 use super::verdict::{Example, Verdict};
+use super::{Fault, Link, Nature, Session, cockroach, postgres};
 use crate::db::quote;
 use crate::migration::IndexChange;
 use crate::monitor::IndexProgress;

@@ -13,8 +13,7 @@ use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Row};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
-use super::fault::{Fault, Nature};
-use super::{Target, tls};
+use super::{Fault, Nature, Target, tls};
 use crate::db::quote;
 use crate::threads;
 

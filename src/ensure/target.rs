@@ -9,7 +9,8 @@ use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode};
 
-use super::fault::{Fault, with_causes};
+use super::Fault;
+use super::fault::with_causes;
 
 /// Schemes that name the same protocol.
 const SCHEMES: [&str; 4] = ["postgres", "postgresql", "cockroach", "cockroachdb"];

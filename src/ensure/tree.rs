@@ -6,10 +6,10 @@
 
 use serde::Deserialize;
 
-use super::fault::{Fault, Nature};
 use super::seen::Found;
 use super::server::Table;
 use super::wanted::NAME_BYTES_MAX;
+use super::{Fault, Nature};
 use crate::db::quote;
 use crate::migration::IndexChange;
 

@@ -17,9 +17,8 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::fault::{Fault, Nature};
 use super::server::Table;
-use super::session::Session;
+use super::{Fault, Nature, Session};
 use crate::db::quote;
 
 /// Another caller may remove the table between two statements of ours.

@@ -73,6 +73,7 @@ impl IndexChange {
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::migration::{Change, Migration};
 

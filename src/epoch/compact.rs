@@ -19,16 +19,17 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::settle::event;
-use super::{EpochSet, cells, parameters, same};
+use super::{cells, parameters};
+use crate::crdt::crsqlite::CrTable;
+use crate::crdt::reader;
+use crate::db::keys::{RangeSql, same};
 use crate::db::output::{append, check_output};
 use crate::db::quote::{ident, list, text};
-use crate::db::{DbError, Sql, Table, to_json};
-use crate::engine::{Job, reader};
+use crate::db::{DbError, Splitter, Sql, Table, to_json};
 use crate::error::{Result, RunError};
-use crate::layout::RangeSql;
-use crate::layout::crsqlite::CrTable;
-use crate::layout::or_set::OldForm;
-use crate::split::Splitter;
+use crate::kind::set::OldForm;
+use crate::kind::set::mode::EpochSet;
+use crate::pipeline::job::Job;
 
 /// Rows that one transaction empties at most.
 const RANGE_ROWS: u64 = 1000;
@@ -207,7 +208,7 @@ fn remove(
     let sql = RangeSql::new(&table.scan);
     let mut splitter = Splitter::new(&conn, &table, RANGE_ROWS, None).light(&table);
     while let Some(range) = splitter.next_range()? {
-        job.pace.before_batch(&mut job.session)?;
+        job.turn()?;
         let select = format!(
             "SELECT {} FROM {} WHERE {} AND {} ORDER BY {}",
             list(columns.iter().map(|column| ident(column))),

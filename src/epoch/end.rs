@@ -12,16 +12,12 @@ use rusqlite::Connection;
 
 use super::gate::quarantined;
 use super::settle::settle;
-use super::triggers::standing;
-use super::{EpochSet, is_left, pending_count, pending_of, sets_in};
-use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Table};
-use crate::engine::Job;
+use super::{is_left, pending_of, sets_in};
+use crate::db::standing::put_back;
 use crate::error::{Result, RunError};
-use crate::layout::or_set::{OldForm, SetTarget};
-use crate::layout::standing::put_back;
-use crate::migration::Migration;
-use crate::plan::ResolvedChange;
+use crate::kind::Kind;
+use crate::kind::resolve::ResolvedChange;
+use crate::pipeline::job::Job;
 use crate::state::{Mode, ModeRow};
 
 /// How a migration is to end.
@@ -36,7 +32,7 @@ pub(crate) enum Ending {
 /// Refuses to end a migration in a mode in which it may not.
 pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
     let id = job.id();
-    let mode = ModeRow::read(job.session.conn(), id)?.mode;
+    let mode = ModeRow::read(job.conn(), id)?.mode;
     let back = if job.resolved.iter().any(|change| matches!(change, ResolvedChange::Gone)) {
         format!(
             "its table is gone: `dotfill forget {id} --db FILE` ends it and leaves what was written"
@@ -73,15 +69,15 @@ pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
 /// Does what has to be done before closed epochs end, and refuses what nobody could do afterwards.
 /// Nothing if none is closed.
 pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
-    let id = job.id().to_owned();
-    if ModeRow::read(job.session.conn(), &id)?.mode != Mode::CompactOld {
+    let id = job.id();
+    if ModeRow::read(job.conn(), id)?.mode != Mode::CompactOld {
         return Ok(());
     }
-    let mut sets = sets_in(job.session.conn(), job.migration)?;
+    let mut sets = sets_in(job.conn(), job.migration)?;
     settle(job, &mut sets, true, false)?;
-    let (conn, db) = (job.session.conn(), job.db.display());
-    let refused = |problem, remedy| Err(RunError::refused(&id, problem, remedy));
-    let (pending, quarantined) = (pending_of(conn, &id)?, quarantined(conn, &id)?);
+    let (conn, db) = (job.conn(), job.db.display());
+    let refused = |problem, remedy| Err(RunError::refused(id, problem, remedy));
+    let (pending, quarantined) = (pending_of(conn, id)?, quarantined(conn, id)?);
     if pending + quarantined > 0 {
         return refused(
             format!("{pending} old writes are undecided, {quarantined} in quarantine"),
@@ -101,51 +97,12 @@ pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Ends the closed epoch of a set, inside the closing transaction. False if a write arrived since
-/// [`end_epochs`].
-pub(crate) fn end_epoch(conn: &Connection, set: &EpochSet) -> Result<bool> {
-    let is_settled = pending_count(conn, set.target.n)? == 0;
-    if is_settled {
-        set.leave(conn)?;
-    }
-    Ok(is_settled)
-}
-
 /// Puts back the triggers that refuse old writes after a closed epoch has ended, if they were lost.
 pub(crate) fn refuse_again(job: &mut Job<'_>) -> Result<()> {
-    let sets = sets_in(job.session.conn(), job.migration)?;
+    let sets = sets_in(job.conn(), job.migration)?;
     for set in sets.iter().filter(|set| !set.target.is_followed()) {
         let schema = set.kept_schema();
         job.session.transact_again(|conn| Ok(put_back(conn, &schema)?))?;
-    }
-    Ok(())
-}
-
-/// Has a replica refuse old writes whose adds came from one where the epoch is closed, unless it lacks the old
-/// form.
-pub(crate) fn refuse_fed(
-    conn: &Connection,
-    migration: &Migration,
-    position: usize,
-    target: &SetTarget,
-) -> Result<(), DbError> {
-    let has_old = match &target.old {
-        OldForm::Column { column, .. } => target.table.column(column).is_some(),
-        OldForm::Rows { table, element, .. } => {
-            Table::read(conn, table).is_ok_and(|table| table.column(element).is_some())
-        }
-    };
-    match EpochSet::new(conn, migration, position, target.clone())? {
-        Some(set) if has_old => put_back(conn, &set.kept_schema()),
-        _ => Ok(()),
-    }
-}
-
-/// Has a replica accept old writes again that was fed, and is rolled back.
-pub(crate) fn accept_again(conn: &Connection, migration: &str) -> Result<(), DbError> {
-    for name in standing(conn, migration)? {
-        let drop = format!("DROP TRIGGER {}", ident(&name));
-        conn.execute_batch(&drop).doing("drop the triggers that refuse old writes")?;
     }
     Ok(())
 }

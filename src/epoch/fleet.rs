@@ -28,14 +28,15 @@ use serde::{Deserialize, Serialize};
 use super::gate::{Facts, version};
 use super::{check_has_sets, sets_in, site};
 use crate::cluster::Cluster;
+use crate::crdt::reader;
 use crate::db::output::{NewFile, make_folder};
 use crate::db::{self, Datum, DbError, Doing};
-use crate::engine::{check_known, reader};
 use crate::error::{Result, RunError};
 use crate::input;
 use crate::migration::Migration;
+use crate::pipeline::check::check_known;
+use crate::pipeline::session::connect;
 use crate::state::{FleetRow, Mode, ModeRow};
-use crate::write::connect;
 
 const ID_CHARS_MAX: usize = 64;
 

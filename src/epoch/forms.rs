@@ -6,7 +6,7 @@
 //! agrees again.
 //!
 //! # Definitions
-//! The digest of a form is the sum modulo 2^128 of the dots of its elements ([`crate::transform::dot`]). So it
+//! The digest of a form is the sum modulo 2^128 of the dots of its elements ([`crate::digest::dot`]). So it
 //! does not depend on the order of rows, nor on objects without elements. Malformed elements of the old
 //! form are left out.
 
@@ -15,16 +15,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::{EpochSet, cells, parameters, same, side_table, visible_adds};
+use super::{cells, parameters};
+use crate::crdt::reader;
+use crate::db::keys::same;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Sql, rows_of};
-use crate::engine::reader;
+use crate::db::{Datum, DbError, Pick, Splitter, Sql, rows_of};
+use crate::digest::dot::DotDeriver;
 use crate::error::{Result, RunError, Stop};
-use crate::layout::or_set::{ClosedObjects, SetSql};
-use crate::scan::or_set::{each_object, one_object};
-use crate::split::{Pick, Splitter};
-use crate::transform::dot::DotDeriver;
-use crate::transform::or_set::{Element, Elements};
+use crate::kind::Kind;
+use crate::kind::set::elements::{Element, Elements};
+use crate::kind::set::mode::{EpochSet, visible_adds};
+use crate::kind::set::read::{each_object, one_object};
+use crate::kind::set::sql::SetSql;
+use crate::state::{ClosedObjects, side_table};
 
 /// Objects that are compared in one snapshot.
 const RANGE_OBJECTS: u64 = 4096;

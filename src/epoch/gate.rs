@@ -7,17 +7,21 @@ use std::sync::atomic::AtomicBool;
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::EpochSet;
-use super::fleet::{Ack, Reports};
+use super::fleet::Reports;
 use super::forms::{Agreement, compare};
-use super::old_writes::{NEW_ELEMENT, NOTHING_NEW, REMOVED_ELEMENT, pending_of};
+use super::old_writes::{NEW_ELEMENT, NOTHING_NEW, REMOVED_ELEMENT};
+use super::{Ack, pending_of};
 use crate::cluster::Cluster;
-use crate::db::{DbError, Sql, environment, hex};
+use crate::crdt::crsqlite::Publisher;
+use crate::crdt::environment;
+use crate::db::{DbError, Sql, hex};
 use crate::error::Result;
-use crate::layout::crsqlite::Publisher;
+use crate::kind::set::mode::EpochSet;
 use crate::migration::Migration;
-use crate::state::{self, ChangeRow, ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
-use crate::write::{orphans, rows_dirty};
+use crate::state::{
+    self, ChangeRow, ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase, orphans,
+    rows_dirty,
+};
 
 /// Replicas that one condition names.
 const NAMED_MAX: usize = 5;
@@ -138,7 +142,7 @@ impl Facts {
             disagreements: agreement.differ,
             undecided: pending + quarantined,
             oldest_client: None,
-            readiness: super::Readiness::default(),
+            readiness: crate::epoch::Readiness::default(),
             dotfill_version: env!("CARGO_PKG_VERSION").to_owned(),
             at: conn.value("read the time", now, [])?,
         };

@@ -8,7 +8,7 @@
 //!   or on several replicas, adds nothing.
 //! - Dropping it changes nothing, and neither does deciding a write that brought nothing new.
 //!
-//! [`DotDeriver::fresh_dot`]: crate::transform::dot::DotDeriver::fresh_dot
+//! [`DotDeriver::fresh_dot`]: crate::digest::dot::DotDeriver::fresh_dot
 
 use std::path::Path;
 
@@ -22,8 +22,8 @@ use super::sets_in;
 use crate::db::{self, Datum, Doing, from_json};
 use crate::error::{Result, RunError};
 use crate::migration::{Migration, OldWrites};
+use crate::pipeline::session::connect;
 use crate::state::{self, MigrationRow, QuarantineRow, QuarantineSource, QuarantineStatus};
-use crate::write::connect;
 
 /// What an operator decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

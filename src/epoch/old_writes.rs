@@ -35,20 +35,24 @@ use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::triggers::{GONE, SHIPPED, WRITTEN};
-use super::{EpochSet, add_columns, parameters, same, side_table};
+use super::parameters;
+use crate::crdt::crsqlite::{CrTable, Publisher};
+use crate::crdt::environment;
+use crate::db::keys::same;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Doing, Sql, encode, environment, has_table, rows_of, to_json};
+use crate::db::{Datum, DbError, Doing, Pick, Sql, encode, has_table, rows_of, to_json};
+use crate::digest::dot::{Dot, DotDeriver};
 use crate::error::{Result, RunError};
-use crate::layout::crsqlite::{CrTable, Publisher};
-use crate::layout::or_set::{OldForm, SetSql};
+use crate::kind::Kind;
+use crate::kind::reship::Reship;
+use crate::kind::set::OldForm;
+use crate::kind::set::elements::{Element, Elements};
+use crate::kind::set::epoch::{GONE, SHIPPED, WRITTEN};
+use crate::kind::set::mode::{EpochSet, add_columns};
+use crate::kind::set::read::{adds, is_clocked, one_object, ours_of};
+use crate::kind::set::sql::SetSql;
 use crate::migration::OldWrites;
-use crate::scan::or_set::{adds, is_clocked, one_object, ours_of};
-use crate::split::Pick;
-use crate::state::{self, ChangeRow, QuarantineSource, Refusal};
-use crate::transform::dot::{Dot, DotDeriver};
-use crate::transform::or_set::{Element, Elements};
-use crate::write::Reship;
+use crate::state::{self, ChangeRow, QuarantineSource, Refusal, side_table};
 
 /// The reasons of old writes, by what they brought.
 pub(super) const NEW_ELEMENT: &str = "new-element";

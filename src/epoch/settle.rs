@@ -21,22 +21,24 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Row, params_from_iter};
 
-use super::fleet::{Ack, Meeting};
-use super::forms::{Forms, disagreements, touch_listed};
+use super::fleet::Meeting;
+use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
-use super::old_writes::{Settled, Take, pending_of};
-use super::triggers::{GONE, deleted_with_set};
-use super::{EpochSet, TRIES, cells, parameters, sets_in};
+use super::old_writes::{Settled, Take};
+use super::{Ack, TRIES, cells, disagreements, parameters, pending_of, sets_in};
 use crate::cluster::agent_of;
+use crate::crdt::reader;
+use crate::db::keys::RangeSql;
 use crate::db::quote::list;
-use crate::db::{Datum, DbError, Sql, has_table, rows_of};
-use crate::engine::{Job, reader};
+use crate::db::{Datum, DbError, Splitter, Sql, has_table, rows_of};
+use crate::digest::cohort::bucket;
 use crate::error::Result;
-use crate::layout::RangeSql;
+use crate::kind::Kind;
+use crate::kind::set::epoch::{GONE, deleted_with_set};
+use crate::kind::set::mode::EpochSet;
 use crate::migration::OldWrites;
-use crate::split::Splitter;
+use crate::pipeline::job::Job;
 use crate::state::{self, ClosedObjects, FleetRow, Mode, ModeRow};
-use crate::transform::cohort::bucket;
 
 /// Notes of touched objects that one transaction takes.
 const COMPARED_MAX: u64 = 500;
@@ -49,8 +51,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const ASKS: Duration = Duration::from_secs(1);
 
 pub(super) fn event(job: &mut Job<'_>, kind: &str, detail: &str) -> Result<()> {
-    let id = job.id().to_owned();
-    job.session.transact_again(|conn| Ok(state::event(conn, &id, kind, detail)?))?;
+    let id = job.id();
+    job.session.transact_again(|conn| Ok(state::event(conn, id, kind, detail)?))?;
     Ok(())
 }
 
@@ -64,18 +66,18 @@ pub(super) fn enter(
     why: &str,
     may: impl Fn(&Connection) -> Result<bool, DbError>,
 ) -> Result<bool> {
-    let id = job.id().to_owned();
+    let id = job.id();
     let entered = job.session.transact_again(|conn| {
         if !may(conn)? {
             return Ok(None);
         }
-        let is_in_fleet = FleetRow::read(conn, &id)?.is_some();
+        let is_in_fleet = FleetRow::read(conn, id)?.is_some();
         for set in sets.iter() {
             EpochSet { is_in_fleet, ..set.clone() }.enter(conn, row, is_compared)?;
         }
-        row.save(conn, &id)?;
+        row.save(conn, id)?;
         if !why.is_empty() {
-            state::event(conn, &id, "mode", why)?;
+            state::event(conn, id, "mode", why)?;
         }
         Ok(Some(is_in_fleet))
     })?;
@@ -120,17 +122,17 @@ pub(super) fn settle(
             }
             all += decided;
         }
-        let before = disagreements(job.session.conn(), set.target.n)?;
+        let before = disagreements(job.conn(), set.target.n)?;
         if again && before > 0 {
             job.session.transact_again(|conn| Ok(touch_listed(conn, set)?))?;
         }
         let forms = Forms::new(set, false);
-        let left = rows_of(job.session.conn(), &set.side("touched"))?;
+        let left = rows_of(job.conn(), &set.side("touched"))?;
         all += in_batches(job, left, |conn| {
             let notes = forms.compare_touched(conn, COMPARED_MAX)?;
             Ok(Settled { notes, ..Settled::default() })
         })?;
-        let open = disagreements(job.session.conn(), set.target.n)?;
+        let open = disagreements(job.conn(), set.target.n)?;
         if open != before {
             let table = set.target.table.sql();
             let detail = format!("{table}: {open} objects whose forms differ, {before} before");
@@ -154,7 +156,7 @@ fn take(job: &mut Job<'_>, sets: &[EpochSet], which: Take) -> Result<Settled> {
     for set in sets {
         let mut asked = Vec::new();
         loop {
-            let left = which.left(job.session.conn(), set)?;
+            let left = which.left(job.conn(), set)?;
             let mut some = in_batches(job, left, |conn| which.decide(conn, set, limit))?;
             let owed = std::mem::take(&mut some.owed);
             all += some;
@@ -181,7 +183,7 @@ fn in_batches(
 ) -> Result<Settled> {
     let mut all = Settled::default();
     while left > 0 {
-        job.pace.before_batch(&mut job.session)?;
+        job.turn()?;
         let done = job.session.transact_again(&take)?;
         let notes = done.value.notes;
         all += job.pace.after_batch(done, notes, 0);
@@ -196,7 +198,7 @@ fn in_batches(
 /// Notes the objects whose set has to end because they were deleted before.
 fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
     let (what, target) = ("look for deleted objects", &set.target);
-    let keys = job.session.conn().all(what, &deleted_with_set(set), [], cells)?;
+    let keys = job.conn().all(what, &deleted_with_set(set), [], cells)?;
     let insert = format!(
         "INSERT INTO {} (written, {}) VALUES ({GONE}, {})",
         set.side("oldwrite"),
@@ -228,7 +230,7 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
         let mut splitter = Splitter::new(&reader, &target.table, OBJECTS_MAX as u64, None);
         while let Some(range) = splitter.next_range()? {
             let select = format!("{select} WHERE {}", within.within(range.bounded()));
-            job.pace.before_batch(&mut job.session)?;
+            job.turn()?;
             let done = job.session.transact_again(|conn| {
                 let mut joined = 0;
                 for key in conn.all(what, &select, params_from_iter(range.parameters()), cells)? {
@@ -247,18 +249,18 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
 
 /// Finds out whether the epoch that this replica closes is closed everywhere, or was opened again.
 fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<()> {
-    let (conn, id) = (job.session.conn(), job.id().to_owned());
-    let mut row = ModeRow::read(conn, &id)?;
-    let fleet = FleetRow::read(conn, &id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
+    let (conn, id) = (job.conn(), job.id());
+    let mut row = ModeRow::read(conn, id)?;
+    let fleet = FleetRow::read(conn, id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
     let Some(fleet) = fleet else { return Ok(()) };
-    if !row.is_closing && pending_of(conn, &id)? == 0 {
+    if !row.is_closing && pending_of(conn, id)? == 0 {
         return Ok(());
     }
     // On the way back what is touched is noted, and has to be further on.
     let touched = sets.first().map(|set| set.side("touched"));
     let is_compared = touched.map_or(Ok(false), |table| has_table(conn, &table))?;
     let meeting = Meeting::at(&job.db, &fleet.place);
-    let mut others = match meeting.and_then(|meeting| meeting.reports(&id)) {
+    let mut others = match meeting.and_then(|meeting| meeting.reports(id)) {
         Ok(all) => all,
         Err(error) => {
             job.monitor.warn(&format!("the epoch stays as it is: {error}"));
@@ -314,7 +316,7 @@ fn report(
     row: ModeRow,
 ) -> Result<Option<String>> {
     let before = Meeting::at(&job.db, &fleet.place)?.read(job.id(), &fleet.replica)?;
-    let is_marked = noted(job.session.conn(), sets)?.iter().all(|(_, unmarked)| *unmarked == 0);
+    let is_marked = noted(job.conn(), sets)?.iter().all(|(_, unmarked)| *unmarked == 0);
     let is_known = |ack: &Ack| is_marked && ack.is_closing && ack.round == row.round;
     if let Some(ack) = before.filter(is_known) {
         return Ok(Some(ack.sources_digest));
@@ -374,13 +376,13 @@ pub(crate) struct Follower {
 impl Follower {
     /// For the sets of a job, all of which have begun.
     pub fn new(job: &Job<'_>) -> Result<Self> {
-        let sets = sets_in(job.session.conn(), job.migration)?;
+        let sets = sets_in(job.conn(), job.migration)?;
         Ok(Self { sets, grown: None, looked: false, rests: None })
     }
 
     /// Settles what is noted, and lets new objects join the cohort, at most so often.
     pub fn settle(&mut self, job: &mut Job<'_>) -> Result<Settled> {
-        let row = ModeRow::read(job.session.conn(), job.id())?;
+        let row = ModeRow::read(job.conn(), job.id())?;
         if row.closed() == ClosedObjects::Cohort
             && self.grown.is_none_or(|at| at.elapsed() >= PATIENCE)
         {

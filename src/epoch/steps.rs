@@ -8,20 +8,23 @@ use std::path::{Path, PathBuf};
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::compact::{Compaction, Keeper, check_export, compact};
-use super::fleet::{Ack, Meeting, Reports, absolute};
-use super::gate::{Condition, Facts, Gate, Others, back, called, forward};
+use super::compact::{Keeper, check_export, compact};
+use super::fleet::{Meeting, Reports, absolute};
+use super::gate::{Facts, Gate, Others, back, called, forward};
 use super::settle::{enter, event, grow, settle, tell};
-use super::triggers::triggers;
-use super::{EpochSet, TRIES, check_has_sets, sets_in};
+use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
 use crate::db::rows_of;
-use crate::engine::{Job, Outcome, Purpose, Ready, RunOptions, check_known};
 use crate::error::{Result, RunError, apart};
-use crate::migration::Migration;
+use crate::kind::set::epoch::triggers;
+use crate::kind::set::mode::EpochSet;
+use crate::migration::{Change, Migration};
 use crate::monitor::Monitor;
-use crate::plan::ResolvedChange;
+use crate::pipeline::change::Ready;
+use crate::pipeline::check::Purpose;
+use crate::pipeline::job::{Job, Planned};
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::report::Outcome;
 use crate::state::{ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
-use crate::throttle::SystemClock;
 
 /// What `advance` is asked for.
 #[derive(Clone, Debug)]
@@ -145,16 +148,14 @@ fn walk(
     go: impl FnOnce(&mut Walk<'_, '_>) -> Result<()>,
 ) -> Result<(AdvanceReport, Vec<String>)> {
     check_has_sets(migration)?;
-    check_known(db, migration)?;
-    let clock = SystemClock::new();
-    let mut job = Job::begin_for(Purpose::Tend, db, migration, options, &clock, monitor)?;
+    let mut job = Planned::new(Purpose::Tend, db, migration, options)?.begin(monitor)?;
     let result = Walk::new(&mut job).and_then(|mut walk| {
         let from = walk.row.mode;
         let stop = apart(go(&mut walk))?.err();
         let mut stand = Vec::new();
         for set in &walk.sets {
             let prefix = format!("_dotfill_{}_", set.target.n);
-            stand.extend(triggers(walk.job.session.conn(), &prefix)?);
+            stand.extend(triggers(walk.job.conn(), &prefix)?);
         }
         let report = AdvanceReport {
             migration: migration.id.to_string(),
@@ -173,8 +174,7 @@ fn walk(
         };
         Ok((report, stand))
     });
-    job.end()?;
-    result
+    job.end(result)
 }
 
 fn check_options(migration: &Migration, advance: &AdvanceOptions) -> Result<()> {
@@ -211,7 +211,7 @@ fn others(job: &Job<'_>, asked: &AdvanceOptions) -> Result<Others> {
 
 /// Makes the sets of a job ready, which puts back the triggers that they have lost.
 fn prepare(job: &mut Job<'_>) -> Result<Vec<Ready>> {
-    let is_set = |index: &usize| matches!(job.resolved[*index], ResolvedChange::OrSet(_));
+    let is_set = |index: &usize| matches!(job.migration.changes[*index], Change::OrSet(_));
     let sets: Vec<usize> = (0..job.resolved.len()).filter(is_set).collect();
     sets.into_iter().map(|index| Ready::prepare(job, index)).collect()
 }
@@ -232,10 +232,10 @@ struct Walk<'r, 'a> {
 
 impl<'r, 'a> Walk<'r, 'a> {
     fn new(job: &'r mut Job<'a>) -> Result<Self> {
-        let sets = sets_in(job.session.conn(), job.migration)?;
+        let sets = sets_in(job.conn(), job.migration)?;
         // Puts back the triggers of a table that was rebuilt.
         prepare(job)?;
-        let (conn, gate) = (job.session.conn(), Gate::default());
+        let (conn, gate) = (job.conn(), Gate::default());
         let row = ModeRow::read(conn, job.id())?;
         let is_over = MigrationRow::read(conn, job.id())?.is_some_and(|m| m.phase == Phase::Closed);
         Ok(Self { job, sets, row, is_over, gate, advanced: false, joined: 0, compaction: None })
@@ -264,7 +264,7 @@ impl<'r, 'a> Walk<'r, 'a> {
                     self.compact(asked)?;
                 }
                 // What the step itself could not tell.
-                if let Some(fleet) = FleetRow::read(self.job.session.conn(), &id)? {
+                if let Some(fleet) = FleetRow::read(self.job.conn(), &id)? {
                     tell(self.job, &fleet, self.row, None)?;
                 }
             }
@@ -289,7 +289,7 @@ impl<'r, 'a> Walk<'r, 'a> {
         // The fleet as the database is to remember it; nothing if nobody has said how this replica is called.
         let fleet = match &asked.fleet {
             Some(folder) => {
-                let replica = called(self.job.session.conn(), &id)?.0;
+                let replica = called(self.job.conn(), &id)?.0;
                 replica.map(|replica| FleetRow { place: absolute(folder), replica })
             }
             None => None,
@@ -350,7 +350,7 @@ impl<'r, 'a> Walk<'r, 'a> {
     }
 
     fn back(&mut self, to: Mode) -> Result<()> {
-        let (id, row) = (self.job.id().to_owned(), self.row);
+        let (id, row) = (self.job.id(), self.row);
         // Within one mode, the way back is to open the epoch of the cohort again.
         if row.mode == to && row.closed() != ClosedObjects::Cohort {
             return Ok(());
@@ -372,9 +372,9 @@ impl<'r, 'a> Walk<'r, 'a> {
         self.check_not_over()?;
         // What is written from here on is noted, and compared before the step.
         self.note_touched(true)?;
-        let fleet = FleetRow::read(self.job.session.conn(), &id)?;
+        let fleet = FleetRow::read(self.job.conn(), id)?;
         let others = |job: &Job<'_>| match &fleet {
-            Some(fleet) => Meeting::at(&job.db, &fleet.place)?.reports(&id),
+            Some(fleet) => Meeting::at(&job.db, &fleet.place)?.reports(id),
             None => Ok(Reports::new()),
         };
         let closes = row.mode == Mode::ReadNewWriteNew;
@@ -402,7 +402,7 @@ impl<'r, 'a> Walk<'r, 'a> {
     /// Decides old writes as far as that may be done.
     fn settle(&mut self, is_back: bool) -> Result<()> {
         settle(self.job, &mut self.sets, true, is_back)?;
-        self.row = ModeRow::read(self.job.session.conn(), self.job.id())?;
+        self.row = ModeRow::read(self.job.conn(), self.job.id())?;
         Ok(())
     }
 
@@ -445,7 +445,7 @@ impl<'r, 'a> Walk<'r, 'a> {
     /// The transaction of a step. If nothing may come between, it does nothing if something was
     /// noted since the gate was evaluated, and returns false.
     fn enter(&mut self, to: ModeRow, is_back: bool, fleet: Option<&FleetRow>) -> Result<bool> {
-        let (id, from) = (self.job.id().to_owned(), self.row);
+        let (id, from) = (self.job.id(), self.row);
         if let Some(fleet) = fleet.filter(|_| is_back) {
             // The others have to know before the first old write is accepted.
             tell(self.job, fleet, to, None)?;
@@ -460,7 +460,7 @@ impl<'r, 'a> Walk<'r, 'a> {
                     return Ok(false);
                 }
             }
-            fleet.map_or(Ok(()), |fleet| fleet.save(conn, &id))?;
+            fleet.map_or(Ok(()), |fleet| fleet.save(conn, id))?;
             Ok(true)
         };
         let why = format!(

@@ -4,14 +4,14 @@
 mod journal;
 mod list;
 
-pub(crate) use journal::Journal;
-pub(crate) use list::{File, Files, Listed};
-
 use std::str::FromStr;
 
 use rayon::iter::{ParallelBridge, ParallelIterator};
 
 use crate::db::DbError;
+
+pub(crate) use journal::Journal;
+pub(crate) use list::{File, Files, Listed};
 
 /// Workers for each core: most of a small file's time is waiting for the disk.
 const WORKERS_PER_CORE: usize = 4;

@@ -10,17 +10,19 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::orders::{End, REMOVED, Wanted, order_in};
+use super::orders::{REMOVED, order_in};
+use super::{End, Wanted};
 use crate::cluster::{Cluster, Report};
 use crate::db::{Datum, DbError};
-use crate::engine::{self, Ack, AckOptions, AdvanceOptions, Outcome, RunOptions};
-use crate::epoch::site;
+use crate::epoch::{Ack, AckOptions, AdvanceOptions, site};
 use crate::error::{Result, RunError, Stop};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::report::Outcome;
 use crate::state::{FleetRow, Mode, Phase, Sample};
-use crate::status::{MigrationStatus, StatusReader};
-use crate::threads;
+use crate::watch::status::{MigrationStatus, StatusReader};
+use crate::{engine, threads};
 
 /// How often it is looked at what is wanted.
 const LOOK_EVERY: Duration = Duration::from_millis(500);

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::{Cluster, Report};
 use crate::db::{self, Access};
-use crate::engine::{Ack, Readiness, asker};
+use crate::epoch::{Ack, Readiness};
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
+use crate::pipeline::settings::asker;
 use crate::state::{Mode, Phase};
 use crate::throttle::Limits;
 

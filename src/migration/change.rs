@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::term::Term;
+use super::Term;
 
 /// One `[[change]]` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ impl fmt::Display for Change {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a key of the migration file")]
 pub struct ColumnChange {
-    /// The table, unquoted, as the file names it; any text that [`super::Migration`] allows.
+    /// The table, unquoted, as the file names it; any text that [`crate::migration::Migration`] allows.
     pub table: String,
     /// The column, unquoted, as the file names it.
     pub column: String,

@@ -120,6 +120,11 @@ impl Migration {
         let (was, is) = (self.changes.len(), other.changes.len());
         (was != is).then(|| format!("it had {was} changes, and has {is}"))
     }
+
+    /// Whether one of its changes is a set.
+    pub(crate) fn has_sets(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::OrSet(_)))
+    }
 }
 
 /// `FILE:LINE`, or `FILE` where no line is known.

@@ -3,13 +3,13 @@
 
 use std::path::Path;
 
-use super::change::{
-    Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,
-    OrSetChange, SetFormat, SetSource, Strategy,
-};
 use super::section::{Said, Section, Source, bytes, count, number, sql};
 use super::text::{plain_type, quoted};
-use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId};
+use super::{
+    Budget, Change, ColumnChange, FILE_BYTES_MAX, IndexChange, IndexTerms, Malformed, Migration,
+    MigrationError, MigrationId, OldWrites, OnError, OnFailure, OrSetChange, SetFormat, SetSource,
+    Strategy,
+};
 
 /// Parses and validates `text`.
 pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationError> {

@@ -29,9 +29,8 @@ use std::path::Path;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-use super::term::Term;
-use super::text::{is_free_name, nearest, parse_bytes, quoted};
-use super::{MigrationError, place};
+use super::text::{is_free_name, quoted};
+use super::{MigrationError, Term, nearest, parse_bytes, place};
 
 const NAME: &str = "a name of 1 to 255 bytes that does not begin with sqlite_, _dotfill, crsql_ or __corro, \
                     nor holds __crsql_: these belong to SQLite, dotfill, cr-sqlite and Corrosion";

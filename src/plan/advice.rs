@@ -1,12 +1,13 @@
 //! What the estimate must admit in words: why a way is closed, what clockless values owe, and if
 //! something else would be cheaper.
 
-use super::choose::{default_is, fits_schema};
-use super::cost::Way;
-use super::resolve::Resolved;
+use super::Way;
+use crate::crdt::Layout;
 use crate::db::quote::ident;
-use crate::layout::{Layout, Strategy};
+use crate::kind::column::resolve::Resolved;
+use crate::kind::column::strategy::{default_is, fits_schema};
 use crate::migration::ColumnChange;
+use crate::state::Strategy;
 
 /// Rows of more bytes than this are wide: rewriting them for one value is most of the work.
 const WIDE_ROW_BYTES: u64 = 200;
@@ -129,7 +130,7 @@ pub(super) fn hints(resolved: &Resolved, row_bytes: u64, failure: Option<&str>) 
             ident(&resolved.target.table.name)
         ));
     }
-    if !resolved.triggers.is_empty() {
+    if !resolved.target.triggers.is_empty() {
         hints.push("these numbers do not include what your triggers do for each row".to_owned());
     }
     hints

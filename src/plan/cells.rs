@@ -4,10 +4,11 @@
 use rusqlite::Connection;
 use serde::Serialize;
 
+use crate::crdt::Layout;
+use crate::crdt::crsqlite::Publisher;
 use crate::db::quote::text;
 use crate::db::{DbError, Doing};
-use crate::layout::crsqlite::Publisher;
-use crate::layout::{Layout, Target};
+use crate::kind::column::Target;
 
 /// A count that may be known only within bounds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -133,7 +134,7 @@ fn users(
     Ok(format!(
         "EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} AND NOT {})",
         cr.clock,
-        cr.key_of_row(target),
+        cr.key_of_row(&target.table),
         text(&target.column),
         cr.managed(target, &publishers, &unwritten)
     ))

@@ -1,23 +1,27 @@
 //! The plan of a column: what each way of filling it costs, measured by really filling copies of a
 //! sample, in which our own tables stand as they will in the database.
 
-use rusqlite::{Connection, ToSql};
+use rusqlite::Connection;
 
-use super::advice;
-use super::cells::{Cells, scaled};
-use super::cost::{Cost, Scale, Trial, Way};
-use super::estimate::{BATCH_ROWS, ChangePlan, PlanOptions, free_bytes};
-use super::record::record_bytes;
-use super::resolve::Resolved;
+use super::cells::scaled;
+use super::cost::{Scale, Trial};
+use super::estimate::{BATCH_ROWS, free_bytes};
 use super::scratch::{Scratch, used_bytes};
-use crate::db::quote::{ident, list};
-use crate::db::{DbError, Doing, Sql};
-use crate::layout::crsqlite::{CrTable, Publisher};
-use crate::layout::keys::side_keys;
-use crate::layout::{FillSql, Filter, Layout, Strategy, Target, note_schema};
+use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice};
+use crate::crdt::Layout;
+use crate::crdt::crsqlite::Publisher;
+use crate::crdt::crsqlite::record::record_bytes;
+use crate::db::quote::shown;
+use crate::db::{Doing, Splitter};
+use crate::error::{Result, RunError};
+use crate::kind::Write;
+use crate::kind::column::Target;
+use crate::kind::column::notes::{note_schema, refused_schema};
+use crate::kind::column::resolve::Resolved;
+use crate::kind::column::seed::Seeder;
+use crate::kind::rows::{DrainedKeys, Input};
 use crate::migration::ColumnChange;
-use crate::split::{Range, Splitter};
-use crate::state;
+use crate::state::{self, ChangeRow, Strategy};
 
 /// Plans one column.
 pub(super) fn plan_column(
@@ -26,7 +30,7 @@ pub(super) fn plan_column(
     change: &ColumnChange,
     resolved: Resolved,
     options: &PlanOptions,
-) -> Result<ChangePlan, DbError> {
+) -> Result<ChangePlan> {
     let (target, column_exists) = (&resolved.target, resolved.column_exists);
     let rows = target.table.count_rows(conn)?;
     let sample = Sample::take(conn, migration, &resolved, rows, options.sample_rows_max)?;
@@ -49,7 +53,7 @@ pub(super) fn plan_column(
         sample.cells.of_sample(sample.rows, rows)
     };
     if !column_exists && target.filter.is_none() {
-        cells.to_fill = super::Estimate::exactly(rows);
+        cells.to_fill = crate::plan::Estimate::exactly(rows);
     }
     let scale = Scale {
         cells: cells.to_fill.about,
@@ -103,14 +107,14 @@ pub(super) fn plan_column(
         row_error: derive.failure.clone(),
         set: None,
         why: resolved.why,
-        triggers: resolved.triggers,
+        triggers: target.triggers.clone(),
     })
 }
 
 /// A sample of the table with our own tables beside it, ready to be filled.
-struct Sample<'a> {
+struct Sample {
     scratch: Scratch,
-    migration: &'a str,
+    change: ChangeRow,
     rows: u64,
     /// Rows of the whole table.
     of: u64,
@@ -125,20 +129,17 @@ struct Sample<'a> {
     seed_bytes: u64,
 }
 
-impl<'a> Sample<'a> {
+impl Sample {
     fn take(
         conn: &Connection,
-        migration: &'a str,
+        migration: &str,
         resolved: &Resolved,
         of: u64,
         most: u64,
-    ) -> Result<Self, DbError> {
+    ) -> Result<Self> {
         let Resolved { target, column_exists, .. } = resolved;
         let (what, table) = ("prepare the plan's sample", &target.table);
-        let cr = match &target.layout {
-            Layout::CrSqlite(cr) => Some(cr),
-            Layout::Plain => None,
-        };
+        let cr = target.layout.crsqlite();
         let scratch = Scratch::like(conn)?;
         let mut tables = vec![table.name.clone()];
         let sites = ["crsql_site_id", "crsql_db_versions"];
@@ -152,7 +153,8 @@ impl<'a> Sample<'a> {
         if cr.is_some() {
             for name in sites {
                 let select = format!("SELECT * FROM {name}");
-                super::scratch::copy_rows(conn, &select, &[], own, name, u64::MAX).doing(what)?;
+                crate::plan::scratch::copy_rows(conn, &select, &[], own, name, u64::MAX)
+                    .doing(what)?;
             }
         }
         let sql = "SELECT coalesce(sum(payload), 0) FROM dbstat WHERE name = ?1";
@@ -173,31 +175,30 @@ impl<'a> Sample<'a> {
         }
         let state_bytes = used_bytes(own)?.saturating_sub(before);
         own.execute("INSERT INTO _dotfill_lease (migration, token) VALUES (?1, 1)", [migration])
-            .and_then(|_| {
-                own.execute(
-                    "INSERT INTO _dotfill_changes (migration, position, table_name, column_name, \
-                     strategy, phase, column_added, seeded, filled) \
-                     VALUES (?1, 0, '', '', 'derive', 'following', 1, 1, 0)",
-                    [migration],
-                )
-            })
             .doing(what)?;
+        let mut change = ChangeRow::new(target.n, migration, 0, &table.name, &target.column);
+        change.insert(own)?;
         let before = used_bytes(own)?;
         if *column_exists && !is_generated {
-            seed(own, migration, target)?;
+            let seeder = Seeder::new(target, &change);
+            if let Some(cr) = cr {
+                seeder.seed_slice(own, cr, (i64::MIN, i64::MAX), &mut change)?;
+            } else if let Some(all) = Splitter::new(own, table, rows.max(1), None).next_range()? {
+                seeder.note(own, &all)?;
+            }
         }
         let seed_bytes = used_bytes(own)?.saturating_sub(before);
         let cells = match Cells::count(own, migration, target, *column_exists) {
             // What a row with an error holds is not known: at most, all of them are filled.
             Err(error) if error.is_row_error() => {
-                let all = super::Estimate::exactly(rows);
+                let all = crate::plan::Estimate::exactly(rows);
                 Cells { to_fill: all, with_value: all, ..Cells::default() }
             }
             cells => cells?,
         };
         Ok(Self {
             scratch,
-            migration,
+            change,
             rows,
             of,
             row_bytes: bytes / rows.max(1),
@@ -208,16 +209,15 @@ impl<'a> Sample<'a> {
         })
     }
 
-    /// Fills a copy with the statements of a run, in batches of `rows`.
-    fn fill(&self, target: &Target, rows: u64) -> Result<Trial, DbError> {
+    /// Fills a copy as a run does, in batches of `rows`.
+    fn fill(&self, target: &Target, rows: u64) -> Result<Trial> {
         let mut copy = self.scratch.copy("trial.db")?;
+        let [strict, skipping] =
+            [false, true].map(|skip_errors| Target { skip_errors, ..target.clone() });
+        copy.conn.execute_batch(&refused_schema(&skipping)).doing("prepare the plan's sample")?;
         let is_published = target.strategy == Strategy::Replicate;
         let first = if is_published { Some(self.publisher(&copy.conn, rows)?) } else { None };
         let ((written, failure), measured) = copy.measure(|conn| {
-            if let Layout::CrSqlite(cr) = &target.layout {
-                conn.execute(&cr.create_keys(target, "true"), [])
-                    .doing("number the sample's keys")?;
-            }
             let (mut written, mut failure, mut after) = (0, None, None);
             while let Some(range) =
                 Splitter::new(conn, &target.table, rows.min(self.rows.max(1)), after)
@@ -229,103 +229,48 @@ impl<'a> Sample<'a> {
                      UPDATE _dotfill_changes SET rows_passed = rows_passed + 1;",
                 )
                 .doing("note the sample's progress")?;
-                let batch = Batch { conn: &tx, target, sample: self };
-                written += batch.run(&range, &mut failure)?;
+                let fill = |target: &Target| {
+                    target.fill(
+                        &tx,
+                        &self.change,
+                        &Input::Range(range.clone()),
+                        &DrainedKeys::new(),
+                    )
+                };
+                tx.execute_batch("SAVEPOINT trial").doing("try a batch")?;
+                let count = match fill(&strict) {
+                    Err(RunError::Row { key, message, .. }) => {
+                        failure.get_or_insert_with(|| format!("row ({}): {message}", shown(&key)));
+                        tx.execute_batch("ROLLBACK TO trial").doing("try a batch")?;
+                        fill(&skipping)?
+                    }
+                    count => count?,
+                };
+                written += count.rows_written;
                 tx.commit().doing("commit a batch of the sample")?;
                 after = Some(range.through);
             }
             Ok((written, failure))
         })?;
         let records = match first {
-            Some(first) => record_bytes(&copy.conn, target, first.ordinal, first.db_version)?,
-            None => super::Records::default(),
+            Some(first) => record_bytes(
+                &copy.conn,
+                (&target.table, &target.column),
+                first.ordinal,
+                first.db_version,
+            )?,
+            None => crate::crdt::crsqlite::record::Records::default(),
         };
         Ok(Trial { measured, written, records, failure })
     }
 
     /// Makes the publisher, at a version as large as the middle of the whole job's.
-    fn publisher(&self, conn: &Connection, rows: u64) -> Result<Publisher, DbError> {
-        let publisher = Publisher::advance(conn, self.migration)?;
+    fn publisher(&self, conn: &Connection, rows: u64) -> Result<Publisher> {
+        let publisher = Publisher::advance(conn, &self.change.migration)?;
         let middle = i64::try_from(self.of / rows.max(1) / 2).unwrap_or(0);
         let sql = "UPDATE crsql_db_versions SET db_version = db_version + ?1 WHERE site_id = \
                    (SELECT site_id FROM crsql_site_id WHERE ordinal = ?2)";
         conn.execute(sql, (middle, publisher.ordinal)).doing("prepare the sample's publisher")?;
         Ok(Publisher { db_version: publisher.db_version + middle, ..publisher })
-    }
-}
-
-/// Notes which cells are users', as a run does first.
-fn seed(conn: &Connection, migration: &str, target: &Target) -> Result<(), DbError> {
-    let noted = match &target.layout {
-        Layout::Plain => conn.execute(
-            &format!(
-                "INSERT INTO {} ({}) SELECT {} FROM {} WHERE {}",
-                target.user_table(),
-                list(side_keys(&target.table)),
-                list(target.table.key.iter().map(|key| ident(&key.name))),
-                target.table.sql(),
-                target.is_users()
-            ),
-            [],
-        ),
-        Layout::CrSqlite(cr) => {
-            let publishers = Publisher::ordinals(conn, migration)?;
-            conn.execute(&cr.seed(target, &publishers), [i64::MIN, i64::MAX])
-        }
-    };
-    noted.doing("mark user-owned cells in the plan's sample").map(drop)
-}
-
-/// One batch inside its transaction.
-struct Batch<'a> {
-    conn: &'a Connection,
-    target: &'a Target,
-    sample: &'a Sample<'a>,
-}
-
-impl Batch<'_> {
-    /// Fills a range, row by row if one of them fails; how many cells were written.
-    fn run(&self, range: &Range, failure: &mut Option<String>) -> Result<u64, DbError> {
-        match self.statements(range) {
-            Err(error) if error.is_row_error() => {
-                failure.get_or_insert_with(|| error.to_string());
-                if range.rows <= 1 {
-                    return Ok(0);
-                }
-                let rows = range.one_by_one(self.conn, &self.target.table)?;
-                rows.iter().try_fold(0, |written, row| Ok(written + self.run(row, failure)?))
-            }
-            written => written,
-        }
-    }
-
-    /// The statements of the writer, undone together if one fails.
-    fn statements(&self, range: &Range) -> Result<u64, DbError> {
-        self.conn.execute_batch("SAVEPOINT batch").doing("try a batch")?;
-        let result = self.fill(range);
-        let end = if result.is_ok() { "RELEASE batch" } else { "ROLLBACK TO batch; RELEASE batch" };
-        self.conn.execute_batch(end).doing("try a batch")?;
-        result
-    }
-
-    fn fill(&self, range: &Range) -> Result<u64, DbError> {
-        let (sql, bounded) = (FillSql::new(self.target), range.bounded());
-        let filter = Filter { dirty: false, user: self.sample.cells.user_owned.max > 0 };
-        let run = |sql: &str, extra: &[&dyn ToSql]| {
-            let all: Vec<&dyn ToSql> = range.parameters().chain(extra.iter().copied()).collect();
-            self.conn.run(&format!("try the rows up to {}", range.through), sql, all.as_slice())
-        };
-        let is_published = self.target.strategy == Strategy::Replicate;
-        if let (Some(cr), true) = (self.target.layout.crsqlite(), is_published) {
-            let publisher = Publisher::advance(self.conn, self.sample.migration)?;
-            let publish = sql.publish(cr, bounded, filter);
-            run(&publish, &[&publisher.db_version, &publisher.ordinal])?;
-        }
-        let written = run(&sql.update(bounded, filter), &[])?;
-        let keeps = |cr: &&CrTable| !is_published && (cr.alter_stamps || self.target.overwrite);
-        if let Some(cr) = self.target.layout.crsqlite().filter(keeps) {
-            run(&sql.keep_managed(cr, bounded, filter), &[])?;
-        }
-        Ok(written)
     }
 }

@@ -10,10 +10,11 @@
 
 use serde::Serialize;
 
-use super::Records;
-use super::cells::{Estimate, scaled};
+use super::Estimate;
+use super::cells::scaled;
 use super::scratch::Measured;
-use crate::layout::Strategy;
+use crate::crdt::crsqlite::record::Records;
+use crate::state::Strategy;
 use crate::throttle::Tuning;
 
 /// The most that a replica's digest can take on the wire: 16 KiB.

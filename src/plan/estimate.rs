@@ -5,19 +5,20 @@ use std::path::Path;
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::cells::Cells;
 use super::column::plan_column;
-use super::cost::Cost;
-use super::index::{IndexPlan, plan_index};
-use super::resolve::resolve;
-use super::resolve_set::resolve_set_at;
+use super::index::plan_index;
 use super::scratch::pragma;
-use super::set::{SetPlan, plan_set};
-use super::triggers::UserTrigger;
-use crate::db::{self, Access, DbError, environment};
+use super::set::plan_set;
+use super::{Cells, Cost, IndexPlan, SetPlan};
+use crate::crdt::reader;
+use crate::db::DbError;
 use crate::error::Result;
-use crate::layout::{Strategy, crsqlite};
+use crate::kind::column::resolve::resolve_column;
+use crate::kind::column::triggers::UserTrigger;
+use crate::kind::resolve::{At, Origin};
+use crate::kind::set::resolve::resolve_set;
 use crate::migration::{Change, Migration};
+use crate::state::Strategy;
 
 /// Rows of one range, which is one batch of a run that is alone.
 pub(super) const BATCH_ROWS: u64 = 10_000;
@@ -127,20 +128,18 @@ pub fn predicted_growth(path: &Path, migration: &Migration) -> Result<u64> {
 
 /// Plans `migration` for the database at `path`, which is only read.
 pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan> {
-    let mut conn = db::open(path, Access::Read)?;
-    if environment(&conn)?.crsqlite_version.is_some() {
-        crsqlite::register(&conn)?;
-    }
+    let mut conn = reader(path)?;
     let (mut changes, mut indexes) = (Vec::new(), Vec::new());
     for (n, change) in migration.changes.iter().enumerate() {
         match change {
             Change::Column(change) => {
-                let resolved = resolve(&mut conn, migration, n)?.before_others();
+                let resolved = resolve_column(&mut conn, At(migration, n), change, Origin::Rows)?
+                    .before_others();
                 let id = migration.id.as_str();
                 changes.push(plan_column(&conn, id, change, resolved, options)?);
             }
-            Change::OrSet(_) => {
-                let set = resolve_set_at(&conn, migration, n)?;
+            Change::OrSet(change) => {
+                let set = resolve_set(&conn, At(migration, n), change, Origin::Rows)?;
                 changes.push(plan_set(&conn, &set, options)?);
             }
             Change::Index(change) => indexes.push(plan_index(&conn, migration, n, change)?),

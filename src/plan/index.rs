@@ -10,12 +10,13 @@ use rusqlite::Connection;
 use serde::Serialize;
 
 use super::cells::scaled;
-use super::resolve_index::{Found, ResolvedIndex, one_line, resolve_index};
 use super::scratch::Scratch;
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Table};
+use crate::db::{Doing, Table};
 use crate::error::Result;
-use crate::layout::IndexTarget;
+use crate::kind::index::IndexTarget;
+use crate::kind::index::resolve::{Found, ResolvedIndex, one_line, resolve_index};
+use crate::kind::resolve::At;
 use crate::migration::{ColumnChange, IndexChange, Migration};
 use crate::throttle::Tuning;
 
@@ -71,7 +72,7 @@ pub fn build_cost(
     target: &IndexTarget,
     pending: &[ColumnChange],
     rows: u64,
-) -> Result<BuildCost, DbError> {
+) -> Result<BuildCost> {
     let what = "try the index on the plan's sample";
     // As the table is now: the target has the columns that are still to be added.
     let table = Table::read_to_index(conn, &target.table.name)?;
@@ -90,12 +91,12 @@ pub fn build_cost(
         if let Err(error) = scratch.conn.execute_batch(&fill)
             && !crate::db::is_row_error(&error)
         {
-            return Err(error).doing(what);
+            Err(error).doing(what)?;
         }
     }
     // Two rows may be equal although unique is asked for: the run will say so.
     let create = IndexTarget { unique: false, ..target.clone() }.create();
-    let ((), measured) = scratch.measure(|conn| conn.execute_batch(&create).doing(what))?;
+    let ((), measured) = scratch.measure(|conn| Ok(conn.execute_batch(&create).doing(what)?))?;
     let file_bytes = scaled(measured.grown, rows, copied);
     Ok(BuildCost {
         rows,
@@ -121,8 +122,8 @@ pub(super) fn plan_index(
     index: usize,
     change: &IndexChange,
 ) -> Result<IndexPlan> {
-    let resolved = resolve_index(conn, migration, index, change)?;
-    resolved.check(migration, index)?;
+    let resolved = resolve_index(conn, At(migration, index), change)?;
+    resolved.check(At(migration, index))?;
     let target = &resolved.target;
     let exists = resolved.found == Found::Same;
     let rows = target.table.count_rows(conn)?;

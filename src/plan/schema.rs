@@ -7,15 +7,15 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::resolve_index::{Found, one_line, resolve_index};
 use crate::cluster::TABLES;
+use crate::crdt::crsqlite::CrTable;
+use crate::crdt::{environment, reader};
 use crate::db::quote::{ident, text};
-use crate::db::{
-    self, Access, DbError, Environment, Sql, Table, environment, has_table, with_column,
-};
-use crate::error::{Result, RunError};
-use crate::layout::crsqlite::{self, CrTable};
-use crate::layout::or_set::{adds_schema, removes_schema};
+use crate::db::{DbError, Sql, Table, has_table, with_column};
+use crate::error::Result;
+use crate::kind::index::resolve::{Found, one_line, resolve_index};
+use crate::kind::resolve::At;
+use crate::kind::set::tables::{adds_schema, removes_schema};
 use crate::migration::{Change, ColumnChange, Migration, OrSetChange};
 
 /// One statement.
@@ -32,21 +32,11 @@ pub struct SchemaStatement {
 
 /// The statements for `migration`, with keys as the database at `path` has them.
 pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>> {
-    let conn = db::open(path, Access::Read)?;
-    let Environment { corrosion, crsqlite_version } = environment(&conn)?;
-    if crsqlite_version.is_some() {
-        crsqlite::register(&conn)?;
-    }
+    let conn = reader(path)?;
+    let corrosion = environment(&conn)?.corrosion;
     let mut statements = Vec::new();
     for (index, change) in migration.changes.iter().enumerate() {
-        let read = |name: &str| {
-            Table::read(&conn, name).map_err(|error| match error {
-                DbError::Unusable { problem, remedy, .. } => {
-                    RunError::unfit(migration.at(index, "table"), problem, remedy)
-                }
-                other => other.into(),
-            })
-        };
+        let read = |name: &str| At(migration, index).table("table", Table::read(&conn, name));
         match change {
             Change::Column(change) => {
                 let table = read(&change.table)?;
@@ -60,7 +50,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
                 statements.extend(set(&conn, &read(&change.table)?, change, corrosion)?);
             }
             Change::Index(change) => {
-                let resolved = resolve_index(&conn, migration, index, change)?;
+                let resolved = resolve_index(&conn, At(migration, index), change)?;
                 statements.push(SchemaStatement {
                     table: resolved.target.table.name.clone(),
                     sql: format!("{};\n", one_line(&resolved.target.create())),

@@ -12,11 +12,13 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ToSql, params_from_iter};
 use tempfile::TempDir;
 
+use crate::crdt::crsqlite::{self, CrTable};
+use crate::db::keys::RangeSql;
 use crate::db::quote::{ident, list, text};
-use crate::db::{Datum, DbError, Doing, Sql, Table, absent, beside, clock};
-use crate::layout::RangeSql;
-use crate::layout::crsqlite::{self, CrTable};
-use crate::split::{Position, Range, Splitter};
+use crate::db::{
+    Datum, DbError, Doing, Position, Range, Splitter, Sql, Table, absent, beside, clock,
+};
+use crate::error::Result;
 
 /// How many stretches of rows are sampled.
 const STRETCHES: u64 = 8;
@@ -80,8 +82,8 @@ impl Scratch {
     /// Measures some work on it.
     pub fn measure<T>(
         &mut self,
-        work: impl FnOnce(&mut Connection) -> Result<T, DbError>,
-    ) -> Result<(T, Measured), DbError> {
+        work: impl FnOnce(&mut Connection) -> Result<T>,
+    ) -> Result<(T, Measured)> {
         let pragmas = "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0; \
                        PRAGMA cache_size = -8192;";
         self.conn.execute_batch(pragmas).doing("measure the plan's sample")?;

@@ -13,25 +13,25 @@ use std::time::Instant;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params_from_iter};
 
-use super::cells::{Cells, Estimate, scaled};
-use super::cost::{Cost, Scale, Trial, Way};
-use super::estimate::{ChangePlan, PlanOptions, free_bytes};
-use super::record::{FIXED_BYTES, Records, packed_bytes};
-use super::resolve_set::ResolvedSet;
+use super::cells::scaled;
+use super::cost::{Scale, Trial};
+use super::estimate::free_bytes;
 use super::scratch::{Scratch, pragma, stretches, used_bytes};
+use super::{Cells, ChangePlan, Cost, Estimate, PlanOptions, Way};
+use crate::crdt::crsqlite::record::{FIXED_BYTES, Records, packed_bytes};
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Doing, Sql};
+use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql};
+use crate::digest::dot::Dot;
 use crate::error::Result;
-use crate::layout::Strategy;
-use crate::layout::or_set::{
-    OldForm, SetSql, SetTarget, ViewStage, adds_schema, removes_schema, set_note_schema,
-    view_schema,
-};
-use crate::scan::or_set::{OwnAdds, adds, each_object};
-use crate::split::{Pick, Position, Range};
-use crate::state;
-use crate::transform::dot::Dot;
-use crate::transform::or_set::Element;
+use crate::kind::Kind;
+use crate::kind::set::elements::Element;
+use crate::kind::set::notes::set_note_schema;
+use crate::kind::set::read::{OwnAdds, adds, each_object};
+use crate::kind::set::sql::SetSql;
+use crate::kind::set::tables::{adds_schema, removes_schema};
+use crate::kind::set::view::{ViewStage, view_schema};
+use crate::kind::set::{OldForm, SetTarget};
+use crate::state::{self, Strategy};
 
 /// Objects of one range, which is one batch of a run that is alone.
 const RANGE_OBJECTS: usize = 1000;
@@ -73,19 +73,19 @@ struct Found {
 /// Plans one set.
 pub(super) fn plan_set(
     conn: &Connection,
-    resolved: &ResolvedSet,
+    target: &SetTarget,
     options: &PlanOptions,
 ) -> Result<ChangePlan> {
-    let (target, replicated) = (&resolved.target, resolved.replicated);
+    let replicated = target.is_replicated();
     let rows = target.table.count_rows(conn)?;
     let began = Instant::now();
-    let sample = look(conn, resolved, rows, options.sample_rows_max)?;
+    let sample = look(conn, target, rows, options.sample_rows_max)?;
     let looked = began.elapsed().as_secs_f64();
-    let (scratch, state_bytes) = prepare(conn, resolved)?;
+    let (scratch, state_bytes) = prepare(conn, target)?;
     let naive = write(scratch.copy("naive.db")?, target, &sample, replicated)?;
     let mut derive = write(scratch, target, &sample, false)?;
     derive.measured.seconds += looked;
-    let counted = if options.exact { Some(look(conn, resolved, rows, u64::MAX)?) } else { None };
+    let counted = if options.exact { Some(look(conn, target, rows, u64::MAX)?) } else { None };
     let known = counted.as_ref().unwrap_or(&sample);
     // No element takes less than a byte of the file.
     let file_bytes = pragma(conn, "page_count")?.saturating_mul(pragma(conn, "page_size")?);
@@ -111,7 +111,7 @@ pub(super) fn plan_set(
         costs.map(|(way, trial)| Cost { chosen: way == Way::Derive, ..scale.cost(way, trial) });
     Ok(ChangePlan {
         table: target.table.name.clone(),
-        column: target.source().to_owned(),
+        column: target.name().to_owned(),
         column_exists: true,
         replicated,
         rows,
@@ -124,7 +124,7 @@ pub(super) fn plan_set(
         cells: Cells { to_fill: to_write, with_value: elements, ..Cells::default() },
         costs: costs.to_vec(),
         triggers: Vec::new(),
-        to_do: super::advice::of_derived(replicated, "adds"),
+        to_do: crate::plan::advice::of_derived(replicated, "adds"),
         hints: hints(target, known).into_iter().collect(),
         row_error: None,
         set: Some(SetPlan {
@@ -142,8 +142,7 @@ pub(super) fn plan_set(
 
 /// Derives the adds of about `most` objects, and keeps those that are not there yet, unless all
 /// objects are counted.
-fn look(conn: &Connection, resolved: &ResolvedSet, rows: u64, most: u64) -> Result<Found> {
-    let target = &resolved.target;
+fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<Found> {
     let (sql, mut dots, mut found) = (SetSql::new(target), target.dots.clone(), Found::default());
     let ranges = if rows <= most {
         vec![Range::beyond(None)]
@@ -169,7 +168,7 @@ fn look(conn: &Connection, resolved: &ResolvedSet, rows: u64, most: u64) -> Resu
                 let example = || format!("{}: {}", Position(key.to_vec()), flaw.reason());
                 found.example.get_or_insert_with(example);
             }
-            if resolved.tables.adds {
+            if target.tables.adds {
                 let there = adds(conn, &sql, Pick::One(key))?;
                 let there: Vec<Datum> =
                     there.into_iter().flat_map(|(_, adds)| adds).map(|(_, dot)| dot).collect();
@@ -189,8 +188,8 @@ fn look(conn: &Connection, resolved: &ResolvedSet, rows: u64, most: u64) -> Resu
 
 /// Our own tables and those of the new form in a scratch database, and the bytes by which the file grows
 /// for those of them that it does not have yet.
-fn prepare(conn: &Connection, resolved: &ResolvedSet) -> Result<(Scratch, u64)> {
-    let ResolvedSet { target, tables, replicated, .. } = resolved;
+fn prepare(conn: &Connection, target: &SetTarget) -> Result<(Scratch, u64)> {
+    let (tables, replicated) = (target.tables, target.is_replicated());
     let (scratch, what) = (Scratch::like(conn)?, "make our tables beside the plan's sample");
     let mut sources = vec![target.table.name.clone()];
     if let OldForm::Rows { table, .. } = &target.old {
@@ -198,8 +197,8 @@ fn prepare(conn: &Connection, resolved: &ResolvedSet) -> Result<(Scratch, u64)> 
     }
     scratch.imitate(conn, &sources)?;
     let forms = [
-        (tables.adds, adds_schema(&target.table, &target.adds, *replicated)),
-        (tables.removes, removes_schema(&target.removes, *replicated)),
+        (tables.adds, adds_schema(&target.table, &target.adds, replicated)),
+        (tables.removes, removes_schema(&target.removes, replicated)),
     ];
     let mut before = 0;
     for there in [true, false] {
@@ -216,7 +215,7 @@ fn prepare(conn: &Connection, resolved: &ResolvedSet) -> Result<(Scratch, u64)> 
     let notes = set_note_schema(target) + &view_schema(target, ViewStage::Filling);
     scratch.conn.execute_batch(&notes).doing(what)?;
     // cr-sqlite keeps two tables and two indexes for each.
-    let pages = if *replicated && !tables.adds { 8 } else { 0 };
+    let pages = if replicated && !tables.adds { 8 } else { 0 };
     let crdt = pages * pragma(conn, "page_size")?;
     let made = used_bytes(&scratch.conn)?.saturating_sub(before);
     Ok((scratch, made + crdt))

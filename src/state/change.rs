@@ -3,6 +3,7 @@
 use rusqlite::{Connection, Row};
 use serde::Serialize;
 
+use super::exists;
 use crate::db::{DbError, Doing, Sql};
 
 words! {
@@ -47,6 +48,9 @@ pub struct MigrationRow {
 impl MigrationRow {
     /// The row of one migration.
     pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        if !exists(conn)? {
+            return Ok(None);
+        }
         conn.first(
             &format!("read the state of migration {id}"),
             "SELECT id, digest, text, phase, proof FROM _dotfill_migrations WHERE id = ?1",
@@ -57,6 +61,9 @@ impl MigrationRow {
 
     /// The rows of all migrations, by id.
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
+        if !exists(conn)? {
+            return Ok(Vec::new());
+        }
         let sql = "SELECT id, digest, text, phase, proof FROM _dotfill_migrations WHERE id <> '' \
                    ORDER BY id";
         conn.all("read the migrations", sql, [], Self::from_row)
@@ -136,13 +143,13 @@ pub struct ChangeRow {
     /// Its migration.
     pub migration: String,
     /// Its position in the file, from 0.
-    pub position: i64,
+    pub position: usize,
     /// The table.
     pub table: String,
     /// The target column.
     pub column: String,
     /// The strategy that was chosen when it was first run.
-    pub strategy: String,
+    pub strategy: Strategy,
     /// Where it stands.
     pub phase: Phase,
     /// True where we added the column.
@@ -153,7 +160,7 @@ pub struct ChangeRow {
     pub filled: bool,
     /// True where NULLs with a clock row were found, whose clock rows the fill has to look at.
     pub null_clocks: bool,
-    /// The last key passed, in [`crate::split::Position`]'s text form.
+    /// The last key passed, in [`crate::db::Position`]'s text form.
     pub checkpoint: Option<String>,
     /// `PRAGMA schema_version` when the checkpoint was written.
     pub checkpoint_schema: Option<i64>,
@@ -169,14 +176,14 @@ const CHANGE_COLUMNS: &str = "n, migration, position, table_name, column_name, s
 
 impl ChangeRow {
     /// A change that begins to be filled.
-    pub fn new(n: i64, migration: &str, position: i64, table: &str, column: &str) -> Self {
+    pub fn new(n: i64, migration: &str, position: usize, table: &str, column: &str) -> Self {
         Self {
             n,
             migration: migration.to_owned(),
             position,
             table: table.to_owned(),
             column: column.to_owned(),
-            strategy: "derive".to_owned(),
+            strategy: Strategy::Derive,
             phase: Phase::Filling,
             column_added: false,
             seeded: true,
@@ -191,6 +198,9 @@ impl ChangeRow {
 
     /// The changes of a migration, in order.
     pub fn of(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
+        if !exists(conn)? {
+            return Ok(Vec::new());
+        }
         let sql = format!(
             "SELECT {CHANGE_COLUMNS} FROM _dotfill_changes WHERE migration = ?1 ORDER BY position"
         );
@@ -203,7 +213,6 @@ impl ChangeRow {
     }
 
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
-        let count = |i: usize| row.get::<_, i64>(i).map(i64::unsigned_abs);
         Ok(Self {
             n: row.get(0)?,
             migration: row.get(1)?,
@@ -218,12 +227,12 @@ impl ChangeRow {
             null_clocks: row.get(10)?,
             checkpoint: row.get(11)?,
             checkpoint_schema: row.get(12)?,
-            rows_total: count(13)?,
+            rows_total: row.get(13)?,
             counters: Counters {
-                rows_passed: count(14)?,
-                rows_written: count(15)?,
-                rows_skipped: count(16)?,
-                change_records_written: count(17)?,
+                rows_passed: row.get(14)?,
+                rows_written: row.get(15)?,
+                rows_skipped: row.get(16)?,
+                change_records_written: row.get(17)?,
             },
         })
     }
@@ -245,7 +254,7 @@ impl ChangeRow {
                 self.column_added,
                 self.seeded,
                 self.filled,
-                self.rows_total.cast_signed(),
+                self.rows_total,
             ],
         )
         .doing("record the change")?;
@@ -261,12 +270,7 @@ impl ChangeRow {
 
     /// Cells that were written for a migration, over all runs.
     pub fn rows_written(conn: &Connection, migration: &str) -> Result<u64, DbError> {
-        conn.prepare_cached(
-            "SELECT coalesce(sum(rows_written), 0) FROM _dotfill_changes WHERE migration = ?1",
-        )
-        .and_then(|mut s| s.query_row([migration], |row| row.get::<_, i64>(0)))
-        .map(i64::unsigned_abs)
-        .doing("count the written rows")
+        Ok(Self::of(conn, migration)?.iter().map(|change| change.counters.rows_written).sum())
     }
 
     /// Writes back everything that may change while the job runs.
@@ -285,13 +289,53 @@ impl ChangeRow {
                 self.null_clocks,
                 self.checkpoint,
                 self.checkpoint_schema,
-                counters.rows_passed.cast_signed(),
-                counters.rows_written.cast_signed(),
-                counters.rows_skipped.cast_signed(),
-                counters.change_records_written.cast_signed(),
-                self.rows_total.cast_signed(),
+                counters.rows_passed,
+                counters.rows_written,
+                counters.rows_skipped,
+                counters.change_records_written,
+                self.rows_total,
             ],
         )?;
         Ok(())
+    }
+}
+
+words! {
+    /// How values reach the cells.
+    pub enum Strategy {
+        /// A generated column: nothing is written.
+        Generated = "generated",
+        /// The value is NULL or the declared default: nothing is written.
+        Default = "default",
+        /// Each replica writes the cells that it derives, without change records.
+        Derive = "derive",
+        /// Cells are written with change records of a publisher site at version 0.
+        Replicate = "replicate",
+    }
+}
+
+impl Strategy {
+    /// True where cells are written, and therefore noted and followed.
+    pub const fn writes_cells(self) -> bool {
+        matches!(self, Self::Derive | Self::Replicate)
+    }
+}
+
+/// How far the fill of some changes is, from 0 to 100.
+#[expect(clippy::cast_precision_loss, reason = "a percentage for people")]
+pub fn percent(changes: &[ChangeRow]) -> f64 {
+    let (mut done, mut total) = (0_u64, 0_u64);
+    for change in changes {
+        let rows = change.rows_total.max(1);
+        total += rows;
+        done += if change.filled { rows } else { change.counters.rows_passed.min(rows - 1) };
+    }
+    if total == 0 { 0.0 } else { 100.0 * done as f64 / total as f64 }
+}
+
+impl Phase {
+    /// Where a migration stands; `None` if the database has never run it.
+    pub fn of(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        Ok(MigrationRow::read(conn, id)?.map(|row| row.phase))
     }
 }

@@ -31,7 +31,7 @@
 //! - `_dotfill_outcomes(change_n, outcome, reason, writes)`: how many old-format writes that arrived in
 //!   a closed epoch were decided, and how. Beside it, while a set is between its modes:
 //!   `_dotfill_oldwrite_<n>` (such writes, pending), `_dotfill_cohort_<n>` (objects whose epoch is
-//!   closed before that of the others), `_dotfill_merging` (see `epoch/triggers.rs`),
+//!   closed before that of the others), `_dotfill_merging` (see `kind/set/epoch.rs`),
 //!   `_dotfill_touched_<n>` and `_dotfill_disagree_<n>` (there too). Once a closed epoch
 //!   has ended, the triggers `_dotfill_kept_<id>_<position>_*` stay, also when the migration is
 //!   forgotten, and with them `_dotfill_merging`, where they look at it (there too).
@@ -81,37 +81,40 @@
 //! A checkpoint, the counters beside it and the rows that they count change in one transaction.
 //! No side table has a constraint that an application's write could violate through a trigger.
 
-mod applied;
 mod change;
 mod fleet;
-mod indexes;
+
+pub(crate) mod lease;
 mod mode;
+pub(crate) mod proof;
 mod quarantine;
+mod rows;
 mod samples;
 mod schema;
-mod sets;
-mod shipped;
+mod sides;
 
-pub use applied::AppliedRow;
-pub use change::{ChangeRow, Counters, MigrationRow, Phase};
+use rusqlite::Connection;
+
+use crate::db::{DbError, Doing, Sql};
+
+pub use change::{ChangeRow, Counters, MigrationRow, Phase, Strategy, percent};
 pub use fleet::FleetRow;
-pub use indexes::IndexRow;
+
 pub use mode::{ClosedObjects, Mode, ModeRow};
 pub use quarantine::{
     QuarantineFilter, QuarantineRow, QuarantineSource, QuarantineStatus, Refusal,
     buffered_operations, forget_refusals,
 };
+pub use rows::{AppliedRow, IndexRow, SetRow, ShippedRow};
 pub use samples::Sample;
 pub use schema::{
-    Part, create, create_parts, drop_all, exists, knows_applied, knows_indexes, knows_jobs,
-    knows_quarantine, knows_sets, knows_shipped, next_change_number, tables_in_use,
+    Part, create, create_parts, drop_all, exists, knows_jobs, knows_quarantine, next_change_number,
+    tables_in_use,
 };
-pub use sets::SetRow;
-pub use shipped::ShippedRow;
-
-use rusqlite::Connection;
-
-use crate::db::{DbError, Doing, Sql};
+pub(crate) use sides::{
+    all_sides_drop, any_dirty, is_followed, is_noted, note_schema_drop, orphans, rows_dirty,
+    side_drop, side_table, trigger_names,
+};
 
 /// Events of one kind that a migration keeps.
 const EVENTS_KEPT: u32 = 100;
@@ -127,17 +130,13 @@ pub fn event(conn: &Connection, migration: &str, kind: &str, detail: &str) -> Re
     let insert = "INSERT INTO _dotfill_events (at, migration, kind, detail) \
                   VALUES (strftime('%Y-%m-%dT%H:%M:%fZ', 'now'), ?1, ?2, ?3)";
     for sql in [same.as_str(), insert] {
-        conn.prepare_cached(sql)
-            .and_then(|mut statement| statement.execute([migration, kind, detail]))
-            .doing(what)?;
+        conn.run(what, sql, [migration, kind, detail])?;
     }
-    conn.prepare_cached(&format!(
+    let old = format!(
         "DELETE FROM _dotfill_events WHERE migration = ?1 AND kind = ?2 \
          AND id <= ({OF_KIND} OFFSET {EVENTS_KEPT})"
-    ))
-    .and_then(|mut statement| statement.execute([migration, kind]))
-    .doing(what)?;
-    Ok(())
+    );
+    conn.run(what, &old, [migration, kind]).map(drop)
 }
 
 /// The detail of the newest event of one kind, with its number: a later event has a larger one.

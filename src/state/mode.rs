@@ -120,7 +120,7 @@ mod tests {
     fn every_mode_is_written_and_read_back() {
         let conn = Connection::open_in_memory().expect("a database");
         assert_eq!(ModeRow::read(&conn, "m").expect("a row"), ModeRow::default());
-        super::super::create(&conn).expect("tables");
+        crate::state::create(&conn).expect("tables");
         assert_eq!(ModeRow::read(&conn, "m").expect("a row"), ModeRow::default());
         for mode in Mode::ALL {
             let row =

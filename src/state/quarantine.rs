@@ -211,7 +211,7 @@ mod tests {
     #[test]
     fn a_refusal_is_listed_once_and_its_number_is_never_used_again() {
         let conn = Connection::open_in_memory().expect("a database");
-        super::super::create(&conn).expect("tables");
+        crate::state::create(&conn).expect("tables");
         let (a, b) = (refuse(&conn, "m", "a"), refuse(&conn, "m", "b"));
         assert_eq!((refuse(&conn, "m", "a"), a, b), (1, 1, 2));
         conn.execute("DELETE FROM _dotfill_quarantine", []).expect("deleted");
@@ -223,7 +223,7 @@ mod tests {
         let conn = Connection::open_in_memory().expect("a database");
         let all = QuarantineFilter::default();
         assert_eq!(QuarantineRow::count(&conn, &all).expect("no tables"), 0);
-        super::super::create(&conn).expect("tables");
+        crate::state::create(&conn).expect("tables");
         for (migration, identity) in [("m", "a"), ("n", "b"), ("m", "c")] {
             refuse(&conn, migration, identity);
         }

@@ -224,29 +224,9 @@ pub fn exists(conn: &Connection) -> Result<bool, DbError> {
     }
 }
 
-/// True where the tables know of applied deltas.
-pub fn knows_applied(conn: &Connection) -> Result<bool, DbError> {
-    has_table(conn, "_dotfill_applied")
-}
-
 /// True where the tables know of modes, admitted operations and quarantine.
 pub fn knows_quarantine(conn: &Connection) -> Result<bool, DbError> {
     has_table(conn, "_dotfill_quarantine")
-}
-
-/// True where the tables know of sets.
-pub fn knows_sets(conn: &Connection) -> Result<bool, DbError> {
-    has_table(conn, "_dotfill_sets")
-}
-
-/// True where the tables know of indexes.
-pub fn knows_indexes(conn: &Connection) -> Result<bool, DbError> {
-    has_table(conn, "_dotfill_indexes")
-}
-
-/// True where the tables know of shipped deltas.
-pub fn knows_shipped(conn: &Connection) -> Result<bool, DbError> {
-    has_table(conn, "_dotfill_shipped")
 }
 
 /// True where the tables know how fast jobs were.

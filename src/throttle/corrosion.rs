@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use crate::layout::corrosion::Backlog;
+use crate::crdt::corrosion::Backlog;
 
 /// How long a backlog is there before it pauses the job: an agent that keeps up has none for that
 /// long, and the job adds nothing to the agent's queues in the meantime.

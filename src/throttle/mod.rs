@@ -9,7 +9,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use crate::layout::corrosion::Backlog;
+use crate::crdt::corrosion::Backlog;
 
 mod corrosion;
 mod politeness;

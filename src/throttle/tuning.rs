@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::window::Window;
+use super::Window;
 
 /// How fast a job goes and when it waits. One field per flag.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

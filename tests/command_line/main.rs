@@ -4,6 +4,7 @@
 #[path = "../common/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "shared with tests that need more of it")]
 mod common;
+mod folders_use_only_those_before_them;
 mod tool;
 
 mod a_failed_row_is_told_to_everyone_who_waits;

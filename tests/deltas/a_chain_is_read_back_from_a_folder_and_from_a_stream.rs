@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use dotfill::db::Datum;
-use dotfill::delta::{
+use dotfill::segment::{
     ChainReader, ChainWriter, DeltaError, DirectorySink, Item, ROWS_BYTES_MAX, ROWS_MAX, Rows,
     StreamSink, encode_block,
 };

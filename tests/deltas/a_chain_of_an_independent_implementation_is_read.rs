@@ -1,7 +1,7 @@
 //! The chain of `tests/vectors/deltas.json` uses every codec, and dotfill has not written it.
 
 use dotfill::db::Datum;
-use dotfill::delta::{Rows, set_elements, set_value};
+use dotfill::segment::{Rows, set_elements, set_value};
 use serde_json::{Value, json};
 
 use crate::{chain, memory};

@@ -4,11 +4,11 @@ use std::fs;
 use std::path::Path;
 
 use dotfill::db::Datum;
-use dotfill::delta::{
+use dotfill::migration::MigrationId;
+use dotfill::segment::{
     ChainHeader, ChainReader, ChainWriter, DeltaError, DirectorySink, EncodedBlock, Item, KeyShape,
     Rows, Scope, Shape, Sink, encode_block, set_value,
 };
-use dotfill::migration::MigrationId;
 
 use crate::memory::MemorySink;
 

@@ -114,11 +114,11 @@ fn ship_with_rows_again(a: &Client, template: &Path) {
     deltas::run_a_part(&job, &deltas, 2);
     a.execute_batch("UPDATE t SET src = 'changed' WHERE id % 5 = 0").unwrap();
     deltas::run(&Job::new(template.join("a.db"), migration()), &deltas);
-    let mut chain = dotfill::delta::ChainReader::open_directory(&deltas).unwrap();
+    let mut chain = dotfill::segment::ChainReader::open_directory(&deltas).unwrap();
     let mut again = 0;
     while let Some(item) = chain.next_item().unwrap() {
-        if let dotfill::delta::Item::Segment(segment) = item
-            && segment.coming() == Some(dotfill::delta::Coming::Again)
+        if let dotfill::segment::Item::Segment(segment) = item
+            && segment.coming() == Some(dotfill::segment::Coming::Again)
         {
             again += segment.rows;
         }

@@ -5,13 +5,13 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use dotfill::db::Datum;
-use dotfill::delta::{ChainReader, Coming, Item};
 use dotfill::engine::{
     self, ApplyReport, Deltas, Destination, ExportOptions, ExportReport, Outcome, RunError,
     RunOptions, RunReport, SegmentSize,
 };
 use dotfill::migration::Migration;
 use dotfill::monitor::{Monitor, Quiet};
+use dotfill::segment::{ChainReader, Coming, Item};
 
 use crate::job::Job;
 use crate::watch::AfterCommit;

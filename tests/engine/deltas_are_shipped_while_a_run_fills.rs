@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use dotfill::delta::ChainReader;
 use dotfill::engine::{Destination, Outcome, RunOptions};
 use dotfill::monitor::Quiet;
+use dotfill::segment::ChainReader;
 use rusqlite::Connection;
 
 use crate::common::{PlainDb, eventually, plain_db};
@@ -85,7 +85,7 @@ fn large_values_are_shipped_a_few_at_a_time() {
     let mut chain = ChainReader::open_directory(&dir).unwrap();
     let header = chain.header().clone();
     while let Some(item) = chain.next_item().unwrap() {
-        if let dotfill::delta::Item::Segment(segment) = item {
+        if let dotfill::segment::Item::Segment(segment) = item {
             let rows = |block| segment.decode(block, &header).unwrap().len();
             let most = (0..segment.blocks()).map(rows).max();
             assert!(most <= Some(3), "{most:?} rows of 2 MB in a block");
@@ -440,7 +440,7 @@ fn two_writers_of_one_folder_are_told() {
     let (a, b) = (database(INTEGER, 50), database(INTEGER, 50));
     let dir = a.folder().join("deltas");
     job(&b).run();
-    let sink = dotfill::delta::DirectorySink::open(&dir, None).unwrap();
+    let sink = dotfill::segment::DirectorySink::open(&dir, None).unwrap();
     refused(&a, &job(&a), &dir, &["another dotfill writes deltas into", "deltas"]);
     drop(sink);
     run(&job(&a), &dir);
@@ -459,8 +459,8 @@ fn segments_of_an_unknown_kind_are_refused() {
     run(&job(&db), &dir);
     let header = ChainReader::open_directory(&dir).unwrap().header().clone();
     let other = db.folder().join("other");
-    let sink = dotfill::delta::DirectorySink::open(&other, None).unwrap();
-    let mut writer = dotfill::delta::ChainWriter::create(Box::new(sink), &header).unwrap();
+    let sink = dotfill::segment::DirectorySink::open(&other, None).unwrap();
+    let mut writer = dotfill::segment::ChainWriter::create(Box::new(sink), &header).unwrap();
     writer.push(0, &[], "later:1").unwrap();
     writer.finish(&[]).unwrap();
     expect_apply_error(&empty, &other, &["does not say how they come", "newer"]);

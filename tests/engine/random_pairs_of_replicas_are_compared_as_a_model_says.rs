@@ -4,9 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
+use dotfill::digest::DigestReport;
 use dotfill::engine::{self, Against, CompareOptions, Verdict};
 use dotfill::monitor::Quiet;
-use dotfill::verify::DigestReport;
 use proptest::prelude::*;
 use rusqlite::config::DbConfig;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! The forms in which the old client keeps a set: their tables, texts and statements; and the names of
 //! objects and elements.
 
-use dotfill::transform::dot::DotDeriver;
+use dotfill::digest::dot::DotDeriver;
 use rusqlite::types::ValueRef;
 
 /// A set of elements: a bit each.

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dotfill::digest::cohort::bucket;
 use dotfill::state::Mode;
-use dotfill::transform::cohort::bucket;
 
 use super::form::{ELEMENTS, Form, KEYS, Set, dots, key, members, text};
 

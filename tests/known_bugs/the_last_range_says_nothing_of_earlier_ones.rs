@@ -10,8 +10,8 @@
 use std::sync::{Arc, Mutex};
 
 use dotfill::db::Datum;
+use dotfill::db::Position;
 use dotfill::engine::Outcome;
-use dotfill::split::Position;
 use rusqlite::Connection;
 
 use crate::common::plain_db;

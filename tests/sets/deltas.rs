@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use dotfill::db::Datum;
-use dotfill::delta::{ChainReader, Item, set_elements};
 use dotfill::engine::{
     self, ApplyReport, CompareOptions, Deltas, Destination, ExportOptions, ExportReport, Outcome,
     RunError, RunOptions, RunReport, SegmentSize, Verdict, VerifyReport,
 };
 use dotfill::migration::Migration;
 use dotfill::monitor::{Monitor, Quiet};
+use dotfill::segment::{ChainReader, Item, set_elements};
 
 use crate::common::extension;
 use crate::set::SetJob;

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params};
 
-use dotfill::transform::dot::DotDeriver;
+use dotfill::digest::dot::DotDeriver;
 
 use crate::common::plain_db;
 use crate::set::{SetJob, migration, rows};

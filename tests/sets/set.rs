@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use dotfill::digest::dot::DotDeriver;
 use dotfill::engine::{
     self, LookOptions, Outcome, RunError, RunOptions, RunReport, Verdict, VerifyReport,
 };
 use dotfill::migration::Migration;
 use dotfill::monitor::{Monitor, Quiet};
-use dotfill::transform::dot::DotDeriver;
 use rusqlite::Connection;
 use rusqlite::types::Value;
 

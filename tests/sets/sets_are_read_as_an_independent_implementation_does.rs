@@ -1,8 +1,8 @@
 //! Every vector of `tests/vectors/sets.json`, which another implementation wrote.
 
+use dotfill::digest::dot::DotDeriver;
 use dotfill::migration::SetFormat;
-use dotfill::transform::dot::DotDeriver;
-use dotfill::transform::or_set::Elements;
+use dotfill::stages::Elements;
 use rusqlite::types::ValueRef;
 use serde::Deserialize;
 

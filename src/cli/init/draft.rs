@@ -7,14 +7,15 @@ use rusqlite::Connection;
 use super::guess::{ROWS_SEEN, guesses};
 use crate::cli::Failure;
 use crate::cli::plan::wrap;
+use crate::crdt::crsqlite::CrTable;
+use crate::crdt::environment;
 use crate::db::quote::{ident, list, shown};
-use crate::db::{Datum, DbError, Doing, Table, environment};
-use crate::doctor::shell::dotfill;
+use crate::db::{Datum, DbError, Doing, Table};
 use crate::error::{Result, RunError};
-use crate::layout::crsqlite::CrTable;
-use crate::layout::default_of;
+use crate::kind::column::default_of;
 use crate::migration::{Migration, SetFormat};
 use crate::plan::{Plan, PlanOptions, plan};
+use crate::watch::doctor::shell::dotfill;
 
 /// A migration file that is to be written.
 pub(super) struct Draft {

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{ErrorKind, Write};
 use std::path::Path;
 
+use draft::{Draft, Subject, comment, lines};
 use rusqlite::Connection;
 use serde_json::json;
 
@@ -15,10 +16,9 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, units};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Access, Affinity, Doing, Table};
-use crate::doctor::shell::{dotfill, word};
 use crate::migration::nearest;
-use crate::state::{self, MigrationRow};
-use draft::{Draft, Subject, comment, lines};
+use crate::state::MigrationRow;
+use crate::watch::doctor::shell::{dotfill, word};
 
 /// Rows that are counted; more are "over" these.
 const ROWS_COUNTED: u64 = 100_000;
@@ -59,7 +59,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let id = id(&table, &column, kind);
     let back = ["rollback", "forget"].map(|verb| dotfill(verb, &id, db)).join(" && ");
     // It would be held against the file that was run.
-    if state::exists(&conn)? && MigrationRow::read(&conn, &id)?.is_some() {
+    if MigrationRow::read(&conn, &id)?.is_some() {
         let status = dotfill("status", &id, db);
         return Err(Failure::refused(format!(
             "this database has run a migration {id} already: `{status}` shows it; to begin anew, take it \
@@ -232,6 +232,7 @@ fn example_of(conn: &Connection, table: &Table, kind: Kind) -> Result<Option<Str
 
 #[cfg(test)]
 mod tests {
+
     use super::*;
     use crate::migration::MigrationId;
 

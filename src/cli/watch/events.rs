@@ -17,8 +17,8 @@ use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Failure, output};
 use crate::db::DbError;
 use crate::state::{Mode, Phase};
-use crate::status::{MigrationStatus, StatusReader};
 use crate::threads;
+use crate::watch::status::{MigrationStatus, StatusReader};
 
 /// How long the program may take for one event.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -15,7 +15,7 @@ use crate::cli::Failure;
 use crate::cli::units::float;
 use crate::db::beside;
 use crate::monitor::Progress;
-use crate::status::MigrationStatus;
+use crate::watch::status::MigrationStatus;
 
 /// The format that [`read`] gives.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

@@ -19,7 +19,7 @@ use crate::error::Result;
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
 use crate::plan::PlanOptions;
-use crate::status::StatusReader;
+use crate::watch::status::StatusReader;
 use crate::{plan, threads};
 
 /// Runs `report`.

@@ -12,12 +12,12 @@ use serde_json::{Value, json};
 use crate::cli::units;
 use crate::cluster::Report;
 use crate::db::{self, Access, DbError};
-use crate::engine::ESTIMATE;
 use crate::fleet;
-use crate::lease::ROWS_EVENT;
+use crate::pipeline::job::ESTIMATE;
 use crate::plan::{ChangePlan, Plan};
+use crate::state::lease::ROWS_EVENT;
 use crate::state::{self, ChangeRow, Phase, Sample};
-use crate::status::{MigrationStatus, StatusReader};
+use crate::watch::status::{MigrationStatus, StatusReader};
 
 /// Seconds between two pictures of a job at work.
 const REFRESH: &str = "2";

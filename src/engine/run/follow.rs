@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::{Run, over_budget};
-use crate::engine::ready::Ready;
+use super::Run;
 use crate::epoch::Follower;
 use crate::error::{Result, RunError, Stop};
 use crate::monitor::Stage;
+use crate::pipeline::change::Ready;
+use crate::pipeline::writer::over_budget;
 use crate::state::Counters;
 
 /// How long a follower waits when nothing is noted.
@@ -46,7 +47,7 @@ impl Run<'_, '_> {
             if self.job.session.schema_changed()? {
                 self.job.session.accept_schema()?;
                 for ready in prepared.iter() {
-                    if !ready.has_marks(self.job.session.conn(), self.job.migration)? {
+                    if !ready.has_marks(self.job.conn(), self.job.migration)? {
                         return Err(RunError::altered(self.job.id(), &ready.change().table));
                     }
                 }

@@ -1,15 +1,13 @@
 //! Recording what a run has proven, once that is what is there.
 
 use super::Run;
-use crate::db::Sql;
-use crate::engine::drain::ENOUGH;
-use crate::engine::ready::{Proven, Ready};
-use crate::engine::{ChangeReport, SetReport, attest};
+use crate::digest::RangeDigest;
 use crate::error::{Result, RunError};
-use crate::layout::Subject;
-use crate::state::{self, Counters, MigrationRow, Phase};
-use crate::verify::{Proof, RangeDigest};
-use crate::write::Prepared;
+use crate::pipeline::change::{Proven, Ready};
+use crate::pipeline::drain::ENOUGH;
+use crate::pipeline::report::{ChangeReport, SetReport};
+use crate::state::proof::Proof;
+use crate::state::{self, Counters, Phase};
 
 /// The rows that a change is about. Of a set the elements are counted, flawed ones too; an index has
 /// none of its own.
@@ -87,28 +85,10 @@ impl Run<'_, '_> {
         }
         let change = change.clone();
         self.job.session.transact_again(|conn| Ok(change.save(conn)?))?;
-        let conn = self.job.session.conn();
-        match (&*ready, &proven) {
-            (Ready::Values(Prepared { subject: Subject::OrSet(_), .. }), Proven::Values(found)) => {
-                report.set = Some(SetReport::new(&found.proof.set));
-            }
-            (
-                Ready::Values(Prepared { subject: Subject::Column(target), .. }),
-                Proven::Values(found),
-            ) => {
-                let users = if target.strategy.writes_cells() {
-                    let sql = format!("SELECT count(*) FROM {}", target.user_table());
-                    conn.value("count user-owned cells", &sql, [])?
-                } else {
-                    // Nothing is noted: what differs is what others wrote.
-                    found.proof.differing
-                };
-                self.report.rows_user_owned += users;
-                if target.layout.is_plain() && !target.overwrite {
-                    self.report.rows_overwritable += users;
-                }
-            }
-            _ => {}
+        let conn = self.job.conn();
+        if let (Some(subject), Proven::Values(found)) = (ready.subject(), &proven) {
+            report.set = subject.store().map(|_| SetReport::new(&found.proof.set));
+            self.report.add(conn, subject, &found.proof)?;
         }
         self.report.rows_dirty += ready.notes(conn)?;
         self.proven.push(proven);
@@ -118,11 +98,12 @@ impl Run<'_, '_> {
     /// Every change is proven: the migration is open from now on. False, with nothing changed, if rows
     /// have come since they were counted; `last` does not ask.
     pub(super) fn open(&mut self, prepared: &[Ready], last: bool) -> Result<bool> {
-        let id = self.job.id().to_owned();
+        let id = self.job.id();
         let token = self.job.session.token();
         let mut digest = RangeDigest::default();
         self.proven.iter().filter_map(Proven::digest).for_each(|found| digest += found);
-        let found = Proof {
+        let mut found = Proof {
+            token,
             rows: self.proven.iter().map(Proven::rows).sum(),
             rows_skipped: prepared.iter().map(|p| p.change().counters.rows_skipped).sum(),
             rows_user_owned: self.report.rows_user_owned,
@@ -134,22 +115,19 @@ impl Run<'_, '_> {
         let done = self.job.session.transact_again(|conn| {
             for (ready, proven) in prepared.iter().zip(proven) {
                 if !ready.has_marks(conn, migration)? {
-                    return Ok(Err(ready.change().table.clone()));
+                    return Err(RunError::altered(id, &ready.change().table));
                 }
                 if !last && ready.has_more(conn, proven)? {
-                    return Ok(Ok(false));
+                    return Ok(false);
                 }
             }
-            let proof = attest::signed(found.clone(), conn, &id, token)?;
-            let text = serde_json::to_string(&proof).unwrap_or_default();
-            MigrationRow::set_phase(conn, &id, Phase::Following, Some(&text))?;
+            found.save(conn, id, Phase::Following)?;
             // Without the token, so that a repeated proof is a repeated event.
-            let result = Proof { token: 0, ..proof };
-            let text = serde_json::to_string(&result).unwrap_or_default();
-            state::event(conn, &id, "verified", &text)?;
-            Ok(Ok(true))
+            let text = Proof { token: 0, ..found.clone() }.to_json();
+            state::event(conn, id, "verified", &text)?;
+            Ok(true)
         })?;
         self.report.digest = Some(found.digest);
-        done.value.map_err(|table| RunError::altered(&id, &table))
+        Ok(done.value)
     }
 }

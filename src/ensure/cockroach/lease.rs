@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 use serde::Deserialize;
 
 use crate::db::quote;
-use crate::ensure::fault::Fault;
-use crate::ensure::session::Session;
+use crate::ensure::{Fault, Session};
 
 /// How long a counter may stand still before another caller takes over.
 const PERIOD: Duration = Duration::from_secs(15);
@@ -39,7 +38,7 @@ impl Lease {
 
     /// That of this process.
     pub(in crate::ensure) fn ours(schema: &str, index: &str) -> Self {
-        let owner = crate::lease::Owner::this();
+        let owner = crate::state::lease::Owner::this();
         let started = owner.started.unwrap_or_default();
         Self::new(schema, index, format!("{}:{} {started}", owner.host, owner.pid), PERIOD)
     }

@@ -1,11 +1,12 @@
 //! Every condition holding, and failing with evidence and remedy.
 
 use crate::db::Datum;
-use crate::epoch::fleet::{Ack, Readiness, RequiredReplica};
+use crate::digest::dot::DotDeriver;
+use crate::epoch::fleet::RequiredReplica;
 use crate::epoch::forms::Agreement;
-use crate::epoch::gate::{Condition, Facts, Others, forward, version};
+use crate::epoch::gate::{Facts, Others, forward, version};
+use crate::epoch::{Ack, Condition, Readiness};
 use crate::state::{Mode, Phase};
-use crate::transform::dot::DotDeriver;
 
 const STEPS: [Mode; 4] =
     [Mode::ReadNewWriteOld, Mode::ReadNewWriteBoth, Mode::ReadNewWriteNew, Mode::CompactOld];

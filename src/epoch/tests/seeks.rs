@@ -10,11 +10,13 @@ use rusqlite::functions::FunctionFlags;
 
 use crate::db::has_table;
 use crate::epoch::old_writes::record_sql;
-use crate::epoch::{EpochSet, MERGING_TABLE};
-use crate::layout::or_set::plans::{Place, places};
-use crate::layout::or_set::{ClosedObjects, OldForm};
+use crate::kind::Kind;
+use crate::kind::set::OldForm;
+use crate::kind::set::epoch::MERGING_TABLE;
+use crate::kind::set::mode::EpochSet;
+use crate::kind::set::plans::{Place, places};
 use crate::migration::OldWrites;
-use crate::state::ModeRow;
+use crate::state::{ClosedObjects, ModeRow};
 
 /// Steps that a look at a table of one row may take.
 const STEPS_MAX: i32 = 4;
@@ -53,7 +55,10 @@ impl Case {
         };
         // They stand since the place was made.
         let drop = "DROP TABLE _dotfill_dirty_1; DROP TABLE _dotfill_frontier_1;";
-        let drop = drop.to_owned() + &crate::layout::note_triggers_drop(1);
+        let drop = drop.to_owned()
+            + &crate::state::trigger_names(1)
+                .map(|name| format!("DROP TRIGGER IF EXISTS {name};"))
+                .concat();
         place.conn.execute_batch(&(drop + &schema(&set))).expect("triggers");
         let keys = place.target.keys().join(", ");
         let fill = format!(

@@ -117,7 +117,7 @@ fn an_index_may_follow_the_column_that_it_is_of_and_shares_no_name() {
     let other = again.replace("machines_by_owner", "MACHINES");
     let other = other.replace("table = \"machines\"", "table = \"t\"");
     clashes(&other, "14: \"name\" is \"MACHINES\", which \"table\" in line 6");
-    let set = super::or_set::SET.split_once("\n\n").unwrap_or_default().1;
+    let set = crate::migration::tests::or_set::SET.split_once("\n\n").unwrap_or_default().1;
     let of_set = set.replace("project_tag_adds", "machines");
     clashes(&of_set, "17: \"adds\" is \"machines\", which \"table\" in line 6");
 }

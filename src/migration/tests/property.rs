@@ -2,9 +2,9 @@
 
 use proptest::prelude::*;
 
-use super::super::parse_bytes;
 use super::or_set::SET;
 use super::{FULL, parse};
+use crate::migration::parse_bytes;
 
 /// Pieces from which the property test builds files that get past the TOML parser.
 const PIECES: &str = "id = |epoch = |[budget]\n|[[change]]\n|kind = 'column'\n|table = |column = |\

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 
-use super::super::politeness::Company;
 use super::*;
+use crate::throttle::politeness::Company;
 
 const HOLD: Duration = Duration::from_millis(2);
 

@@ -1,0 +1,279 @@
+//! One replica whose proof is made again: what it has run, and each change's rows looked at with
+//! several threads. Needs no lease and writes nothing.
+
+use std::path::{Path, PathBuf};
+
+use parking_lot::RwLock;
+use rusqlite::Connection;
+
+use crate::crdt::reader;
+use crate::db::{DbError, Range, Sql};
+use crate::digest::tree::Tree;
+use crate::epoch::chain::ChainEpoch;
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::kind::index::IndexTarget;
+use crate::kind::resolve::{At, Origin, ResolvedChange};
+use crate::migration::Migration;
+use crate::pipeline::index::{self, IndexProof};
+use crate::pipeline::marks;
+use crate::pipeline::ordered::Cut;
+use crate::pipeline::progress::Watch;
+use crate::pipeline::verifier::{Detail, RangeProof};
+use crate::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
+use crate::state::{ChangeRow, MigrationRow, Phase, is_noted, rows_dirty};
+
+/// A change that the replica has proven once.
+pub(crate) struct Known {
+    change: ChangeRow,
+    /// What is filled or translated.
+    pub subject: Subject,
+    /// Rows of the table when it was proven.
+    pub rows_total: u64,
+    /// True while others' writes are noted.
+    noted: bool,
+}
+
+impl Known {
+    fn new(
+        conn: &Connection,
+        mut subject: Subject,
+        change: &ChangeRow,
+        phase: Phase,
+    ) -> Result<Self> {
+        subject.recorded(change);
+        let noted = subject.verify_in(phase, is_noted(conn, change.n)?);
+        Ok(Self { change: change.clone(), subject, rows_total: change.rows_total, noted })
+    }
+}
+
+/// A replica on which a migration is open or closed.
+pub(crate) struct Replica<'w> {
+    /// The database file.
+    pub db: PathBuf,
+    /// Whether the migration is closed, or was fed by deltas: sources are not followed.
+    pub closed: bool,
+    /// Its row in our tables.
+    pub row: MigrationRow,
+    /// Its changes that have values, in order.
+    pub changes: Vec<Known>,
+    /// Its indexes, in order: each replica has its own.
+    pub indexes: Vec<IndexTarget>,
+    /// Why it cannot derive, where it was fed because it cannot.
+    pub cannot_derive: Option<String>,
+    /// Triggers and side tables of ours that should be there and are not.
+    pub lost: Vec<String>,
+    /// Whether its cells are not held against what its rows derive.
+    values_only: bool,
+    conn: Connection,
+    watch: &'w Watch<'w>,
+}
+
+impl<'w> Replica<'w> {
+    /// Looks at what the database at `db` has run.
+    ///
+    /// # Errors
+    /// [`RunError::Refused`] if the migration is not proven there.
+    pub(crate) fn open(db: &Path, migration: &Migration, watch: &'w Watch<'w>) -> Result<Self> {
+        let mut conn = reader(db)?;
+        let row = check_phase(&conn, db, migration)?;
+        // What was fed by deltas is not followed either.
+        let closed = matches!(row.phase, Phase::Closed | Phase::Applied);
+        let (mut changes, mut indexes, mut cannot_derive) = (Vec::new(), Vec::new(), None);
+        let known = ChangeRow::of(&conn, migration.id.as_str())?;
+        let epoch = if closed { ChainEpoch::of_fed(&row) } else { None };
+        let not_derived = epoch.and_then(ChainEpoch::why_not_derived);
+        let mut lost = Vec::new();
+        for change in &known {
+            let (resolved, unfit) =
+                At(migration, change.position).resolve_any(&mut conn, closed)?;
+            if let Some(RunError::Unfit { problem, .. }) = unfit {
+                cannot_derive.get_or_insert(problem);
+            }
+            match resolved {
+                ResolvedChange::Values(subject) => {
+                    let known = Known::new(&conn, subject, change, row.phase)?;
+                    lost.extend(marks::lost(&conn, migration, change, &known.subject)?);
+                    changes.push(known);
+                }
+                ResolvedChange::Index(resolved) => {
+                    watch.expect(change.rows_total);
+                    indexes.push(resolved.target);
+                }
+                ResolvedChange::Gone => {}
+            }
+        }
+        let cannot_derive = cannot_derive.or(not_derived.map(str::to_owned));
+        watch.guard(&mut conn)?;
+        watch.expect(changes.iter().map(|change| change.rows_total).sum());
+        let (db, values_only) = (db.to_owned(), false);
+        Ok(Self {
+            db,
+            closed,
+            row,
+            changes,
+            indexes,
+            cannot_derive,
+            lost,
+            values_only,
+            conn,
+            watch,
+        })
+    }
+
+    /// The same for a comparison of keys and cells alone.
+    pub(crate) fn by_values(mut self, migration: &Migration) -> Result<Self> {
+        for before in &mut self.changes {
+            let at = At(migration, before.change.position);
+            let mut subject = at.values(&at.resolve(&mut self.conn, Origin::Deltas)?)?;
+            subject.forget_sources();
+            *before = Known::new(&self.conn, subject, &before.change, self.row.phase)?;
+        }
+        Ok(Self { values_only: true, ..self })
+    }
+
+    /// Refuses a replica that cannot derive: nothing here says what its cells should hold.
+    pub(crate) fn must_derive(&self) -> Result<()> {
+        let Some(problem) = &self.cannot_derive else { return Ok(()) };
+        Err(RunError::refused(
+            &self.row.id,
+            format!("{} cannot derive values: {problem}", self.db.display()),
+            "`dotfill apply` of all deltas looks for every value and writes what differs; \
+             `dotfill verify --against` with the database file of a replica that derives compares \
+             the two",
+        ))
+    }
+
+    /// Refuses a replica on which nobody has noted what others wrote.
+    pub(crate) fn must_be_noted(&self) -> Result<()> {
+        marks::must_stand(&self.row.id, &self.lost)
+    }
+
+    /// Refuses a migration of indexes alone: nothing of it can be held against another replica.
+    pub(crate) fn must_have_values(&self) -> Result<()> {
+        if !self.changes.is_empty() {
+            return Ok(());
+        }
+        Err(RunError::refused(
+            &self.row.id,
+            "it has only indexes, which each replica builds for itself: there are no values to \
+             compare",
+            "`dotfill verify MIGRATION --db FILE` on each replica verifies its own",
+        ))
+    }
+
+    /// The proof of one index; `integrity` looks every row up in it.
+    pub(crate) fn prove_index(&self, target: &IndexTarget, integrity: bool) -> Result<IndexProof> {
+        index::prove_on(&self.db, target, integrity, self.watch)
+    }
+
+    /// Keys that wait to be derived again.
+    pub(crate) fn pending(&self) -> Result<u64, DbError> {
+        let noted = self.changes.iter().filter(|change| change.noted);
+        noted.map(|change| rows_dirty(&self.conn, change.subject.n())).sum()
+    }
+
+    /// Old-format writes that wait for a decision.
+    pub(crate) fn undecided(&self) -> Result<u64, DbError> {
+        crate::epoch::undecided(&self.conn, &self.row.id)
+    }
+
+    /// The `SQLite` that evaluated the expressions for the recorded proof.
+    pub(crate) fn verified_sqlite_version(&self) -> Option<String> {
+        let proof: serde_json::Value =
+            serde_json::from_str(self.row.proof.as_ref()?).unwrap_or_default();
+        Some(proof.get("sqlite_version")?.as_str()?.to_owned())
+    }
+
+    /// The local proof of one change.
+    pub(crate) fn prove(&self, index: usize, threads: usize) -> Result<Findings> {
+        self.steadily(index, || self.look(index, threads, None, None, &mut |_| Ok(())))
+    }
+
+    /// The local proof of one change and its digest tree.
+    pub(crate) fn tree(
+        &self,
+        index: usize,
+        threads: usize,
+        leaves: usize,
+    ) -> Result<(Findings, Tree)> {
+        self.steadily(index, || {
+            let (mut tree, detail) = (Tree::new(leaves), Detail { leaves, wanted: None });
+            let findings = self.look(index, threads, None, Some(detail), &mut |rows| {
+                tree.add(rows);
+                Ok(())
+            })?;
+            Ok((findings, tree))
+        })
+    }
+
+    /// The local proof of the ranges that `cut` hands out, or of all.
+    pub(crate) fn look(
+        &self,
+        index: usize,
+        threads: usize,
+        cut: Option<Cut<'_, Range>>,
+        detail: Option<Detail<'_>>,
+        facts: Facts<'_>,
+    ) -> Result<Findings> {
+        let Known { subject, noted, .. } = &self.changes[index];
+        let threads = crate::pipeline::job::readers(&self.db, threads);
+        let (watch, gate) = (Some(self.watch), RwLock::new(()));
+        let look = Look { db: &self.db, subject, gate: &gate, detail, watch };
+        let cut: Cut<'_, Task> = &|to| match cut {
+            Some(cut) => cut(&mut |range| to((range, Expected::Nothing))),
+            None => look.split(None, to),
+        };
+        let found = look.prove(threads, cut, facts);
+        let mut findings = self.watch.unless_cancelled(found)?;
+        let proof = &mut findings.proof;
+        if self.values_only {
+            *proof = RangeProof { digest: proof.digest, ..RangeProof::default() };
+        } else if self.closed && !noted && subject.store().is_none() && !subject.is_replicated() {
+            // Nothing tells any more whose a cell of a plain table is.
+            proof.unproven = proof.differing;
+        }
+        Ok(findings)
+    }
+
+    /// Does `work` again where the table's rows may have been renumbered meanwhile.
+    pub(crate) fn steadily<T>(
+        &self,
+        index: usize,
+        mut work: impl FnMut() -> Result<T>,
+    ) -> Result<T> {
+        let stable = self.changes[index].subject.table().scan.stable;
+        for _ in 0..ROUNDS {
+            let before = self.schema_version()?;
+            let done = work()?;
+            if stable || self.schema_version()? == before {
+                return Ok(done);
+            }
+        }
+        Err(RunError::SchemaChanged)
+    }
+
+    fn schema_version(&self) -> Result<i64, DbError> {
+        self.conn.value("read the schema's version", "PRAGMA schema_version", [])
+    }
+}
+
+/// The migration's row; refuses a migration that has no proof.
+fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
+    let id = migration.id.as_str();
+    let row = MigrationRow::read(conn, id)?;
+    let Some(row) = row else {
+        return Err(RunError::never_run(id, db));
+    };
+    if row.digest != migration.digest {
+        return Err(RunError::refused(
+            id,
+            format!("{} has run another file under that id", db.display()),
+            format!("`dotfill verify {id} --db FILE` verifies the one that was run"),
+        ));
+    }
+    match row.phase {
+        Phase::Following | Phase::Closed | Phase::Applied => Ok(row),
+        phase => Err(RunError::not_verified(id, phase)),
+    }
+}

@@ -1,0 +1,117 @@
+//! Whether what a schema of ours creates stands in the database as it was made, and putting it back.
+//!
+//! An application that changes a table by building a new one takes our triggers with the old one, and
+//! one that renames a table or a column has `SQLite` rewrite them. So each statement is compared with
+//! what the schema holds under its name, word for word.
+
+use rusqlite::Connection;
+
+use super::quote::ident;
+use super::{DbError, Doing, Sql, definition};
+
+/// The statements of `schema` whose object is not there, or is another one, each with its name.
+pub fn lost<'s>(conn: &Connection, schema: &'s str) -> Result<Vec<(&'s str, &'s str)>, DbError> {
+    let mut lost = Vec::new();
+    for statement in statements(schema) {
+        if !statement.stands(conn)? {
+            lost.push((statement.name, statement.sql));
+        }
+    }
+    Ok(lost)
+}
+
+/// Makes what [`lost`] would name, in place of what has its name. The caller holds a write
+/// transaction.
+pub fn put_back(conn: &Connection, schema: &str) -> Result<(), DbError> {
+    for Statement { kind, name, sql } in statements(schema) {
+        // One at a time: a table that is dropped takes its indexes along.
+        if !(Statement { kind, name, sql }).stands(conn)? {
+            let drop = format!("DROP {kind} IF EXISTS {};\n{sql};", ident(name));
+            conn.execute_batch(&drop).doing(format!("make {name} again"))?;
+        }
+    }
+    Ok(())
+}
+
+/// The triggers of changes that name a table of ours that is gone: every write that fires them fails.
+pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
+    let of = |triggers: bool| -> Result<Vec<(String, String)>, DbError> {
+        let sql = "SELECT name, coalesce(sql, '') FROM sqlite_schema \
+                   WHERE name GLOB '_dotfill_*' AND (type = 'trigger') = ?1";
+        conn.all("list dotfill's tables and triggers", sql, [triggers], |row| {
+            Ok((row.get(0)?, row.get(1)?))
+        })
+    };
+    let tables = of(false)?;
+    let is_gone =
+        |word: &str| word.starts_with("_dotfill_") && !tables.iter().any(|(name, _)| name == word);
+    let mut triggers = of(true)?;
+    triggers.retain(|(name, sql)| {
+        let mut words = sql.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+        // Those that stay of a closed epoch are the operator's.
+        name.as_bytes().get(9).is_some_and(u8::is_ascii_digit)
+            && words.any(|word| word != name && is_gone(word))
+    });
+    Ok(triggers.into_iter().map(|(name, _)| name).collect())
+}
+
+/// What creates one object.
+#[derive(Clone, Copy, Debug)]
+struct Statement<'s> {
+    /// `TABLE`, `INDEX` or `TRIGGER`.
+    kind: &'s str,
+    name: &'s str,
+    sql: &'s str,
+}
+
+impl Statement<'_> {
+    fn stands(&self, conn: &Connection) -> Result<bool, DbError> {
+        let found = definition(conn, self.kind, self.name)?;
+        Ok(found.is_some_and(|found| found == self.sql.replacen(IF_ABSENT, "", 1)))
+    }
+}
+
+/// What `SQLite` leaves out of the text that it keeps.
+const IF_ABSENT: &str = "IF NOT EXISTS ";
+
+/// The statements of a schema of ours: each begins a line.
+fn statements(schema: &str) -> impl Iterator<Item = Statement<'_>> {
+    let ends = schema.match_indices(";\nCREATE ").map(|(at, _)| at);
+    let end = schema.trim_end().trim_end_matches(';').len();
+    let mut start = 0;
+    ends.chain(std::iter::once(end)).filter_map(move |end| {
+        let sql = schema.get(start..end)?;
+        start = end + 2;
+        let (kind, rest) = sql.strip_prefix("CREATE ")?.split_once(' ')?;
+        let rest = rest.strip_prefix(IF_ABSENT).unwrap_or(rest);
+        let name = rest.split_whitespace().next()?.trim_matches('"');
+        Some(Statement { kind, name, sql })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SCHEMA: &str = "CREATE TABLE a (x);\nCREATE INDEX b ON a (x);\nCREATE TABLE IF NOT EXISTS \
+        d (y);\nCREATE TRIGGER \"c\" AFTER INSERT ON t BEGIN\n  INSERT INTO a VALUES (1);\nEND;\n";
+
+    fn names(conn: &Connection) -> Vec<&'static str> {
+        lost(conn, SCHEMA).expect("a schema").into_iter().map(|(name, _)| name).collect()
+    }
+
+    #[test]
+    fn what_is_gone_or_was_rewritten_is_lost_until_it_is_put_back() {
+        let conn = Connection::open_in_memory().expect("a database");
+        conn.execute_batch("CREATE TABLE t (k)").expect("a table");
+        assert_eq!(names(&conn), ["a", "b", "d", "c"]);
+        conn.execute_batch(SCHEMA).expect("our schema");
+        assert!(names(&conn).is_empty());
+        conn.execute_batch("ALTER TABLE t RENAME TO u; CREATE TABLE t (k)").expect("a rename");
+        assert_eq!(names(&conn), ["c"]);
+        conn.execute_batch("DROP TABLE a; CREATE TABLE a (x, z)").expect("another table");
+        assert_eq!(names(&conn), ["a", "b", "c"]);
+        put_back(&conn, SCHEMA).expect("what was lost");
+        assert!(names(&conn).is_empty());
+    }
+}

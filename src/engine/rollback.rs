@@ -1,0 +1,125 @@
+//! `rollback`: what dotfill derived is taken back, and its traces with it.
+
+use std::path::Path;
+
+use serde::Serialize;
+
+use crate::epoch;
+use crate::error::{Result, RunError, Stop, apart};
+use crate::kind::resolve::ResolvedChange;
+use crate::migration::Migration;
+use crate::monitor::Monitor;
+use crate::pipeline::check::Purpose;
+use crate::pipeline::clear::{Cleared, take_back};
+use crate::pipeline::gone;
+use crate::pipeline::job::{Job, Planned};
+use crate::pipeline::options::RunOptions;
+use crate::pipeline::report::Outcome;
+use crate::state::{self, AppliedRow, ChangeRow, MigrationRow, Phase, ShippedRow};
+
+/// What rolling back did.
+#[derive(Clone, Debug, Serialize)]
+pub struct RollbackReport {
+    /// The migration.
+    #[serde(skip)]
+    pub migration: String,
+    /// How it ended.
+    #[serde(skip)]
+    pub outcome: Outcome,
+    /// Why it ended early, if it did.
+    #[serde(skip)]
+    pub reason: Option<String>,
+    /// Cells that are empty again (NULL, or the default), and adds of ours that were deleted.
+    pub rows_cleared: u64,
+    /// Tables of ours that were kept, and why; and what became of indexes.
+    pub kept: Vec<String>,
+    /// Seconds in all.
+    pub seconds: f64,
+}
+
+/// Rolls a migration back that is not closed yet: our cells emptied, users' cells kept, the
+/// columns kept, our triggers dropped.
+///
+/// # Errors
+/// [`RunError`]; the same call continues.
+pub fn rollback(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<RollbackReport> {
+    let mut job = Planned::new(Purpose::TakeBack, db, migration, options)?.begin(monitor)?;
+    let mut cleared = Cleared::default();
+    let result = apart(roll_back(&mut job, &mut cleared));
+    let stop = job.end(result)?.err();
+    Ok(RollbackReport {
+        migration: migration.id.to_string(),
+        outcome: if stop.is_some() { Outcome::Interrupted } else { Outcome::Complete },
+        reason: stop.as_ref().map(Stop::reason),
+        rows_cleared: cleared.removed,
+        kept: cleared.kept,
+        seconds: job.started.elapsed().as_secs_f64(),
+    })
+}
+
+fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let id = job.id();
+    match job.phase()? {
+        Some(Phase::RolledBack) => return Ok(()),
+        Some(Phase::Closed)
+            if job.resolved.iter().all(|change| matches!(change, ResolvedChange::Index(_))) =>
+        {
+            return Err(RunError::refused(
+                id,
+                "it is closed, and its indexes stay",
+                "`DROP INDEX` those that nobody needs",
+            ));
+        }
+        Some(Phase::Closed) => {
+            return Err(RunError::refused(
+                id,
+                "it is closed, and dotfill no longer knows which cells it may write",
+                "write the old values as a user, or restore a backup",
+            ));
+        }
+        _ => {}
+    }
+    epoch::check_may_end(job, epoch::Ending::RollBack)?;
+    let known = ChangeRow::of(job.conn(), id)?;
+    if let Some(change) = known.iter().find(|c| c.counters.change_records_written > 0) {
+        return Err(RunError::refused(
+            id,
+            format!(
+                "{} change records were published, and the replicas that have merged them keep \
+                 them",
+                change.counters.change_records_written
+            ),
+            "write the old values as a user",
+        ));
+    }
+    job.session
+        .transact_again(|conn| Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?))?;
+    for change in known.iter().rev().filter(|change| change.phase != Phase::RolledBack) {
+        match job.resolved[change.position] {
+            ResolvedChange::Gone => cleared.kept.push(gone::give_up(job, change)?),
+            _ => take_back(job, change.position, cleared)?,
+        }
+    }
+    finish_rollback(job, cleared)
+}
+
+/// Records that a migration was rolled back, and what became of it.
+fn finish_rollback(job: &mut Job<'_>, cleared: &Cleared) -> Result<()> {
+    let id = job.id();
+    let sets = job.migration.has_sets();
+    let what = if sets { "cells emptied, or adds deleted" } else { "cells emptied" };
+    let what = [format!("{} {what}", cleared.removed)].into_iter().chain(cleared.kept.clone());
+    let what = what.collect::<Vec<_>>().join("; ");
+    job.session.transact_again(|conn| {
+        MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
+        AppliedRow::remove(conn, id)?;
+        ShippedRow::remove(conn, id)?;
+        Ok(state::event(conn, id, "rolled-back", &what)?)
+    })?;
+    Ok(())
+}

@@ -1,0 +1,153 @@
+//! The cells of a column as deltas. A replica that derives never has a cell overwritten: one that holds
+//! another value is noted, and derived again.
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Statement, params_from_iter};
+
+use super::Target;
+use super::apply::ApplySql;
+use super::clock::ClockSql;
+use super::export::ExportSql;
+use super::notes::{add_key, note_indexes, note_schema, source_trigger};
+use super::owner::Filter;
+use crate::crdt::Layout;
+use crate::crdt::crsqlite::CrTable;
+use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
+use crate::error::Result;
+use crate::kind::Ship;
+use crate::kind::deltas::{
+    Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
+    refused_value, size,
+};
+use crate::segment::{CELL_BYTES, Rows};
+use crate::state::{ChangeRow, Phase, is_noted};
+
+impl Ship for Target {
+    fn export_in(&mut self, phase: Phase, is_noted: bool, derives: bool) -> Ownership {
+        self.table.walk_by_key();
+        match (&self.layout, is_noted) {
+            (_, true) => Ownership::Marks { nulls: phase == Phase::Following },
+            (Layout::CrSqlite(_), false) => {
+                Ownership::Clock { derived: derives && phase == Phase::Closed }
+            }
+            (Layout::Plain, false) => Ownership::Value,
+        }
+    }
+
+    fn export_sql(
+        &self,
+        conn: &Connection,
+        ownership: Ownership,
+        pick: Pick<'_>,
+    ) -> Result<String, DbError> {
+        let filter = match ownership {
+            Ownership::Marks { .. } => Filter::now(conn, self)?,
+            Ownership::Clock { .. } | Ownership::Value => Filter::default(),
+        };
+        let sql = ExportSql::new(self, ownership, filter);
+        Ok(match pick {
+            Pick::Range(range) => sql.range(range.bounded()).to_owned(),
+            Pick::One(_) => sql.one,
+        })
+    }
+
+    fn export(
+        &self,
+        mut rows: rusqlite::Rows<'_>,
+        found: &mut Exported,
+    ) -> rusqlite::Result<Option<Position>> {
+        let keys = self.table.key.len();
+        while let Some(row) = rows.next()? {
+            let verdict = Verdict::from_code(row.get(keys)?);
+            let value = row.get_ref(keys + 1)?;
+            // Columns before one that there is.
+            let key = (0..keys).map(|i| row.get_ref(i).unwrap_or(ValueRef::Null));
+            let bytes = CELL_BYTES + size(value);
+            found.add(key, verdict.unwrap_or(Verdict::Nothing), value, bytes);
+            if found.is_full() {
+                return Position::from_row(row, keys).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn applier<'c>(
+        &'c self,
+        to: Receiving<'c>,
+        change: &ChangeRow,
+    ) -> Result<ForRow<'c, Option<AppliedCount>>> {
+        let Receiving { conn, overwrite, .. } = to;
+        let what = "write a shipped value";
+        let sql = ApplySql::new(self, overwrite);
+        let mut update = conn.prepare_cached(&sql.update(Filter::now(conn, self)?)).doing(what)?;
+        let note = (overwrite == Overwrite::Missing).then(|| sql.note_differing());
+        // A row without a value stays known as refused if it was derived.
+        let refuse = self.skip_errors.then(|| add_key(self, &self.refused_table()));
+        // Others' clock rows make the cell theirs, unless ours is kept.
+        let keeps = |cr: &&CrTable| cr.alter_stamps || change.null_clocks;
+        let clock = self.layout.crsqlite().filter(keeps).map(|cr| ClockSql::new(cr, self));
+        Ok(Box::new(move |rows, i| {
+            bind(&mut update, rows, i)?;
+            let written = match update.raw_execute() {
+                Err(error) if is_row_error(&error) => {
+                    return Err(refused_value(&self.table, rows, i, expr::plain(&error)));
+                }
+                other => other.doing(what)? as u64,
+            };
+            let mut count = AppliedCount { written, values: written, ..AppliedCount::default() };
+            if written == 0 {
+                if !to.has_row(&key(rows, i))? {
+                    return Ok(None);
+                }
+                if let Some(note) = &note {
+                    let row = key(rows, i).into_iter().chain([rows.value(i).into()]);
+                    let what = "note a row that is to be derived again";
+                    count.noted = conn.run(what, note, params_from_iter(row))?;
+                }
+            } else if let Some(clock) = &clock {
+                clock.keep_managed(conn, &key(rows, i))?;
+            }
+            if let Some(refuse) = &refuse
+                && self.is_empty_value(&rows.value(i).into())
+            {
+                let what = "remember a row that was skipped";
+                conn.run(what, refuse, params_from_iter(key(rows, i)))?;
+            }
+            Ok(Some(count))
+        }))
+    }
+
+    fn finder<'c>(&'c self, to: Receiving<'c>) -> Result<ForRow<'c, Applied>> {
+        let Receiving { conn, overwrite, .. } = to;
+
+        let what = "look for shipped rows";
+        let sql = ApplySql::new(self, overwrite).look();
+        let mut look = conn.prepare_cached(&sql).doing(what)?;
+        Ok(Box::new(move |rows, i| {
+            bind(&mut look, rows, i)?;
+            let mut found = look.raw_query();
+            let Some(row) = found.next().doing(what)? else { return Ok(Applied::Absent) };
+            Ok([Applied::Right, Applied::Wrong, Applied::User]
+                [row.get::<_, usize>(0).doing(what)?])
+        }))
+    }
+
+    fn start_deriving(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
+        let schema = if is_noted(conn, self.n)? {
+            source_trigger(self).unwrap_or_default()
+        } else {
+            change.seeded = false;
+            note_schema(self) + &note_indexes(self)
+        };
+        Ok(conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?)
+    }
+}
+
+/// Binds the key of a row, then its value.
+fn bind(statement: &mut Statement<'_>, rows: &Rows, i: usize) -> Result<(), DbError> {
+    for (at, value) in rows.key(i).chain([rows.value(i)]).enumerate() {
+        let bound = statement.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(value));
+        bound.doing("write a shipped value")?;
+    }
+    Ok(())
+}

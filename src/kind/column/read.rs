@@ -1,0 +1,220 @@
+//! Reading the rows of a column: what they derive, what that costs, and what they hold.
+
+use std::time::{Duration, Instant};
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, params_from_iter};
+
+use super::Target;
+use super::sql::FillSql;
+use crate::crdt::Layout;
+use crate::db::absent::has_compared;
+use crate::db::keys::RangeSql;
+use crate::db::quote::{ident, list};
+use crate::db::{Datum, DbError, Doing, Position, Range, Sql, encode, has_table, is_row_error};
+use crate::digest::tree::shape;
+use crate::error::Result;
+use crate::kind::contents::{Held, contents};
+use crate::kind::rows::{Derived, DerivedRow, Evaluate, Holds, See, Seen, SetFound};
+use crate::kind::{Kind, Read};
+use crate::state::{Phase, Strategy};
+
+/// At most this many rows are evaluated.
+const ROWS_MAX: u32 = 4_000;
+
+/// Each of the three passes ends at the first row after this long.
+const PASS: Duration = Duration::from_millis(12);
+
+/// The time per row of selecting `columns`.
+fn pass(conn: &Connection, target: &Target, columns: &str) -> Result<Duration, DbError> {
+    let what = format!("time the expression on rows of {}", target.table.sql());
+    let range = RangeSql::new(&target.table.scan);
+    let sql = format!(
+        "SELECT {columns} FROM {} ORDER BY {} LIMIT {ROWS_MAX}",
+        target.table.sql(),
+        range.order
+    );
+    let mut statement = conn.prepare_cached(&sql).doing(&what)?;
+
+    let mut rows = statement.query([]).doing(&what)?;
+    let began = Instant::now();
+    let mut seen = 0_u32;
+    loop {
+        match rows.next().doing(&what) {
+            Ok(Some(_)) => seen += 1,
+            Ok(None) => break,
+            // The run will meet that row and say so; here it is a row that costs nothing.
+            Err(error) if error.is_row_error() || has_compared() => break,
+            Err(error) => return Err(error),
+        }
+        if (seen < 16 || seen.is_multiple_of(16)) && began.elapsed() > PASS {
+            break;
+        }
+    }
+    Ok(began.elapsed().checked_div(seen).unwrap_or_default())
+}
+
+impl Read for Target {
+    /// A pass that evaluates the expression, less one that only loads the columns which it reads.
+    fn cost(&self, conn: &Connection) -> Result<Option<Duration>, DbError> {
+        let sources = if self.sources.is_empty() {
+            "0".to_owned()
+        } else {
+            list(self.sources.iter().map(|name| ident(name)))
+        };
+        // The first pass brings the rows into the cache.
+        pass(conn, self, &sources)?;
+        let loading = pass(conn, self, &sources)?;
+        let evaluating = pass(conn, self, &format!("{sources}, {}", self.derived()))?;
+        Ok(Some(evaluating.saturating_sub(loading)))
+    }
+
+    fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
+        let mut derived = Derived::default();
+        let what = format!("read rows up to {}", range.through);
+        let sql = FillSql::new(self);
+        let (terms, sources) = (sql.range.terms.len(), self.sources.len());
+        let mut statement =
+            conn.prepare_cached(&sql.select_derived(range.bounded())).doing(&what)?;
+        let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
+        loop {
+            let row = match rows.next() {
+                Ok(Some(row)) => row,
+                Ok(None) => return Ok(Some(derived)),
+                Err(error) if is_row_error(&error) || has_compared() => return Ok(None),
+                Err(source) => return Err(DbError::Sql { doing: what, source }.into()),
+            };
+            let value = row.get_ref(terms + sources).doing(&what)?;
+            let checked = derived.check.row();
+            for i in terms..terms + sources {
+                encode(row.get_ref(i).doing(&what)?, checked);
+            }
+            encode(value, checked);
+            if let ValueRef::Text(value) | ValueRef::Blob(value) = value {
+                derived.bytes += value.len() as u64;
+                if derived.bytes > bytes_max {
+                    return Ok(None);
+                }
+            }
+            if self.overwrite || value != ValueRef::Null {
+                let key = Position::from_row(row, terms).doing(&what)?;
+                derived.rows.push(DerivedRow { key, value: value.into(), writes: 1 });
+            }
+        }
+    }
+
+    fn see(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        (evaluate, with_sources): (Evaluate, bool),
+        see: &mut See<'_>,
+    ) -> Result<SetFound, DbError> {
+        const HELD: [Holds; 4] = [Holds::Right, Holds::Wrong, Holds::Claimed, Holds::Refused];
+        let what = format!("verify rows up to {}", range.through);
+        let refused = self.skip_errors
+            && evaluate != Evaluate::Nothing
+            && has_table(conn, &self.refused_table())?;
+        let sql =
+            FillSql::new(self).select_proof(range.bounded(), evaluate, (with_sources, refused));
+        let keys = self.table.key.len();
+        let cell_at = keys + if with_sources { self.sources.len() } else { 0 };
+        let default = self.default.as_ref().map(Datum::as_ref);
+        let mut statement = conn.prepare_cached(&sql).doing(&what)?;
+        let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
+        let (mut cell, mut sources) = (Vec::new(), Vec::new());
+        while let Some(row) = rows.next().doing(&what)? {
+            cell.clear();
+            sources.clear();
+            for i in 0..keys {
+                encode(row.get_ref(i).doing(&what)?, &mut cell);
+            }
+            for i in keys..cell_at {
+                encode(row.get_ref(i).doing(&what)?, &mut sources);
+            }
+            let (key, value) = (cell.len(), row.get_ref(cell_at).doing(&what)?);
+            encode(value, &mut cell);
+            let held: usize = row.get(cell_at + 1).doing(&what)?;
+            let (cells, held) = (value != ValueRef::Null && Some(value) != default, HELD[held]);
+            see(&Seen { cell: &cell, key, sources: &sources, cells: u64::from(cells), held });
+        }
+        Ok(SetFound::default())
+    }
+
+    fn count_sql(&self, range: &Range) -> String {
+        FillSql::new(self).count(range.bounded())
+    }
+
+    fn contents(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Held>, DbError> {
+        contents(conn, &self.table, (&self.sources, Some(&self.column)), key)
+    }
+
+    fn shape(&self) -> String {
+        shape(&self.table, &self.column, &self.type_name, Some(&self.sources))
+    }
+
+    fn verify_in(&mut self, phase: Phase, is_noted: bool) -> bool {
+        // A plain table that was fed goes on noting what others write.
+        let is_noted = phase != Phase::Closed && (is_noted || phase != Phase::Applied);
+        if !is_noted && self.strategy.writes_cells() {
+            // The notes are gone: the clock rows tell whose a cell is, if there are any.
+            if let Layout::CrSqlite(cr) = &mut self.layout {
+                cr.published = self.strategy == Strategy::Replicate;
+            }
+            self.strategy = Strategy::Default;
+        }
+        self.strategy.writes_cells()
+    }
+
+    fn user_owned(&self, conn: &Connection, differing: u64) -> Result<(u64, u64), DbError> {
+        // If nothing is noted, what differs is what others wrote.
+        let count = format!("SELECT count(*) FROM {}", self.user_table());
+        let users = if self.is_followed() {
+            conn.value("count user-owned cells", &count, [])?
+        } else {
+            differing
+        };
+        Ok((users, if self.layout.is_plain() && !self.overwrite { users } else { 0 }))
+    }
+
+    fn empty_words(&self) -> Option<String> {
+        let default =
+            self.default.as_ref().filter(|_| self.fill_default && !self.recomputes_all())?;
+        let column = self.table.column(&self.column)?;
+        let null = if self.fill_null && !column.not_null { "NULL or " } else { "" };
+        Some(format!("{null}the default {default}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use std::path::Path;
+
+    use super::*;
+    use crate::kind::resolve::{At, Origin};
+    use crate::migration::Migration;
+
+    fn cost(value: &str) -> Duration {
+        let mut conn = Connection::open_in_memory().expect("memory");
+        conn.execute_batch(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT); \
+             WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000) \
+             INSERT INTO t SELECT i, 'app-' || i FROM n;",
+        )
+        .expect("rows");
+        let text = format!(
+            "id = \"m\"\n[[change]]\nkind = \"column\"\ntable = \"t\"\ncolumn = \"o\"\n\
+             type = \"TEXT\"\nvalue = \"{value}\"\n"
+        );
+        let migration = Migration::parse(&text, Path::new("m.toml")).expect("a migration");
+        let resolved = At(&migration, 0).resolve(&mut conn, Origin::Rows).expect("resolved");
+        resolved.values().expect("a column").cost(&conn).expect("rows").expect("a cost")
+    }
+
+    #[test]
+    fn an_expression_that_does_much_costs_more() {
+        let much = "length(hex(zeroblob(20000)) || a) || hex(replace(hex(zeroblob(3000)), '0', a))";
+        assert!(cost(much) > cost("'o-' || a"));
+    }
+}

@@ -1,0 +1,230 @@
+//! The SQL over ranges of rows of a column: filled, read back, noted and emptied. Pure text; the query plan of each is
+//! tested: none scans.
+
+use super::Target;
+use super::owner::Filter;
+use crate::crdt::crsqlite::CrTable;
+use crate::db::keys::{RangeSql, given, has_row_key, row_keys, side_keys};
+use crate::db::quote::{ident, list, text};
+use crate::kind::rows::Evaluate;
+use crate::state::Strategy;
+
+/// Builds the statements of one target.
+#[derive(Clone, Debug)]
+pub struct FillSql<'a> {
+    target: &'a Target,
+    /// The conditions over ranges of its table.
+    pub range: RangeSql,
+}
+
+impl<'a> FillSql<'a> {
+    /// The statements for `target`.
+    pub fn new(target: &'a Target) -> Self {
+        Self { target, range: RangeSql::new(&target.table.scan) }
+    }
+
+    /// Rows of the range whose cell is ours and still to be filled.
+    fn to_fill(&self, bounded: bool, filter: Filter) -> String {
+        let target = self.target;
+        let empty = target.is_empty(&target.column_sql());
+        let open = match &target.filter {
+            _ if target.overwrite => target.differs_from(&target.derived()),
+            Some(condition) => format!("{empty} AND (\n{condition}\n)"),
+            None => empty,
+        };
+        format!("{} AND {open}{}", self.range.within(bounded), target.unclaimed(filter))
+    }
+
+    /// Fills a range: parameters are its bounds.
+    pub fn update(&self, bounded: bool, filter: Filter) -> String {
+        let target = self.target;
+        let value =
+            if target.overwrite { target.derived() } else { format!("(\n{}\n)", target.value) };
+        target.set(&value, &self.to_fill(bounded, filter))
+    }
+
+    /// Writes one derived value: parameters are the scan key, then the value.
+    pub fn update_one(&self, filter: Filter) -> String {
+        let (target, terms) = (self.target, &self.range.terms);
+        let value = format!("?{}", terms.len() + 1);
+        let (empty, differs) = (target.is_empty(&target.column_sql()), target.differs_from(&value));
+        let open = match &target.default {
+            _ if target.overwrite => differs,
+            Some(_) => format!("{empty} AND {differs}"),
+            None => empty,
+        };
+        target.set(
+            &value,
+            &format!("{} AND {open}{}", given(terms.iter().cloned()), target.unclaimed(filter)),
+        )
+    }
+
+    /// Scan keys, sources and derived values of the rows of a range, in order: of those that are empty, unless others
+    /// may be overwritten.
+    pub fn select_derived(&self, bounded: bool) -> String {
+        let target = self.target;
+        let empty = if target.overwrite {
+            String::new()
+        } else {
+            format!(" AND {}", target.is_empty(&target.column_sql()))
+        };
+        let columns = self.range.terms.iter().cloned().chain(self.sources());
+        format!(
+            "SELECT {} FROM {} WHERE {}{empty} ORDER BY {}",
+            list(columns.chain([target.derived()])),
+            target.table.sql(),
+            self.range.within(bounded),
+            self.range.order
+        )
+    }
+
+    /// For each row of a range, in order: key columns, source columns if they are asked for, cell, and what it holds: 0 if
+    /// that is the derived value; else 1 if the cell is managed and nobody has noted it, 2 if it is a user's or noted, 3
+    /// if the table has refused the value, which is asked only if such values are known (`refused`).
+    pub fn select_proof(
+        &self,
+        bounded: bool,
+        evaluate: Evaluate,
+        (sources, refused): (bool, bool),
+    ) -> String {
+        let target = self.target;
+        let sources = self.sources().filter(|_| sources);
+        let cell = [target.column_sql(), self.held(evaluate, refused)];
+        let columns = list(row_keys(&target.table).chain(sources).chain(cell));
+        self.range.select(&columns, &target.table, bounded)
+    }
+
+    fn held(&self, evaluate: Evaluate, refused: bool) -> String {
+        let target = self.target;
+        let differs = target.differs_from(&target.derived());
+        let empty = target.is_empty(&target.column_sql());
+        let holds = match evaluate {
+            Evaluate::Nothing => return "0".to_owned(),
+            Evaluate::Failing => "0".to_owned(),
+            Evaluate::All => format!("NOT ({differs})"),
+            Evaluate::Empty => format!("CASE WHEN {empty} THEN NOT ({differs}) ELSE 1 END"),
+        };
+        let refused =
+            if refused { format!(" WHEN {} THEN 3", self.is_refused()) } else { String::new() };
+        let noted = target.strategy.writes_cells();
+        let unclaimed = target.unclaimed(Filter { dirty: noted, user: noted });
+        // A published cell is final: its source may have changed since.
+        let open = if target.strategy == Strategy::Replicate { &empty } else { "1" };
+        format!("CASE WHEN {holds} THEN 0{refused} WHEN {open}{unclaimed} THEN 1 ELSE 2 END")
+    }
+
+    /// The source columns in the order of their names.
+    fn sources(&self) -> impl Iterator<Item = String> {
+        let mut names: Vec<&String> = self.target.sources.iter().collect();
+        names.sort_unstable();
+        names.into_iter().map(|name| ident(name))
+    }
+
+    /// How many rows a range holds, and how many cells that are not empty.
+    pub fn count(&self, bounded: bool) -> String {
+        let column = self.target.column_sql();
+        let value = match &self.target.default {
+            Some(_) => format!("CASE WHEN {} THEN NULL ELSE 1 END", self.target.is_empty(&column)),
+            None => column,
+        };
+        format!(
+            "SELECT count(*), count({value}) FROM {} WHERE {}",
+            self.target.table.sql(),
+            self.range.within(bounded)
+        )
+    }
+
+    /// The condition that the value of a row was refused by the table.
+    fn is_refused(&self) -> String {
+        let refused = self.target.refused_table();
+        let is_row = has_row_key(&refused, &self.target.table);
+        format!("EXISTS (SELECT 1 FROM {refused} WHERE {is_row})")
+    }
+
+    /// Remembers that the table has refused the value of a row, whose scan key is the parameters.
+    pub fn refuse(&self) -> String {
+        let which = format!("{} AND NOT {}", given(self.range.terms.clone()), self.is_refused());
+        self.insert_keys("", &self.target.refused_table(), "", &which)
+    }
+
+    /// Notes the unproven rows of a range, so that the drain derives them.
+    pub fn note_unproven(&self, bounded: bool) -> String {
+        let differs = self.target.differs_from(&self.target.derived());
+        format!("{} AND {differs}", self.note_unclaimed(bounded))
+    }
+
+    /// Notes the rows of a range that are neither users' nor noted; evaluates nothing.
+    pub fn note_unclaimed(&self, bounded: bool) -> String {
+        let target = self.target;
+        let which = self.range.within(bounded) + &target.unclaimed(Filter::ALL);
+        self.insert_keys("kind, ", &target.dirty_table(), "0, ", &which)
+    }
+
+    fn insert_keys(&self, column: &str, side: &str, value: &str, which: &str) -> String {
+        let table = &self.target.table;
+        let (sides, keys) = (list(side_keys(table)), list(row_keys(table)));
+        let rows = table.sql();
+        format!(
+            "INSERT INTO {side} ({column}{sides}) SELECT {value}{keys} FROM {rows} WHERE {which}"
+        )
+    }
+
+    /// Empties our cells of a range.
+    pub fn clear(&self, bounded: bool) -> String {
+        let target = self.target;
+        let column = target.column_sql();
+        let which = format!(
+            "{} AND NOT ({}){}",
+            self.range.within(bounded),
+            target.is_empty(&column),
+            target.unclaimed(Filter::ALL)
+        );
+        target.set(&target.emptied().unwrap_or(column), &which)
+    }
+
+    /// Has the cells of a range that were filled stay managed. One that looks unwritten does anyhow.
+    pub fn keep_managed(&self, cr: &CrTable, bounded: bool, filter: Filter) -> String {
+        let held = format!(" AND NOT ({})", self.target.is_unwritten(&self.target.column_sql()));
+        let rows = self.managed_rows(bounded, filter, &held);
+        cr.keep_managed(&self.target.column, &cr.key_of_row(&self.target.table), &rows)
+    }
+
+    /// Gives the clock rows of a range's managed cells back, which are empty again.
+    pub fn give_back(&self, cr: &CrTable, bounded: bool) -> [String; 2] {
+        let rows = self.managed_rows(bounded, Filter::ALL, "");
+        cr.give_back(&self.target.column, &cr.key_of_row(&self.target.table), &rows)
+    }
+
+    fn managed_rows(&self, bounded: bool, filter: Filter, condition: &str) -> String {
+        format!(
+            "{} WHERE {}{condition}{}",
+            self.target.table.sql(),
+            self.range.within(bounded),
+            self.target.unclaimed(filter)
+        )
+    }
+
+    /// Publishes the cells of a range that the fill is about to write. The parameters after the bounds are the
+    /// `db_version` and the publisher's ordinal. `dotfill_seq` counts the records of a version
+    /// ([`crate::crdt::crsqlite::register`]); a window function costs twice as much.
+    pub fn publish(&self, cr: &CrTable, bounded: bool, filter: Filter) -> String {
+        let next = self.range.next_parameter(bounded);
+        format!(
+            "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq, ts) \
+             SELECT {}, {}, 0, ?{next}, ?{}, dotfill_seq(?{next}), '0' FROM {} \
+             WHERE {} AND {} IS NOT NULL \
+             ON CONFLICT (key, col_name) DO UPDATE SET db_version = excluded.db_version, \
+             site_id = excluded.site_id, seq = excluded.seq, ts = excluded.ts",
+            cr.clock,
+            cr.key_of_row(&self.target.table),
+            text(&self.target.column),
+            next + 1,
+            self.target.table.sql(),
+            self.to_fill(bounded, filter),
+            self.target.derived()
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,260 @@
+//! Storing the cells of a column: ranges by the writer's own statement, or what readers have derived.
+
+use rusqlite::types::ToSql;
+use rusqlite::{Connection, params_from_iter};
+
+use super::Target;
+use super::drain::Cells;
+use super::owner::Filter;
+use super::seed::Seeder;
+use super::sql::FillSql;
+use crate::crdt::crsqlite::{CrTable, Publisher};
+use crate::db::keys::side_keys;
+use crate::db::quote::list;
+use crate::db::{DbError, Doing, Position, Range, Sql, expr, is_row_error};
+use crate::error::{Result, RunError};
+use crate::kind::rows::{ChangeBatch, DrainedKeys, Input, Then, is_drained};
+use crate::kind::{Drain, Kind, Skipping, Write};
+use crate::state::{ChangeRow, Counters, Strategy};
+
+impl Write for Target {
+    fn seeder(&self, change: &ChangeRow) -> Option<Seeder<'_>> {
+        Some(Seeder::new(self, change))
+    }
+
+    fn fill(
+        &self,
+        conn: &Connection,
+        change: &ChangeRow,
+        input: &Input,
+        drained: &DrainedKeys,
+    ) -> Result<Counters> {
+        let batch = Batch { conn, target: self, sql: &FillSql::new(self), change };
+        match input {
+            Input::Derived(rows) if self.strategy != Strategy::Replicate => {
+                batch.apply(rows, drained)
+            }
+            // Change records are written by range: the values are derived again.
+            Input::Range(_) | Input::Derived(_) => batch.update(input.range()),
+        }
+    }
+
+    fn drainer(&self, migration: &str, then: Then) -> Option<Box<dyn Drain + '_>> {
+        self.is_followed().then(|| Box::new(Cells::new(self, migration, then)) as _)
+    }
+
+    fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
+        let (what, sql) = ("note rows that verification found missing", FillSql::new(self));
+        match range.run(conn, what, &sql.note_unproven(range.bounded())) {
+            // Some row's expression fails: the drain tells which.
+            Err(error) if error.is_row_error() => {
+                range.run(conn, what, &sql.note_unclaimed(range.bounded()))
+            }
+            noted => noted,
+        }
+    }
+
+    fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
+        let (what, sql) = ("empty the cells that dotfill filled", FillSql::new(self));
+        let cells = range.run(conn, what, &sql.clear(range.bounded()))?;
+        if let Some(cr) = self.layout.crsqlite().filter(|_| self.strategy == Strategy::Derive) {
+            for statement in sql.give_back(cr, range.bounded()) {
+                range.run(conn, what, &statement)?;
+            }
+        }
+        Ok(cells)
+    }
+
+    fn keeps_values(&self) -> Option<String> {
+        let column = format!("column {} of table {}", self.column, self.table.name);
+        let why = format!("{column} keeps its values: what it held before is not known");
+        self.emptied().is_none().then_some(why)
+    }
+
+    fn value_bytes(&self) -> u64 {
+        // The whole record is rewritten.
+        64 + 16 * self.table.columns.len() as u64
+    }
+
+    fn fires_triggers(&self) -> bool {
+        !self.triggers.is_empty()
+    }
+
+    fn skipping(&self) -> Option<Skipping> {
+        let keys = list(side_keys(&self.table));
+        let (dirty, refused) = (self.dirty_table(), self.refused_table());
+        let note = format!("INSERT INTO {dirty} (kind, {keys}) SELECT 0, {keys} FROM {refused}");
+        let retry = format!("{note}; DELETE FROM {refused};");
+        self.skip_errors.then(|| Skipping { remember: FillSql::new(self).refuse(), retry })
+    }
+}
+
+/// The table has refused a value: the proof must not take the row for one that was forgotten.
+fn refuse(conn: &Connection, sql: &FillSql<'_>, at: &Position) -> Result<(), DbError> {
+    conn.run("remember a refused value", &sql.refuse(), params_from_iter(&at.0)).map(drop)
+}
+
+/// One batch of a column inside its transaction.
+pub(crate) struct Batch<'a> {
+    pub conn: &'a Connection,
+    pub target: &'a Target,
+    pub sql: &'a FillSql<'a>,
+    pub change: &'a ChangeRow,
+}
+
+impl Batch<'_> {
+    pub(crate) fn update(&self, range: &Range) -> Result<Counters> {
+        let filter = Filter::now(self.conn, self.target)?;
+        match self.statements(range, filter) {
+            Err(error) if error.is_row_error() && !self.is_over() => self.row_by_row(range, filter),
+            other => Ok(other?),
+        }
+    }
+
+    /// Whether a statement has ended the transaction: what is written then stays, whatever
+    /// becomes of the batch.
+    fn is_over(&self) -> bool {
+        self.conn.is_autocommit()
+    }
+
+    /// Executes a statement over a range.
+    fn run(&self, range: &Range, sql: &str, extra: &[&dyn ToSql]) -> Result<u64, DbError> {
+        let values = params_from_iter(range.parameters().chain(extra.iter().copied()));
+        self.conn.run(&format!("fill rows up to {}", range.through), sql, values)
+    }
+
+    /// Executes a statement that writes clock rows. A row that cr-sqlite has never seen has no key
+    /// number yet, and gets one.
+    fn write_clocks(
+        &self,
+        cr: &CrTable,
+        range: &Range,
+        sql: &str,
+        extra: &[&dyn ToSql],
+    ) -> Result<u64, DbError> {
+        // Has the records of this statement counted from 0.
+        let start = || {
+            self.conn.value::<i64>("count change records", "SELECT dotfill_seq(-1)", []).map(drop)
+        };
+        start()?;
+        match self.run(range, sql, extra) {
+            Err(error) if error.is_row_error() => {
+                let within = self.sql.range.within(range.bounded());
+                self.run(range, &cr.create_keys(&self.target.table, &within), &[])?;
+                start()?;
+                self.run(range, sql, extra)
+            }
+            other => other,
+        }
+    }
+
+    /// Has what was filled stay managed, if clock rows tell of it.
+    fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
+        let keeps = |cr: &&CrTable| cr.alter_stamps || self.change.null_clocks;
+        let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
+        let sql = self.sql.keep_managed(cr, range.bounded(), filter);
+        self.write_clocks(cr, range, &sql, &[]).map(drop)
+    }
+
+    /// The statements of a batch. One that fails has changed nothing; those before it are undone
+    /// by the savepoint.
+    fn statements(&self, range: &Range, filter: Filter) -> Result<Counters, DbError> {
+        let bounded = range.bounded();
+        let update = self.sql.update(bounded, filter);
+        let replicates = self.target.strategy == Strategy::Replicate;
+        let Some(cr) = self.target.layout.crsqlite().filter(|_| replicates) else {
+            let rows_written = self.run(range, &update, &[])?;
+            self.keep_managed(range, filter)?;
+            return Ok(Counters { rows_written, ..Counters::default() });
+        };
+        self.conn.execute_batch("SAVEPOINT batch").doing("begin a batch")?;
+        let all = || {
+            let publisher = Publisher::advance(self.conn, &self.change.migration)?;
+            let version: [&dyn ToSql; 2] = [&publisher.db_version, &publisher.ordinal];
+            let sql = self.sql.publish(cr, bounded, filter);
+            let change_records_written = self.write_clocks(cr, range, &sql, &version)?;
+            if change_records_written == 0 {
+                let what = "take an unused version back";
+                self.conn.execute_batch("ROLLBACK TO batch").doing(what)?;
+            }
+            let rows_written = self.run(range, &update, &[])?;
+            Ok(Counters { rows_written, change_records_written, ..Counters::default() })
+        };
+        let result = all();
+        if self.is_over() {
+            return result;
+        }
+        let end = if result.is_ok() { "RELEASE batch" } else { "ROLLBACK TO batch; RELEASE batch" };
+        self.conn.execute_batch(end).doing("end a batch")?;
+        result
+    }
+
+    /// Finds the rows whose expression fails: each row of the range is a range of its own.
+    fn row_by_row(&self, range: &Range, filter: Filter) -> Result<Counters> {
+        let mut total = Counters::default();
+        for one in range.one_by_one(self.conn, &self.target.table)? {
+            match self.statements(&one, filter) {
+                Ok(count) => total += count,
+                Err(error)
+                    if error.is_row_error() && self.target.skip_errors && !self.is_over() =>
+                {
+                    total.rows_skipped += 1;
+                    if error.is_refusal() {
+                        refuse(self.conn, self.sql, &one.through)?;
+                    }
+                }
+                Err(error) => return Err(row_failed(self.conn, self.target, &one.through, error)),
+            }
+        }
+        Ok(total)
+    }
+
+    fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters> {
+        let filter = Filter::now(self.conn, self.target)?;
+        let sql = self.sql.update_one(filter);
+        let mut statement = self.conn.prepare_cached(&sql).doing("prepare a batch")?;
+        let mut count = Counters::default();
+        for row in &batch.rows {
+            if is_drained(drained, &row.key, batch.epoch) {
+                continue;
+            }
+            match statement.execute(params_from_iter(row.key.0.iter().chain([&row.value]))) {
+                Ok(n) => count.rows_written += n as u64,
+                Err(error)
+                    if is_row_error(&error) && self.target.skip_errors && !self.is_over() =>
+                {
+                    count.rows_skipped += 1;
+                    refuse(self.conn, self.sql, &row.key)?;
+                }
+                Err(source) => {
+                    let error = DbError::Sql { doing: "write a derived value".to_owned(), source };
+                    return Err(row_failed(self.conn, self.target, &row.key, error));
+                }
+            }
+        }
+        self.keep_managed(&batch.range, filter)?;
+        Ok(count)
+    }
+}
+
+/// The failure of one row, if it is one; any other failure as it is.
+pub(crate) fn row_failed(
+    conn: &Connection,
+    target: &Target,
+    at: &Position,
+    error: DbError,
+) -> RunError {
+    match error {
+        // Which rows are skipped is found out in transactions that stand.
+        error if target.skip_errors && conn.is_autocommit() => error.into(),
+        DbError::Sql { source, .. } if is_row_error(&source) => match at.key(conn, &target.table) {
+            Ok(key) => RunError::Row {
+                table: target.table.name.clone(),
+                key: key.to_string(),
+                message: expr::plain(&source),
+            },
+            Err(error) => error.into(),
+        },
+        other => other.into(),
+    }
+}

@@ -1,0 +1,229 @@
+//! Writing adds: appending what readers derived, and making those of single objects what they should be. Every method is
+//! a part of the caller's transaction.
+//!
+//! # Invariants
+//! Only clockless migrated adds are written or deleted: a user's add is never touched, and what is removed stays so, for
+//! its dot is in the removes.
+
+use std::collections::HashSet;
+
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Connection, params_from_iter};
+
+use super::SetTarget;
+use super::elements::Element;
+use super::read::{encoded_adds, one_object, ours_of, own_adds};
+use super::sql::SetSql;
+use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
+use crate::digest::dot::Dot;
+use crate::error::Result;
+use crate::kind::reship::Reship;
+use crate::kind::rows::{Drained, DrainedKeys, Input, Then, is_drained};
+use crate::kind::{Drain, Kind, Write};
+use crate::state::{ChangeRow, Counters};
+
+/// How the adds of ours of an object differ from those that it should have.
+#[derive(Debug)]
+pub struct Difference {
+    surplus: Vec<(Datum, Dot)>,
+    /// Adds that are not there.
+    pub missing: Vec<(Datum, Dot)>,
+}
+
+impl Difference {
+    /// Whether there is nothing to delete.
+    pub fn only_lacks(&self) -> bool {
+        self.surplus.is_empty()
+    }
+
+    /// Whether there is none.
+    pub fn is_empty(&self) -> bool {
+        self.surplus.is_empty() && self.missing.is_empty()
+    }
+}
+
+/// Writes the adds of one target.
+#[derive(Debug)]
+pub struct SetWriter<'t> {
+    target: &'t SetTarget,
+    /// Its statements.
+    pub sql: SetSql,
+    /// The objects that a chain of deltas has to have again.
+    reship: Reship,
+}
+
+impl<'t> SetWriter<'t> {
+    /// Writes the adds of `target`.
+    pub fn new(target: &'t SetTarget) -> Self {
+        let reship = Reship::new(target.n, &target.table);
+        Self { target, sql: SetSql::new(target), reship }
+    }
+
+    /// Appends what was derived for a range of objects. What is there already stays; a change of the old form since then
+    /// is noted, and drained later.
+    pub(crate) fn append(
+        &self,
+        conn: &Connection,
+        input: &Input,
+        drained: &DrainedKeys,
+    ) -> Result<Counters> {
+        let what = "append adds";
+        let now;
+        let (rows, epoch, rows_skipped) = match input {
+            Input::Derived(batch) => (&batch.rows, batch.epoch, batch.skipped),
+            Input::Range(range) => {
+                now = self.target.derive_adds(conn, range)?;
+                (&now.rows, u64::MAX, now.flaws.skipped())
+            }
+        };
+        let mut count = Counters { rows_skipped, ..Counters::default() };
+        let mut insert = conn.prepare_cached(self.insert_sql(conn)?).doing(what)?;
+        for row in rows.iter().filter(|row| !is_drained(drained, &row.key, epoch)) {
+            let (key, Datum::Blob(adds)) = (&row.key.0, &row.value) else { continue };
+            for (i, value) in key.iter().enumerate() {
+                insert.raw_bind_parameter(i + 1, value).doing(what)?;
+            }
+            for (element, dot) in encoded_adds(adds) {
+                let element = ToSqlOutput::Borrowed(element);
+                insert.raw_bind_parameter(key.len() + 1, element).doing(what)?;
+                insert.raw_bind_parameter(key.len() + 2, dot).doing(what)?;
+                count.rows_written += insert.raw_execute().doing(what)? as u64;
+            }
+        }
+        conn.run(what, &self.sql.set_frontier, params_from_iter(&input.range().through.0))?;
+        Ok(count)
+    }
+
+    /// The statement that inserts an add: clock rows are looked at only if there are any.
+    fn insert_sql(&self, conn: &Connection) -> Result<&str, DbError> {
+        let any = |sql: &String| conn.has("look for what users have added", sql, []);
+        let any = self.sql.any_key.as_ref().map_or(Ok(false), any)?;
+        Ok(if any { &self.sql.insert_unless_clocked } else { &self.sql.insert })
+    }
+
+    /// What the old form of an object says; nothing if there is no such object.
+    fn wanted(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<Datum>> {
+        let want = one_object(conn, self.target, &self.sql, key, |elements| {
+            match elements.flaws.first() {
+                Some(flaw) if !self.target.skip_malformed => Err(self.target.malformed(key, *flaw)),
+                _ => Ok(elements.sound.iter().map(Element::to_datum).collect()),
+            }
+        })?;
+        Ok(want.unwrap_or_default())
+    }
+
+    /// Compares the adds of ours of an object with the set that it should have.
+    pub fn difference(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        want: Vec<Datum>,
+    ) -> Result<Difference, DbError> {
+        let mut dots = self.target.dots.clone();
+        let ours = ours_of(conn, &self.sql, &mut dots, key)?;
+        let want = want.into_iter().map(|element| {
+            let dot = dots.element(element.as_ref());
+            (element, dot)
+        });
+        let want: Vec<(Datum, Dot)> = want.collect();
+        let all = |adds: &[(Datum, Dot)]| adds.iter().map(|(_, dot)| *dot).collect::<HashSet<_>>();
+        let (there, wanted) = (all(&ours), all(&want));
+        let surplus = ours.into_iter().filter(|(_, dot)| !wanted.contains(dot));
+        let missing = want.into_iter().filter(|(_, dot)| !there.contains(dot));
+        Ok(Difference { surplus: surplus.collect(), missing: missing.collect() })
+    }
+
+    /// Makes the adds of ours of an object what they should be; how many were written.
+    pub fn set(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        difference: &Difference,
+    ) -> Result<u64, DbError> {
+        let run = |what, sql: &str, (element, dot): &(Datum, Dot)| {
+            let dot = Datum::from(*dot);
+            conn.run(what, sql, params_from_iter(key.iter().chain([element, &dot])))
+        };
+        for add in &difference.surplus {
+            run("delete an add", &self.sql.delete, add)?;
+        }
+        let mut written = 0;
+        if !difference.missing.is_empty() {
+            let insert = self.insert_sql(conn)?;
+            for add in &difference.missing {
+                written += run("write an add", insert, add)?;
+            }
+        }
+        Ok(written)
+    }
+}
+
+impl Drain for SetWriter<'_> {
+    fn drain(&self, conn: &Connection, limit: u64) -> Result<Drained> {
+        let what = "read the dirty rows";
+        let noted = conn.all(what, &self.sql.take, [limit], |row| {
+            let key =
+                (1..=self.sql.keys()).map(|i| row.get(i)).collect::<Result<Vec<Datum>, _>>()?;
+            Ok((row.get::<_, i64>(0)?, key))
+        })?;
+        let mut drained = Drained { notes: noted.len() as u64, ..Drained::default() };
+        let (mut seen, reships) = (HashSet::new(), Reship::is_kept(conn, self.target.n)?);
+        for (_, key) in &noted {
+            if key.contains(&Datum::Null) || !seen.insert(encoded(key)) {
+                continue;
+            }
+            if reships {
+                // Even if nothing changes: while it was noted, it was not shipped.
+                self.reship.add(conn, key)?;
+            }
+            if self.target.is_followed() {
+                let want = self.wanted(conn, key)?;
+                drained.counters.rows_written +=
+                    self.set(conn, key, &self.difference(conn, key, want)?)?;
+            }
+        }
+        drained.keys = seen.into_iter().collect();
+        if let Some((last, _)) = noted.last() {
+            conn.run("remove the marks of derived rows", &self.sql.forget, [last])?;
+        }
+        Ok(drained)
+    }
+}
+
+impl Write for SetTarget {
+    fn fill(
+        &self,
+        conn: &Connection,
+        _: &ChangeRow,
+        input: &Input,
+        drained: &DrainedKeys,
+    ) -> Result<Counters> {
+        SetWriter::new(self).append(conn, input, drained)
+    }
+
+    fn drainer(&self, _: &str, then: Then) -> Option<Box<dyn Drain + '_>> {
+        (then == Then::Derive && self.is_followed()).then(|| Box::new(SetWriter::new(self)) as _)
+    }
+
+    fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
+        let what = "note rows that verification found missing";
+        range.run(conn, what, SetSql::new(self).note_all(Pick::Range(range)))
+    }
+
+    fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
+        // An object may go beyond the end of its range of adds, and is cleared whole.
+        let object = |add: &Position| Position(add.0[..self.table.key.len()].to_vec());
+        let (after, through) = (range.after.as_ref().map(object), object(&range.through));
+        let objects = Pick::Range(&Range { after, through, rows: range.rows });
+        let (writer, mut removed) = (SetWriter::new(self), 0);
+        for (key, surplus) in own_adds(conn, &writer.sql, &mut self.dots.clone(), objects)? {
+            removed += surplus.len() as u64;
+            writer.set(conn, &key, &Difference { surplus, missing: Vec::new() })?;
+        }
+        Ok(removed)
+    }
+
+    fn value_bytes(&self) -> u64 {
+        40 + 16 * self.table.key.len() as u64
+    }
+}

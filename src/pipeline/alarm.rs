@@ -1,0 +1,59 @@
+//! Ends a statement that writes more, or takes longer, than one transaction may: what a range of rows
+//! weighs is not known before.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::share::Share;
+use crate::db::{DbError, Doing, PagesWritten};
+
+/// Instructions of `SQLite`'s machine between two looks: a few rows.
+const INSTRUCTIONS: i32 = 200;
+/// A statement that takes less is let alone: the machine may have had other things to do.
+const PATIENCE: Duration = Duration::from_millis(20);
+
+/// Does `work`, whose statements are ended once they take longer or write more than `share` allows; also
+/// says whether they were.
+pub(crate) fn watch<T>(
+    conn: &mut Connection,
+    share: Share,
+    work: impl FnOnce(&Connection) -> T,
+) -> Result<(T, bool), DbError> {
+    let alarm = Alarm::set(conn, share)?;
+    let done = work(conn);
+    Ok((done, alarm.end(conn)?))
+}
+
+/// Watches the statements of one connection.
+#[derive(Debug)]
+pub(crate) struct Alarm(Arc<AtomicBool>);
+
+impl Alarm {
+    /// Watches until [`Self::end`].
+    pub(crate) fn set(conn: &mut Connection, share: Share) -> Result<Self, DbError> {
+        let rang = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&rang);
+        let written = PagesWritten::of(conn);
+        let (before, most) = (written.now(), share.pages);
+        let time = (share.time * 4).max(PATIENCE);
+        // Waiting for the lock does not count.
+        let mut began = None;
+        let look = move || {
+            let late = began.get_or_insert_with(Instant::now).elapsed() > time;
+            let rings = late || written.now() - before > most;
+            flag.fetch_or(rings, Ordering::Relaxed);
+            rings
+        };
+        conn.progress_handler(INSTRUCTIONS, Some(look)).doing("watch a statement")?;
+        Ok(Self(rang))
+    }
+
+    /// Watches no more; true where a statement was ended, and the transaction with it.
+    pub(crate) fn end(self, conn: &mut Connection) -> Result<bool, DbError> {
+        conn.progress_handler(0, None::<fn() -> bool>).doing("watch a statement")?;
+        Ok(self.0.load(Ordering::Relaxed))
+    }
+}

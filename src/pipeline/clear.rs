@@ -1,0 +1,117 @@
+//! Taking back what was derived for a change, and dropping what we have beside its table.
+
+use super::change::Ready;
+use super::drain::drain;
+use super::job::Job;
+use super::prepare::Prepared;
+use super::seed::seed;
+use super::{index, marks};
+use crate::crdt::reader;
+use crate::db::{Splitter, Table};
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::kind::rows::Then;
+use crate::kind::set::view::ViewStage;
+use crate::monitor::Stage;
+use crate::state::{ChangeRow, Phase, any_dirty, is_noted};
+
+/// Notes that one transaction takes.
+const LAST_NOTES: u64 = 500;
+
+/// Rows, or adds, that one transaction clears at most.
+const RANGE_ROWS: u64 = 1000;
+
+/// What was taken back.
+#[derive(Debug, Default)]
+pub(crate) struct Cleared {
+    /// Cells that were emptied, and adds that were deleted.
+    pub removed: u64,
+    /// What was kept, and why.
+    pub kept: Vec<String>,
+}
+
+/// Takes change number `index` back.
+pub fn take_back(job: &mut Job<'_>, index: usize, cleared: &mut Cleared) -> Result<()> {
+    let mut ready = match Ready::prepare(job, index)? {
+        Ready::Values(ready) => ready,
+        Ready::Index(ready) => {
+            job.turn()?;
+            cleared.kept.push(index::take_back(job, &ready)?);
+            return Ok(());
+        }
+    };
+    // Whatever a value was derived from, it goes. If it came from deltas, nothing is noted yet.
+    ready.subject.forget_sources();
+    marks::put_back(job, &mut ready)?;
+    if ready.subject.strategy().writes_cells() && ready.subject.keeps_values().is_none() {
+        seed(job, &mut ready)?;
+        let Prepared { subject, change } = &mut ready;
+        if is_noted(job.conn(), change.n)? {
+            job.session.transact_again(|conn| subject.show(conn, ViewStage::Filling))?;
+        }
+        job.steadily(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
+    }
+    cleared.kept.extend(remove(job, ready)?);
+    Ok(())
+}
+
+/// Clears what is managed, from the first row on.
+fn clear(
+    job: &mut Job<'_>,
+    subject: &Subject,
+    change: &mut ChangeRow,
+    removed: &mut u64,
+) -> Result<()> {
+    let (conn, rows) = (reader(&job.db)?, job.pace.tuning().batch_rows_max.min(RANGE_ROWS));
+    let mut table = subject.table().clone();
+    let (mut splitter, total) = if let Some(store) = subject.store() {
+        table = Table::read(&conn, store)?;
+        table.walk_by_key();
+        (Splitter::new(&conn, &table, rows, None).light(&table), 0)
+    } else {
+        (Splitter::new(&conn, &table, rows, None), change.rows_total)
+    };
+    job.pace.stage(Stage::Clearing, 0, total);
+    let mut left = splitter.next_range()?;
+    while let Some(whole) = left.clone() {
+        drain(job, subject, change, Then::Clear, u64::MAX)?;
+        let rows = job.turn()?;
+        let (range, rest) =
+            if whole.rows > rows { whole.cut(&conn, &table, rows)? } else { (whole, None) };
+        if range.rows > 1 {
+            job.session.within(job.pace.share());
+        }
+        match job.session.transact(|conn| subject.clear(conn, &range)) {
+            Err(RunError::TooMuch) => job.pace.was_too_much(range.rows),
+            done => {
+                *removed += job.pace.after_batch(done?, range.rows, 0);
+                job.pace.passed(range.rows);
+                left = if rest.is_some() { rest } else { splitter.next_range()? };
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Drops what was made; says what is kept. Rows that are dirty still were passed over, and are cleared
+/// first: the last of them in the transaction that drops the triggers.
+fn remove(job: &mut Job<'_>, Prepared { subject, mut change }: Prepared) -> Result<Vec<String>> {
+    let (drainer, may) = (subject.drainer(job.id(), Then::Clear), job.options.may());
+    change.phase = Phase::RolledBack;
+    loop {
+        job.turn()?;
+        let done = job.session.transact_again(|conn| {
+            if let Some(drainer) = &drainer {
+                drainer.drain(conn, LAST_NOTES)?;
+                if any_dirty(conn, change.n)? {
+                    return Ok(None);
+                }
+            }
+            change.save(conn)?;
+            subject.remove(conn, &change, may).map(Some)
+        })?;
+        if let Some(kept) = job.pace.after_batch(done, 0, 0) {
+            return Ok(kept);
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! Building one index: looked at first, paused by the same signals as a batch, told how long it will
+//! hold the write lock, and built in one transaction.
+
+use std::fmt::Write;
+use std::time::{Duration, Instant};
+
+use super::PreparedIndex;
+use super::look::{is_interrupted, look, problem};
+use crate::db::Doing;
+use crate::db::quote::ident;
+use crate::error::{Result, RunError, Stop};
+use crate::kind::index::resolve::Found;
+use crate::monitor::Stage;
+use crate::pipeline::job::Job;
+use crate::pipeline::session::{Committed, Session};
+use crate::plan::build_cost;
+use crate::state;
+
+/// The longest gap that is left to others after the build.
+const GAP_MAX: Duration = Duration::from_secs(1);
+
+/// How often the build begins again because others changed the schema or a row meanwhile.
+const TRIES: u32 = 20;
+
+/// Builds the index, unless it is there. Returns the seconds that the build took.
+///
+/// # Errors
+/// [`RunError::Index`] naming what stands in the way; nothing was built then.
+pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
+    let mut last = None;
+    for _ in 0..TRIES {
+        job.session.accept_schema()?;
+        match Found::look(job.conn(), &ready.target)? {
+            Found::Same => return adopt(job, ready),
+            Found::Other(differences) => return Err(taken(job, ready, &differences)),
+            Found::Absent => {}
+        }
+        ready.change.rows_total = look(job, &ready.target)?;
+        announce(job, ready)?;
+        job.turn()?;
+        job.pace.stage(Stage::Building, 0, ready.change.rows_total);
+        let began = Instant::now();
+        match build_index(&mut job.session, ready) {
+            Ok(done) => {
+                // What others need after it is a turn, and no gap as long as the build.
+                let done = Committed { hold: done.hold.min(GAP_MAX), ..done };
+                *ready = job.pace.after_batch(done, 0, 0);
+                job.pace.passed(ready.change.rows_total);
+                return Ok(Some(began.elapsed().as_secs_f64()));
+            }
+            Err(RunError::SchemaChanged) => {}
+            Err(RunError::Db(error)) if is_interrupted(&error) => {
+                return Err(RunError::Stopped(Stop::Interrupted));
+            }
+            // Somebody has written such a row since we looked: the next look names it.
+            Err(RunError::Db(error)) if error.is_row_error() => last = Some(error.to_string()),
+            Err(error) => return Err(error),
+        }
+    }
+    match last {
+        Some(says) => Err(problem(
+            &ready.target,
+            &format!("others go on writing rows that it does not allow: {says}"),
+        )),
+        None => Err(RunError::SchemaChanged),
+    }
+}
+
+/// One that is there with that definition is not built again; whose it is stays as it is recorded.
+fn adopt(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
+    if !ready.change.filled {
+        let mut after = ready.change.clone();
+        after.filled = true;
+        job.session.transact_again(|conn| Ok(after.save(conn)?))?;
+        ready.change = after;
+    }
+    Ok(None)
+}
+
+fn taken(job: &Job<'_>, ready: &PreparedIndex, differences: &str) -> RunError {
+    let name = ident(&ready.target.name);
+    RunError::refused(
+        job.id(),
+        format!("somebody has created {name} with another definition: {differences}"),
+        format!(
+            "`DROP INDEX {name}`, or give the migration's index another name, then repeat the \
+                 command"
+        ),
+    )
+}
+
+/// Says how long nobody else will be able to write, and records it for whoever asks for the status.
+fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
+    let rows = ready.change.rows_total;
+    let (name, table) = (ident(&ready.target.name), ready.target.table.sql());
+    let building = format!("building index {name} of {table} is one transaction");
+    let cost = match build_cost(job.conn(), &ready.target, &[], rows) {
+        Ok(cost) => cost,
+        // The temporary folder is full: the build is as safe without the estimate.
+        Err(error) => {
+            job.monitor.warn(&format!("{building}, of an unknown length: {error}"));
+            return Ok(());
+        }
+    };
+    let tuning = job.pace.tuning();
+    let mut says = format!(
+        "{building}: others cannot write for about {} (an estimate from {} rows), and the WAL grows by \
+         about {}",
+        seconds(cost.lock_seconds),
+        cost.sample_rows,
+        megabytes(cost.wal_bytes)
+    );
+    if cost.lock_seconds * 1000.0 > as_f64(tuning.hold_ms) {
+        let _ = write!(says, "; --hold-ms {} cannot hold there", tuning.hold_ms);
+    }
+    if cost.wal_bytes > tuning.wal_bytes_max {
+        let _ = write!(says, "; --wal-bytes-max {} cannot hold there", tuning.wal_bytes_max);
+    }
+    job.monitor.warn(&says);
+    let id = job.id();
+    job.session.transact_again(|conn| Ok(state::event(conn, id, "building", &says)?))?;
+    Ok(())
+}
+
+fn seconds(seconds: f64) -> String {
+    if seconds < 1.0 {
+        format!("{:.0} ms", (seconds * 1000.0).max(1.0))
+    } else {
+        format!("{seconds:.1} s")
+    }
+}
+
+fn megabytes(bytes: u64) -> String {
+    if bytes < 1 << 20 {
+        format!("{bytes} bytes")
+    } else {
+        format!("{:.1} MiB", as_f64(bytes) / 1_048_576.0)
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "for a comparison with an estimate")]
+fn as_f64(n: u64) -> f64 {
+    n as f64
+}
+
+/// Builds the index. Its build and the record that it is ours are one transaction: a kill at any
+/// moment leaves both or neither. A signal ends the build, and leaves neither.
+pub fn build_index(
+    session: &mut Session<'_>,
+    ready: &PreparedIndex,
+) -> Result<Committed<PreparedIndex>> {
+    let mut after = ready.clone();
+    after.change.filled = true;
+    after.made.made = true;
+    let what = format!("build index {}", ident(&ready.target.name));
+    let create = ready.target.create();
+    let done = session.transact_interruptible(|conn| {
+        conn.execute_batch(&create).doing(&what)?;
+        after.made.save(conn)?;
+        Ok(after.change.save(conn)?)
+    })?;
+    Ok(done.map(|()| after))
+}

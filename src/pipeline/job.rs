@@ -1,0 +1,273 @@
+//! What every command that writes has in common: the checked database, the lease, the session and
+//! the pace. Holds no SQL of its own beyond the journal mode.
+
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::check::{Purpose, check, check_known};
+use super::claim::{self, Claiming};
+use super::options::RunOptions;
+use super::order::Order;
+use super::pace::Pace;
+use super::reverify::Touched;
+use super::session::{Session, connect, give_up_soon};
+use super::wal::Wal;
+use super::{marks, settings};
+use crate::cluster::wake_agent;
+use crate::crdt::crsqlite;
+use crate::db::locks::LockWatch;
+use crate::db::{self, DbError, Doing};
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::kind::resolve::ResolvedChange;
+use crate::migration::Migration;
+use crate::monitor::{Monitor, Progress};
+use crate::state::lease::heartbeat::Pulse;
+use crate::state::{self, Phase};
+use crate::throttle::SystemClock;
+
+/// The kind of the event that says what was estimated.
+pub(crate) const ESTIMATE: &str = "estimate";
+
+/// A job that holds its lease.
+pub(crate) struct Job<'a> {
+    pub db: PathBuf,
+    pub migration: &'a Migration,
+    pub options: &'a RunOptions,
+    pub monitor: &'a dyn Monitor,
+    /// Before the session: what is dropped first ends first.
+    pulse: Pulse,
+    pub session: Session<'a>,
+    pub pace: Pace<'a>,
+    pub started: Instant,
+    /// The changes, resolved before anything was written.
+    pub resolved: Vec<ResolvedChange>,
+    /// How they depend on one another.
+    pub(crate) order: Order,
+    /// Whether the job writes a chain of deltas, which has to have what it derives.
+    pub(crate) ships: bool,
+    /// By the number of a change: rows that were derived again since they were proven.
+    pub(crate) touched: HashMap<i64, Touched>,
+}
+
+/// A job that was checked, and has written nothing yet.
+pub(crate) struct Planned<'a> {
+    pub conn: Connection,
+    pub resolved: Vec<ResolvedChange>,
+    pub db: &'a Path,
+    pub migration: &'a Migration,
+    pub options: &'a RunOptions,
+    order: Order,
+    /// The phase of a migration that it begins.
+    begins: Phase,
+    started: Instant,
+}
+
+impl<'a> Planned<'a> {
+    /// Checks everything that can be checked.
+    pub fn new(
+        purpose: Purpose<'_>,
+        db: &'a Path,
+        migration: &'a Migration,
+        options: &'a RunOptions,
+    ) -> Result<Self> {
+        let started = Instant::now();
+        options.check()?;
+        if matches!(purpose, Purpose::Tend | Purpose::TakeBack) {
+            check_known(db, migration)?;
+        }
+        let mut conn = connect(db, options.crsqlite.as_deref())?;
+        let (resolved, order) = check(&mut conn, db, migration, purpose, options)?;
+        let begins = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
+        Ok(Self { conn, resolved, db, migration, options, order, begins, started })
+    }
+
+    /// Takes the lease, unless its holder is at work.
+    pub fn begin(self, monitor: &'a dyn Monitor) -> Result<Job<'a>> {
+        let claiming = if self.options.no_wait { Claiming::Now(None) } else { Claiming::Watch };
+        self.claim(claiming, monitor)
+    }
+
+    /// Takes the lease in a certain way.
+    pub fn claim(self, claiming: Claiming, monitor: &'a dyn Monitor) -> Result<Job<'a>> {
+        let Self { mut conn, db, migration, options, resolved, order, begins, started } = self;
+        let mut pace = Pace::new((db, &conn), options, monitor, &migration.id)?;
+        use_wal(&conn, db, &options.cancel)?;
+        let goes_on = || {
+            let paused = Some("the Corrosion agent is busy".to_owned());
+            let migration = migration.id.to_string();
+            monitor.progress(&Progress { migration, paused, ..Progress::default() });
+            !options.cancel.load(Ordering::Relaxed)
+        };
+        if let Some(why) = wake_agent(&conn, db, options.agent.as_deref(), &goes_on)? {
+            monitor.warn(&why);
+        }
+        give_up_soon(&mut conn)?;
+        pace.wal.begin(&conn)?;
+        let lease =
+            claim::lease(&mut conn, migration, (begins, claiming), options, &SystemClock::new())?;
+        // In WAL mode for sure by now: there are locks to be seen.
+        pace.locks = LockWatch::new(db);
+        pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
+        let pulse = Pulse::start(&pace.file, db, &lease, options.lease);
+        let mut session = Session::new(conn, lease, monitor)?;
+        session.set_cancel(&options.cancel);
+        session.set_fire_triggers(order.fires_triggers)?;
+        if let Some(estimate) = &options.estimate {
+            let id = migration.id.as_str();
+            session.transact(|conn| Ok(state::event(conn, id, ESTIMATE, estimate)?))?;
+        }
+        let db = db.to_owned();
+        let touched = HashMap::new();
+        Ok(Job {
+            db,
+            migration,
+            options,
+            monitor,
+            pulse,
+            session,
+            pace,
+            started,
+            resolved,
+            order,
+            ships: false,
+            touched,
+        })
+    }
+}
+
+impl<'a> Job<'a> {
+    /// The connection, for reading.
+    pub fn conn(&self) -> &Connection {
+        self.session.conn()
+    }
+
+    /// Where the migration stands.
+    pub fn phase(&self) -> Result<Option<Phase>, DbError> {
+        Phase::of(self.conn(), self.id())
+    }
+
+    /// Waits until the next batch may be written. Returns how many rows it may have.
+    pub fn turn(&mut self) -> Result<u64> {
+        self.pace.before_batch(&mut self.session)
+    }
+
+    /// Does `work` again whenever somebody changes the schema meanwhile, as long as `subject` fits it.
+    pub fn steadily<T>(
+        &mut self,
+        subject: &Subject,
+        mut work: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            match work(self) {
+                Err(RunError::SchemaChanged) => self.look_again(subject)?,
+                other => return other,
+            };
+        }
+    }
+
+    /// Ends the job, whatever came of it.
+    pub fn end<T>(&mut self, result: Result<T>) -> Result<T> {
+        // If somebody else has the lease now, nothing of it is ours to give back.
+        let ended = if let Err(RunError::Replaced) = result { Ok(()) } else { self.leave() };
+        result.and_then(|value| ended.map(|()| value))
+    }
+
+    /// The migration's id.
+    pub(crate) fn id(&self) -> &'a str {
+        self.migration.id.as_str()
+    }
+
+    /// Threads that may work beside the writer.
+    pub(crate) fn threads(&self) -> usize {
+        threads(self.pace.tuning().threads)
+    }
+
+    /// Leaves the WAL small, and gives the lease back.
+    fn leave(&mut self) -> Result<()> {
+        if let Err(error) = self.pulse.stop() {
+            self.monitor.warn(&format!("the heartbeat could not be written: {error}"));
+        }
+        if let Err(replaced) = self.pace.file.check() {
+            // Whoever opens the new file would take the log of the old one for its own. Who has done so by
+            // now may have written to it.
+            if !LockWatch::new(&self.db).is_in_use() {
+                Wal::finish(self.session.conn())?;
+            }
+            return Err(replaced.into());
+        }
+        self.session.release()?;
+        Wal::finish(self.session.conn())?;
+        // A reader can keep the WAL from being copied, and then nothing has synced it.
+        db::make_durable(&self.db)?;
+        if self.options.crsqlite.is_some() {
+            crsqlite::finalize(self.session.conn())?;
+        }
+        Ok(())
+    }
+
+    /// After a schema change by somebody else: checks that nothing that we rely on has changed.
+    /// Whether the rows may have been renumbered.
+    pub(crate) fn look_again(&mut self, subject: &Subject) -> Result<bool> {
+        self.session.accept_schema()?;
+        // Another migration may derive values from ours since.
+        let order = Order::find(self.session.conn(), self.migration, &self.resolved);
+        self.session.set_fire_triggers(order.map_or(true, |order| order.fires_triggers))?;
+        let altered = match subject.altered(self.conn()) {
+            Err(DbError::Unusable { .. }) => Some(subject.table().sql()),
+            altered => altered?,
+        };
+        if let Some(table) = altered {
+            return Err(RunError::altered(self.id(), &table));
+        }
+        marks::check(self, subject)?;
+        Ok(!subject.table().scan.stable)
+    }
+}
+
+/// Threads that may read `db` for a command that takes no lease.
+///
+/// Without a WAL a process gives up its lock when none of its connections reads: with several, a writer
+/// that wants to commit would wait until they are done.
+pub(crate) fn readers(db: &Path, asked: usize) -> usize {
+    if db::is_in_wal_mode(db) { threads(asked) } else { 1 }
+}
+
+/// `asked` threads, or one per core for 0.
+fn threads(asked: usize) -> usize {
+    match asked {
+        0 => std::thread::available_parallelism().map_or(2, std::num::NonZero::get),
+        n => n,
+    }
+}
+
+/// Sees to it that the database is in WAL mode.
+fn use_wal(conn: &Connection, db: &Path, cancel: &AtomicBool) -> Result<(), DbError> {
+    /// The change needs the file for itself, and lets nobody begin to read while it waits for others to
+    /// end.
+    const MOMENT: Duration = Duration::from_millis(10);
+    let mode = |sql: &str| conn.query_row(sql, [], |row| row.get::<_, String>(0));
+    if mode("PRAGMA journal_mode").doing("read the journal mode")? == "wal" {
+        return Ok(());
+    }
+    conn.busy_timeout(MOMENT).doing("configure the connection")?;
+    let refused = |problem: String| DbError::Unusable {
+        path: db.to_owned(),
+        problem,
+        remedy: "dotfill needs WAL mode, so that readers and writers do not wait for it: run \
+                 `PRAGMA journal_mode = WAL` while nobody else has the database open, on a file \
+                 system with shared memory"
+            .to_owned(),
+    };
+    let what = "change the journal mode to WAL";
+    match db::until_free(conn, what, cancel, || mode("PRAGMA journal_mode = WAL")) {
+        Ok(now) if now == "wal" => Ok(()),
+        Ok(now) => Err(refused(format!("its journal mode is {now} and cannot be changed to WAL"))),
+        Err(error @ DbError::Interrupted { .. }) => Err(error),
+        Err(error) => Err(refused(error.to_string())),
+    }
+}

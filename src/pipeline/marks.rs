@@ -1,0 +1,105 @@
+//! What of ours has to stand in the schema while a change is followed: side tables, and the triggers
+//! that note what others write or refuse what a closed epoch does not allow. An application that builds
+//! a table anew takes them along, so whoever relies on them looks first.
+
+use rusqlite::Connection;
+
+use super::job::Job;
+use super::prepare::Prepared;
+use crate::db::{DbError, standing};
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::migration::Migration;
+use crate::state::{self, ChangeRow, is_followed, is_noted};
+
+/// The kind of the event that says that triggers were put back.
+const LOST: &str = "triggers-lost";
+
+/// The names of what should stand for a change and does not.
+pub(crate) fn lost(
+    conn: &Connection,
+    migration: &Migration,
+    change: &ChangeRow,
+    subject: &Subject,
+) -> Result<Vec<String>, DbError> {
+    if !is_followed(conn, change)? {
+        return Ok(Vec::new());
+    }
+    let schema = subject.marks(conn, migration, change)?;
+    let lost = standing::lost(conn, &schema)?;
+    Ok(lost.into_iter().map(|(name, _)| name.to_owned()).collect())
+}
+
+/// Refuses what relies on our triggers while `lost` ones are gone.
+pub(crate) fn must_stand(id: &str, lost: &[String]) -> Result<()> {
+    if lost.is_empty() { Ok(()) } else { Err(refused(id, lost)) }
+}
+
+/// The refusal of whoever relies on triggers that are gone.
+pub(crate) fn refused(id: &str, lost: &[String]) -> RunError {
+    RunError::refused(
+        id,
+        why(lost),
+        format!("`dotfill run {id} --db FILE` puts them back and verifies again"),
+    )
+}
+
+/// True for the name of a side table or its index: a trigger's has the change's number first.
+pub(crate) fn is_table(name: &str) -> bool {
+    !name.trim_start_matches("_dotfill_").starts_with(|c: char| c.is_ascii_digit())
+}
+
+/// Why nothing is proven while triggers are gone.
+pub(crate) fn why(lost: &[String]) -> String {
+    let more = match lost.len() {
+        0 | 1 => String::new(),
+        n => format!(" and {} more", n - 1),
+    };
+    format!(
+        "the triggers that notice what others write are gone or altered, as after a table was \
+         rebuilt ({}{more})",
+        lost.first().map_or("", String::as_str)
+    )
+}
+
+/// Refuses to go on with a change whose triggers are gone: whoever begins again puts them back.
+pub(crate) fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
+    let conn = job.conn();
+    for change in ChangeRow::of(conn, job.id())?.iter().filter(|c| c.n == subject.n()) {
+        if !lost(conn, job.migration, change, subject)?.is_empty() {
+            return Err(RunError::altered(job.id(), &subject.table().sql()));
+        }
+    }
+    Ok(())
+}
+
+/// Puts back what a change has lost, or what had ended, so that others' writes are noted again.
+pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
+    let Prepared { subject, change } = ready;
+    let schema = subject.marks(job.conn(), job.migration, change)?;
+    if standing::lost(job.conn(), &schema)?.is_empty() {
+        return Ok(());
+    }
+    let were_lost = is_noted(job.conn(), change.n)? || is_followed(job.conn(), change)?;
+    let detail = were_lost.then(|| tell(job, &subject.table().sql()));
+    job.session.transact_again(|conn| {
+        standing::put_back(conn, &schema)?;
+        subject.marks_restored(conn, change)?;
+        if let Some(detail) = &detail {
+            state::event(conn, &change.migration, LOST, detail)?;
+        }
+        Ok(change.save(conn)?)
+    })?;
+    Ok(())
+}
+
+/// Says that the triggers of a table are put back, and what that means.
+fn tell(job: &Job<'_>, table: &str) -> String {
+    let detail = format!(
+        "the triggers of {table} were gone or altered, as after it was rebuilt, and are put back: \
+         what others wrote in the meantime was not noticed, and stays where it differs from the \
+         derived value"
+    );
+    job.monitor.warn(&detail);
+    detail
+}

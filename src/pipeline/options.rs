@@ -1,0 +1,87 @@
+//! How a job works.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use crate::error::Result;
+use crate::kind::May;
+use crate::segment::SegmentSize;
+use crate::throttle::{Limits, Tuning, TuningError};
+
+/// How a job works.
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent choices")]
+pub struct RunOptions {
+    /// How fast it may go, and when it waits for others.
+    pub tuning: Tuning,
+    /// The cr-sqlite extension to load. Without it, cr-sqlite's tables are written directly.
+    pub crsqlite: Option<PathBuf>,
+    /// The configuration file of the Corrosion agent that has the database open, if it is not to be looked for.
+    pub agent: Option<PathBuf>,
+    /// What operators ask for, as `dotfill tune` does; `None` leaves that as it is.
+    pub asked: Option<Limits>,
+    /// What `plan` said, for who compares it with what came to pass.
+    pub estimate: Option<String>,
+    /// Goes on deriving dirty rows until it is stopped.
+    pub follow: bool,
+    /// Closes the migration when its rows are verified.
+    pub close: bool,
+    /// Allows the application's triggers to fire even if they write replicated tables.
+    pub user_triggers_allowed: bool,
+    /// How long the heartbeat of a process may stand still before another one takes over: this
+    /// one's, and at least that of others. 10 s by default, from 1 s to 1 h.
+    pub lease: Duration,
+    /// The size of the blocks and segments of deltas that a run writes.
+    pub segments: SegmentSize,
+    /// If another process runs the migration, `run` fails with [`RunError::Held`] instead of
+    /// waiting for its result.
+    pub no_wait: bool,
+    /// `run` tries a migration again that has failed for good.
+    pub retry: bool,
+    /// Set it to true, for example from a signal handler, and the job ends after its batch; the
+    /// same call continues.
+    pub cancel: Arc<AtomicBool>,
+}
+
+impl Default for RunOptions {
+    fn default() -> Self {
+        Self {
+            tuning: Tuning::default(),
+            crsqlite: None,
+            agent: None,
+            asked: None,
+            estimate: None,
+            follow: false,
+            close: false,
+            user_triggers_allowed: false,
+            lease: Duration::from_secs(10),
+            segments: SegmentSize::default(),
+            no_wait: false,
+            retry: false,
+            cancel: Arc::new(AtomicBool::new(false)),
+        }
+    }
+}
+
+/// The shortest and the longest lease period.
+const LEASE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hours(1));
+
+impl RunOptions {
+    pub(crate) fn check(&self) -> Result<()> {
+        self.tuning.validate()?;
+        if !(LEASE.0..=LEASE.1).contains(&self.lease) {
+            let problem = format!("is {} s; write 1 to 3600", self.lease.as_secs_f64());
+            return Err(TuningError::Flag { flag: "lease-seconds", problem }.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn may(&self) -> May {
+        May {
+            use_extension: self.crsqlite.is_some(),
+            fire_replicating_triggers: self.user_triggers_allowed,
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! What a proof does not cover any more: rows that came, went or were derived again since.
+
+use std::collections::BTreeSet;
+use std::ops::Bound;
+
+use rusqlite::Connection;
+
+use super::job::Job;
+use super::prepare::Prepared;
+use super::verifier::RangeProof;
+use super::verify::{Expected, Findings, prove_heard, prove_table};
+use crate::db::keys::RangeSql;
+use crate::db::{Datum, DbError, Position, Range, Sql};
+use crate::error::Result;
+use crate::kind::Subject;
+
+/// Rows of one table that were derived again since they were proven.
+#[derive(Debug, Default)]
+pub(crate) struct Touched {
+    ids: BTreeSet<i64>,
+    /// Any row may be one: there are too many, or they are not told apart by an integer.
+    any: bool,
+}
+
+impl Touched {
+    /// Rows that are remembered one by one.
+    const MOST: usize = 100_000;
+
+    /// Adds rows by their encoded scan keys.
+    pub(crate) fn add(&mut self, keys: &[Vec<u8>]) {
+        for key in keys {
+            match Datum::decode(key) {
+                Some((Datum::Integer(id), [])) if !self.any && self.ids.len() < Self::MOST => {
+                    self.ids.insert(id);
+                }
+                _ => *self = Self { ids: BTreeSet::new(), any: true },
+            }
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.ids.is_empty() && !self.any
+    }
+
+    /// Whether some may lie in `range`.
+    fn may_be_in(&self, range: &Range) -> bool {
+        let id = |position: &Position| match position.0.as_slice() {
+            [Datum::Integer(id)] => Some(*id),
+            _ => None,
+        };
+        let after = range.after.as_ref().map_or(Some(i64::MIN), id);
+        match (after, id(&range.through)) {
+            _ if self.is_empty() => false,
+            (Some(after), Some(through)) if after <= through && !self.any => {
+                let from = match range.after {
+                    Some(_) => Bound::Excluded(after),
+                    None => Bound::Unbounded,
+                };
+                self.ids.range((from, Bound::Included(through))).next().is_some()
+            }
+            _ => true,
+        }
+    }
+}
+
+impl Findings {
+    /// The ranges that have an end.
+    fn closed(&self) -> impl Iterator<Item = &(Range, RangeProof)> {
+        self.ranges.iter().filter(|(range, _)| !range.is_open())
+    }
+
+    /// The position behind which nothing was looked at, or only for adds without an object.
+    fn end(&self) -> Option<Position> {
+        self.closed().last().map(|(range, _)| range.through.clone())
+    }
+
+    /// Whether the table has rows behind those that were looked at.
+    pub(crate) fn has_more(&self, conn: &Connection, subject: &Subject) -> Result<bool, DbError> {
+        let (end, table) = (self.end(), subject.table());
+        let after = RangeSql::new(&table.scan).after(end.is_some()).to_owned();
+        let sql = format!("SELECT 1 FROM {} WHERE {after} LIMIT 1", table.sql());
+        let parameters = end.iter().flat_map(|position| position.0.iter());
+        conn.has("look for rows that came since", &sql, rusqlite::params_from_iter(parameters))
+    }
+}
+
+/// Brings the proof of a table up to what it holds now. Ranges in which no row was derived again are not read but
+/// counted, which finds what a connection without triggers has inserted or deleted; if nobody has written at all,
+/// nothing is done.
+pub(crate) fn prove_rest(job: &mut Job<'_>, ready: &Prepared, found: Findings) -> Result<Findings> {
+    let subject = &ready.subject;
+    let touched = job.touched.remove(&subject.n()).unwrap_or_default();
+    let seen = job.session.data_version()?;
+    if found.proof.unproven == 0 && touched.is_empty() && found.seen == seen {
+        return Ok(found);
+    }
+    let moved = |job: &Job<'_>| -> Result<bool, DbError> {
+        let same = !job.session.schema_changed()? && job.session.schema_version() == found.schema;
+        Ok(!subject.table().scan.stable && !same)
+    };
+    if moved(job)? {
+        return prove_table(job, ready);
+    }
+    let findings = prove_heard(job, subject, |look, send| {
+        for (range, proof) in found.closed() {
+            let expected = match proof.unproven {
+                0 if touched.may_be_in(range) => Expected::Touched,
+                0 => Expected::Proven(proof.clone()),
+                _ => Expected::Nothing,
+            };
+            if !send((range.clone(), expected)) {
+                return Ok(());
+            }
+        }
+        look.split(found.end(), send)
+    })?;
+    if moved(job)? {
+        return prove_table(job, ready);
+    }
+    Ok(Findings { seen, schema: found.schema, ..findings })
+}

@@ -1,0 +1,86 @@
+//! Reading whose cells are users' already, before the first cell is filled.
+
+use super::job::Job;
+use super::prepare::Prepared;
+use crate::crdt::crsqlite::CrTable;
+use crate::crdt::reader;
+use crate::db::{Splitter, Table};
+use crate::error::Result;
+use crate::kind::column::seed::Seeder;
+use crate::monitor::Stage;
+use crate::state::ChangeRow;
+
+/// Notes that one transaction settles, at most.
+const NOTES: u64 = 500;
+/// Rows that one transaction looks at, at most.
+const RANGE_ROWS: u64 = 2000;
+
+/// Seeds the users' keys of a column, unless that has been done. Begins again after a stop, which does no harm: a key is
+/// noted once. A set needs none: whose an add is can be told from the add.
+pub(crate) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
+    let Prepared { subject, change } = ready;
+    let Some(seeder) = subject.seeder(change).filter(|_| !change.seeded) else { return Ok(()) };
+    job.steadily(subject, |job| match seeder.clocks() {
+        Some(cr) => seed_clock(job, &seeder, cr, change),
+        None => seed_rows(job, subject.table(), &seeder, change),
+    })?;
+    // The last notes are taken in the transaction that ends it: each later one is a change to what was read.
+    while !change.seeded {
+        job.turn()?;
+        let done = job.session.transact_again(|conn| {
+            let is_seeded = seeder.settle(conn, &change.migration, NOTES)? < NOTES;
+            ChangeRow { seeded: is_seeded, ..change.clone() }.save(conn)?;
+            Ok(is_seeded)
+        })?;
+        change.seeded = job.pace.after_batch(done, 0, 0);
+    }
+    Ok(())
+}
+
+fn seed_rows(
+    job: &mut Job<'_>,
+    table: &Table,
+    seeder: &Seeder<'_>,
+    change: &ChangeRow,
+) -> Result<()> {
+    job.pace.stage(Stage::Scanning, 0, change.rows_total);
+    let conn = reader(&job.db)?;
+    let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
+    let mut splitter = Splitter::new(&conn, table, rows, None);
+    while let Some(range) = splitter.next_range()? {
+        job.turn()?;
+        let done = job.session.transact(|conn| Ok(seeder.note(conn, &range)?))?;
+        job.pace.after_batch(done, range.rows, 0);
+        job.pace.passed(range.rows);
+    }
+    Ok(())
+}
+
+/// Reads the clock table in slices of key numbers; only slices that hold rows of the column take
+/// the write lock.
+fn seed_clock(
+    job: &mut Job<'_>,
+    seeder: &Seeder<'_>,
+    cr: &CrTable,
+    change: &mut ChangeRow,
+) -> Result<()> {
+    const SLICE_KEYS: i64 = 4000;
+    let conn = reader(&job.db)?;
+    let end = Seeder::clock_end(&conn, cr)?;
+    job.pace.stage(Stage::Scanning, 0, end.unsigned_abs());
+    let mut after = -1;
+    while after < end {
+        let slice = (after, (after + SLICE_KEYS).min(end));
+        let rows = slice.1.abs_diff(slice.0);
+        if seeder.slice_has_rows(&conn, cr, slice)? {
+            job.turn()?;
+            let done = job.session.transact_change(change, |conn, change| {
+                seeder.seed_slice(conn, cr, slice, change)
+            })?;
+            job.pace.after_batch(done, rows, 0);
+        }
+        job.pace.passed(rows);
+        after = slice.1;
+    }
+    Ok(())
+}

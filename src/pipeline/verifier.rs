@@ -1,0 +1,201 @@
+//! Proves ranges of either kind of change, each in one short read snapshot.
+
+use std::collections::HashSet;
+
+use rusqlite::{Connection, params_from_iter};
+
+use crate::db::{DbError, Doing, Position, Range, Sql, expr, is_row_error};
+use crate::digest::tree::{RowFacts, change_keys, hash, leaf_of};
+use crate::digest::{RangeCheck, RangeDigest};
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::kind::rows::{Checked, EXAMPLES, Evaluate, Holds, Seen, SetFound};
+
+/// What the proof of one range found.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct RangeProof {
+    /// The digest of its rows.
+    pub digest: RangeDigest,
+    /// Cells that are not empty; of a set its adds.
+    pub cells: u64,
+    /// Rows whose cell is ours and differs from the derived value, and that nobody has noted.
+    pub unproven: u64,
+    /// Rows whose cell differs from the derived value, whoever's it is.
+    pub differing: u64,
+    /// Rows whose expression fails and is to be skipped; flawed elements of a set.
+    pub skipped: u64,
+    /// The keys of some of the unproven rows.
+    pub examples: Vec<Position>,
+    /// More, of a set: `unproven` also counts adds of ours without an object there.
+    pub set: SetFound,
+}
+
+impl RangeProof {
+    /// Adds the proof of another range.
+    pub fn add(&mut self, other: Self) {
+        self.digest += other.digest;
+        self.cells += other.cells;
+        self.unproven += other.unproven;
+        self.differing += other.differing;
+        self.skipped += other.skipped;
+        let room = EXAMPLES.saturating_sub(self.examples.len());
+        self.examples.extend(other.examples.into_iter().take(room));
+        self.set.add(other.set);
+    }
+}
+
+/// Some leaves of a tree.
+pub type LeafSet = HashSet<usize>;
+
+/// Proves ranges of one change through one connection.
+#[derive(Debug)]
+pub struct Prover<'a> {
+    conn: &'a Connection,
+    subject: &'a Subject,
+    keys: [[u8; 32]; 3],
+    check: RangeCheck,
+    /// Whether the facts of each row are collected.
+    pub(crate) facts: Option<Detail<'a>>,
+    /// Those of the range that was verified last.
+    pub(crate) rows: Vec<RowFacts>,
+}
+
+impl<'a> Prover<'a> {
+    /// Proves `subject` through `conn`.
+    pub fn new(conn: &'a Connection, subject: &'a Subject) -> Self {
+        let (keys, check) =
+            (change_keys(&subject.table().name, subject.name()), RangeCheck::default());
+        Self { conn, subject, keys, check, facts: None, rows: Vec::new() }
+    }
+
+    /// Proves one range. If `expected` is what readers derived from the same source values,
+    /// and the rows hold just that, nothing is derived again (and no facts are collected).
+    pub fn prove(&mut self, range: &Range, expected: Option<Checked>) -> Result<RangeProof> {
+        let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
+        if let Some(Checked { hash, flaws }) = expected {
+            let mut found = self.scan(range, Evaluate::Nothing)?;
+            if self.check.finish() == hash {
+                found.skipped += flaws.skipped();
+                found.set.add(flaws);
+                return Ok(found);
+            }
+        }
+        self.prove_within(range)
+    }
+
+    /// Proves a range again of which some rows were derived since: these, and those that were proven, are
+    /// not evaluated again. What came without a note has no value.
+    pub fn prove_derived(&mut self, range: &Range) -> Result<RangeProof> {
+        let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
+        self.compare(range, Evaluate::Empty)
+    }
+
+    /// Proves one range inside the caller's transaction.
+    pub fn prove_within(&mut self, range: &Range) -> Result<RangeProof> {
+        self.compare(range, Evaluate::All)
+    }
+
+    /// Whether a range holds as many rows and values as when `proof` was made of it. Evaluates and
+    /// hashes nothing.
+    pub fn holds_as_many(&self, range: &Range, proof: &RangeProof) -> Result<bool, DbError> {
+        let sql = self.subject.count_sql(range);
+        let bounds = params_from_iter(range.parameters());
+        let counted = self.conn.first("count rows that were verified", &sql, bounds, |row| {
+            Ok((row.get::<_, u64>(0)?, row.get::<_, u64>(1)?))
+        })?;
+        Ok(counted == Some((proof.digest.rows, proof.cells)))
+    }
+
+    fn compare(&mut self, range: &Range, evaluate: Evaluate) -> Result<RangeProof> {
+        self.rows.clear();
+        match self.scan(range, evaluate) {
+            Err(DbError::Sql { source, .. }) if is_row_error(&source) => self.row_by_row(range),
+            other => Ok(other?),
+        }
+    }
+
+    /// Reads the range, hashes it, and counts the rows that do not hold what they should.
+    fn scan(&mut self, range: &Range, evaluate: Evaluate) -> Result<RangeProof, DbError> {
+        let Self { conn, subject, keys: [of_values, of_sources, of_leaves], .. } = self;
+        let (check, facts, rows) = (&mut self.check, self.facts, &mut self.rows);
+        let (mut proof, mut source) = (RangeProof::default(), Vec::new());
+        let mut see = |row: &Seen<'_>| {
+            let (key, value) = row.cell.split_at(row.key);
+            if evaluate == Evaluate::Nothing {
+                let checked = check.row();
+                checked.extend_from_slice(row.sources);
+                // Adds that nobody has derived.
+                checked.extend_from_slice(if row.held == Holds::Orphan { key } else { value });
+            }
+            match row.held {
+                Holds::Right => {}
+                Holds::Refused => proof.skipped += 1,
+                Holds::Claimed => proof.differing += 1,
+                Holds::Wrong | Holds::Orphan => {
+                    proof.differing += 1;
+                    proof.unproven += 1;
+                    if proof.examples.len() < EXAMPLES {
+                        proof.examples.extend(Position::decode(key));
+                    }
+                }
+            }
+            if row.held == Holds::Orphan {
+                return;
+            }
+            let values = hash(of_values, row.cell);
+            proof.digest += RangeDigest { rows: 1, values };
+            proof.cells += row.cells;
+            let Some(Detail { leaves, wanted }) = facts else { return };
+            let is_claimed = matches!(row.held, Holds::Claimed | Holds::Refused);
+            source.clear();
+            source.extend_from_slice(key);
+            source.extend_from_slice(row.sources);
+            source.push(u8::from(is_claimed));
+            source.extend_from_slice(if is_claimed { value } else { &[] });
+            let (leaf, sources) = (leaf_of(of_leaves, key, leaves), hash(of_sources, &source));
+            let is_wanted = wanted.is_some_and(|leaves| leaves.contains(&leaf));
+            let (key_bytes, key) = (key.len() as u64, is_wanted.then(|| key.into()));
+            rows.push(RowFacts { leaf, sources, values, key_bytes, key });
+        };
+        let with_sources = evaluate == Evaluate::Nothing || facts.is_some();
+        let set = subject.see(conn, range, (evaluate, with_sources), &mut see)?;
+        Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof })
+    }
+
+    /// Proves a range in which some row's expression fails, one row at a time.
+    fn row_by_row(&mut self, range: &Range) -> Result<RangeProof> {
+        self.rows.clear();
+        let (mut proof, table) = (RangeProof::default(), self.subject.table());
+        for one in range.one_by_one(self.conn, table)? {
+            let source = match self.scan(&one, Evaluate::All) {
+                Err(DbError::Sql { source, .. }) if is_row_error(&source) => source,
+                found => {
+                    proof.add(found?);
+                    continue;
+                }
+            };
+            // Nothing says what it should hold. One that is ours may only be skipped.
+            let found = self.scan(&one, Evaluate::Failing)?;
+            let may_skip = self.subject.skipping().is_some();
+            if let (Some(key), false) = (found.examples.first(), may_skip) {
+                return Err(RunError::Unverifiable {
+                    table: table.name.clone(),
+                    key: key.to_string(),
+                    message: expr::plain(&source),
+                });
+            }
+            let RangeProof { digest, cells, .. } = found;
+            proof.add(RangeProof { digest, cells, skipped: 1, ..RangeProof::default() });
+        }
+        Ok(proof)
+    }
+}
+
+/// The facts of rows that a proof collects, for a digest tree.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Detail<'d> {
+    /// Leaves of the tree.
+    pub leaves: usize,
+    /// Leaves whose rows' keys are kept.
+    pub wanted: Option<&'d LeafSet>,
+}

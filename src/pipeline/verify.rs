@@ -1,0 +1,261 @@
+//! Proving a whole table with several threads, and deriving again what a proof finds missing.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
+use parking_lot::RwLock;
+use rusqlite::Connection;
+
+use super::drain::drain_all;
+use super::job::Job;
+use super::ordered::{Cut, HandOut, hand_out_ranges, ordered};
+use super::prepare::Prepared;
+use super::progress::Watch;
+use super::reverify::prove_rest;
+use super::verifier::{Detail, Prover, RangeProof};
+use crate::crdt::reader;
+use crate::db::{Position, Range};
+use crate::digest::tree::RowFacts;
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::kind::rows::Checked;
+use crate::monitor::{Quiet, Stage};
+use crate::threads;
+
+/// Rows of one range to prove.
+pub(crate) const RANGE_ROWS: u64 = 8192;
+/// Objects of one, which have several adds each.
+const RANGE_OBJECTS: u64 = 4096;
+/// How often the job hears the operator while a table is proven, and for how long.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LOOK: Duration = Duration::from_millis(1);
+/// Rounds of deriving what a proof found missing.
+pub(crate) const ROUNDS: u32 = 5;
+
+/// What is known of a range that is to be proven.
+#[derive(Debug)]
+pub(crate) enum Expected {
+    Nothing,
+    /// What readers derived for it.
+    Derived(Checked),
+    /// It was proven, and rows that were noted have been derived again since.
+    Touched,
+    /// An earlier proof, which holds if there are as many rows and values as then.
+    Proven(RangeProof),
+}
+
+/// A range to prove.
+pub(crate) type Task = (Range, Expected);
+
+/// What the provers have found together.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The sum over all ranges.
+    pub proof: RangeProof,
+    /// Each range with what was found in it.
+    pub ranges: Vec<(Range, RangeProof)>,
+    /// The [`data_version`](crate::pipeline::session::Session::data_version) before the first of them was looked at, and the schema's version.
+    pub seen: i64,
+    pub schema: i64,
+}
+
+/// What is proven, and how its readers stand back.
+#[derive(Clone, Copy)]
+pub(crate) struct Look<'p> {
+    pub db: &'p Path,
+    pub subject: &'p Subject,
+    /// Held by each reader while it holds a snapshot.
+    pub gate: &'p RwLock<()>,
+    /// Whether the rows' facts are collected.
+    pub detail: Option<Detail<'p>>,
+    /// Hears of it.
+    pub watch: Option<&'p Watch<'p>>,
+}
+
+/// A range, what was found in it, and the facts of its rows if these are collected.
+pub type Verified = (Range, RangeProof, Vec<RowFacts>);
+/// Takes the facts of the rows of each range, in order.
+pub type Facts<'f> = &'f mut dyn FnMut(&[RowFacts]) -> Result<()>;
+
+impl Findings {
+    pub fn add(&mut self, (range, proof, _): Verified) {
+        self.proof.add(proof.clone());
+        self.ranges.push((range, proof));
+    }
+}
+
+impl Look<'_> {
+    /// Verifies the ranges that `cut` hands out, with `threads` readers.
+    pub fn prove(self, threads: usize, cut: Cut<'_, Task>, facts: Facts<'_>) -> Result<Findings> {
+        let (open, work) = (|| self.open(), |conn: &Connection, task| self.verify(conn, task));
+        std::thread::scope(|scope| {
+            let mut findings = Findings::default();
+            for verified in ordered(scope, (threads, threads * 4), cut, &open, &work)? {
+                let verified = verified?;
+                facts(&verified.2)?;
+                findings.add(verified);
+            }
+            Ok(findings)
+        })
+    }
+
+    /// The connection of one reader.
+    pub fn open(self) -> Result<Connection> {
+        let mut conn = reader(self.db)?;
+        if let Some(watch) = self.watch {
+            watch.guard(&mut conn)?;
+        }
+        Ok(conn)
+    }
+
+    /// Verifies one range.
+    pub fn verify(self, conn: &Connection, (range, expected): Task) -> Result<Verified> {
+        let mut prover = Prover::new(conn, self.subject);
+        prover.facts = self.detail;
+        let _reading = self.gate.read();
+        let proof = match expected {
+            Expected::Proven(proof) if prover.holds_as_many(&range, &proof)? => proof,
+            Expected::Nothing | Expected::Proven(_) => prover.prove(&range, None)?,
+            Expected::Touched => prover.prove_derived(&range)?,
+            Expected::Derived(checked) => prover.prove(&range, Some(checked))?,
+        };
+        if let Some(watch) = self.watch {
+            watch.passed(proof.digest.rows);
+        }
+        Ok((range, proof, prover.rows))
+    }
+
+    /// Hands out the ranges after a position. If values are stored in another table, the last range has no
+    /// end: some may lie behind the last row.
+    pub fn split(self, after: Option<Position>, hand_out: HandOut<'_, Task>) -> Result<()> {
+        let is_apart = self.subject.store().is_some();
+        let rows = if is_apart { RANGE_OBJECTS } else { RANGE_ROWS };
+        let hand_out = &mut |range| hand_out((range, Expected::Nothing));
+        let end = hand_out_ranges((self.db, self.gate), self.subject, (rows, after), hand_out)?;
+        if is_apart {
+            hand_out(Range::beyond(end));
+        }
+        Ok(())
+    }
+}
+
+/// Proves every row of a table, with as many threads as the job may use; again if its rows may have been renumbered
+/// meanwhile. Ends early if the operator says so.
+pub(crate) fn prove_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findings> {
+    let subject = &ready.subject;
+    for _ in 0..ROUNDS {
+        // Whoever is touched from now on is looked at again.
+        job.touched.remove(&subject.n());
+        let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
+        job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
+        let found = prove_heard(job, subject, |look, send| look.split(None, send))?;
+        if subject.table().scan.stable || !job.session.schema_changed()? {
+            return Ok(Findings { seen, schema, ..found });
+        }
+        job.look_again(subject)?;
+    }
+    Err(RunError::SchemaChanged)
+}
+
+/// Proves the ranges that `cut` sends on other threads, which end early if the job is to end.
+pub(crate) fn prove_heard(
+    job: &mut Job<'_>,
+    subject: &Subject,
+    cut: impl Fn(&Look<'_>, HandOut<'_, Task>) -> Result<()> + Sync + Send,
+) -> Result<Findings> {
+    let (db, threads, gate) = (job.db.clone(), job.threads(), Arc::clone(&job.pace.gate));
+    heard(job, &Arc::default(), &mut |_| Ok(()), |watch| {
+        let look = Look { db: &db, subject, gate: &gate, detail: None, watch: Some(watch) };
+        look.prove(threads, &|send| cut(&look, send), &mut |_| Ok(()))
+    })
+}
+
+/// What a job does now and then while it waits.
+type Meanwhile<'m> = &'m mut dyn FnMut(&mut Job<'_>) -> Result<()>;
+
+/// Has `work` done on another thread, which ends early if the job is to end: `leave` is set then. Meanwhile the job
+/// looks after its lease.
+pub(crate) fn heard<T: Send>(
+    job: &mut Job<'_>,
+    leave: &Arc<AtomicBool>,
+    meanwhile: Meanwhile<'_>,
+    work: impl FnOnce(&Watch<'_>) -> Result<T> + Send,
+) -> Result<T> {
+    if let Some(stop) = job.pace.asked_to_stop() {
+        return Err(RunError::Stopped(stop));
+    }
+    let watch = Watch::new(Stage::Verifying, "verifying", leave, &Quiet);
+    let (end, ended) = bounded::<()>(0);
+    std::thread::scope(|scope| {
+        let watch = &watch;
+        let proving = threads::spawn(scope, move || {
+            let _end = end;
+            work(watch)
+        })?;
+        let heard = hear(job, watch, &ended, meanwhile);
+        leave.store(heard.is_err(), Ordering::Relaxed);
+        let proven = proving.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
+        heard.and(proven)
+    })
+}
+
+/// Waits until the other end is gone.
+fn hear(
+    job: &mut Job<'_>,
+    watch: &Watch<'_>,
+    ended: &Receiver<()>,
+    meanwhile: Meanwhile<'_>,
+) -> Result<()> {
+    let mut shown = 0;
+    loop {
+        let is_over = ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Disconnected);
+        let rows = watch.rows();
+        job.pace.passed(rows - std::mem::replace(&mut shown, rows));
+        if is_over {
+            return Ok(());
+        }
+        meanwhile(job)?;
+        job.pace.idle(&mut job.session, LOOK)?;
+    }
+}
+
+/// Derives what others have noted and what a proof found missing, and proves what that leaves open, until every row that is
+/// there holds what it must. Returns the proof as it is then.
+pub(crate) fn complete(
+    job: &mut Job<'_>,
+    ready: &mut Prepared,
+    mut findings: Findings,
+) -> Result<Findings> {
+    let derives = ready.subject.is_followed();
+    for _ in 0..ROUNDS {
+        if derives {
+            for (range, _) in findings.ranges.iter().filter(|(_, proof)| proof.unproven > 0) {
+                match job.session.transact(|conn| Ok(ready.subject.note(conn, range)?)) {
+                    // The ranges may hold other rows now: the next round finds what is missing.
+                    Err(RunError::SchemaChanged) => {
+                        job.look_again(&ready.subject)?;
+                        break;
+                    }
+                    done => _ = job.pace.after_batch(done?, 0, 0),
+                }
+            }
+            drain_all(job, &ready.subject, &mut ready.change)?;
+        }
+        findings = prove_rest(job, ready, findings)?;
+        if findings.proof.unproven == 0 {
+            return Ok(findings);
+        }
+        if !derives {
+            break;
+        }
+    }
+    Err(RunError::StillDiffers {
+        table: ready.subject.table().name.clone(),
+        rows: findings.proof.unproven,
+        example: findings.proof.examples.first().map(ToString::to_string).unwrap_or_default(),
+        rounds: ROUNDS,
+    })
+}

@@ -1,0 +1,124 @@
+//! What of a migration can be exported, and how it is told whose a cell is.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::db::keys::row_keys;
+use crate::db::{Sql, Table};
+use crate::error::{Result, RunError};
+use crate::kind::Subject;
+use crate::kind::deltas::Ownership;
+use crate::kind::resolve::At;
+use crate::migration::Migration;
+use crate::pipeline::check::check_same;
+use crate::pipeline::marks;
+use crate::replicas::shapes;
+use crate::segment::Shape;
+use crate::state::{ChangeRow, MigrationRow, Phase, Strategy, is_noted};
+
+/// The phase, where there is something to export.
+pub(crate) fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<Phase> {
+    let id = migration.id.as_str();
+    let row = MigrationRow::read(conn, id)?;
+    let Some(row) = row else {
+        return Err(RunError::never_run(id, db));
+    };
+    check_same(&row, migration)?;
+    match row.phase {
+        phase @ (Phase::Following | Phase::Closed | Phase::Applied) => Ok(phase),
+        phase => Err(RunError::not_verified(id, phase)),
+    }
+}
+
+/// What of one change is exported, and how.
+pub(crate) struct Source {
+    pub subject: Subject,
+    /// `None` if its cells do not have to travel.
+    pub ownership: Option<Ownership>,
+    pub rows_total: u64,
+}
+
+/// What is exported of each change.
+pub(crate) fn sources(
+    conn: &mut Connection,
+    migration: &Migration,
+    phase: Phase,
+) -> Result<Vec<Source>> {
+    let mut sources = Vec::new();
+    for change in ChangeRow::of(conn, migration.id.as_str())? {
+        sources.push(source(conn, migration, phase, &change)?);
+    }
+    if sources.iter().all(|source| source.ownership.is_none()) {
+        let strategies = sources.iter().map(|source| source.subject.strategy());
+        return Err(nothing_to_ship(migration, strategies));
+    }
+    Ok(sources)
+}
+
+/// The refusal of a migration with these strategies, none of which needs values to be shipped.
+pub(crate) fn nothing_to_ship(
+    migration: &Migration,
+    strategies: impl Iterator<Item = Strategy>,
+) -> RunError {
+    let strategies: Vec<&str> = strategies.map(Strategy::as_str).collect();
+    RunError::refused(
+        migration.id.as_str(),
+        format!("its strategy is {}, so there are no values to export", strategies.join(", ")),
+        "generated and default values are part of the schema, replicated ones travel as change \
+         records: run the migration on the other replica, or let it replicate",
+    )
+}
+
+fn source(
+    conn: &mut Connection,
+    migration: &Migration,
+    phase: Phase,
+    change: &ChangeRow,
+) -> Result<Source> {
+    let at = At(migration, change.position);
+    let (resolved, unfit) = at.resolve_any(conn, phase != Phase::Following)?;
+    let mut subject = at.values(&resolved)?;
+    subject.recorded(change);
+    marks::must_stand(&change.migration, &marks::lost(conn, migration, change, &subject)?)?;
+    let ownership = subject.export_in(phase, is_noted(conn, change.n)?, unfit.is_none());
+    let ownership = (change.strategy == Strategy::Derive).then_some(ownership);
+    match (ownership, unfit) {
+        (Some(Ownership::Value), Some(unfit)) => return Err(unfit),
+        (Some(_), _) => check_keys(conn, migration, subject.table())?,
+        (None, _) => {}
+    }
+    Ok(Source { subject, ownership, rows_total: change.rows_total })
+}
+
+/// Refuses rows that cannot be named elsewhere.
+pub(crate) fn check_keys(conn: &Connection, migration: &Migration, table: &Table) -> Result<()> {
+    let Some(sql) = any_null_key(table) else { return Ok(()) };
+    if !conn.has("look at the keys", &sql, [])? {
+        return Ok(());
+    }
+    Err(RunError::refused(
+        migration.id.as_str(),
+        format!(
+            "table {} has rows whose key holds a NULL, which names no row on another replica",
+            table.sql()
+        ),
+        "give those rows a key, or run the migration on the other replica",
+    ))
+}
+
+impl Source {
+    /// What its rows belong to.
+    pub(crate) fn shape(&self) -> Shape {
+        shapes::shape_of(&self.subject, self.ownership.is_some())
+    }
+}
+
+/// Selects a row whose key holds a NULL, which names no row elsewhere; `None` if none can.
+fn any_null_key(table: &Table) -> Option<String> {
+    let keys = table.key.iter().zip(row_keys(table));
+    let open = keys.filter(|(key, _)| table.may_be_null(&key.name));
+    let open: Vec<String> = open.map(|(_, sql)| format!("{sql} IS NULL")).collect();
+    (!open.is_empty())
+        .then(|| format!("SELECT 1 FROM {} WHERE {} LIMIT 1", table.sql(), open.join(" OR ")))
+}

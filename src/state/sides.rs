@@ -1,0 +1,73 @@
+//! The side tables of a change, by its number: how many rows wait in them, and how they go. What they hold
+//! is described in [`super`].
+
+use rusqlite::Connection;
+
+use super::{ChangeRow, MigrationRow, Phase};
+use crate::db::{DbError, Sql, has_table, rows_of};
+
+/// How many keys are noted and wait.
+pub fn rows_dirty(conn: &Connection, n: i64) -> Result<u64, DbError> {
+    rows_of(conn, &format!("_dotfill_dirty_{n}"))
+}
+
+/// Whether keys are noted and wait.
+pub fn any_dirty(conn: &Connection, n: i64) -> Result<bool, DbError> {
+    conn.has("look for dirty rows", &format!("SELECT 1 FROM _dotfill_dirty_{n} LIMIT 1"), [])
+}
+
+/// Whether triggers note what others write for change `n`.
+pub(crate) fn is_noted(conn: &Connection, n: i64) -> Result<bool, DbError> {
+    has_table(conn, &format!("_dotfill_dirty_{n}"))
+}
+
+/// True while what others write is noted, or refused, for a change.
+pub(crate) fn is_followed(conn: &Connection, change: &ChangeRow) -> Result<bool, DbError> {
+    let row = MigrationRow::read(conn, &change.migration)?;
+    let fed_or_over =
+        row.is_none_or(|row| matches!(row.phase, Phase::Applying | Phase::Applied | Phase::Closed));
+    Ok(!fed_or_over && matches!(change.phase, Phase::Filling | Phase::Following))
+}
+
+/// How many values wait for their row; none if there is no table of them.
+pub fn orphans(conn: &Connection, n: i64) -> Result<u64, DbError> {
+    rows_of(conn, &format!("_dotfill_pending_{n}"))
+}
+
+/// The statements that drop the triggers of change `n`, of whatever kind, and what they note, whether or not they
+/// exist.
+pub fn note_schema_drop(n: i64) -> String {
+    trigger_names(n).map(|name| format!("DROP TRIGGER IF EXISTS {name};\n")).concat()
+        + &["dirty", "user", "frontier"].map(|what| side_drop(what, n)).concat()
+}
+
+/// The statements that drop everything that dotfill has beside the table of change `n`, whether or not it exists.
+pub fn all_sides_drop(n: i64) -> String {
+    note_schema_drop(n) + &["pending", "reship", "refused"].map(|what| side_drop(what, n)).concat()
+}
+
+/// The statement that drops one side table, whether or not it exists.
+pub fn side_drop(what: &str, n: i64) -> String {
+    format!("DROP TABLE IF EXISTS _dotfill_{what}_{n};\n")
+}
+
+/// The names of the triggers that change `n` may have: five of a column, the others of a set.
+pub fn trigger_names(n: i64) -> [String; 9] {
+    [
+        "insert",
+        "source",
+        "target",
+        "key",
+        "move",
+        "delete",
+        "rows_insert",
+        "rows_update",
+        "rows_delete",
+    ]
+    .map(|what| format!("_dotfill_{n}_{what}"))
+}
+
+/// The name of a side table of change `n`.
+pub(crate) fn side_table(what: &str, n: i64) -> String {
+    format!("_dotfill_{what}_{n}")
+}

@@ -1,0 +1,4 @@
+//! What can be seen of a database from outside, while a job runs or after it.
+
+pub mod doctor;
+pub mod status;
