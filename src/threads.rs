@@ -1,5 +1,5 @@
 //! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
-//! a panic, and a pool is a smaller one.
+//! a panic.
 
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
 
@@ -13,6 +13,8 @@ pub(crate) fn spawn<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
+    // Boxed, so that starting a thread is not compiled anew for each caller.
+    let work: Box<dyn FnOnce() -> T + Send + 'scope> = Box::new(work);
     Builder::new().spawn_scoped(scope, work).map_err(|source| DbError::Thread { source })
 }
 
@@ -23,5 +25,6 @@ pub(crate) fn spawn<'scope, T: Send + 'scope>(
 pub(crate) fn detached<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<T>, DbError> {
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     Builder::new().spawn(work).map_err(|source| DbError::Thread { source })
 }

@@ -1,7 +1,7 @@
 //! How a command ends: the exit code, the word for it, and the keys that each JSON object begins with.
 //! The only place that knows them.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 
 use serde::Serialize;
 
@@ -90,8 +90,8 @@ impl<'a> Ending<'a> {
 }
 
 /// A list under its key, for [`Ending::json`].
-pub fn list<'a, T>(key: &'a str, items: &'a [T]) -> BTreeMap<&'a str, &'a [T]> {
-    BTreeMap::from([(key, items)])
+pub fn list<'a, T>(key: &'a str, items: &'a [T]) -> HashMap<&'a str, &'a [T]> {
+    HashMap::from([(key, items)])
 }
 
 #[cfg(test)]

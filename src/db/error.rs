@@ -126,10 +126,19 @@ pub trait Doing<T> {
 
 impl<T> Doing<T> for Result<T, rusqlite::Error> {
     fn doing(self, what: impl Into<String>) -> Result<T, DbError> {
-        self.map_err(|source| match what.into() {
-            doing if is_busy(&source) && begin::is_ending() => DbError::Interrupted { doing },
-            doing => DbError::Sql { doing, source },
-        })
+        match self {
+            Ok(value) => Ok(value),
+            Err(source) => Err(failed(what.into(), source)),
+        }
+    }
+}
+
+#[cold]
+fn failed(doing: String, source: rusqlite::Error) -> DbError {
+    if is_busy(&source) && begin::is_ending() {
+        DbError::Interrupted { doing }
+    } else {
+        DbError::Sql { doing, source }
     }
 }
 

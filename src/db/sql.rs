@@ -1,7 +1,7 @@
 //! A statement in one call: prepared once for each connection, and named when it fails.
 
 use rusqlite::types::{FromSql, Type};
-use rusqlite::{Connection, OptionalExtension, Params, Row};
+use rusqlite::{Connection, Params, Row};
 use serde::de::DeserializeOwned;
 
 use super::{DbError, Doing};
@@ -24,8 +24,8 @@ pub(crate) trait Sql {
 
     /// The first column of the only row.
     fn value<T: FromSql>(&self, what: &str, sql: &str, values: impl Params) -> Result<T, DbError> {
-        let prepared = self.connection().prepare_cached(sql);
-        prepared.and_then(|mut s| s.query_row(values, |row| row.get(0))).doing(what)
+        let value = self.first(what, sql, values, |row| row.get(0))?;
+        value.ok_or(rusqlite::Error::QueryReturnedNoRows).doing(what)
     }
 
     /// The first row, if there is one.
@@ -34,10 +34,14 @@ pub(crate) trait Sql {
         what: &str,
         sql: &str,
         values: impl Params,
-        read: impl FnOnce(&Row<'_>) -> rusqlite::Result<T>,
+        mut read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
     ) -> Result<Option<T>, DbError> {
-        let prepared = self.connection().prepare_cached(sql);
-        prepared.and_then(|mut s| s.query_row(values, read).optional()).doing(what)
+        let mut first = None;
+        each(self.connection(), (what, sql), values, &mut |row| {
+            first = Some(read(row)?);
+            Ok(false)
+        })?;
+        Ok(first)
     }
 
     /// All rows.
@@ -46,10 +50,14 @@ pub(crate) trait Sql {
         what: &str,
         sql: &str,
         values: impl Params,
-        read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
+        mut read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
     ) -> Result<Vec<T>, DbError> {
-        let prepared = self.connection().prepare_cached(sql);
-        prepared.and_then(|mut s| s.query_map(values, read)?.collect()).doing(what)
+        let mut all = Vec::new();
+        each(self.connection(), (what, sql), values, &mut |row| {
+            all.push(read(row)?);
+            Ok(true)
+        })?;
+        Ok(all)
     }
 }
 
@@ -63,4 +71,20 @@ impl Sql for Connection {
 pub(crate) fn json_column<T: DeserializeOwned>(row: &Row<'_>, at: usize) -> rusqlite::Result<T> {
     serde_json::from_str(&row.get::<_, String>(at)?)
         .map_err(|error| rusqlite::Error::FromSqlConversionFailure(at, Type::Text, error.into()))
+}
+
+/// Hands rows to `more` while it wants more. Compiled once for each type of parameters, not for each caller.
+#[inline(never)]
+fn each(
+    conn: &Connection,
+    (what, sql): (&str, &str),
+    values: impl Params,
+    more: &mut dyn FnMut(&Row<'_>) -> rusqlite::Result<bool>,
+) -> Result<(), DbError> {
+    let mut statement = conn.prepare_cached(sql).doing(what)?;
+    let mut rows = statement.query(values).doing(what)?;
+    while let Some(row) = rows.next().doing(what)?
+        && more(row).doing(what)?
+    {}
+    Ok(())
 }

@@ -1,7 +1,7 @@
 //! Connections to a server, used from ordinary threads. Every answer is waited for with a bound.
 //! Knows nothing of indexes.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -108,7 +108,7 @@ impl Session {
         sql: &str,
         params: &[&str],
     ) -> Result<Option<T>, Fault> {
-        let row: Option<BTreeMap<String, Option<T>>> = self.ask(sql, params)?.pop();
+        let row: Option<HashMap<String, Option<T>>> = self.ask(sql, params)?.pop();
         Ok(row.and_then(|row| row.into_values().next()).flatten())
     }
 

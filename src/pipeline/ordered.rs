@@ -1,6 +1,6 @@
 //! Work in parallel, results in order.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::thread::Scope;
@@ -60,7 +60,7 @@ pub fn ordered<'scope, I: Send + 'scope, S: Send + 'scope, T: Send + 'scope>(
             let _ = send.send((number, Err(error)));
         }
     })?;
-    Ok(Ordered { results, tickets: give, next: 0, early: BTreeMap::new() })
+    Ok(Ordered { results, tickets: give, next: 0, early: HashMap::new() })
 }
 
 /// Takes items; false if nobody wants more.
@@ -105,7 +105,7 @@ pub(crate) struct Ordered<T> {
     results: Receiver<Numbered<T>>,
     tickets: Sender<()>,
     next: usize,
-    early: BTreeMap<usize, Result<T>>,
+    early: HashMap<usize, Result<T>>,
 }
 
 impl<T> Iterator for Ordered<T> {

@@ -123,7 +123,7 @@ pub struct ChangeReport {
 /// Scripts read the count by its earlier name, too.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
 fn under_both_names<S: Serializer>(rows: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-    BTreeMap::from([("rows_verified", rows), ("rows_proven", rows)]).serialize(serializer)
+    serializer.collect_map([("rows_verified", rows), ("rows_proven", rows)])
 }
 
 /// What was built and verified of an index.

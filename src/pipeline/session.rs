@@ -44,6 +44,8 @@ pub fn wal_pages() -> u64 {
     WAL_PAGES.get()
 }
 
+type Body<'b> = Box<dyn FnOnce(&Connection) -> Result<()> + 'b>;
+
 /// A write connection of ours, which holds a lease.
 pub struct Session<'a> {
     conn: Connection,
@@ -259,16 +261,21 @@ impl<'a> Session<'a> {
         &mut self,
         body: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<Committed<T>> {
+        // The transaction itself is compiled once, and not for each of some sixty bodies.
+        let mut value = None;
+        let done =
+            self.transact_watched(Box::new(|conn| body(conn).map(|made| value = Some(made))))?;
+        Ok(done.map(|()| value.expect("what was committed has a value")))
+    }
+
+    fn transact_watched(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let Some(share) = self.within.take() else { return self.transact_all(body) };
         let alarm = Alarm::set(&mut self.conn, share)?;
         let result = self.transact_all(body);
         if alarm.end(&mut self.conn)? && result.is_err() { Err(RunError::TooMuch) } else { result }
     }
 
-    fn transact_all<T>(
-        &mut self,
-        body: impl FnOnce(&Connection) -> Result<T>,
-    ) -> Result<Committed<T>> {
+    fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
@@ -306,7 +313,7 @@ impl<'a> Session<'a> {
         if conn.is_autocommit() {
             return Err(taken_back(result.err()));
         }
-        let value = result?;
+        result?;
         if self.fire_triggers {
             marked("DELETE FROM _dotfill_migrations WHERE id = ''")
                 .doing("unmark our transaction")?;
@@ -322,7 +329,7 @@ impl<'a> Session<'a> {
         let foreign = data_version != self.data_version;
         (self.data_version, self.schema_version) = (data_version, schema_version);
         Ok(Committed {
-            value,
+            value: (),
             hold,
             was_busy: LOCKED_OUT.get() != locked_out,
             foreign,

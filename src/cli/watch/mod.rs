@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use events::Events;
 use parking_lot::Mutex;
+use serde_json::json;
 use tiny_http::{Header, Method, Request, Response, Server};
 
 use super::outcome::{Ending, Outcome};
@@ -30,7 +31,7 @@ pub fn report(context: &Context) -> Result<Outcome, Failure> {
         return Err(context.unknown(&id));
     }
     let html = page::draw(&stories, false);
-    context.tell_file(&Ending::done(&id), &BTreeMap::from([("html", &html)]), &html)
+    context.tell_file(&Ending::done(&id), &json!({ "html": html }), &html)
 }
 
 /// What `plan` says of a migration that is new to the database, if somebody may look on: it is compared with what comes
