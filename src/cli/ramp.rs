@@ -36,7 +36,7 @@ pub fn skip(id: Option<&str>, reason: &str, context: &Context) -> Result<Outcome
 
 /// What names a replica: its site id, or host and path where it has none.
 fn name(conn: &Connection, path: &Path) -> Result<Vec<u8>, Failure> {
-    if environment(conn)?.crsqlite_version.is_some() {
+    if environment(conn)?.crsqlite {
         let site: Option<Vec<u8>> = conn
             .query_row("SELECT site_id FROM crsql_site_id WHERE ordinal = 0", [], |row| row.get(0))
             .optional()

@@ -8,27 +8,33 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use self::crsqlite::CrTable;
-use crate::db::{self, Access, DbError, Sql, Table, has_table};
+use crate::db::{self, Access, DbError, Sql, Table};
 
 /// What the database belongs to, read from its schema.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Environment {
-    /// `crsqlite_version` of `crsql_master`, if that table exists.
-    pub crsqlite_version: Option<i64>,
+    /// Whether tables of cr-sqlite exist.
+    pub crsqlite: bool,
+    /// Whether it keeps a version for each site, as it does since 0.17. Only then can change records be
+    /// written beside it.
+    pub site_versions: bool,
     /// Whether tables of Corrosion (`__corro_*`) exist.
     pub corrosion: bool,
 }
 
 /// Reads what kind of database this is.
 pub fn environment(conn: &Connection) -> Result<Environment, DbError> {
-    let corrosion = "SELECT 1 FROM sqlite_schema WHERE type = 'table' \
-                     AND name LIKE '\\_\\_corro\\_%' ESCAPE '\\'";
-    let corrosion = conn.has("look for the tables of Corrosion", corrosion, [])?;
-    let version = "SELECT coalesce(max(CAST(value AS INTEGER)), 0) FROM crsql_master \
-                   WHERE key = 'crsqlite_version'";
-    let version = || conn.value("read the version of cr-sqlite", version, []);
-    let crsqlite_version = has_table(conn, "crsql_master")?.then(version).transpose()?;
-    Ok(Environment { crsqlite_version, corrosion })
+    let sql = "SELECT total(name = 'crsql_master' OR name GLOB '*__crsql_clock') > 0, \
+               total(name = 'crsql_db_versions') > 0, total(name GLOB '__corro_*') > 0 \
+               FROM sqlite_schema WHERE type = 'table'";
+    let found = conn.first("look for the tables of cr-sqlite and Corrosion", sql, [], |row| {
+        Ok(Environment {
+            crsqlite: row.get(0)?,
+            site_versions: row.get(1)?,
+            corrosion: row.get(2)?,
+        })
+    })?;
+    Ok(found.unwrap_or_default())
 }
 
 /// Where the cells of a table and their change records live.

@@ -497,7 +497,7 @@ pub(super) fn called(conn: &Connection, id: &str) -> Result<(Option<String>, boo
 
 /// The site id of this database, and whether another one has written here.
 pub(crate) fn site(conn: &Connection, id: &str) -> Result<(Option<String>, bool), DbError> {
-    if environment(conn)?.crsqlite_version.is_none() {
+    if !environment(conn)?.crsqlite {
         return Ok((None, false));
     }
     let sites = "SELECT ordinal, site_id FROM crsql_site_id";

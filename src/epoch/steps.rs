@@ -13,8 +13,11 @@ use super::fleet::{Meeting, Reports, absolute};
 use super::gate::{Facts, Gate, Others, back, called, forward};
 use super::settle::{enter, event, grow, settle, tell};
 use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
+use crate::crdt::crsqlite::CANNOT_PUBLISH;
+use crate::crdt::environment;
 use crate::db::rows_of;
 use crate::error::{Result, RunError, apart};
+use crate::kind::Kind;
 use crate::kind::set::epoch::triggers;
 use crate::kind::set::mode::EpochSet;
 use crate::migration::{Change, Migration};
@@ -116,8 +119,19 @@ pub fn advance(
     monitor: &dyn Monitor,
 ) -> Result<AdvanceReport> {
     check_options(migration, advance)?;
-    let (report, _) =
-        walk(db, migration, advance.to, options, monitor, |walk| walk.forward(advance))?;
+    let (report, _) = walk(db, migration, advance.to, options, monitor, |walk| {
+        let publishes = advance.to.is_after(Mode::ReadNewWriteBoth)
+            && walk.sets.iter().any(|set| set.target.is_replicated() || set.old_replicated);
+        if publishes && !environment(walk.job.conn())?.site_versions {
+            let problem = format!("closing an epoch {CANNOT_PUBLISH}");
+            return Err(RunError::refused(
+                walk.job.id(),
+                problem,
+                "upgrade cr-sqlite on every replica first",
+            ));
+        }
+        walk.forward(advance)
+    })?;
     Ok(report)
 }
 

@@ -7,7 +7,7 @@ use super::Subject;
 use super::column::resolve::resolve_column;
 use super::index::resolve::{ResolvedIndex, resolve_index};
 use super::set::resolve::resolve_set;
-use crate::crdt::{Environment, crsqlite};
+use crate::crdt::{Environment, crsqlite, environment};
 use crate::db::{DbError, Table};
 use crate::error::{Result, RunError};
 use crate::migration::{Change, Migration};
@@ -100,16 +100,13 @@ impl At<'_> {
         })
     }
 }
-pub(crate) fn check_version(conn: &Connection, environment: &Environment) -> Result<()> {
-    match environment.crsqlite_version {
-        None | Some(crsqlite::VERSION) => Ok(()),
-        Some(found) => Err(RunError::unfit(
-            conn.path().unwrap_or_default(),
-            format!("its tables were made by cr-sqlite version {found}"),
-            format!(
-                "use a replica with cr-sqlite 0.17 ({}), the version that dotfill knows",
-                crsqlite::VERSION
-            ),
-        )),
-    }
+/// What the database belongs to; refuses tables of cr-sqlite that are not known here.
+pub fn known_environment(conn: &Connection) -> Result<Environment> {
+    let environment = environment(conn)?;
+    let Some(problem) = crsqlite::misfit(conn, &environment)? else { return Ok(environment) };
+    Err(RunError::unfit(
+        conn.path().unwrap_or_default(),
+        format!("its tables of cr-sqlite are neither those of 0.16 nor of 0.17: {problem}"),
+        "use a replica with one of these versions",
+    ))
 }

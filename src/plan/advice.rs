@@ -34,6 +34,7 @@ pub(super) fn why_not(way: Way, change: &ColumnChange, resolved: &Resolved) -> O
         Way::Replicate if matches!(target.layout, Layout::Plain) => {
             "this table is not replicated by cr-sqlite: there are no change records"
         }
+        Way::Replicate if !resolved.environment.site_versions => "it needs cr-sqlite 0.17",
         Way::Replicate if resolved.environment.corrosion => {
             "a Corrosion agent sends only its own site's records, not these"
         }

@@ -6,11 +6,11 @@ use rusqlite::Connection;
 use super::cells::scaled;
 use super::cost::{Scale, Trial};
 use super::estimate::{BATCH_ROWS, free_bytes};
-use super::scratch::{Scratch, used_bytes};
+use super::scratch::{Scratch, copy_rows, used_bytes};
 use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice};
 use crate::crdt::Layout;
-use crate::crdt::crsqlite::Publisher;
 use crate::crdt::crsqlite::record::record_bytes;
+use crate::crdt::crsqlite::{CrTable, Publisher};
 use crate::db::quote::shown;
 use crate::db::{Doing, Splitter};
 use crate::error::{Result, RunError};
@@ -150,11 +150,19 @@ impl Sample {
         scratch.imitate(conn, &tables)?;
         let rows = scratch.sample(conn, (table, cr), of, most)?;
         let own = &scratch.conn;
-        if cr.is_some() {
-            for name in sites {
-                let select = format!("SELECT * FROM {name}");
-                crate::plan::scratch::copy_rows(conn, &select, &[], own, name, u64::MAX)
+        if let Some(CrTable { clock, .. }) = cr {
+            let has_versions = resolved.environment.site_versions;
+            for name in &sites[..=usize::from(has_versions)] {
+                copy_rows(conn, &format!("SELECT * FROM {name}"), &[], own, name, u64::MAX)
                     .doing(what)?;
+            }
+            if !has_versions {
+                // What an UPDATE costs is measured by publishing its records, as beside 0.17.
+                own.execute_batch(&format!(
+                    "ALTER TABLE {clock} ADD COLUMN ts TEXT; \
+                     CREATE TABLE crsql_db_versions (site_id BLOB PRIMARY KEY, db_version INTEGER)"
+                ))
+                .doing(what)?;
             }
         }
         let sql = "SELECT coalesce(sum(payload), 0) FROM dbstat WHERE name = ?1";

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use crate::db::quote::{ident, text};
 use crate::db::{DbError, Doing, Table, definition};
 
-/// The names and texts of cr-sqlite's triggers for a table, as its version 0.17 writes them.
+/// The names and texts of cr-sqlite's triggers for a table, as 0.16 and 0.17 write them.
 fn triggers(table: &Table) -> [(String, String); 3] {
     let name = table.name.replace('"', "\"\"");
     let literal = text(&table.name);
@@ -43,7 +43,7 @@ fn triggers(table: &Table) -> [(String, String); 3] {
         .map(|(suffix, sql)| (format!("{}__crsql_{suffix}", table.name), sql))
 }
 
-/// Checks that the table's triggers are those of cr-sqlite 0.17, so that we may re-create them.
+/// Checks that the table's triggers are those of cr-sqlite, so that we may re-create them.
 pub fn check_triggers(conn: &Connection, table: &Table) -> Result<(), DbError> {
     for (name, want) in triggers(table) {
         let found = definition(conn, "trigger", &name)?;
@@ -51,7 +51,7 @@ pub fn check_triggers(conn: &Connection, table: &Table) -> Result<(), DbError> {
             return Err(DbError::Unusable {
                 path: conn.path().unwrap_or_default().into(),
                 problem: format!(
-                    "trigger {} is not what cr-sqlite 0.17 makes for table {}",
+                    "trigger {} is not what cr-sqlite makes for table {}",
                     ident(&name),
                     table.sql()
                 ),

@@ -18,6 +18,9 @@ pub fn register(conn: &Connection) -> Result<(), DbError> {
         Ok(2_i64)
     })
     .doing(what)?;
+    // Triggers on `crsql_site_id` keep a cache of the extension's own connection up to date with it.
+    conn.create_scalar_function("crsql_update_site_id", 2, FunctionFlags::SQLITE_UTF8, |_| Ok(0))
+        .doing(what)?;
     for name in ["crsql_after_insert", "crsql_after_update", "crsql_after_delete"] {
         conn.create_scalar_function(
             name,

@@ -1,12 +1,12 @@
-//! cr-sqlite 0.17, written directly. This folder is the one place that knows its tables.
+//! The tables of cr-sqlite 0.16 and 0.17, which are written directly.
 //!
 //! # Definitions
 //! For a table `t`, `t__crsql_pks` gives each primary key a number, and `t__crsql_clock` holds a
 //! row per cell that somebody has written: `(key, col_name, col_version, db_version, site_id, seq,
 //! ts)`, where `site_id` is an ordinal of `crsql_site_id` (0 is this replica) and `col_name = '-1'`
-//! is the row's causal length. `crsql_db_versions` holds the last version of each site. These
-//! tables were read off databases that the extension of version 0.17 (`crsqlite_version` 170000)
-//! made; any other version is refused by name.
+//! is the row's causal length. `crsql_db_versions` holds the last version of each site. 0.16 has neither
+//! that table nor `ts`, and in files from before it the local site is NULL. All of this was read off
+//! databases that the extensions made.
 //!
 //! # Invariants of a direct writer
 //! - A key's number comes from `t__crsql_pks`; a missing one is created first.
@@ -23,17 +23,50 @@ pub(crate) mod record;
 
 use rusqlite::Connection;
 
-use super::environment;
+use super::{Environment, environment};
 use crate::db::keys::{given, row_keys};
 use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, Doing, Table};
+use crate::db::{DbError, Doing, Sql, Table};
 
 pub use column::{add_column, check_triggers};
 pub use functions::{finalize, load_extension, register};
 pub use publisher::Publisher;
 
-/// The version of cr-sqlite's tables that is known here.
-pub const VERSION: i64 = 170_000;
+/// Why change records cannot be written beside cr-sqlite 0.16.
+pub const CANNOT_PUBLISH: &str = "writes change records, which needs the table crsql_db_versions of \
+                                  cr-sqlite 0.17, and this database has the tables of 0.16";
+
+/// How the tables of cr-sqlite differ from those of 0.16 and of 0.17, if they do. `crsqlite_version` does not
+/// tell: 150000 stands for two layouts.
+pub fn misfit(conn: &Connection, environment: &Environment) -> Result<Option<String>, DbError> {
+    const CLOCK: [&str; 7] =
+        ["key", "col_name", "col_version", "db_version", "site_id", "seq", "ts"];
+    if !environment.crsqlite {
+        return Ok(None);
+    }
+    let names = |sql: &str, of: &str| {
+        conn.all("read cr-sqlite's tables", sql, [of], |row| row.get::<_, String>(0))
+    };
+    let mut wanted = vec![("crsql_site_id".to_owned(), &["site_id", "ordinal"][..])];
+    let tables = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?1";
+    for clock in names(tables, "*__crsql_clock")? {
+        wanted.push((format!("{}pks", clock.trim_end_matches("clock")), &["__crsql_key"]));
+        wanted.push((clock, &CLOCK[..6 + usize::from(environment.site_versions)]));
+    }
+    for (table, wanted) in wanted {
+        let has = names("SELECT name FROM pragma_table_info(?1)", &table)?;
+        let missing = wanted.iter().find(|name| !has.iter().any(|has| has == *name));
+        let unknown = has.iter().map(String::as_str).find(|name| !wanted.contains(name));
+        return Ok(Some(match (missing, unknown.filter(|_| table.ends_with("clock"))) {
+            _ if has.is_empty() => format!("there is no table {table}"),
+            (Some(name), _) => format!("{table} has no column {name}"),
+            (None, Some("ts")) => "there is no table crsql_db_versions".to_owned(),
+            (None, Some(name)) => format!("{table} has the unknown column {name}"),
+            (None, None) => continue,
+        }));
+    }
+    Ok(None)
+}
 
 /// The tables of cr-sqlite that belong to one table.
 #[derive(Clone, Debug, PartialEq, Eq)]

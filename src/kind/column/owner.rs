@@ -101,7 +101,8 @@ impl CrTable {
         }];
         if !publishers.is_empty() {
             let sites = list(publishers.iter().map(i64::to_string));
-            ways.push(format!("{clock}.col_version <= 1 AND {clock}.site_id IN ({sites})"));
+            let site = format!("coalesce({clock}.site_id, 0)");
+            ways.push(format!("{clock}.col_version <= 1 AND {site} IN ({sites})"));
         }
         ways.push(format!("{clock}.col_version = 1 AND {unwritten}"));
         format!("({})", ways.join(" OR "))

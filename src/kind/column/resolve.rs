@@ -8,12 +8,12 @@ use super::added::{add_pending, read_pending};
 use super::strategy::{Choice, Question, choose};
 use super::triggers::{UserTrigger, refusal, user_triggers};
 use super::{Target, default_of};
-use crate::crdt::{Environment, Layout, crsqlite, environment};
+use crate::crdt::{Environment, Layout, crsqlite};
 use crate::db::expr::{self, never_fails};
 use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Table, clock};
 use crate::error::Result;
-use crate::kind::resolve::{At, Origin, check_version};
+use crate::kind::resolve::{At, Origin, known_environment};
 use crate::migration::{ColumnChange, OnError};
 use crate::state::Strategy;
 
@@ -40,8 +40,7 @@ pub fn resolve_column(
     change: &ColumnChange,
     origin: Origin,
 ) -> Result<Resolved> {
-    let environment = environment(conn)?;
-    check_version(conn, &environment)?;
+    let environment = known_environment(conn)?;
     let table = at.table("table", Table::read(conn, &change.table))?;
     let layout = Layout::of(conn, &table)?;
     let exists = check_target(&table, change, at)?;

@@ -1,5 +1,6 @@
 //! Which strategy a change gets, and why: the file's choice where it can be had, else the cheapest.
 
+use crate::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::crdt::{Environment, Layout};
 use crate::db::expr::{NEVER_FAIL, SCHEMA_TEXT_MAX};
 use crate::db::quote::ident;
@@ -158,6 +159,12 @@ impl Question<'_> {
                 "strategy = \"replicate\" writes change records, and cr-sqlite does not replicate \
                  this table",
                 "use strategy = \"derive\"",
+            );
+        }
+        if !self.environment.site_versions {
+            return refused(
+                &format!("strategy = \"replicate\" {CANNOT_PUBLISH}"),
+                "use strategy = \"derive\" and run dotfill on each replica",
             );
         }
         if self.environment.corrosion {

@@ -6,15 +6,15 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::IndexTarget;
+use crate::crdt::Environment;
 use crate::crdt::crsqlite::CrTable;
-use crate::crdt::{Environment, environment};
 use crate::db::expr::{self, NEVER_FAIL, never_fails};
 use crate::db::index::{IndexShape, IndexTerm, Named, named, term_of, value_of};
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, KeyKind, Table, absent};
 use crate::error::{Result, RunError};
 use crate::kind::column::added::add_pending;
-use crate::kind::resolve::{At, check_version};
+use crate::kind::resolve::{At, known_environment};
 use crate::migration::{ColumnChange, IndexChange, IndexTerms};
 
 /// What an expression is judged as: no column has that name.
@@ -75,8 +75,7 @@ struct Case<'m> {
 /// not judged: see [`ResolvedIndex::check`].
 pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Result<ResolvedIndex> {
     let case = Case { conn, at, change };
-    let environment = environment(conn)?;
-    check_version(conn, &environment)?;
+    let environment = known_environment(conn)?;
     case.check_keys()?;
     let (table, pending) = case.table()?;
     let replicated = CrTable::find(conn, &table)?.is_some();

@@ -5,13 +5,13 @@ use rusqlite::{Connection, OptionalExtension};
 
 use super::tables::{SetTables, check_adds, check_removes};
 use super::{OldForm, SetTarget};
+use crate::crdt::Layout;
 use crate::crdt::crsqlite::CrTable;
-use crate::crdt::{Layout, environment};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Table};
 use crate::digest::dot::DotDeriver;
 use crate::error::{Result, RunError};
-use crate::kind::resolve::{At, Origin, check_version};
+use crate::kind::resolve::{At, Origin, known_environment};
 use crate::migration::{Malformed, OrSetChange, SetSource};
 use crate::state::ModeRow;
 
@@ -30,7 +30,7 @@ pub fn resolve_set(
     origin: Origin,
 ) -> Result<SetTarget> {
     let (case, id) = (Case { conn, at, change }, at.0.id.as_str());
-    check_version(conn, &environment(conn)?)?;
+    known_environment(conn)?;
     let mut table = case.table("table", &change.table)?;
     table.walk_by_key();
     case.check_key(&table)?;

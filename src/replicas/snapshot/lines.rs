@@ -13,7 +13,7 @@
 //!    - `mode`, `cohort_percent`: where this replica stands;
 //!    - `replica`: the site id of cr-sqlite, `versions`: an object, for each site by its id the last
 //!      `db_version` that is in the snapshot: a client that takes `crsql_changes` goes on from there. Both
-//!      are null in a plain database;
+//!      are null in a plain database, `versions` also with cr-sqlite 0.16;
 //!    - `sets`: for each set `table`, `key` (the names of its key columns), `source`, `adds`, `removes`,
 //!      `view`;
 //!    - `dotfill_version`, and `at`: the wall clock's time in UTC, for people.
@@ -255,7 +255,7 @@ fn dot(datum: &Datum) -> Value {
 
 /// The last version of every site, of a database of cr-sqlite.
 fn versions(conn: &Connection) -> Result<Value, DbError> {
-    if environment(conn)?.crsqlite_version.is_none() {
+    if !environment(conn)?.site_versions {
         return Ok(Value::Null);
     }
     let rows: Map<String, Value> = conn

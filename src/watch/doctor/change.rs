@@ -44,7 +44,7 @@ impl Case<'_, '_> {
         // If triggers lost their table no write can be prepared, which has been said already.
         let of_change = format!("_dotfill_{}_", self.change.n);
         let is_broken = self.doctor.broken.iter().any(|name| name.starts_with(&of_change));
-        if is_broken || !self.doctor.knows_crsqlite() {
+        if is_broken || !self.doctor.knows_crsqlite {
             return Ok(());
         }
         // What was fed by deltas may lack what values are derived from.
@@ -140,7 +140,7 @@ impl Case<'_, '_> {
         self.ok(what, detail);
         let strategy = change.strategy;
         if let Some(cr) = CrTable::find(&self.doctor.conn, &table)?
-            && self.doctor.knows_crsqlite()
+            && self.doctor.knows_crsqlite
         {
             if strategy != Strategy::Generated {
                 self.recording(&table);

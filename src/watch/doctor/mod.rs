@@ -75,12 +75,14 @@ pub fn examine(db: &Path) -> Result<Vec<Finding>, DbError> {
     conn.execute_batch("BEGIN").doing("begin a snapshot")?;
     let environment = environment(&conn)?;
     let broken = standing::broken(&conn)?;
-    let mut doctor = Doctor { db, conn, environment, broken, findings: Vec::new() };
+    let misfit = crsqlite::misfit(&conn, &environment)?;
+    let knows_crsqlite = misfit.is_none();
+    let mut doctor = Doctor { db, conn, environment, knows_crsqlite, broken, findings: Vec::new() };
     let rows = MigrationRow::all(&doctor.conn)?;
     let changes = rows.iter().map(|row| ChangeRow::of(&doctor.conn, &row.id));
     let changes: Vec<Vec<ChangeRow>> = changes.collect::<Result<_, _>>()?;
     doctor.file(&locks)?;
-    doctor.findings.push(cr_sqlite(&doctor.environment));
+    doctor.findings.push(cr_sqlite(&doctor.environment, misfit));
     doctor.corrosion()?;
     doctor.leftovers(changes.iter().flatten())?;
     doctor.kept_triggers()?;
@@ -101,37 +103,34 @@ struct Doctor<'a> {
     /// For reading, inside one snapshot.
     conn: Connection,
     environment: Environment,
+    knows_crsqlite: bool,
     /// Triggers of ours whose table is gone.
     broken: Vec<String>,
     findings: Vec<Finding>,
 }
 
 impl Doctor<'_> {
-    fn knows_crsqlite(&self) -> bool {
-        matches!(self.environment.crsqlite_version, None | Some(crsqlite::VERSION))
-    }
-
     /// `dotfill VERB ID --db FILE`.
     fn command(&self, verb: &str, id: &str) -> String {
         shell::dotfill(verb, id, self.db)
     }
 }
 
-fn cr_sqlite(environment: &Environment) -> Finding {
+fn cr_sqlite(environment: &Environment, misfit: Option<String>) -> Finding {
     let corrosion = if environment.corrosion {
         "; the tables of a Corrosion agent are there too: columns come from its schema files, and \
          strategy = \"replicate\" is refused"
     } else {
         ""
     };
-    let detail = match environment.crsqlite_version {
-        None => format!("not here: plain SQLite{corrosion}"),
-        Some(crsqlite::VERSION) => format!("its tables have version 0.17{corrosion}"),
-        Some(found) => {
+    let detail = match misfit {
+        None if !environment.crsqlite => format!("not here: plain SQLite{corrosion}"),
+        None if !environment.site_versions => "its tables have version 0.16".to_owned(),
+        None => format!("its tables have version 0.17{corrosion}"),
+        Some(problem) => {
             let detail = format!(
-                "its tables have version {found}, and dotfill knows only 0.17 ({}): everything but \
-                 reading is refused{corrosion}",
-                crsqlite::VERSION
+                "its tables are neither those of 0.16 nor of 0.17: {problem}; everything but \
+                 reading is refused{corrosion}"
             );
             let next = "`dotfill --version`, then a release of dotfill that knows this version";
             return Finding::wrong("cr-sqlite", detail, next);

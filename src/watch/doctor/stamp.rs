@@ -43,7 +43,7 @@ pub(super) fn cells(
     let stamped = if change.phase == Phase::Closed {
         let sql = format!(
             "SELECT coalesce(max(cells), 0) FROM (SELECT count(*) AS cells FROM {clock} \
-             WHERE col_name = {column} AND site_id = 0 AND col_version = 1 GROUP BY db_version)"
+             WHERE col_name = {column} AND coalesce(site_id, 0) = 0 AND col_version = 1 GROUP BY db_version)"
         );
         let most = doctor.conn.value(what, &sql, [])?;
         if is_stamp(most, change.rows_total) { most } else { 0 }
@@ -55,7 +55,7 @@ pub(super) fn cells(
         let sql = format!(
             "SELECT count(*) FROM (SELECT {} FROM {clock} AS c CROSS JOIN {} AS p \
              ON p.__crsql_key = c.key CROSS JOIN {} AS t ON {} WHERE c.col_name = {column} \
-             AND c.site_id = 0 AND c.col_version = 1 AND NOT ({}) \
+             AND coalesce(c.site_id, 0) = 0 AND c.col_version = 1 AND NOT ({}) \
              EXCEPT SELECT {sides} FROM {user} EXCEPT SELECT {sides} FROM {dirty})",
             list(keys.iter().map(|key| format!("p.{key}"))),
             cr.pks,
@@ -143,7 +143,7 @@ fn largest(doctor: &Doctor<'_>, target: &SetTarget, adds: &CrTable) -> Result<u6
     doctor.conn.create_scalar_function("dotfill_dot", -1, flags, dot).doing(what)?;
     let sql = format!(
         "SELECT coalesce(max(adds), 0) FROM (SELECT count(*) AS adds FROM {} AS c CROSS JOIN {} AS p \
-         ON p.__crsql_key = c.key WHERE c.site_id = 0 AND c.col_name = '-1' AND c.col_version = 1 \
+         ON p.__crsql_key = c.key WHERE coalesce(c.site_id, 0) = 0 AND c.col_name = '-1' AND c.col_version = 1 \
          AND p.dot = dotfill_dot(p.element, {}) GROUP BY c.db_version)",
         adds.clock,
         adds.pks,

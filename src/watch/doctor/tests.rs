@@ -265,7 +265,7 @@ fn an_unknown_cr_sqlite_is_wrong_by_its_number() {
         "CREATE TABLE crsql_master (key TEXT PRIMARY KEY, value ANY); \
          INSERT INTO crsql_master VALUES ('crsqlite_version', 160300)",
     );
-    case.only(Severity::Wrong, &["160300", "0.17"]);
+    case.only(Severity::Wrong, &["no table crsql_site_id", "0.17"]);
 }
 
 #[test]
