@@ -23,6 +23,7 @@ mod a_long_text_stays_out_of_the_schema;
 mod a_migration_ends_whatever_became_of_its_table;
 mod a_refused_value_is_the_failure_of_its_row;
 mod a_replaced_runner_writes_nothing;
+mod a_rollback_finds_changes_that_began_out_of_order;
 mod a_schema_change_by_others_is_met_at_every_commit;
 mod a_table_that_is_built_anew_is_followed_again;
 mod a_value_is_compared_as_it_is_stored;
