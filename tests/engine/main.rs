@@ -52,4 +52,5 @@ mod triggers_of_the_application_fire_or_are_asked_for;
 mod values_that_are_derived_from_others_follow_them;
 mod what_cannot_be_filled_is_refused_and_unchanged;
 mod what_is_empty_is_filled;
+mod what_others_make_first_is_used;
 mod what_others_wrote_unnoticed_is_mended;

@@ -6,8 +6,8 @@ use super::Target;
 use super::notes::{correct_notes, note_indexes, note_schema, refused_schema};
 use crate::crdt::crsqlite::add_column;
 use crate::db::quote::ident;
-use crate::db::{Datum, DbError, Doing, Table, has_table};
-use crate::error::Result;
+use crate::db::{Datum, DbError, Doing, Sql, Table, has_table};
+use crate::error::{Result, RunError};
 use crate::kind::resolve::At;
 use crate::kind::{Kind, May, Schema, Write};
 use crate::migration::Migration;
@@ -51,6 +51,10 @@ impl Schema for Target {
 
     fn create(&mut self, conn: &Connection, change: &mut ChangeRow, _: bool) -> Result<String> {
         let (add, table) = (self.table.column(&self.column).is_none(), self.table.sql());
+        let has = "SELECT 1 FROM pragma_table_xinfo(?1) WHERE name = ?2 COLLATE NOCASE";
+        if conn.has("look for the column", has, [&self.table.name, &self.column])? == add {
+            return Err(RunError::altered(&change.migration, &table));
+        }
         if add {
             // cr-sqlite does not know generated columns: its triggers stay as they are.
             if self.layout.is_plain() || self.strategy == Strategy::Generated {

@@ -11,7 +11,7 @@ use super::{OldForm, SetTarget};
 use crate::crdt::environment;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table, definition};
-use crate::error::Result;
+use crate::error::{Result, RunError};
 use crate::kind::resolve::At;
 use crate::kind::{Kind, May, Schema};
 use crate::migration::Migration;
@@ -68,6 +68,11 @@ impl Schema for SetTarget {
     ) -> Result<String> {
         self.recorded(change);
         let Self { n, adds, removes, view, tables, .. } = self.clone();
+        for (name, was_there) in [(&adds, tables.adds), (&removes, tables.removes)] {
+            if definition(conn, "table", name)?.is_some() != was_there {
+                return Err(RunError::altered(&change.migration, &ident(name)));
+            }
+        }
         let done =
             format!("prepared, as {}, {} and {}", ident(&adds), ident(&removes), ident(&view));
         let (adds_made, removes_made) = (!tables.adds, !tables.removes);
