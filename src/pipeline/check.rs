@@ -91,21 +91,25 @@ pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<
     // A text that does not parse was written by another release.
     let before = Migration::parse(&known.text, Path::new("the file that was run")).ok();
     let differs = before.and_then(|before| before.difference(migration));
+    let id = &known.id;
+    let forget = format!("`dotfill forget {id} --db FILE`, then run this one");
     Err(RunError::refused(
-        &known.id,
+        id,
         match differs {
             Some(differs) => format!("this database has run another file under that id: {differs}"),
             None => "this database has run another file under that id".to_owned(),
         },
-        if known.phase == Phase::Failed {
-            format!(
-                "that one has failed: `dotfill forget {} --db FILE`, then run this one",
-                known.id
-            )
-        } else {
-            "give the changed migration a new id, or use the file that was run; `dotfill status \
-             --db FILE` lists the migrations"
-                .to_owned()
+        match known.phase {
+            Phase::Failed => format!("that one has failed: {forget}"),
+            Phase::RolledBack => format!("that one was rolled back: {forget}"),
+            Phase::Closed => format!(
+                "use the file that was run, and a new id for other columns; or {forget}, with \
+                 overwrite = true if a plain table is to get other values"
+            ),
+            _ => format!(
+                "use the file that was run, and a new id for other columns; or take it back: \
+                 `dotfill rollback {id} --db FILE`, {forget}"
+            ),
         },
     ))
 }

@@ -181,3 +181,21 @@ fn what_is_missing_or_there_already_is_named() {
     Connection::open(folder.path().join("none.db")).unwrap().execute_batch("VACUUM").unwrap();
     paste(folder.path(), "dotfill init a.b --db none.db").expect(2).says(&["no tables"]);
 }
+
+#[test]
+fn hints_work_beside_a_table_without_a_key_and_after_an_edit() {
+    let folder = TempDir::new().unwrap();
+    let (folder, conn) = (folder.path(), Connection::open(folder.path().join("app.db")).unwrap());
+    conn.execute_batch(
+        "CREATE TABLE log (line TEXT); INSERT INTO log VALUES ('a'), ('b');
+         CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT); INSERT INTO users VALUES (1, 'Ann')").unwrap();
+    let text = follow(folder, &next(&paste(folder, "dotfill init --db app.db").expect(0))[0]);
+    fs::write(folder.join("edited.toml"), text.replace("lower(", "upper(")).unwrap();
+    let run = "dotfill run edited.toml --db app.db";
+    let refused = paste(folder, run).expect(2);
+    for hint in refused.stderr.split('`').filter(|part| part.starts_with("dotfill ")).chain([run]) {
+        paste(folder, hint).expect(0);
+    }
+    let value = conn.query_row("SELECT email_lower FROM users", [], |row| row.get::<_, String>(0));
+    assert_eq!(value.unwrap(), "ANN");
+}

@@ -214,6 +214,8 @@ fn list_tables(
 fn example_of(conn: &Connection, table: &Table, kind: Kind) -> Result<Option<String>, Failure> {
     let mut others = table.columns.iter().filter(|c| c.key_position == 0 && !c.generated);
     Ok(match kind {
+        // Only an index can do without a key.
+        Kind::Column | Kind::Set if Table::read(conn, &table.name).is_err() => None,
         Kind::Column => {
             let text = others.find(|c| Affinity::of(&c.type_name, table.strict) == Affinity::Text);
             Some(text.map_or_else(|| "note".to_owned(), |column| format!("{}_lower", column.name)))
