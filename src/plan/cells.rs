@@ -77,7 +77,7 @@ impl Cells {
         column_exists: bool,
     ) -> Result<Self, DbError> {
         let (derived, column) = (target.derived(), target.column_sql());
-        let users = users(conn, migration, target, column_exists)?;
+        let users = target.is_users_before(conn, migration)?;
         let filter = target.filter.as_ref().map_or("1".to_owned(), |f| format!("(\n{f}\n)"));
         let open = if target.overwrite {
             format!("NOT ({users}) AND {column} COLLATE BINARY IS NOT {derived}")
@@ -115,29 +115,6 @@ impl Cells {
             user_owned: up(self.user_owned),
         }
     }
-}
-
-/// The condition that a cell is a user's.
-fn users(
-    conn: &Connection,
-    migration: &str,
-    target: &Target,
-    column_exists: bool,
-) -> Result<String, DbError> {
-    let cr = match &target.layout {
-        _ if !column_exists => return Ok("0".to_owned()),
-        Layout::Plain => return Ok(format!("({})", target.is_users())),
-        Layout::CrSqlite(cr) => cr,
-    };
-    let publishers = Publisher::ordinals(conn, migration)?;
-    let unwritten = target.is_unwritten(&format!("{}.{}", target.table.sql(), target.column_sql()));
-    Ok(format!(
-        "EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} AND NOT {})",
-        cr.clock,
-        cr.key_of_row(&target.table),
-        text(&target.column),
-        cr.managed(target, &publishers, &unwritten)
-    ))
 }
 
 #[cfg(test)]

@@ -192,7 +192,11 @@ fn list_tables(
         }
     }
     let (say, none, flag) = match kind {
-        Kind::Column => ("to fill, an old one or a new one", "can be filled", ""),
+        Kind::Column => (
+            "to fill, an old one or a new one",
+            "can be filled: that needs a table with a primary key",
+            "",
+        ),
         Kind::Set => (
             "that holds lists",
             "holds lists; a set is made from a column with values such as '[\"a\",\"b\"]' or 'a,b': name it \

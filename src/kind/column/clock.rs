@@ -9,17 +9,6 @@ use crate::db::keys::side_keys;
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{Datum, DbError, Sql};
 
-/// Whose a cell is, as its clock row tells.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cell {
-    /// Managed; nobody has written it since it was filled.
-    Managed,
-    /// Managed, and its clock row is one of version 1, which a value would make a user's.
-    Inserted,
-    /// A user's.
-    User,
-}
-
 /// Reads and writes the clock rows of the target column, by key.
 #[derive(Clone, Debug)]
 pub struct ClockSql {
@@ -75,19 +64,6 @@ impl ClockSql {
             self.cr.key_of_parameters(&self.target.table),
             text(&self.target.column)
         )
-    }
-
-    /// Whose the cell with this key is; `find` is the statement of [`Self::find`].
-    pub fn cell(conn: &Connection, find: &str, key: &[Datum]) -> Result<Cell, DbError> {
-        let found: Option<(i64, bool)> =
-            conn.first("read a clock row", find, rusqlite::params_from_iter(key), |row| {
-                Ok((row.get(0)?, row.get(1)?))
-            })?;
-        Ok(match found {
-            None | Some((0, true)) => Cell::Managed,
-            Some((_, true)) => Cell::Inserted,
-            Some((_, false)) => Cell::User,
-        })
     }
 
     /// Has a cell that was filled stay managed.
@@ -146,16 +122,6 @@ impl CrTable {
             list(keys()),
             text(&target.column),
             self.managed(target, publishers, &self.is_unwritten(target)),
-        )
-    }
-
-    /// The condition, over rows of both tables of cr-sqlite, that the cell is unwritten.
-    fn is_unwritten(&self, target: &Target) -> String {
-        format!(
-            "NOT EXISTS (SELECT 1 FROM {} WHERE {} AND NOT ({}))",
-            target.table.sql(),
-            self.pairs(&target.table, |key, row| format!("{row} = {key}")),
-            target.is_unwritten(&target.column_sql())
         )
     }
 }

@@ -1,19 +1,17 @@
-//! Deciding noted cells of a column.
+//! Deriving the dirty cells of a column again.
 //!
-//! Whose a cell is, [`crate::kind::column::owner::Filter`]'s module says. The claims in a plain table come from the notes alone, never
-//! from what the row holds now: notes that are still waiting may tell more of it, and no cell is derived before they
-//! have. A cell that is a user's stands in the table of users' keys from the transaction on that decides it, so that
-//! neither the fill nor the proof takes it for ours.
+//! A user's cell stands in the table of users' keys from the transaction on that decides it, so that neither
+//! the fill nor verification takes it for a managed one. In a plain table no cell is derived while later
+//! notes of its row wait: they may tell more.
 
-mod notes;
 mod sql;
 
 use rusqlite::{Connection, params_from_iter};
 
-use self::notes::Claim;
 use self::sql::DrainSql;
 use super::Target;
-use super::clock::{Cell, ClockSql};
+use super::clock::ClockSql;
+use super::owner::{Cell, Claim};
 use super::write::row_failed;
 use crate::crdt::crsqlite::Publisher;
 use crate::db::quote::ident;
@@ -48,27 +46,6 @@ impl<'a> Cells<'a> {
         }
     }
 
-    /// A row that got another key may have slipped past the seeder.
-    pub(crate) fn settle_in(&self, conn: &Connection, limit: u64) -> Result<u64> {
-        let noted = self.take(conn, limit)?;
-        let Some(last) = noted.last else { return Ok(0) };
-        for (key, claim) in &noted.keys {
-            let held = match conn.has("look at a dirty row", &self.sql.held, params_from_iter(key))
-            {
-                // The row's condition fails: the fill tells it.
-                Err(error) if error.is_row_error() => false,
-                held => held?,
-            };
-            let user = match claim {
-                Claim::User => true,
-                Claim::Known => held || self.is_user(conn, key)?,
-                Claim::Ours | Claim::Gone => held,
-            };
-            on_key(conn, if user { &self.sql.add_user } else { &self.sql.remove_user }, key)?;
-        }
-        Ok(conn.run("remove the marks of derived rows", &self.sql.remove, [last])?)
-    }
-
     pub(crate) fn drain_in(&self, conn: &Connection, limit: u64, then: Then) -> Result<Drained> {
         let noted = self.take(conn, limit)?;
         let mut drained = Drained::default();
@@ -89,18 +66,6 @@ impl<'a> Cells<'a> {
         }
         drained.notes = conn.run("remove the marks of derived rows", &self.sql.remove, [last])?;
         Ok(drained)
-    }
-
-    /// Brings the table of users' keys up to the notes. Removes first: two keys that differ may be equal under their
-    /// collation.
-    fn keep_claims(&self, conn: &Connection, keys: &[(Vec<Datum>, Claim)]) -> Result<(), DbError> {
-        for (key, claim) in keys {
-            if matches!(claim, Claim::Ours | Claim::Gone) {
-                on_key(conn, &self.sql.remove_user, key)?;
-            }
-        }
-        let users = keys.iter().filter(|(_, claim)| *claim == Claim::User);
-        users.into_iter().try_for_each(|(key, _)| on_key(conn, &self.sql.add_user, key))
     }
 
     /// Decides the rows that have a noted key: one, but for keys that hold a NULL.
@@ -126,7 +91,7 @@ impl<'a> Cells<'a> {
         drained.keys.extend(rows.iter().map(|(_, position)| encoded(&position.0)));
         let mut is_ours = false;
         for (cell, position) in rows {
-            let owner = self.owner(batch, key, claim, &cell)?;
+            let owner = self.owner((conn, &batch.find), key, claim, &cell)?;
             if self.clock.is_some() {
                 let user = owner == Cell::User;
                 on_key(conn, if user { &self.sql.add_user } else { &self.sql.remove_user }, key)?;
@@ -162,31 +127,6 @@ impl<'a> Cells<'a> {
             return Ok(());
         }
         on_key(batch.conn, &self.sql.remove_user, key)
-    }
-
-    fn owner(
-        &self,
-        batch: &Batch<'_>,
-        key: &[Datum],
-        claim: Claim,
-        cell: &Datum,
-    ) -> Result<Cell, DbError> {
-        if self.clock.is_some() {
-            return ClockSql::cell(batch.conn, &batch.find, key);
-        }
-        let user = match claim {
-            Claim::User => true,
-            Claim::Known => self.is_user(batch.conn, key)?,
-            Claim::Ours | Claim::Gone => false,
-        };
-        // Which of the rows that share a key a user wrote is told by what they hold.
-        let shared = key.contains(&Datum::Null);
-        let ours = !user || shared && self.target.is_unwritten_value(cell);
-        Ok(if ours { Cell::Managed } else { Cell::User })
-    }
-
-    pub(crate) fn is_user(&self, conn: &Connection, key: &[Datum]) -> Result<bool, DbError> {
-        conn.has("look for a user-owned cell", &self.sql.is_user, params_from_iter(key))
     }
 
     fn is_waiting(&self, batch: &Batch<'_>, key: &[Datum]) -> Result<bool, DbError> {
@@ -269,7 +209,7 @@ impl<'a> Cells<'a> {
     }
 }
 
-fn on_key(conn: &Connection, sql: &str, key: &[Datum]) -> Result<(), DbError> {
+pub(crate) fn on_key(conn: &Connection, sql: &str, key: &[Datum]) -> Result<(), DbError> {
     conn.run("remember user-owned cells", sql, params_from_iter(key)).map(drop)
 }
 

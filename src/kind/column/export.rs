@@ -19,7 +19,7 @@ impl ExportSql {
     /// The statements for `target`; `filter` says which side tables hold anything.
     pub fn new(target: &Target, ownership: Ownership, filter: Filter) -> Self {
         let (table, keys) = (&target.table, list(row_keys(&target.table)));
-        let verdict = verdict(target, ownership, filter);
+        let verdict = target.verdict(ownership, filter);
         let columns = format!("{keys}, {verdict}, {}", target.column_sql());
         let range = RangeSql::new(&table.scan);
         Self {
@@ -32,31 +32,6 @@ impl ExportSql {
     pub fn range(&self, bounded: bool) -> &str {
         &self.ranges[usize::from(bounded)]
     }
-}
-
-fn verdict(target: &Target, ownership: Ownership, filter: Filter) -> String {
-    let side = |table: &str| {
-        format!("EXISTS (SELECT 1 FROM {table} WHERE {})", has_row_key(table, &target.table))
-    };
-    let empty = target.is_empty(&target.column_sql());
-    let differs = target.differs_from(&target.derived());
-    let cases = match (ownership, target.layout.crsqlite()) {
-        (Ownership::Marks { nulls }, _) => [
-            filter.dirty.then(|| format!("{} THEN 2", side(&target.dirty_table()))),
-            filter.user.then(|| format!("{} THEN 1", side(&target.user_table()))),
-            (!nulls).then(|| format!("{empty} THEN 3")),
-        ],
-        (Ownership::Clock { derived }, Some(cr)) => {
-            let underived = if derived { &differs } else { "1" };
-            let claims = format!("{} THEN 1", cr.claims(target));
-            [Some(claims), Some(format!("{empty} AND {underived} THEN 3")), None]
-        }
-        (Ownership::Value | Ownership::Clock { .. }, _) => {
-            [Some(format!("{differs} THEN 1")), None, None]
-        }
-    };
-    let cases: String = cases.iter().flatten().map(|case| format!(" WHEN {case}")).collect();
-    if cases.is_empty() { "0".to_owned() } else { format!("CASE{cases} ELSE 0 END") }
 }
 
 #[cfg(test)]

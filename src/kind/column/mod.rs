@@ -92,45 +92,6 @@ impl Target {
         *cell == Datum::Null || self.default.as_ref() == Some(cell)
     }
 
-    /// The condition that a cell is empty and that this has no meaning of its own: if no note and
-    /// no clock row tells otherwise, nobody has written it.
-    pub fn is_unwritten(&self, cell: &str) -> String {
-        match &self.default {
-            Some(_) if self.fill_default && self.fill_null => self.is_empty(cell),
-            Some(_) if self.fill_default => self.holds_default(cell),
-            _ if self.fill_null => format!("{cell} IS NULL"),
-            // No word, which a column might be called.
-            _ => "0".to_owned(),
-        }
-    }
-
-    /// As [`Self::is_unwritten`], for a value.
-    pub fn is_unwritten_value(&self, cell: &Datum) -> bool {
-        if *cell == Datum::Null {
-            self.fill_null
-        } else {
-            self.fill_default && self.is_empty_value(cell)
-        }
-    }
-
-    /// True where every cell of a plain table is recomputed, whatever it holds.
-    pub fn recomputes_all(&self) -> bool {
-        self.overwrite && self.filter.is_none() && self.layout.is_plain()
-    }
-
-    /// The condition that a cell of a plain table is a user's when the migration begins. Where every
-    /// row is recomputed, these are the cells of rows that the file does not choose.
-    pub fn is_users(&self) -> String {
-        let written = format!("NOT ({})", self.is_unwritten(&self.column_sql()));
-        match &self.filter {
-            _ if self.recomputes_all() => "0".to_owned(),
-            Some(filter) if self.overwrite => {
-                format!("{written} AND CASE WHEN (\n{filter}\n) THEN 0 ELSE 1 END")
-            }
-            _ => written,
-        }
-    }
-
     /// The SQL of what a cell holds again once its value is taken back: the default, or NULL. `None`
     /// where it keeps what it holds: the column allows neither, or it held another value before,
     /// which nobody knows any more.

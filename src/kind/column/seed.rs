@@ -1,11 +1,5 @@
-//! Reading whose cells are users' already, if the column is older than the migration.
-//!
-//! In a plain table a value that stands there is a user's. In a table of cr-sqlite the clock table tells, and is read once
-//! instead of once per row. The triggers that note later writes stand before this begins, so nothing falls between.
-//!
-//! A plain table may lose its triggers after its fill has begun: an application builds it anew. Of what was written until
-//! they are put back nothing is known, so a value that differs from the derived one is a user's then, and one that is
-//! equal is ours. A row that is noted is left to its notes: what it holds is older than its source.
+//! Finding the cells that are users' already, if the column is older than the migration or our triggers were
+//! gone for a while. The triggers stand before this begins, so that no write falls between.
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -89,17 +83,7 @@ impl<'a> Seeder<'a> {
     fn of_range(&self, bounded: bool, again: bool) -> String {
         let (target, table) = (self.target, &self.target.table);
         let user = target.user_table();
-        let theirs = if again {
-            let dirty = target.dirty_table();
-            format!(
-                "NOT ({}) AND NOT EXISTS (SELECT 1 FROM {dirty} WHERE {}) AND {}",
-                target.is_unwritten(&target.column_sql()),
-                has_row_key(&dirty, table),
-                target.differs_from(&target.derived())
-            )
-        } else {
-            target.is_users()
-        };
+        let theirs = if again { target.was_written_unnoticed() } else { target.is_users() };
         format!(
             "INSERT INTO {user} ({}) SELECT {} FROM {} WHERE {} AND {theirs} \
              AND NOT EXISTS (SELECT 1 FROM {user} WHERE {})",
