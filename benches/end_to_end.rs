@@ -1,4 +1,4 @@
-//! A run, and a second run that proves again, with a dear expression that parallel readers derive.
+//! A run, and a second run that verifies again, with a dear expression that parallel readers derive.
 
 mod common;
 

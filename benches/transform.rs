@@ -4,8 +4,8 @@ mod common;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::db::Splitter;
-use dotfill::stages::Prover;
 use dotfill::stages::Subject;
+use dotfill::stages::Verifier;
 
 fn transform(c: &mut Criterion) {
     let fixture = common::plain();
@@ -19,9 +19,12 @@ fn transform(c: &mut Criterion) {
     let mut group = c.benchmark_group("transform");
     group.throughput(Throughput::Elements(common::ROWS));
     group.bench_function("prove and digest", |b| {
-        let mut prover = Prover::new(&conn, &subject);
+        let mut verifier = Verifier::new(&conn, &subject);
         b.iter(|| {
-            ranges.iter().map(|r| prover.prove(r, None).expect("a proof").digest.rows).sum::<u64>()
+            ranges
+                .iter()
+                .map(|r| verifier.verify(r, None).expect("a proof").digest.rows)
+                .sum::<u64>()
         });
     });
     group.bench_function("rival: sum of lengths", |b| {

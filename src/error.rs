@@ -90,7 +90,7 @@ pub enum RunError {
         /// What `SQLite` said.
         message: String,
     },
-    /// A row's expression failed, so nothing is proven of it.
+    /// A row's expression failed, so nothing is verified of it.
     #[error("verification of table {table} stopped at row ({}): {message}", shown(key))]
     Unverifiable {
         /// The table.
@@ -152,7 +152,7 @@ pub enum RunError {
         migration: String,
         /// How many rows.
         rows: u64,
-        /// One of them, where one is known.
+        /// One of them, if one is known.
         example: Option<String>,
         /// Whether each of them is a managed cell: the replica has diverged.
         diverged: bool,

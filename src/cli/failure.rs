@@ -20,7 +20,7 @@ pub struct Failure {
     pub id: Option<String>,
     /// Further keys of the JSON object.
     pub details: Map<String, Value>,
-    /// True where the database's file failed and the message does not name it.
+    /// Whether the database's file failed and the message does not name it.
     pub of_file: bool,
 }
 

@@ -64,7 +64,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     }
 }
 
-/// Says that it is proven, once that has been looked at.
+/// Says that it is verified, once that has been looked at.
 fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
     let cancel = Arc::clone(&context.cancel);
     let (migration, options) =

@@ -1,5 +1,5 @@
 //! `verify --against`: this replica beside another one, or beside what `dotfill digest` printed
-//! there. Writes nothing but the list of differing keys, where that was asked for.
+//! there. Writes nothing but the list of differing keys, if that was asked for.
 
 use std::fs::metadata;
 use std::os::unix::fs::MetadataExt;
@@ -214,7 +214,7 @@ impl Comparing {
         let leaves = leaves_of(here.changes.len());
         self.check_fits(here, name, there, leaves)?;
         for index in 0..here.changes.len() {
-            let tree = self.prove_here(here, index, leaves)?;
+            let tree = self.verify_here(here, index, leaves)?;
             self.compared += &compare_leaves(&tree.leaves, &there.changes[index].leaves);
         }
         Ok(())
@@ -272,7 +272,7 @@ impl Comparing {
     }
 
     /// The local proof of one change, kept in the report, and its tree.
-    fn prove_here(&mut self, here: &Replica<'_>, index: usize, leaves: usize) -> Result<Tree> {
+    fn verify_here(&mut self, here: &Replica<'_>, index: usize, leaves: usize) -> Result<Tree> {
         let (findings, tree) = here.tree(index, self.threads, leaves)?;
         self.found(here, index, &findings, tree.sources);
         Ok(tree)

@@ -32,7 +32,7 @@ pub struct Difference {
     pub key: Vec<Value>,
     /// How it differs.
     pub verdict: RowVerdict,
-    /// What this replica holds; null where it has no such row.
+    /// What this replica holds; null if it has no such row.
     pub here: Option<Held>,
     /// What the other one holds.
     pub there: Option<Held>,

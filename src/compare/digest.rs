@@ -12,10 +12,10 @@ use crate::monitor::{Monitor, Stage};
 use crate::pipeline::progress::{LookOptions, Watch};
 use crate::pipeline::verify::Findings;
 
-/// The digest tree of every change of a proven migration. Writes nothing and needs no lease.
+/// The digest tree of every change of a verified migration. Writes nothing and needs no lease.
 ///
 /// # Errors
-/// [`RunError::Refused`] if the migration is not proven yet; [`RunError::Interrupted`]; else when
+/// [`RunError::Refused`] if the migration is not verified yet; [`RunError::Interrupted`]; else when
 /// rows cannot be read.
 pub fn digest(
     db: &Path,
@@ -53,7 +53,7 @@ impl Sums {
             migration_digest: blake3::Hash::from(migration.digest).to_hex().to_string(),
             phase: replica.row.phase.to_string(),
             rows: 0,
-            rows_dirty: replica.pending()?,
+            rows_dirty: replica.rows_dirty()?,
             rows_different: 0,
             rows_skipped: 0,
             digest: String::new(),
@@ -78,7 +78,7 @@ impl Sums {
         let subject = &replica.changes[index].subject;
         let proof = &found.proof;
         self.report.rows += proof.digest.rows;
-        self.report.rows_different += proof.unproven;
+        self.report.rows_different += proof.unverified;
         self.report.rows_skipped += proof.skipped;
         self.values += proof.digest;
         self.sources = self.sources.wrapping_add(sources);

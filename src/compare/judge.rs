@@ -10,7 +10,7 @@ pub(crate) struct Pair<'p> {
     pub here: (&'p str, &'p DigestReport),
     /// The one that it is compared with.
     pub there: (&'p str, &'p DigestReport),
-    /// Why keys and cells alone were compared, where they were.
+    /// Why keys and cells alone were compared, if they were.
     pub values_only: Option<String>,
 }
 
@@ -41,7 +41,7 @@ fn is_closed(report: &DigestReport) -> bool {
     matches!(report.phase.as_str(), "closed" | "applied")
 }
 
-/// Why the replicas have diverged, where they have: a local proof fails, or equal sources have
+/// Why the replicas have diverged, if they have: a local proof fails, or equal sources have
 /// different values.
 fn diverged(pair: &Pair<'_>, compared: &Compared, exact: bool) -> Option<String> {
     let id = &pair.here.1.migration;

@@ -23,12 +23,12 @@ use crate::pipeline::verifier::{Detail, RangeProof};
 use crate::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
 use crate::state::{ChangeRow, MigrationRow, Phase, is_noted, rows_dirty};
 
-/// A change that the replica has proven once.
+/// A change that the replica has verified once.
 pub(crate) struct Known {
     change: ChangeRow,
     /// What is filled or translated.
     pub subject: Subject,
-    /// Rows of the table when it was proven.
+    /// Rows of the table when it was verified.
     pub rows_total: u64,
     /// True while others' writes are noted.
     noted: bool,
@@ -59,7 +59,7 @@ pub(crate) struct Replica<'w> {
     pub changes: Vec<Known>,
     /// Its indexes, in order: each replica has its own.
     pub indexes: Vec<IndexTarget>,
-    /// Why it cannot derive, where it was fed because it cannot.
+    /// Why it cannot derive, if it was fed because it cannot.
     pub cannot_derive: Option<String>,
     /// Triggers and side tables of ours that should be there and are not.
     pub lost: Vec<String>,
@@ -73,7 +73,7 @@ impl<'w> Replica<'w> {
     /// Looks at what the database at `db` has run.
     ///
     /// # Errors
-    /// [`RunError::Refused`] if the migration is not proven there.
+    /// [`RunError::Refused`] if the migration is not verified there.
     pub(crate) fn open(db: &Path, migration: &Migration, watch: &'w Watch<'w>) -> Result<Self> {
         let mut conn = reader(db)?;
         let row = check_phase(&conn, db, migration)?;
@@ -163,12 +163,12 @@ impl<'w> Replica<'w> {
     }
 
     /// The proof of one index; `integrity` looks every row up in it.
-    pub(crate) fn prove_index(&self, target: &IndexTarget, integrity: bool) -> Result<IndexProof> {
-        index::prove_on(&self.db, target, integrity, self.watch)
+    pub(crate) fn verify_index(&self, target: &IndexTarget, integrity: bool) -> Result<IndexProof> {
+        index::verify_on(&self.db, target, integrity, self.watch)
     }
 
     /// Keys that wait to be derived again.
-    pub(crate) fn pending(&self) -> Result<u64, DbError> {
+    pub(crate) fn rows_dirty(&self) -> Result<u64, DbError> {
         let noted = self.changes.iter().filter(|change| change.noted);
         noted.map(|change| rows_dirty(&self.conn, change.subject.n())).sum()
     }
@@ -186,7 +186,7 @@ impl<'w> Replica<'w> {
     }
 
     /// The local proof of one change.
-    pub(crate) fn prove(&self, index: usize, threads: usize) -> Result<Findings> {
+    pub(crate) fn verify(&self, index: usize, threads: usize) -> Result<Findings> {
         self.steadily(index, || self.look(index, threads, None, None, &mut |_| Ok(())))
     }
 
@@ -224,19 +224,19 @@ impl<'w> Replica<'w> {
             Some(cut) => cut(&mut |range| to((range, Expected::Nothing))),
             None => look.split(None, to),
         };
-        let found = look.prove(threads, cut, facts);
+        let found = look.verify_all(threads, cut, facts);
         let mut findings = self.watch.unless_cancelled(found)?;
         let proof = &mut findings.proof;
         if self.values_only {
             *proof = RangeProof { digest: proof.digest, ..RangeProof::default() };
         } else if self.closed && !noted && subject.store().is_none() && !subject.is_replicated() {
             // Nothing tells any more whose a cell of a plain table is.
-            proof.unproven = proof.differing;
+            proof.unverified = proof.differing;
         }
         Ok(findings)
     }
 
-    /// Does `work` again where the table's rows may have been renumbered meanwhile.
+    /// Does `work` again if the table's rows may have been renumbered meanwhile.
     pub(crate) fn steadily<T>(
         &self,
         index: usize,

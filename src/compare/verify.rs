@@ -122,7 +122,7 @@ pub fn verify(
     let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
     let replica = Replica::open(db, migration, &watch)?;
     replica.must_derive()?;
-    prove(&replica, migration, options, &watch)
+    verify_replica(&replica, migration, options, &watch)
 }
 
 /// As [`verify`], of a replica that was fed; `None` if it cannot derive.
@@ -137,10 +137,10 @@ pub(crate) fn verify_fed(
     if replica.cannot_derive.is_some() {
         return Ok(None);
     }
-    prove(&replica, migration, options, &watch).map(Some)
+    verify_replica(&replica, migration, options, &watch).map(Some)
 }
 
-fn prove(
+fn verify_replica(
     replica: &Replica<'_>,
     migration: &Migration,
     options: &LookOptions,
@@ -153,15 +153,15 @@ fn prove(
         replica.must_be_noted()?;
     }
     report.lost.clone_from(&replica.lost);
-    report.rows_dirty = replica.pending()?;
+    report.rows_dirty = replica.rows_dirty()?;
     let mut digest = RangeDigest::default();
     for (index, change) in replica.changes.iter().enumerate() {
-        let findings = replica.prove(index, options.threads)?;
+        let findings = replica.verify(index, options.threads)?;
         digest += findings.proof.digest;
         report.add(&change.subject, &findings);
     }
     for target in &replica.indexes {
-        let proof = replica.prove_index(target, options.integrity)?;
+        let proof = replica.verify_index(target, options.integrity)?;
         report.add_index(target, &proof, options.integrity);
     }
     report.digest = digest.to_hex();
@@ -189,14 +189,14 @@ impl VerifyReport {
         let table = &subject.table().name;
         let examples: Vec<String> = proof.examples.iter().map(ToString::to_string).collect();
         self.rows_compared += proof.digest.rows;
-        self.rows_different += proof.unproven;
+        self.rows_different += proof.unverified;
         self.rows_skipped += proof.skipped;
         self.examples.extend(examples.iter().map(|key| format!("{table}: {key}")));
         self.changes.push(ChangeVerdict {
             table: table.clone(),
             column: subject.name().to_owned(),
             rows_compared: proof.digest.rows,
-            rows_different: proof.unproven,
+            rows_different: proof.unverified,
             digest: proof.digest.to_hex(),
             examples,
             set: subject.store().map(|_| SetReport::new(&proof.set)),
@@ -208,7 +208,7 @@ impl VerifyReport {
         let table = &target.table.name;
         let examples: Vec<String> = proof.examples.iter().map(ToString::to_string).collect();
         self.rows_compared += proof.rows;
-        self.rows_different += proof.unproven();
+        self.rows_different += proof.unverified();
         self.examples.extend(examples.iter().map(|key| format!("{table}: {key}")));
         let problem = proof.problem(target);
         let index = IndexVerdict { entries: proof.entries, integrity, problem };
@@ -216,7 +216,7 @@ impl VerifyReport {
             table: table.clone(),
             column: target.name.clone(),
             rows_compared: proof.rows,
-            rows_different: proof.unproven(),
+            rows_different: proof.unverified(),
             digest: String::new(),
             examples,
             set: None,
@@ -235,7 +235,7 @@ impl VerifyReport {
         }
     }
 
-    /// Nothing is proven while old-format writes wait for a decision: another replica may have
+    /// Nothing is verified while old-format writes wait for a decision: another replica may have
     /// decided them.
     pub(crate) fn wait_for(&mut self, undecided: u64) {
         if undecided > 0 && self.verdict == Verdict::Equal {

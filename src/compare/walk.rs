@@ -32,8 +32,8 @@ const LEAF_ROWS: u64 = 64;
 /// What a walk over one change of two replicas found.
 #[derive(Debug)]
 pub(crate) struct Walked {
-    pub here: Proven,
-    pub there: Proven,
+    pub here: Examined,
+    pub there: Examined,
     pub in_flight: u64,
     pub diverged: u64,
     /// The first of each kind, diverged ones first.
@@ -42,7 +42,7 @@ pub(crate) struct Walked {
 
 /// What one of the replicas holds: what its proof found, and the sum of its source hashes.
 #[derive(Debug)]
-pub(crate) struct Proven {
+pub(crate) struct Examined {
     pub findings: Findings,
     pub sources: u128,
 }
@@ -109,7 +109,7 @@ impl Walk<'_> {
         here.store().is_none() && scan.stable && *scan == there.table().scan
     }
 
-    fn by_ranges(&self, differing: &mut Differing<'_>) -> Result<(Proven, Proven)> {
+    fn by_ranges(&self, differing: &mut Differing<'_>) -> Result<(Examined, Examined)> {
         let (here, ours) = self.sums(self.here, None)?;
         let (db, table) = (&self.there.db, self.there.changes[self.index].subject.table());
         let (there, theirs) = self.sums(self.there, Some(&|to| cut_alike(db, table, &ours, to)))?;
@@ -153,7 +153,7 @@ impl Walk<'_> {
         &self,
         replica: &Replica<'_>,
         cut: Option<Cut<'_, Range>>,
-    ) -> Result<(Proven, Vec<(Range, Sum)>)> {
+    ) -> Result<(Examined, Vec<(Range, Sum)>)> {
         let (mut sums, detail) = (Vec::new(), Some(Detail { leaves: 1, wanted: None }));
         let findings = replica.look(self.index, self.threads, cut, detail, &mut |rows| {
             sums.push(rows.iter().map(Sum::of).fold(Sum::default(), Sum::with));
@@ -161,7 +161,7 @@ impl Walk<'_> {
         })?;
         let sources = sums.iter().map(|sum| sum.sources).fold(0, u128::wrapping_add);
         let sums = findings.ranges.iter().map(|(range, _)| range.clone()).zip(sums).collect();
-        Ok((Proven { findings, sources }, sums))
+        Ok((Examined { findings, sources }, sums))
     }
 
     /// The rows of some leaves, in some ranges of each side or in all, that have no equal on the other side.
@@ -183,7 +183,7 @@ impl Walk<'_> {
         Ok(unmatched)
     }
 
-    fn by_leaves(&self, differing: &mut Differing<'_>) -> Result<(Proven, Proven)> {
+    fn by_leaves(&self, differing: &mut Differing<'_>) -> Result<(Examined, Examined)> {
         let (index, threads, leaves) = (self.index, self.threads, self.leaves());
         let (here, ours) = self.here.tree(index, threads, leaves)?;
         let (there, theirs) = self.there.tree(index, threads, leaves)?;
@@ -196,8 +196,8 @@ impl Walk<'_> {
             })?;
             unmatched.finish(&mut |found| differing.add(found))?;
         }
-        let proven = |findings, sources| Proven { findings, sources };
-        Ok((proven(here, ours.sources), proven(there, theirs.sources)))
+        let verified = |findings, sources| Examined { findings, sources };
+        Ok((verified(here, ours.sources), verified(there, theirs.sources)))
     }
 
     /// Leaves of the trees of both: a power of two.

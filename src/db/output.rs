@@ -82,7 +82,7 @@ pub fn append(path: &Path, db: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Makes a folder and those above it, where they are absent, durably; with the permissions of the
+/// Makes a folder and those above it, if they are absent, durably; with the permissions of the
 /// database `db` where its data goes there.
 pub fn make_folder(folder: &Path, db: Option<&Path>) -> io::Result<()> {
     let is_absent = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();

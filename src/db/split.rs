@@ -98,7 +98,7 @@ impl Range {
         after.chain(self.through.0.iter()).map(|value| value as &dyn ToSql)
     }
 
-    /// True where there is a lower bound.
+    /// Whether there is a lower bound.
     pub fn bounded(&self) -> bool {
         self.after.is_some()
     }
@@ -228,12 +228,12 @@ pub struct Splitter<'a> {
     table: String,
     rows: u64,
     after: Option<Position>,
-    /// The last row that is cut, where there is one.
+    /// The last row that is cut, if there is one.
     end: Option<Position>,
     step: [String; 2],
     rest: [String; 2],
     left: [String; 2],
-    /// True where the key is one integer, ascending.
+    /// Whether the key is one integer, ascending.
     integer: bool,
     /// The largest integer key when it was last looked at, and how many ranges may still be cut
     /// below it without a walk.
@@ -353,7 +353,7 @@ impl<'a> Splitter<'a> {
         Ok(Some(range))
     }
 
-    /// The next range by arithmetic, where that is allowed.
+    /// The next range by arithmetic, if that is allowed.
     fn stride(&mut self) -> Option<Range> {
         let (last, left) = self.strides;
         let [Datum::Integer(at)] = self.after.as_ref()?.0.as_slice() else { return None };
@@ -390,7 +390,7 @@ impl<'a> Splitter<'a> {
         Ok(())
     }
 
-    /// The values for the parameters of a statement: the place that was reached, where it is `bounded`
+    /// The values for the parameters of a statement: the place that was reached, if it is `bounded`
     /// by that, and the end.
     fn bounds(&self, bounded: bool) -> Vec<Datum> {
         let after = self.after.iter().filter(|_| bounded);

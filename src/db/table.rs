@@ -243,7 +243,7 @@ impl Table {
         declared.filter(|name| all.contains(name)).cloned().collect()
     }
 
-    /// True where a key column of that name may hold NULL: rows may share such a key.
+    /// Whether a key column of that name may hold NULL: rows may share such a key.
     pub fn may_be_null(&self, key: &str) -> bool {
         self.key_kind == KeyKind::Rowid && self.column(key).is_some_and(|c| !c.not_null)
     }

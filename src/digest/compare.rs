@@ -38,7 +38,7 @@ pub struct Compared {
 }
 
 impl Compared {
-    /// True where no row was found to differ.
+    /// Whether no row was found to differ.
     pub fn is_none(&self) -> bool {
         (self.in_flight, self.diverged) == (0, 0)
     }

@@ -11,7 +11,7 @@
 //! somebody who can choose the rows.
 //!
 //! A [`RangeCheck`] is something else: one hash over all sources and values of a range, in
-//! order. Readers and provers compare theirs, so that nothing has to be evaluated twice.
+//! order. Readers and verifiers compare theirs, so that nothing has to be evaluated twice.
 
 pub mod cohort;
 pub(crate) mod compare;

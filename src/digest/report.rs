@@ -5,8 +5,8 @@
 //! `phase` (`open`, `closed` or `applied`), `rows`, `rows_dirty` (noted, not yet derived again),
 //! `rows_different` (cells of ours that are not the derived value), `rows_skipped`, `digest` and
 //! `sources_digest` (64 digits each, over all changes), `dotfill_version`, `sqlite_version` (which
-//! evaluated the expressions now), `verified_sqlite_version` (which did when the migration was proven;
-//! null where that is not known) and `changes`, in the order of the migration file. A change has
+//! evaluated the expressions now), `verified_sqlite_version` (which did when the migration was verified;
+//! null if that is not known) and `changes`, in the order of the migration file. A change has
 //! `table`, `column`, `shape` (16 digits), `rows`, `digest` (64 digits), `high` (the upper halves of
 //! the sums of values and of sources over all rows, which are modulo 2^128: two times 16 digits with
 //! a point between; the lower halves are the sums of the leaves) and `leaves`: one text, per

@@ -50,7 +50,7 @@ use crate::db::Table;
 
 /// Leaves of all changes of a migration together, in a digest that is sent to another replica.
 const LEAVES: usize = 256;
-/// The same, where there are so many changes that their names take the room.
+/// The same, if there are so many changes that their names take the room.
 const LEAVES_OF_MANY: usize = 128;
 /// Changes up to which there is room for all leaves.
 const FEW_CHANGES: usize = 16;
@@ -85,7 +85,7 @@ pub struct RowFacts {
     pub values: u128,
     /// Bytes of its encoded key.
     pub key_bytes: u64,
-    /// Its encoded key, where that was asked for.
+    /// Its encoded key, if that was asked for.
     pub key: Option<Box<[u8]>>,
 }
 

@@ -31,7 +31,7 @@ use crate::pipeline::report::{ChangeReport, Outcome, RunReport};
 use crate::pipeline::session::connect;
 use crate::pipeline::settings::Settings;
 use crate::pipeline::share::Share;
-use crate::pipeline::verifier::{Prover, RangeProof};
+use crate::pipeline::verifier::{RangeProof, Verifier};
 use crate::state::proof::{self, Proof};
 use crate::state::{self, ChangeRow, MigrationRow, Phase, any_dirty, note_schema_drop};
 use crate::throttle::Tuning;
@@ -268,7 +268,7 @@ impl Sum {
         rows: Option<&Range>,
     ) -> Result<bool> {
         let proof = match rows {
-            Some(rows) => Prover::new(conn, subject).prove_within(rows)?,
+            Some(rows) => Verifier::new(conn, subject).verify_within(rows)?,
             None => RangeProof::default(),
         };
 
@@ -289,7 +289,7 @@ impl Sum {
             ..ChangeReport::default()
         };
         self.changes.push((change.position, told));
-        Ok(proof.unproven == 0)
+        Ok(proof.unverified == 0)
     }
 
     fn finish(mut self) -> (RunReport, RangeDigest) {

@@ -5,7 +5,7 @@
 //! All of them return the verdict of the same proof, or the same failure. A proof counts for those who
 //! have waited for it: the runner whom they found, or one who took over from it, has made it. What it
 //! says is looked at again as `attest` does. A `run` that finds nobody at work takes the lease and
-//! proves for itself, however often that was done before.
+//! verifies for itself, however often that was done before.
 //!
 //! `dotfill stop` stops the migration: those who wait end with the runner. A signal ends one process.
 
@@ -20,7 +20,7 @@ use super::revert::{failed, outstanding};
 use super::run::run_job;
 use super::{Attested, at_once, attest};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
-use crate::epoch::pending;
+use crate::epoch::rows_waiting;
 use crate::error::{Result, RunError, Stop};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
@@ -41,7 +41,7 @@ const ALTERED_MAX: u32 = 1000;
 /// How often a table that was there is looked for again, 0.1 s apart.
 const MISSED_MAX: u32 = 5;
 
-/// Runs a migration on one replica: fills, proves, and leaves it open or closed. Where another
+/// Runs a migration on one replica: fills, verifies, and leaves it open or closed. Where another
 /// process does that already, waits for its proof, and takes over when it dies.
 ///
 /// # Errors
@@ -163,7 +163,7 @@ fn stopped(db: &Path, migration: &Migration, stop: &Stop) -> Result<RunReport> {
         report.phase = row.phase.to_string();
     }
     report.rows_total = ChangeRow::of(&conn, id)?.iter().map(|change| change.rows_total).sum();
-    report.rows_dirty = pending(&conn, id)?;
+    report.rows_dirty = rows_waiting(&conn, id)?;
     Ok(report)
 }
 

@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::compare::verify::{Verdict, VerifyReport};
 use crate::crdt::reader;
 use crate::db::make_durable;
-use crate::epoch::pending;
+use crate::epoch::rows_waiting;
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
@@ -42,7 +42,7 @@ pub struct Attested {
     /// Keys that others have changed since and that wait to be derived again, and writes of the old form
     /// that arrived in a closed epoch and wait to be settled.
     pub rows_dirty: u64,
-    /// Old writes that are pending, or wait in quarantine for an operator: the rows are proven
+    /// Old writes that are pending, or wait in quarantine for an operator: the rows are verified
     /// whatever becomes of them.
     pub undecided: u64,
     /// The digest of the rows; `None` if the values came from deltas and were not verified again.
@@ -59,7 +59,7 @@ pub struct Attested {
 /// `options` say how they are compared.
 ///
 /// # Errors
-/// [`RunError::Refused`] if it is not proven, or was another file; [`RunError::Failed`] if it
+/// [`RunError::Refused`] if it is not verified, or was another file; [`RunError::Failed`] if it
 /// has failed; [`RunError::Interrupted`]; [`RunError::Unverified`] where rows were counted and do not hold what they must.
 pub fn attest(
     db: &Path,
@@ -81,7 +81,7 @@ pub fn attest(
         (_, Phase::Failed) => return Err(crate::engine::revert::failed(&conn, id)?),
         (_, phase) => return Err(RunError::not_verified(id, phase)),
     };
-    let pending = (pending(&conn, id)?, crate::epoch::undecided(&conn, id)?);
+    let pending = (rows_waiting(&conn, id)?, crate::epoch::undecided(&conn, id)?);
     let stands = match phase {
         // Nobody promised that rows stay as they were when it was closed.
         Phase::Applied | Phase::Closed => true,
@@ -98,9 +98,9 @@ pub fn attest(
             Ok(Attested { rows_user_owned: proof.rows_user_owned, ..counted })
         }
         Ok(report) if report.rows_different == 0 => {
-            marks::must_stand(id, &report.lost).and_then(|()| Err(unproven(id, &report)))
+            marks::must_stand(id, &report.lost).and_then(|()| Err(unverified(id, &report)))
         }
-        Ok(report) => Err(unproven(id, &report)),
+        Ok(report) => Err(unverified(id, &report)),
         Err(error) => Err(error),
     }
 }
@@ -148,12 +148,12 @@ impl Attested {
     }
 }
 
-/// What a proof says, where it says it.
+/// What a proof says, if it says it.
 fn known(text: String) -> Option<String> {
     (!text.is_empty()).then_some(text)
 }
 
-fn unproven(id: &str, report: &VerifyReport) -> RunError {
+fn unverified(id: &str, report: &VerifyReport) -> RunError {
     let diverged = report.verdict == Verdict::Diverged;
     RunError::Unverified {
         migration: id.to_owned(),

@@ -1,4 +1,4 @@
-//! `close`: drains, proves, drops our triggers and records that the migration is done here.
+//! `close`: drains, verifies, drops our triggers and records that the migration is done here.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use serde::Serialize;
 use crate::db::Doing;
 use crate::db::quote::list;
 use crate::digest::RangeDigest;
-use crate::epoch::{self, pending, pending_count};
+use crate::epoch::{self, old_write_count, rows_waiting};
 use crate::error::{Result, RunError, Stop, apart};
 use crate::kind::Kind;
 use crate::kind::rows::Then;
@@ -106,20 +106,20 @@ fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<()> {
     }
     let mut digest = RangeDigest::default();
     for ready in &mut prepared {
-        let proven = ready.prove(job, None)?;
-        *rows += proven.rows();
-        digest += proven.digest().unwrap_or_default();
+        let verified = ready.verify(job, None)?;
+        *rows += verified.rows();
+        digest += verified.digest().unwrap_or_default();
     }
     let (token, rows) = (job.session.token(), *rows);
     job.session.transact_again(|conn| {
-        let (rows_dirty, digest) = (pending(conn, id)?, digest.to_hex());
+        let (rows_dirty, digest) = (rows_waiting(conn, id)?, digest.to_hex());
         let mut proof = Proof { rows, rows_dirty, digest, token, ..Proof::read(conn, id)? };
         Ok(proof.save(conn, id, Phase::Following)?)
     })?;
     close_open(job, &mut prepared)
 }
 
-/// Closes changes that were proven while they are followed: what was noted since is drained, the
+/// Closes changes that were verified while they are followed: what was noted since is drained, the
 /// last of it in the transaction that drops the triggers.
 pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()> {
     epoch::check_may_end(job, epoch::Ending::Close)?;
@@ -147,7 +147,7 @@ pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()
     ))
 }
 
-/// The closing transaction. False where more was noted meanwhile than it may take.
+/// The closing transaction. False if more was noted meanwhile than it may take.
 fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool> {
     let (id, migration, ships) = (job.id(), job.migration, job.ships);
     let mut ended = epoch::sets_in(job.conn(), migration)?;
@@ -157,7 +157,7 @@ fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool> {
             if !ready.has_marks(conn, migration)? {
                 return Err(RunError::altered(id, &ready.change().table));
             }
-            if ready.notes(conn)? > LAST_NOTES || pending_count(conn, ready.change().n)? > 0 {
+            if ready.notes(conn)? > LAST_NOTES || old_write_count(conn, ready.change().n)? > 0 {
                 return Ok(false);
             }
         }

@@ -41,8 +41,8 @@ pub struct ForgetReport {
     pub triggers_kept: Vec<String>,
     /// Tables of ours that stay because those triggers look at them.
     pub tables_kept: Vec<String>,
-    /// Why the migration could not be closed or rolled back, where it was not over: what it has written
-    /// stays, and was not proven.
+    /// Why the migration could not be closed or rolled back, if it was not over: what it has written
+    /// stays, and was not verified.
     pub unverified: Option<String>,
 }
 
@@ -102,7 +102,7 @@ fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>
         return refuse_waiting(conn, id);
     }
     if is_over {
-        epoch::refuse_pending(conn, id)?;
+        epoch::refuse_undecided(conn, id)?;
         return refuse_waiting(conn, id);
     }
     Err(RunError::refused(

@@ -7,12 +7,12 @@
 //!
 //! # Invariants
 //! Whether something is still to be taken back is told by the rows of the changes alone, so a kill
-//! at any point is resumed: in a migration that is `failed` and was never proven, a change that is
+//! at any point is resumed: in a migration that is `failed` and was never verified, a change that is
 //! `filling` has to be cleared, and one that is `rolled-back` has to be forgotten.
 //!
-//! What stays: everything, with `on_failure = "keep"`; a migration that was proven once, because
+//! What stays: everything, with `on_failure = "keep"`; a migration that was verified once, because
 //! applications may rely on it; published records, which cannot be called back; earlier changes of
-//! the same file, which were proven; the column, where others have written it, where it is one of a
+//! the same file, which were verified; the column, where others have written it, if it is one of a
 //! cr-sqlite table (a connection of the application may still have the old list of columns), and where
 //! dropping it would hold the write lock for long beside others; the tables of a set that were there
 //! before or hold something of a user's, and those of cr-sqlite where its extension is not loaded.

@@ -1,4 +1,4 @@
-//! `run`: each change in order is prepared, seeded, filled, drained and proven; then the migration
+//! `run`: each change in order is prepared, seeded, filled, drained and verified; then the migration
 //! is open, is followed where that was asked for, and closed where that was.
 
 mod follow;
@@ -15,7 +15,7 @@ use crate::epoch::Follower;
 use crate::error::{Result, RunError, Stop, apart};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
-use crate::pipeline::change::{Proven, Ready};
+use crate::pipeline::change::{Ready, Verified};
 use crate::pipeline::check::{Purpose, check_may_run};
 use crate::pipeline::fill::fill;
 use crate::pipeline::job::{Job, Planned};
@@ -53,7 +53,7 @@ pub fn run_with_deltas(
 pub(super) fn run_job<'a>(mut job: Job<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
     job.ships = ship.is_some();
     let report = RunReport::new(job.id());
-    let result = match (Run { job: &mut job, report, proven: Vec::new(), ship }).run() {
+    let result = match (Run { job: &mut job, report, verified: Vec::new(), ship }).run() {
         Err(
             error @ (RunError::Row { .. }
             | RunError::TakenBack { .. }
@@ -71,7 +71,7 @@ struct Run<'r, 'a> {
     job: &'r mut Job<'a>,
     report: RunReport,
     /// What was found of each change, in order.
-    proven: Vec<Proven>,
+    verified: Vec<Verified>,
     /// The chain of deltas that it writes.
     ship: Option<Ship<'a>>,
 }
@@ -104,11 +104,11 @@ impl Run<'_, '_> {
         for &index in order {
             self.change(index, prepared)?;
         }
-        self.prove_until_open(prepared)?;
+        self.verify_until_open(prepared)?;
         self.after_proof(prepared)
     }
 
-    /// What is left to do once every change is proven.
+    /// What is left to do once every change is verified.
     fn after_proof(&mut self, prepared: &mut [Ready]) -> Result<()> {
         let mut follower = Follower::new(self.job)?;
         self.settle(&mut follower)?;
@@ -173,7 +173,7 @@ impl Run<'_, '_> {
             ..ChangeReport::default()
         };
         let before = change.counters;
-        let result = self.fill_and_prove(&mut ready, &mut report);
+        let result = self.fill_and_verify(&mut ready, &mut report);
         self.count(before, ready.change().counters);
         self.report.rows_total += record::rows_total(&report, &ready);
         self.report.changes.push(report);
@@ -181,13 +181,13 @@ impl Run<'_, '_> {
         result
     }
 
-    fn fill_and_prove(&mut self, ready: &mut Ready, report: &mut ChangeReport) -> Result<()> {
+    fn fill_and_verify(&mut self, ready: &mut Ready, report: &mut ChangeReport) -> Result<()> {
         let findings = self.fill(ready, report)?;
-        let proven = ready.prove(self.job, findings)?;
-        self.record_proof(ready, proven, report)
+        let verified = ready.verify(self.job, findings)?;
+        self.record_proof(ready, verified, report)
     }
 
-    /// Fills what is not filled yet; returns what was proven on the way.
+    /// Fills what is not filled yet; returns what was verified on the way.
     fn fill(&mut self, ready: &mut Ready, report: &mut ChangeReport) -> Result<Option<Findings>> {
         let ready = match ready {
             Ready::Values(ready) => ready,

@@ -12,7 +12,7 @@ use rusqlite::Connection;
 
 use super::gate::quarantined;
 use super::settle::settle;
-use super::{is_left, pending_of, sets_in};
+use super::{is_left, old_writes_of, sets_in};
 use crate::db::standing::put_back;
 use crate::error::{Result, RunError};
 use crate::kind::Kind;
@@ -77,7 +77,7 @@ pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
     settle(job, &mut sets, true, false)?;
     let (conn, db) = (job.conn(), job.db.display());
     let refused = |problem, remedy| Err(RunError::refused(id, problem, remedy));
-    let (pending, quarantined) = (pending_of(conn, id)?, quarantined(conn, id)?);
+    let (pending, quarantined) = (old_writes_of(conn, id)?, quarantined(conn, id)?);
     if pending + quarantined > 0 {
         return refused(
             format!("{pending} old writes are undecided, {quarantined} in quarantine"),
@@ -108,8 +108,8 @@ pub(crate) fn refuse_again(job: &mut Job<'_>) -> Result<()> {
 }
 
 /// Refuses to forget a migration while there are old writes that nobody has looked at.
-pub(crate) fn refuse_pending(conn: &Connection, id: &str) -> Result<()> {
-    match pending_of(conn, id)? {
+pub(crate) fn refuse_undecided(conn: &Connection, id: &str) -> Result<()> {
+    match old_writes_of(conn, id)? {
         0 => Ok(()),
         pending => Err(RunError::refused(
             id,

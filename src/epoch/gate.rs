@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::fleet::Reports;
 use super::forms::{Agreement, compare};
 use super::old_writes::{NEW_ELEMENT, NOTHING_NEW, REMOVED_ELEMENT};
-use super::{Ack, pending_of};
+use super::{Ack, old_writes_of};
 use crate::cluster::Cluster;
 use crate::crdt::crsqlite::Publisher;
 use crate::crdt::environment;
@@ -121,7 +121,7 @@ impl Facts {
         let id = migration.id.as_str();
         let agreement = compare(db, sets, all, cancel)?;
         let phase = MigrationRow::read(conn, id)?.map_or(Phase::Filling, |row| row.phase);
-        let [waiting, pending] = [waiting(conn, id)?, pending_of(conn, id)?];
+        let [waiting, pending] = [waiting(conn, id)?, old_writes_of(conn, id)?];
         let quarantined = quarantined(conn, id)?;
         let (replica, others_seen) = called(conn, id)?;
         let [sources_digest, view_digest] = agreement.digests();
@@ -475,7 +475,7 @@ pub(crate) fn undecided(conn: &Connection, id: &str) -> Result<u64, DbError> {
         "source = 'write' AND reason = '{NEW_ELEMENT}' \
          AND json_extract(detail, '$.policy') = 'quarantine'"
     );
-    Ok(refusals(conn, id, &held)? + pending_of(conn, id)?)
+    Ok(refusals(conn, id, &held)? + old_writes_of(conn, id)?)
 }
 
 /// Refusals that wait for an operator. A write that brought nothing is listed, and asks for

@@ -29,14 +29,14 @@ use crate::state::{ChangeRow, Phase, rows_dirty};
 
 pub use compact::Compaction;
 pub(crate) use compact::is_left;
-pub(crate) use end::{Ending, check_may_end, end_epochs, refuse_again, refuse_pending};
+pub(crate) use end::{Ending, check_may_end, end_epochs, refuse_again, refuse_undecided};
 pub use fleet::{Ack, AckOptions, AckReport, Readiness, acknowledge};
 pub(crate) use forms::disagreements;
 pub use gate::Condition;
 pub(crate) use gate::{site, undecided, waiting};
 pub use held::{HeldSettled, HeldVerdict, settle_held};
 pub use old_writes::OutcomeCount;
-pub(crate) use old_writes::{outcomes, pending_count, pending_of};
+pub(crate) use old_writes::{old_write_count, old_writes_of, outcomes};
 pub(crate) use settle::Follower;
 pub use steps::{AdvanceOptions, AdvanceReport, BackReport, advance, roll_back_to};
 
@@ -106,8 +106,8 @@ fn cells(row: &Row<'_>) -> rusqlite::Result<Vec<Datum>> {
 
 /// Keys that others have noted of a migration and that wait to be derived again, and writes of the old
 /// form that arrived in a closed epoch and wait to be settled.
-pub(crate) fn pending(conn: &rusqlite::Connection, id: &str) -> Result<u64, DbError> {
-    let mut rows = pending_of(conn, id)?;
+pub(crate) fn rows_waiting(conn: &rusqlite::Connection, id: &str) -> Result<u64, DbError> {
+    let mut rows = old_writes_of(conn, id)?;
     for change in ChangeRow::of(conn, id)? {
         rows += rows_dirty(conn, change.n)?;
     }

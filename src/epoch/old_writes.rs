@@ -83,13 +83,13 @@ impl std::ops::AddAssign for Settled {
 }
 
 /// How many old writes of change `n` are not decided yet.
-pub(crate) fn pending_count(conn: &Connection, n: i64) -> Result<u64, DbError> {
+pub(crate) fn old_write_count(conn: &Connection, n: i64) -> Result<u64, DbError> {
     rows_of(conn, &side_table("oldwrite", n))
 }
 
 /// The same of all changes of a migration.
-pub(crate) fn pending_of(conn: &Connection, id: &str) -> Result<u64, DbError> {
-    ChangeRow::of(conn, id)?.iter().map(|change| pending_count(conn, change.n)).sum()
+pub(crate) fn old_writes_of(conn: &Connection, id: &str) -> Result<u64, DbError> {
+    ChangeRow::of(conn, id)?.iter().map(|change| old_write_count(conn, change.n)).sum()
 }
 
 /// The statements that publish a row of a table of the new form, whose columns are the parameters: one that

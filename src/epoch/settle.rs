@@ -25,7 +25,7 @@ use super::fleet::Meeting;
 use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
 use super::old_writes::{Settled, Take};
-use super::{Ack, TRIES, cells, disagreements, parameters, pending_of, sets_in};
+use super::{Ack, TRIES, cells, disagreements, old_writes_of, parameters, sets_in};
 use crate::cluster::agent_of;
 use crate::crdt::reader;
 use crate::db::keys::RangeSql;
@@ -253,7 +253,7 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<()> {
     let mut row = ModeRow::read(conn, id)?;
     let fleet = FleetRow::read(conn, id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
     let Some(fleet) = fleet else { return Ok(()) };
-    if !row.is_closing && pending_of(conn, id)? == 0 {
+    if !row.is_closing && old_writes_of(conn, id)? == 0 {
         return Ok(());
     }
     // On the way back what is touched is noted, and has to be further on.

@@ -6,7 +6,7 @@ use crate::db::keys::{given, parameters, side_declarations, side_keys};
 use crate::db::quote::{all, ident, list};
 
 /// The statement that creates the table of values whose row has not arrived, if it is absent.
-pub fn pending_schema(n: i64, table: &Table) -> String {
+pub fn orphan_schema(n: i64, table: &Table) -> String {
     format!(
         "CREATE TABLE IF NOT EXISTS _dotfill_pending_{n} ({}, value, PRIMARY KEY ({})) \
          WITHOUT ROWID;\n",
@@ -18,7 +18,7 @@ pub fn pending_schema(n: i64, table: &Table) -> String {
 /// The statements on rows by their key, and on values whose row has not arrived. Parameters are the key columns, then
 /// the value.
 #[derive(Clone, Debug)]
-pub struct PendingSql {
+pub struct OrphanSql {
     /// One row if the table has the key.
     pub exists: String,
     /// Remembers the value of a row that has not arrived.
@@ -36,7 +36,7 @@ pub struct PendingSql {
     pub causal_length: Option<String>,
 }
 
-impl PendingSql {
+impl OrphanSql {
     /// Those of change `n`, for a table that is one of cr-sqlite if `cr` says so.
     pub fn new(n: i64, table: &Table, cr: Option<&CrTable>) -> Self {
         let (pending, rows, names) = (format!("_dotfill_pending_{n}"), table.sql(), keys(table));

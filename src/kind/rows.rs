@@ -225,7 +225,7 @@ pub enum Evaluate {
     Failing,
 }
 
-/// Keys of unproven rows that are kept.
+/// Keys of unverified rows that are kept.
 pub const EXAMPLES: usize = 5;
 
 /// What a row holds.
@@ -240,7 +240,7 @@ pub enum Holds {
     /// Something else, because the table has refused the derived value.
     Refused,
     /// Adds of ours, and there is no such row.
-    Orphan,
+    Stray,
 }
 
 /// A row as it is looked at. Its key and its value are encoded, one after the other, in `cell`.

@@ -106,12 +106,12 @@ words! {
 words! {
     /// What happens to a change that fails for good: whose row's expression fails, whose table refuses a
     /// value, whose old form holds something malformed, or whose unique index meets two equal rows, before
-    /// the change was proven once.
+    /// the change was verified once.
     #[derive(Default, Hash)]
     pub enum OnFailure {
         /// Our cells, triggers and tables are removed, and the column where we added it and nobody else
         /// has written it. Of a set: our adds, triggers and the view, and the tables that we made and that
-        /// hold nothing of a user's. Of an index: the index, where we built it.
+        /// hold nothing of a user's. Of an index: the index, if we built it.
         #[default]
         Revert = "revert",
         /// Everything stays, and `run --retry` continues from there.

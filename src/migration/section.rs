@@ -1,4 +1,4 @@
-//! One section of a TOML file, read key by key. A key is declared once, where it is read: that makes it
+//! One section of a TOML file, read key by key. A key is declared once, if it is read: that makes it
 //! known, checks it, and adds what it says to the digest, by which runs and replicas tell that they follow
 //! the same migration.
 //!

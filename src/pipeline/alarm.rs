@@ -51,7 +51,7 @@ impl Alarm {
         Ok(Self(rang))
     }
 
-    /// Watches no more; true where a statement was ended, and the transaction with it.
+    /// Watches no more; true if a statement was ended, and the transaction with it.
     pub(crate) fn end(self, conn: &mut Connection) -> Result<bool, DbError> {
         conn.progress_handler(0, None::<fn() -> bool>).doing("watch a statement")?;
         Ok(self.0.load(Ordering::Relaxed))

@@ -6,7 +6,7 @@ use super::drain::{drain, drain_all};
 use super::index::{self, IndexProof, PreparedIndex};
 use super::job::Job;
 use super::prepare::{Prepared, prepare};
-use super::verify::{Findings, complete, prove_table};
+use super::verify::{Findings, complete, verify_table};
 use super::{marks, seed};
 use crate::db::DbError;
 use crate::digest::RangeDigest;
@@ -27,13 +27,13 @@ pub(crate) enum Ready {
     Index(PreparedIndex),
 }
 
-/// What proving a change found.
-pub(crate) enum Proven {
+/// What verifying a change found.
+pub(crate) enum Verified {
     Values(Findings),
     Index(IndexProof),
 }
 
-impl Proven {
+impl Verified {
     /// The digest of the rows' values; none of an index, which has no values of its own.
     pub(crate) fn digest(&self) -> Option<RangeDigest> {
         match self {
@@ -126,24 +126,28 @@ impl Ready {
         }
     }
 
-    /// Drains what is noted, proves the whole change and derives what is missing; `known` is what was proven before.
-    pub(crate) fn prove(&mut self, job: &mut Job<'_>, known: Option<Findings>) -> Result<Proven> {
+    /// Drains what is noted, verifies the whole change and derives what is missing; `known` is what was verified before.
+    pub(crate) fn verify(
+        &mut self,
+        job: &mut Job<'_>,
+        known: Option<Findings>,
+    ) -> Result<Verified> {
         if known.is_none() {
             self.drain_all(job)?;
         }
         match self {
             Self::Values(ready) => {
-                let findings = known.map_or_else(|| prove_table(job, ready), Ok)?;
-                complete(job, ready, findings).map(Proven::Values)
+                let findings = known.map_or_else(|| verify_table(job, ready), Ok)?;
+                complete(job, ready, findings).map(Verified::Values)
             }
-            Self::Index(ready) => index::prove(job, ready).map(Proven::Index),
+            Self::Index(ready) => index::verify(job, ready).map(Verified::Index),
         }
     }
 
-    /// Whether rows wait to be derived, or have come behind those that were proven.
-    pub(crate) fn has_more(&self, conn: &Connection, proven: &Proven) -> Result<bool, DbError> {
-        match (self, proven) {
-            (Self::Values(Prepared { subject, change }), Proven::Values(found)) => {
+    /// Whether rows wait to be derived, or have come behind those that were verified.
+    pub(crate) fn has_more(&self, conn: &Connection, verified: &Verified) -> Result<bool, DbError> {
+        match (self, verified) {
+            (Self::Values(Prepared { subject, change }), Verified::Values(found)) => {
                 Ok((subject.is_followed() && any_dirty(conn, change.n)?)
                     || found.has_more(conn, subject)?)
             }

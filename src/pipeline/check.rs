@@ -31,7 +31,7 @@ pub(crate) enum Purpose<'p> {
 /// What a job applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Applying<'p> {
-    /// By change: true where its values are shipped.
+    /// By change: true if its values are shipped.
     pub shipped: &'p [bool],
     /// Whether only some rows are.
     pub partial: bool,

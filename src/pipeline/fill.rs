@@ -46,7 +46,7 @@ const READERS_FROM_NS: u64 = 700;
 /// How often the fill begins again because the schema changed under it.
 const RESTARTS: u32 = 100;
 
-/// Fills a change from its checkpoint, and records how far it came. Returns what was found if the whole table was proven on
+/// Fills a change from its checkpoint, and records how far it came. Returns what was found if the whole table was verified on
 /// the way.
 pub(crate) fn fill(
     job: &mut Job<'_>,
@@ -88,7 +88,7 @@ fn fill_all(
 
         match run(job, subject, change, start.as_ref(), by_readers) {
             Ok(findings) => {
-                // Rows that were renumbered meanwhile may have slipped past the provers.
+                // Rows that were renumbered meanwhile may have slipped past the verifiers.
                 let sound = subject.table().scan.stable || !job.session.schema_changed()?;
                 let findings = Findings { seen, schema, ..findings };
                 return Ok((from_start && sound).then_some(findings));

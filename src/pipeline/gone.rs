@@ -1,5 +1,5 @@
 //! Ending a migration whose table or column was renamed, dropped or replaced: nothing can be derived,
-//! proven or taken back any more, and our triggers must not go on noting keys for nobody.
+//! verified or taken back any more, and our triggers must not go on noting keys for nobody.
 
 use std::path::Path;
 
@@ -94,14 +94,15 @@ pub(crate) fn check(conn: &Connection, migration: &Migration) -> Result<()> {
 }
 
 /// Why an open migration is not followed: its table no longer fits, or triggers are gone. Looks only
-/// where the tables are defined otherwise than when it was proven.
+/// where the tables are defined otherwise than when it was verified.
 ///
 /// # Errors
 /// When the database cannot be read.
 pub fn problem(conn: &Connection, row: &MigrationRow) -> Result<Option<String>, DbError> {
-    let proven = proof::recorded(row).filter(|_| row.phase == Phase::Following);
-    let Some(path) = conn.path().filter(|_| proven.is_some()) else { return Ok(None) };
-    if proven.is_some_and(|proof| proof::schema(conn, &row.id).is_ok_and(|now| now == proof.schema))
+    let verified = proof::recorded(row).filter(|_| row.phase == Phase::Following);
+    let Some(path) = conn.path().filter(|_| verified.is_some()) else { return Ok(None) };
+    if verified
+        .is_some_and(|proof| proof::schema(conn, &row.id).is_ok_and(|now| now == proof.schema))
     {
         return Ok(None);
     }

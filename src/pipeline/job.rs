@@ -50,7 +50,7 @@ pub(crate) struct Job<'a> {
     pub(crate) order: Order,
     /// Whether the job writes a chain of deltas, which has to have what it derives.
     pub(crate) ships: bool,
-    /// By the number of a change: rows that were derived again since they were proven.
+    /// By the number of a change: rows that were derived again since they were verified.
     pub(crate) touched: HashMap<i64, Touched>,
 }
 

@@ -49,7 +49,7 @@ pub(crate) fn is_table(name: &str) -> bool {
     !name.trim_start_matches("_dotfill_").starts_with(|c: char| c.is_ascii_digit())
 }
 
-/// Why nothing is proven while triggers are gone.
+/// Why nothing is verified while triggers are gone.
 pub(crate) fn why(lost: &[String]) -> String {
     let more = match lost.len() {
         0 | 1 => String::new(),

@@ -123,7 +123,7 @@ struct Walk<'n> {
 }
 
 impl Walk<'_> {
-    /// The circle that was met, where one was.
+    /// The circle that was met, if one was.
     fn visit(&mut self, at: usize) -> Option<Vec<usize>> {
         if self.done.contains(&at) {
             return None;

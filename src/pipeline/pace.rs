@@ -206,7 +206,7 @@ impl<'a> Pace<'a> {
         Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
     }
 
-    /// Why the job is to end, where it is.
+    /// Why the job is to end, if it is.
     pub(crate) fn asked_to_stop(&mut self) -> Option<Stop> {
         if self.cancel.load(Ordering::Relaxed) {
             self.stop(Stop::Interrupted);

@@ -8,13 +8,13 @@ use rusqlite::Connection;
 use super::job::Job;
 use super::prepare::Prepared;
 use super::verifier::RangeProof;
-use super::verify::{Expected, Findings, prove_heard, prove_table};
+use super::verify::{Expected, Findings, verify_heard, verify_table};
 use crate::db::keys::RangeSql;
 use crate::db::{Datum, DbError, Position, Range, Sql};
 use crate::error::Result;
 use crate::kind::Subject;
 
-/// Rows of one table that were derived again since they were proven.
+/// Rows of one table that were derived again since they were verified.
 #[derive(Debug, Default)]
 pub(crate) struct Touched {
     ids: BTreeSet<i64>,
@@ -87,11 +87,15 @@ impl Findings {
 /// Brings the proof of a table up to what it holds now. Ranges in which no row was derived again are not read but
 /// counted, which finds what a connection without triggers has inserted or deleted; if nobody has written at all,
 /// nothing is done.
-pub(crate) fn prove_rest(job: &mut Job<'_>, ready: &Prepared, found: Findings) -> Result<Findings> {
+pub(crate) fn verify_rest(
+    job: &mut Job<'_>,
+    ready: &Prepared,
+    found: Findings,
+) -> Result<Findings> {
     let subject = &ready.subject;
     let touched = job.touched.remove(&subject.n()).unwrap_or_default();
     let seen = job.session.data_version()?;
-    if found.proof.unproven == 0 && touched.is_empty() && found.seen == seen {
+    if found.proof.unverified == 0 && touched.is_empty() && found.seen == seen {
         return Ok(found);
     }
     let moved = |job: &Job<'_>| -> Result<bool, DbError> {
@@ -99,13 +103,13 @@ pub(crate) fn prove_rest(job: &mut Job<'_>, ready: &Prepared, found: Findings) -
         Ok(!subject.table().scan.stable && !same)
     };
     if moved(job)? {
-        return prove_table(job, ready);
+        return verify_table(job, ready);
     }
-    let findings = prove_heard(job, subject, |look, send| {
+    let findings = verify_heard(job, subject, |look, send| {
         for (range, proof) in found.closed() {
-            let expected = match proof.unproven {
+            let expected = match proof.unverified {
                 0 if touched.may_be_in(range) => Expected::Touched,
-                0 => Expected::Proven(proof.clone()),
+                0 => Expected::Verified(proof.clone()),
                 _ => Expected::Nothing,
             };
             if !send((range.clone(), expected)) {
@@ -115,7 +119,7 @@ pub(crate) fn prove_rest(job: &mut Job<'_>, ready: &Prepared, found: Findings) -
         look.split(found.end(), send)
     })?;
     if moved(job)? {
-        return prove_table(job, ready);
+        return verify_table(job, ready);
     }
     Ok(Findings { seen, schema: found.schema, ..findings })
 }

@@ -69,13 +69,13 @@ pub struct Committed<T> {
     pub value: T,
     /// How long the write lock was held.
     pub hold: Duration,
-    /// True where we had to wait for somebody's lock.
+    /// Whether we had to wait for somebody's lock.
     pub was_busy: bool,
-    /// True where somebody else has written since our last transaction.
+    /// Whether somebody else has written since our last transaction.
     pub foreign: bool,
     /// Pages that it has written.
     pub pages: u64,
-    /// True where `dotfill stop` asked us to stop.
+    /// Whether `dotfill stop` asked us to stop.
     pub stop: bool,
 }
 
@@ -205,12 +205,12 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// True where somebody has changed the schema since this session accepted it.
+    /// Whether somebody has changed the schema since this session accepted it.
     pub fn schema_changed(&self) -> Result<bool, DbError> {
         Ok(self.pragma("schema_version")? != self.schema_version)
     }
 
-    /// As [`Self::transact`], for a `body` that holds for any schema: it runs again where the
+    /// As [`Self::transact`], for a `body` that holds for any schema: it runs again if the
     /// schema was changed.
     pub fn transact_again<T>(
         &mut self,

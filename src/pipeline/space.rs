@@ -9,7 +9,7 @@ use crate::plan::predicted_growth;
 use crate::throttle::Tuning;
 
 /// Checks the free space of the database's file system against what the changes will need: the
-/// growth of the file, and the WAL at its limit. The growth is predicted from a sample only where
+/// growth of the file, and the WAL at its limit. The growth is predicted from a sample only if
 /// the space would not do for twice the whole file.
 pub(crate) fn check(
     db: &Path,

@@ -1,4 +1,4 @@
-//! Proves ranges of either kind of change, each in one short read snapshot.
+//! Verifies ranges of either kind of change, each in one short read snapshot.
 
 use std::collections::HashSet;
 
@@ -19,14 +19,14 @@ pub struct RangeProof {
     /// Cells that are not empty; of a set its adds.
     pub cells: u64,
     /// Rows whose cell is ours and differs from the derived value, and that nobody has noted.
-    pub unproven: u64,
+    pub unverified: u64,
     /// Rows whose cell differs from the derived value, whoever's it is.
     pub differing: u64,
     /// Rows whose expression fails and is to be skipped; flawed elements of a set.
     pub skipped: u64,
-    /// The keys of some of the unproven rows.
+    /// The keys of some of the unverified rows.
     pub examples: Vec<Position>,
-    /// More, of a set: `unproven` also counts adds of ours without an object there.
+    /// More, of a set: `unverified` also counts adds of ours without an object there.
     pub set: SetFound,
 }
 
@@ -35,7 +35,7 @@ impl RangeProof {
     pub fn add(&mut self, other: Self) {
         self.digest += other.digest;
         self.cells += other.cells;
-        self.unproven += other.unproven;
+        self.unverified += other.unverified;
         self.differing += other.differing;
         self.skipped += other.skipped;
         let room = EXAMPLES.saturating_sub(self.examples.len());
@@ -47,9 +47,9 @@ impl RangeProof {
 /// Some leaves of a tree.
 pub type LeafSet = HashSet<usize>;
 
-/// Proves ranges of one change through one connection.
+/// Verifies ranges of one change through one connection.
 #[derive(Debug)]
-pub struct Prover<'a> {
+pub struct Verifier<'a> {
     conn: &'a Connection,
     subject: &'a Subject,
     keys: [[u8; 32]; 3],
@@ -60,17 +60,17 @@ pub struct Prover<'a> {
     pub(crate) rows: Vec<RowFacts>,
 }
 
-impl<'a> Prover<'a> {
-    /// Proves `subject` through `conn`.
+impl<'a> Verifier<'a> {
+    /// Verifies `subject` through `conn`.
     pub fn new(conn: &'a Connection, subject: &'a Subject) -> Self {
         let (keys, check) =
             (change_keys(&subject.table().name, subject.name()), RangeCheck::default());
         Self { conn, subject, keys, check, facts: None, rows: Vec::new() }
     }
 
-    /// Proves one range. If `expected` is what readers derived from the same source values,
+    /// Verifies one range. If `expected` is what readers derived from the same source values,
     /// and the rows hold just that, nothing is derived again (and no facts are collected).
-    pub fn prove(&mut self, range: &Range, expected: Option<Checked>) -> Result<RangeProof> {
+    pub fn verify(&mut self, range: &Range, expected: Option<Checked>) -> Result<RangeProof> {
         let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
         if let Some(Checked { hash, flaws }) = expected {
             let mut found = self.scan(range, Evaluate::Nothing)?;
@@ -80,18 +80,18 @@ impl<'a> Prover<'a> {
                 return Ok(found);
             }
         }
-        self.prove_within(range)
+        self.verify_within(range)
     }
 
-    /// Proves a range again of which some rows were derived since: these, and those that were proven, are
+    /// Verifies a range again of which some rows were derived since: these, and those that were verified, are
     /// not evaluated again. What came without a note has no value.
-    pub fn prove_derived(&mut self, range: &Range) -> Result<RangeProof> {
+    pub fn verify_derived(&mut self, range: &Range) -> Result<RangeProof> {
         let _snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
         self.compare(range, Evaluate::Empty)
     }
 
-    /// Proves one range inside the caller's transaction.
-    pub fn prove_within(&mut self, range: &Range) -> Result<RangeProof> {
+    /// Verifies one range inside the caller's transaction.
+    pub fn verify_within(&mut self, range: &Range) -> Result<RangeProof> {
         self.compare(range, Evaluate::All)
     }
 
@@ -125,21 +125,21 @@ impl<'a> Prover<'a> {
                 let checked = check.row();
                 checked.extend_from_slice(row.sources);
                 // Adds that nobody has derived.
-                checked.extend_from_slice(if row.held == Holds::Orphan { key } else { value });
+                checked.extend_from_slice(if row.held == Holds::Stray { key } else { value });
             }
             match row.held {
                 Holds::Right => {}
                 Holds::Refused => proof.skipped += 1,
                 Holds::Claimed => proof.differing += 1,
-                Holds::Wrong | Holds::Orphan => {
+                Holds::Wrong | Holds::Stray => {
                     proof.differing += 1;
-                    proof.unproven += 1;
+                    proof.unverified += 1;
                     if proof.examples.len() < EXAMPLES {
                         proof.examples.extend(Position::decode(key));
                     }
                 }
             }
-            if row.held == Holds::Orphan {
+            if row.held == Holds::Stray {
                 return;
             }
             let values = hash(of_values, row.cell);
@@ -162,7 +162,7 @@ impl<'a> Prover<'a> {
         Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof })
     }
 
-    /// Proves a range in which some row's expression fails, one row at a time.
+    /// Verifies a range in which some row's expression fails, one row at a time.
     fn row_by_row(&mut self, range: &Range) -> Result<RangeProof> {
         self.rows.clear();
         let (mut proof, table) = (RangeProof::default(), self.subject.table());

@@ -1,4 +1,4 @@
-//! Proving a whole table with several threads, and deriving again what a proof finds missing.
+//! Verifying a whole table with several threads, and deriving again what a proof finds missing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,8 +14,8 @@ use super::job::Job;
 use super::ordered::{Cut, HandOut, hand_out_ranges, ordered};
 use super::prepare::Prepared;
 use super::progress::Watch;
-use super::reverify::prove_rest;
-use super::verifier::{Detail, Prover, RangeProof};
+use super::reverify::verify_rest;
+use super::verifier::{Detail, RangeProof, Verifier};
 use crate::crdt::reader;
 use crate::db::{Position, Range};
 use crate::digest::tree::RowFacts;
@@ -25,32 +25,32 @@ use crate::kind::rows::Checked;
 use crate::monitor::{Quiet, Stage};
 use crate::threads;
 
-/// Rows of one range to prove.
+/// Rows of one range to verify.
 pub(crate) const RANGE_ROWS: u64 = 8192;
 /// Objects of one, which have several adds each.
 const RANGE_OBJECTS: u64 = 4096;
-/// How often the job hears the operator while a table is proven, and for how long.
+/// How often the job hears the operator while a table is verified, and for how long.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_millis(1);
 /// Rounds of deriving what a proof found missing.
 pub(crate) const ROUNDS: u32 = 5;
 
-/// What is known of a range that is to be proven.
+/// What is known of a range that is to be verified.
 #[derive(Debug)]
 pub(crate) enum Expected {
     Nothing,
     /// What readers derived for it.
     Derived(Checked),
-    /// It was proven, and rows that were noted have been derived again since.
+    /// It was verified, and rows that were noted have been derived again since.
     Touched,
     /// An earlier proof, which holds if there are as many rows and values as then.
-    Proven(RangeProof),
+    Verified(RangeProof),
 }
 
-/// A range to prove.
+/// A range to verify.
 pub(crate) type Task = (Range, Expected);
 
-/// What the provers have found together.
+/// What the verifiers have found together.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
     /// The sum over all ranges.
@@ -62,7 +62,7 @@ pub(crate) struct Findings {
     pub schema: i64,
 }
 
-/// What is proven, and how its readers stand back.
+/// What is verified, and how its readers stand back.
 #[derive(Clone, Copy)]
 pub(crate) struct Look<'p> {
     pub db: &'p Path,
@@ -76,12 +76,12 @@ pub(crate) struct Look<'p> {
 }
 
 /// A range, what was found in it, and the facts of its rows if these are collected.
-pub type Verified = (Range, RangeProof, Vec<RowFacts>);
+pub type VerifiedRange = (Range, RangeProof, Vec<RowFacts>);
 /// Takes the facts of the rows of each range, in order.
 pub type Facts<'f> = &'f mut dyn FnMut(&[RowFacts]) -> Result<()>;
 
 impl Findings {
-    pub fn add(&mut self, (range, proof, _): Verified) {
+    pub fn add(&mut self, (range, proof, _): VerifiedRange) {
         self.proof.add(proof.clone());
         self.ranges.push((range, proof));
     }
@@ -89,7 +89,12 @@ impl Findings {
 
 impl Look<'_> {
     /// Verifies the ranges that `cut` hands out, with `threads` readers.
-    pub fn prove(self, threads: usize, cut: Cut<'_, Task>, facts: Facts<'_>) -> Result<Findings> {
+    pub fn verify_all(
+        self,
+        threads: usize,
+        cut: Cut<'_, Task>,
+        facts: Facts<'_>,
+    ) -> Result<Findings> {
         let (open, work) = (|| self.open(), |conn: &Connection, task| self.verify(conn, task));
         std::thread::scope(|scope| {
             let mut findings = Findings::default();
@@ -112,20 +117,20 @@ impl Look<'_> {
     }
 
     /// Verifies one range.
-    pub fn verify(self, conn: &Connection, (range, expected): Task) -> Result<Verified> {
-        let mut prover = Prover::new(conn, self.subject);
-        prover.facts = self.detail;
+    pub fn verify(self, conn: &Connection, (range, expected): Task) -> Result<VerifiedRange> {
+        let mut verifier = Verifier::new(conn, self.subject);
+        verifier.facts = self.detail;
         let _reading = self.gate.read();
         let proof = match expected {
-            Expected::Proven(proof) if prover.holds_as_many(&range, &proof)? => proof,
-            Expected::Nothing | Expected::Proven(_) => prover.prove(&range, None)?,
-            Expected::Touched => prover.prove_derived(&range)?,
-            Expected::Derived(checked) => prover.prove(&range, Some(checked))?,
+            Expected::Verified(proof) if verifier.holds_as_many(&range, &proof)? => proof,
+            Expected::Nothing | Expected::Verified(_) => verifier.verify(&range, None)?,
+            Expected::Touched => verifier.verify_derived(&range)?,
+            Expected::Derived(checked) => verifier.verify(&range, Some(checked))?,
         };
         if let Some(watch) = self.watch {
             watch.passed(proof.digest.rows);
         }
-        Ok((range, proof, prover.rows))
+        Ok((range, proof, verifier.rows))
     }
 
     /// Hands out the ranges after a position. If values are stored in another table, the last range has no
@@ -142,16 +147,16 @@ impl Look<'_> {
     }
 }
 
-/// Proves every row of a table, with as many threads as the job may use; again if its rows may have been renumbered
+/// Verifies every row of a table, with as many threads as the job may use; again if its rows may have been renumbered
 /// meanwhile. Ends early if the operator says so.
-pub(crate) fn prove_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findings> {
+pub(crate) fn verify_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findings> {
     let subject = &ready.subject;
     for _ in 0..ROUNDS {
         // Whoever is touched from now on is looked at again.
         job.touched.remove(&subject.n());
         let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
         job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
-        let found = prove_heard(job, subject, |look, send| look.split(None, send))?;
+        let found = verify_heard(job, subject, |look, send| look.split(None, send))?;
         if subject.table().scan.stable || !job.session.schema_changed()? {
             return Ok(Findings { seen, schema, ..found });
         }
@@ -160,8 +165,8 @@ pub(crate) fn prove_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Finding
     Err(RunError::SchemaChanged)
 }
 
-/// Proves the ranges that `cut` sends on other threads, which end early if the job is to end.
-pub(crate) fn prove_heard(
+/// Verifies the ranges that `cut` sends on other threads, which end early if the job is to end.
+pub(crate) fn verify_heard(
     job: &mut Job<'_>,
     subject: &Subject,
     cut: impl Fn(&Look<'_>, HandOut<'_, Task>) -> Result<()> + Sync + Send,
@@ -169,7 +174,7 @@ pub(crate) fn prove_heard(
     let (db, threads, gate) = (job.db.clone(), job.threads(), Arc::clone(&job.pace.gate));
     heard(job, &Arc::default(), &mut |_| Ok(()), |watch| {
         let look = Look { db: &db, subject, gate: &gate, detail: None, watch: Some(watch) };
-        look.prove(threads, &|send| cut(&look, send), &mut |_| Ok(()))
+        look.verify_all(threads, &|send| cut(&look, send), &mut |_| Ok(()))
     })
 }
 
@@ -191,14 +196,14 @@ pub(crate) fn heard<T: Send>(
     let (end, ended) = bounded::<()>(0);
     std::thread::scope(|scope| {
         let watch = &watch;
-        let proving = threads::spawn(scope, move || {
+        let verifying = threads::spawn(scope, move || {
             let _end = end;
             work(watch)
         })?;
         let heard = hear(job, watch, &ended, meanwhile);
         leave.store(heard.is_err(), Ordering::Relaxed);
-        let proven = proving.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
-        heard.and(proven)
+        let verified = verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
+        heard.and(verified)
     })
 }
 
@@ -222,7 +227,7 @@ fn hear(
     }
 }
 
-/// Derives what others have noted and what a proof found missing, and proves what that leaves open, until every row that is
+/// Derives what others have noted and what a proof found missing, and verifies what that leaves open, until every row that is
 /// there holds what it must. Returns the proof as it is then.
 pub(crate) fn complete(
     job: &mut Job<'_>,
@@ -232,7 +237,7 @@ pub(crate) fn complete(
     let derives = ready.subject.is_followed();
     for _ in 0..ROUNDS {
         if derives {
-            for (range, _) in findings.ranges.iter().filter(|(_, proof)| proof.unproven > 0) {
+            for (range, _) in findings.ranges.iter().filter(|(_, proof)| proof.unverified > 0) {
                 match job.session.transact(|conn| Ok(ready.subject.note(conn, range)?)) {
                     // The ranges may hold other rows now: the next round finds what is missing.
                     Err(RunError::SchemaChanged) => {
@@ -244,8 +249,8 @@ pub(crate) fn complete(
             }
             drain_all(job, &ready.subject, &mut ready.change)?;
         }
-        findings = prove_rest(job, ready, findings)?;
-        if findings.proof.unproven == 0 {
+        findings = verify_rest(job, ready, findings)?;
+        if findings.proof.unverified == 0 {
             return Ok(findings);
         }
         if !derives {
@@ -254,7 +259,7 @@ pub(crate) fn complete(
     }
     Err(RunError::StillDiffers {
         table: ready.subject.table().name.clone(),
-        rows: findings.proof.unproven,
+        rows: findings.proof.unverified,
         example: findings.proof.examples.first().map(ToString::to_string).unwrap_or_default(),
         rounds: ROUNDS,
     })

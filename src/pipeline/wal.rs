@@ -142,7 +142,7 @@ impl Wal {
         }))
     }
 
-    /// Before a job: a WAL that others have left above the limit is truncated, where nobody uses it.
+    /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
     pub(crate) fn begin(&self, conn: &Connection) -> Result<(), DbError> {
         let bytes = std::fs::metadata(&self.path).map_or(0, |meta| meta.len());
         if bytes > self.max_bytes { Self::finish(conn) } else { Ok(()) }

@@ -1,5 +1,5 @@
 //! The single writer's loop: takes what the splitter or the readers send, in order, writes it at
-//! the job's pace, hands it to the provers, and drains what others note meanwhile.
+//! the job's pace, hands it to the verifiers, and drains what others note meanwhile.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use super::drain::drain;
 use super::job::Job;
 use super::ordered::Ordered;
 use super::session::{Committed, Session};
-use super::verify::{Expected, Findings, Task, Verified};
+use super::verify::{Expected, Findings, Task, VerifiedRange};
 use crate::db::{Position, Range, Sql};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::Subject;
@@ -21,7 +21,7 @@ use crate::state::{ChangeRow, Counters, Strategy, any_dirty};
 /// Batches of fewer rows are as large as they are because each of these weighs much.
 const FEW: u64 = 16;
 
-/// Rows that are proven together.
+/// Rows that are verified together.
 const PROOF_ROWS: u64 = 8000;
 
 /// Ranges that others may be ahead of the writer.
@@ -161,7 +161,7 @@ impl<'w> Writer<'w> {
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
         job.pace.passed(passed);
         match (input, &rest) {
-            // It is proven as it was read.
+            // It is verified as it was read.
             (Input::Derived(_), Some(_)) => {}
             (Input::Derived(batch), None) => self.done(batch.whole.0, Some(batch.whole.1))?,
             (Input::Range(range), _) => self.done(range, None)?,
@@ -270,7 +270,7 @@ impl<'w> Writer<'w> {
 /// The writer's ends of the verifiers.
 pub struct Verifying {
     written: Sender<Task>,
-    verified: Ordered<Verified>,
+    verified: Ordered<VerifiedRange>,
     sent: usize,
     /// Committed, and not sent yet.
     joined: Option<Range>,
@@ -278,7 +278,7 @@ pub struct Verifying {
 }
 
 impl Verifying {
-    pub fn new(written: Sender<Task>, verified: Ordered<Verified>) -> Self {
+    pub fn new(written: Sender<Task>, verified: Ordered<VerifiedRange>) -> Self {
         Self { written, verified, sent: 0, joined: None, findings: Findings::default() }
     }
 
@@ -317,7 +317,7 @@ fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) 
     count
 }
 
-/// Why the budget of the migration is passed, where it is.
+/// Why the budget of the migration is passed, if it is.
 pub fn over_budget(job: &Job<'_>, counters: &Counters) -> Option<String> {
     let budget = &job.migration.budget;
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]

@@ -4,9 +4,6 @@
 use rusqlite::Connection;
 use serde::Serialize;
 
-use crate::crdt::Layout;
-use crate::crdt::crsqlite::Publisher;
-use crate::db::quote::text;
 use crate::db::{DbError, Doing};
 use crate::kind::column::Target;
 

@@ -65,12 +65,12 @@ pub struct IndexPlan {
     pub to_do: Vec<String>,
 }
 
-/// Tries the build of `target` on a sample of its table, which has `rows` rows. `pending` are columns
+/// Tries the build of `target` on a sample of its table, which has `rows` rows. `planned` are columns
 /// that the table does not have yet.
 pub fn build_cost(
     conn: &Connection,
     target: &IndexTarget,
-    pending: &[ColumnChange],
+    planned: &[ColumnChange],
     rows: u64,
 ) -> Result<BuildCost> {
     let what = "try the index on the plan's sample";
@@ -79,7 +79,7 @@ pub fn build_cost(
     let mut scratch = Scratch::like(conn)?;
     scratch.imitate(conn, std::slice::from_ref(&table.name))?;
     let copied = scratch.sample(conn, (&table, None), rows, ROWS_MAX)?;
-    for column in pending.iter().filter(|column| table.column(&column.column).is_none()) {
+    for column in planned.iter().filter(|column| table.column(&column.column).is_none()) {
         let (name, table) = (ident(&column.column), table.sql());
         let value = column.value.as_deref().unwrap_or("NULL");
         let filter = column.filter.as_deref().unwrap_or("1");
@@ -130,7 +130,7 @@ pub(super) fn plan_index(
     let cost = if exists {
         BuildCost { rows, ..BuildCost::default() }
     } else {
-        build_cost(conn, target, &resolved.pending, rows)?
+        build_cost(conn, target, &resolved.planned, rows)?
     };
     Ok(IndexPlan {
         position: index,

@@ -26,7 +26,7 @@ pub struct SchemaStatement {
     /// The statement, with the semicolon and a line break: on Corrosion as its schema files have it, with
     /// the whole table, else what adds the column or makes the table by hand.
     pub sql: String,
-    /// True where this database has it already.
+    /// Whether this database has it already.
     pub exists: bool,
 }
 

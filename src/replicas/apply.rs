@@ -1,5 +1,5 @@
 //! `apply`: a chain of delta segments, written into a replica that derives nothing, or lacks some
-//! of what it derives. One thread decodes, one writes at the job's pace, one proves from the data what was
+//! of what it derives. One thread decodes, one writes at the job's pace, one verifies from the data what was
 //! written before.
 //!
 //! # Invariants
@@ -27,7 +27,7 @@ use crate::db::{Datum, Doing};
 use crate::epoch::chain::ChainEpoch;
 use crate::error::{Result, RunError, apart};
 use crate::kind::deltas::{AppliedCount, Overwrite, key, refused_value};
-use crate::kind::orphans::pending_schema;
+use crate::kind::orphans::orphan_schema;
 use crate::kind::resolve::{At, Origin};
 use crate::monitor::{Monitor, Stage};
 use crate::pipeline::change::Ready;
@@ -49,9 +49,9 @@ pub use report::ApplyReport;
 /// Rounds of writing again what a proof found missing.
 const ROUNDS: u32 = 5;
 /// Remembered rows that one transaction looks at, at most.
-const PENDING_ROWS: u64 = 2000;
+const ORPHAN_ROWS: u64 = 2000;
 /// Keys of adds without an object that one transaction looks at.
-const ORPHANS: u64 = 500;
+const STRAY_KEYS: u64 = 500;
 /// How long the writer rests where there is nothing to write.
 const REST: Duration = Duration::from_millis(1);
 
@@ -121,8 +121,8 @@ struct Apply<'r, 'a> {
     replica: Replica,
     /// The row that says what was applied; none of a chain that holds only some rows.
     applied: Option<AppliedRow>,
-    /// Written, and not proven yet.
-    unproven: Option<Batch>,
+    /// Written, and not verified yet.
+    unverified: Option<Batch>,
     end: ChainStats,
     /// True while everything that is there was applied and found, up to a manifest.
     is_idle: bool,
@@ -185,7 +185,7 @@ impl<'r, 'a> Apply<'r, 'a> {
             changes,
             replica,
             applied,
-            unproven: None,
+            unverified: None,
             end: ChainStats::default(),
             is_idle: false,
             data_version: None,
@@ -201,7 +201,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         }
         match done {
             Err(stop) => {
-                self.prove_last(&conn)?;
+                self.verify_last(&conn)?;
                 if self.is_idle {
                     // One that follows is only ever stopped; what it has done is done.
                     self.complete()?;
@@ -221,16 +221,16 @@ impl<'r, 'a> Apply<'r, 'a> {
         self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
         let feed = Feed::start(chain, again, self.job.options.follow)?;
         checkpointing(&self.job.db.clone(), &self.job.pace.wal.kicked(), || self.feed(feed, conn))?;
-        self.fill_pending()?;
+        self.fill_orphans()?;
         self.derive_noted()?;
-        self.clear_orphans()
+        self.clear_strays()
     }
 
     /// Makes each change ready to have shipped values written.
     fn begin_changes(&mut self) -> Result<()> {
         for Change { ready, .. } in self.changes.iter_mut().filter(|change| change.is_shipped) {
             marks::put_back(self.job, ready)?;
-            let schema = pending_schema(ready.change.n, ready.subject.table());
+            let schema = orphan_schema(ready.change.n, ready.subject.table());
             self.job.session.transact_again(|conn| {
                 let what = "create the table of values without a row";
                 Ok(conn.execute_batch(&schema).doing(what)?)
@@ -243,7 +243,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         Ok(())
     }
 
-    /// Writes and proves the whole chain, as far as it goes.
+    /// Writes and verifies the whole chain, as far as it goes.
     fn feed(&mut self, mut feed: Feed, conn: &mut Connection) -> Result<()> {
         loop {
             let rows = self.job.turn()?;
@@ -258,13 +258,13 @@ impl<'r, 'a> Apply<'r, 'a> {
                     self.job.pace.idle(&mut self.job.session, REST)?;
                 }
                 Fed::Idle(end) => {
-                    self.prove_last(conn)?;
+                    self.verify_last(conn)?;
                     self.ended(end);
                     self.follow()?;
                 }
                 Fed::End(end) => {
                     self.ended(end);
-                    return self.prove_last(conn);
+                    return self.verify_last(conn);
                 }
             }
         }
@@ -275,37 +275,37 @@ impl<'r, 'a> Apply<'r, 'a> {
         self.end = end;
     }
 
-    /// Writes a batch while the one before is proven.
+    /// Writes a batch while the one before is verified.
     fn batch(&mut self, batch: Batch, conn: &mut Connection) -> Result<()> {
         if batch.is_again {
             // Its rows may be the same.
-            self.prove_last(conn)?;
+            self.verify_last(conn)?;
         }
         let rows = batch.range.len() as u64 + batch.passed;
         self.report.rows += rows;
         if self.replica == Replica::Fed {
             self.changes[batch.change].ready.change.counters.rows_passed += rows;
         }
-        let before = self.unproven.take();
+        let before = self.unverified.take();
         let proof = std::thread::scope(|scope| {
-            let proving = before.as_ref().map(|before| {
+            let verifying = before.as_ref().map(|before| {
                 let applier = Arc::clone(&self.changes[before.change].applier);
                 let (conn, gate) = (&mut *conn, Arc::clone(&self.job.pace.gate));
                 threads::spawn(scope, move || {
                     let _reading = gate.read();
-                    applier.prove(conn, &before.rows, before.range.clone())
+                    applier.verify(conn, &before.rows, before.range.clone())
                 })
             });
-            let proving = proving.transpose()?;
+            let verifying = verifying.transpose()?;
             let written = self.write(batch.change, &batch.rows, batch.range.clone());
-            let proof = proving.map(|proving| {
-                proving.join().map_err(|_| RunError::Panicked { doing: "verifying" })
+            let proof = verifying.map(|verifying| {
+                verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })
             });
             written?;
             proof.transpose()?.transpose()
         })?;
         self.job.pace.passed(rows);
-        self.unproven = Some(batch);
+        self.unverified = Some(batch);
         if let (Some(before), Some(proof)) = (before, proof) {
             self.judge(before, proof, conn)?;
         }
@@ -355,11 +355,11 @@ impl<'r, 'a> Apply<'r, 'a> {
         }
     }
 
-    /// Proves what was written last.
-    fn prove_last(&mut self, conn: &Connection) -> Result<()> {
-        let Some(batch) = self.unproven.take() else { return Ok(()) };
+    /// Verifies what was written last.
+    fn verify_last(&mut self, conn: &Connection) -> Result<()> {
+        let Some(batch) = self.unverified.take() else { return Ok(()) };
         let applier = &self.changes[batch.change].applier;
-        let proof = applier.prove(conn, &batch.rows, batch.range.clone())?;
+        let proof = applier.verify(conn, &batch.rows, batch.range.clone())?;
         self.judge(batch, proof, conn)
     }
 
@@ -367,13 +367,13 @@ impl<'r, 'a> Apply<'r, 'a> {
     fn judge(&mut self, batch: Batch, mut proof: ShippedProof, conn: &Connection) -> Result<()> {
         let mut rows = batch.rows;
         for _ in 0..ROUNDS {
-            self.report.proved(&proof);
+            self.report.verified(&proof);
             if proof.wrong.is_empty() {
                 return Ok(());
             }
             rows = Arc::new(pick(&rows, &proof.wrong));
             self.write(batch.change, &rows, 0..rows.len())?;
-            proof = self.changes[batch.change].applier.prove(conn, &rows, 0..rows.len())?;
+            proof = self.changes[batch.change].applier.verify(conn, &rows, 0..rows.len())?;
         }
         let Some(first) = proof.wrong.first() else { return Ok(()) };
         let example = key(&rows, *first).iter().map(Datum::to_string).collect::<Vec<_>>();
@@ -386,13 +386,13 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Writes remembered values whose row has arrived since.
-    fn fill_pending(&mut self) -> Result<()> {
+    fn fill_orphans(&mut self) -> Result<()> {
         for index in 0..self.changes.len() {
             let mut after: Option<Vec<Datum>> = None;
             while self.changes[index].is_shipped {
                 self.job.turn()?;
                 let (applier, conn) = (&self.changes[index].applier, self.job.conn());
-                let rows = applier.pending(conn, after.as_deref(), PENDING_ROWS)?;
+                let rows = applier.orphans(conn, after.as_deref(), ORPHAN_ROWS)?;
                 let Some(last) = rows.len().checked_sub(1) else { break };
                 after = Some(key(&rows, last));
                 self.report.rows_deleted += self.write(index, &rows, 0..rows.len())?.deleted;
@@ -427,7 +427,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Deletes the adds of ours of objects that are not here any more: no chain tells of them.
-    fn clear_orphans(&mut self) -> Result<()> {
+    fn clear_strays(&mut self) -> Result<()> {
         if self.replica != Replica::Fed || self.applied.is_none() {
             return Ok(());
         }
@@ -436,7 +436,7 @@ impl<'r, 'a> Apply<'r, 'a> {
             let mut after: Option<Vec<Datum>> = None;
             loop {
                 let conn = self.job.conn();
-                let keys = applier.adds_without_object(conn, after.as_deref(), ORPHANS)?;
+                let keys = applier.adds_without_object(conn, after.as_deref(), STRAY_KEYS)?;
                 if keys.is_empty() {
                     break;
                 }
@@ -461,7 +461,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     /// Everything that is there has been written and found: fills what arrives, until there is more.
     fn follow(&mut self) -> Result<()> {
         if self.end.is_whole && !self.is_idle {
-            self.fill_pending()?;
+            self.fill_orphans()?;
             self.derive_noted()?;
             self.is_idle = true;
             self.mark(Phase::Applied)?;
@@ -469,7 +469,7 @@ impl<'r, 'a> Apply<'r, 'a> {
             self.job.monitor.note("all deltas so far are applied; waiting for more until stopped");
         }
         if self.has_arrived()? {
-            return self.fill_pending();
+            return self.fill_orphans();
         }
         self.job.pace.idle(&mut self.job.session, REST)?;
         Ok(())
@@ -559,7 +559,7 @@ fn end_notes(conn: &Connection, replica: Replica, ready: &Prepared) -> Result<()
         conn.execute_batch(&note_schema_drop(n)).doing("drop dotfill's triggers")?;
     }
     if orphans(conn, n)? == 0 {
-        fed::drop_pending(conn, n)?;
+        fed::drop_orphans(conn, n)?;
     }
     Ok(())
 }

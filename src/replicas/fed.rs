@@ -34,7 +34,7 @@ pub(crate) fn adopt(job: &mut Job<'_>) -> Result<()> {
             change.phase = Phase::Filling;
             if change.strategy.writes_cells() {
                 subject.start_deriving(conn, &mut change)?;
-                drop_pending(conn, change.n)?;
+                drop_orphans(conn, change.n)?;
                 (change.filled, change.checkpoint) = (false, None);
                 change.counters.rows_passed = 0;
             }
@@ -53,7 +53,7 @@ pub(crate) fn adopt(job: &mut Job<'_>) -> Result<()> {
 }
 
 /// Drops the table of values that wait for their row.
-pub(crate) fn drop_pending(conn: &Connection, n: i64) -> Result<()> {
+pub(crate) fn drop_orphans(conn: &Connection, n: i64) -> Result<()> {
     Ok(conn.execute_batch(&side_drop("pending", n)).doing("drop dotfill's tables")?)
 }
 
@@ -104,7 +104,7 @@ fn refuse_closed(job: &Job<'_>) -> Result<()> {
 }
 
 /// Closes what was fed: nothing may be pending, every cell that is ours holds what its row derives,
-/// and no trigger is left. Returns the rows that were proven: none where the replica cannot derive,
+/// and no trigger is left. Returns the rows that were verified: none if the replica cannot derive,
 /// of which `apply` has said all that can be said.
 pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     let id = job.id();
@@ -123,11 +123,11 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
             ),
         ));
     }
-    let rows = prove(job)?;
+    let rows = verify(job)?;
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             conn.execute_batch(&note_schema_drop(change.n)).doing("drop dotfill's triggers")?;
-            drop_pending(conn, change.n)?;
+            drop_orphans(conn, change.n)?;
             change.phase = Phase::Closed;
             change.save(conn)?;
         }
@@ -137,8 +137,8 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     Ok(rows)
 }
 
-/// Compares what was shipped with what the rows derive here, where they can.
-fn prove(job: &Job<'_>) -> Result<u64> {
+/// Compares what was shipped with what the rows derive here, if they can.
+fn verify(job: &Job<'_>) -> Result<u64> {
     let options = LookOptions { threads: job.threads(), ..LookOptions::default() };
     match verify_fed(&job.db, job.migration, &options, &Quiet)? {
         Some(report) if report.rows_different == 0 => Ok(report.rows_compared),

@@ -15,7 +15,7 @@ use super::export::{
 use super::shapes;
 use crate::crdt::reader;
 use crate::db::{DbError, Doing, hex};
-use crate::epoch::{chain, pending};
+use crate::epoch::{chain, rows_waiting};
 use crate::error::{Result, RunError, Stop, apart};
 use crate::kind::reship::{Reship, reship_schema};
 use crate::kind::resolve::At;
@@ -265,7 +265,7 @@ impl Ship<'_> {
 
     fn write_manifest(&mut self, job: &mut Job<'_>) -> Result<()> {
         let conn = job.conn();
-        let mut facts = vec![("rows_dirty", pending(conn, job.id())?.to_string())];
+        let mut facts = vec![("rows_dirty", rows_waiting(conn, job.id())?.to_string())];
         facts.extend(chain::fact(conn, job.migration)?);
         self.beside(job, &mut [], |chain, _, _| chain.finish(&facts))?;
         self.is_whole = true;

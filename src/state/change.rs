@@ -11,9 +11,9 @@ words! {
     pub enum Phase {
         /// Rows are being filled, or were when the job stopped: resumable.
         Filling = "filling",
-        /// Every row was filled and proven; writes by others are noted and derived again.
+        /// Every row was filled and verified; writes by others are noted and derived again.
         Following = "following",
-        /// Drained, proven, no longer followed.
+        /// Drained, verified, no longer followed.
         Closed = "closed",
         /// Deltas that another replica exported are being written, or were when the job stopped:
         /// resumable. Nothing is derived here.
@@ -41,7 +41,7 @@ pub struct MigrationRow {
     pub text: String,
     /// Where it stands.
     pub phase: Phase,
-    /// The last proof, as JSON, where there was one.
+    /// The last proof, as JSON, if there was one.
     pub proof: Option<String>,
 }
 
@@ -152,13 +152,13 @@ pub struct ChangeRow {
     pub strategy: Strategy,
     /// Where it stands.
     pub phase: Phase,
-    /// True where we added the column.
+    /// Whether we added the column.
     pub column_added: bool,
     /// True once the cells that users wrote before us are known.
     pub seeded: bool,
     /// True once the fill has passed the last row.
     pub filled: bool,
-    /// True where NULLs with a clock row were found, whose clock rows the fill has to look at.
+    /// Whether NULLs with a clock row were found, whose clock rows the fill has to look at.
     pub null_clocks: bool,
     /// The last key passed, in [`crate::db::Position`]'s text form.
     pub checkpoint: Option<String>,
@@ -315,7 +315,7 @@ words! {
 }
 
 impl Strategy {
-    /// True where cells are written, and therefore noted and followed.
+    /// Whether cells are written, and therefore noted and followed.
     pub const fn writes_cells(self) -> bool {
         matches!(self, Self::Derive | Self::Replicate)
     }

@@ -34,7 +34,7 @@
 //!   closed before that of the others), `_dotfill_merging` (see `kind/set/epoch.rs`),
 //!   `_dotfill_touched_<n>` and `_dotfill_disagree_<n>` (there too). Once a closed epoch
 //!   has ended, the triggers `_dotfill_kept_<id>_<position>_*` stay, also when the migration is
-//!   forgotten, and with them `_dotfill_merging`, where they look at it (there too).
+//!   forgotten, and with them `_dotfill_merging`, if they look at it (there too).
 //! - `_dotfill_modes`: where a migration of sets stands ([`ModeRow`]); one without a row is in
 //!   `read-old-write-old`.
 //! - `_dotfill_fleet(migration, place, replica)`: where its replica reports that, and as whom: a folder, or the

@@ -33,9 +33,9 @@ words! {
 /// What is to be put into quarantine.
 #[derive(Clone, Copy, Debug)]
 pub struct Refusal<'a> {
-    /// The migration by whose rules it was refused, where there is one.
+    /// The migration by whose rules it was refused, if there is one.
     pub migration: Option<&'a str>,
-    /// The change of that migration, where there is one.
+    /// The change of that migration, if there is one.
     pub change_n: Option<i64>,
     /// Where it came from.
     pub source: QuarantineSource,

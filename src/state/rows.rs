@@ -95,9 +95,9 @@ row! {
         pub removes: String,
         /// The view.
         pub view: String,
-        /// True where we made the table of adds.
+        /// Whether we made the table of adds.
         pub adds_made: bool,
-        /// True where we made the table of removes.
+        /// Whether we made the table of removes.
         pub removes_made: bool,
     }
 }
@@ -109,7 +109,7 @@ row! {
         pub n: i64,
         /// The index.
         pub name: String,
-        /// True where we built it; false while it is not built, and where it was there before.
+        /// True if we built it; false while it is not built, and where it was there before.
         pub made: bool,
     }
 }

@@ -207,7 +207,7 @@ CREATE TABLE IF NOT EXISTS _dotfill_outcomes (
 ) WITHOUT ROWID;
 ";
 
-/// True where this database has tables of ours.
+/// Whether this database has tables of ours.
 pub fn exists(conn: &Connection) -> Result<bool, DbError> {
     let what = "look for dotfill's tables";
     // Releases before version 4 had a table of their own for that.
@@ -224,27 +224,27 @@ pub fn exists(conn: &Connection) -> Result<bool, DbError> {
     }
 }
 
-/// True where the tables know of modes, admitted operations and quarantine.
+/// Whether the tables know of modes, admitted operations and quarantine.
 pub fn knows_quarantine(conn: &Connection) -> Result<bool, DbError> {
     has_table(conn, "_dotfill_quarantine")
 }
 
-/// True where the tables know how fast jobs were.
+/// Whether the tables know how fast jobs were.
 pub(super) fn has_samples(conn: &Connection) -> Result<bool, DbError> {
     has_table(conn, "_dotfill_samples")
 }
 
-/// True where the tables know of leases and events.
+/// Whether the tables know of leases and events.
 pub fn knows_jobs(conn: &Connection) -> Result<bool, DbError> {
     has_table(conn, "_dotfill_lease")
 }
 
-/// Creates all tables, where they are absent. The caller holds a write transaction.
+/// Creates all tables, if they are absent. The caller holds a write transaction.
 pub fn create(conn: &Connection) -> Result<(), DbError> {
     create_parts(conn, &Part::ALL)
 }
 
-/// Creates the tables that every migration has, and those of `parts`, where they are absent. The caller
+/// Creates the tables that every migration has, and those of `parts`, if they are absent. The caller
 /// holds a write transaction.
 pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
     let base = if exists(conn)? { "" } else { BASE };

@@ -138,7 +138,7 @@ fn temporary() -> rusqlite::Result<Connection> {
     Ok(conn)
 }
 
-/// Takes a row of that key and those hashes out; false where there is none.
+/// Takes a row of that key and those hashes out; false if there is none.
 fn take(rows: &mut Rows, key: &[u8], hashes: Hashes) -> bool {
     let Some(found) = rows.get_mut(key) else { return false };
     let Some(at) = found.iter().position(|other| *other == hashes) else { return false };

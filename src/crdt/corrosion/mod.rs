@@ -42,7 +42,7 @@ const GAPS: Known =
     Known { name: "__corro_bookkeeping_gaps", columns: ["actor_id", "start", "end"] };
 
 impl Known {
-    /// True where the table is there, with its columns.
+    /// Whether the table is there, with its columns.
     fn is_here(&self, conn: &Connection) -> Result<bool, DbError> {
         let [a, b, c] = self.columns;
         conn.value(
@@ -87,7 +87,7 @@ impl Backlog {
         Ok(backlog)
     }
 
-    /// True where the table is there; one that is not is remembered.
+    /// True if the table is there; one that is not is remembered.
     fn knows(&mut self, conn: &Connection, table: &Known) -> Result<bool, DbError> {
         let here = table.is_here(conn)?;
         if !here {
@@ -96,7 +96,7 @@ impl Backlog {
         Ok(here)
     }
 
-    /// True where nothing waits.
+    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.buffered_changes == 0 && self.part_versions == 0 && self.gaps == 0
     }
@@ -116,7 +116,7 @@ impl Backlog {
         self.note_ends(conn, "__corro_seq_bookkeeping", "site_id, db_version, start_seq")
     }
 
-    /// How far the rows have come; how many they are, only where no bookkeeping tells it.
+    /// How far the rows have come; how many they are, only if no bookkeeping tells it.
     fn read_buffered(&mut self, conn: &Connection) -> Result<(), DbError> {
         let row = numbers(
             conn,

@@ -25,7 +25,7 @@ pub struct PartVersion {
 }
 
 impl PartVersion {
-    /// True where every part has arrived.
+    /// Whether every part has arrived.
     pub fn is_whole(&self) -> bool {
         self.missing.as_ref().is_some_and(Vec::is_empty)
     }
@@ -138,7 +138,7 @@ fn missing(ranges: &[(i64, i64)], last_seq: i64) -> Vec<(i64, i64)> {
     left_out
 }
 
-/// The gaps of each actor, by actor; none where this release lacks the table.
+/// The gaps of each actor, by actor; none if this release lacks the table.
 pub fn gaps(conn: &Connection) -> Result<Vec<Gap>, DbError> {
     let what = "read the agent's gaps";
     let mut found: Vec<Gap> = Vec::new();

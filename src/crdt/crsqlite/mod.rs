@@ -75,15 +75,15 @@ pub struct CrTable {
     pub clock: String,
     /// The quoted name of the table of key numbers.
     pub pks: String,
-    /// True where a later alter of the table may stamp cells without a clock row: Corrosion's own does
+    /// Whether a later alter of the table may stamp cells without a clock row: Corrosion's own does
     /// not.
     pub alter_stamps: bool,
-    /// True where the target's values were published, and nothing is noted any more: they are final.
+    /// Whether the target's values were published, and nothing is noted any more: they are final.
     pub published: bool,
 }
 
 impl CrTable {
-    /// The tables of `table`, where it is a CRR.
+    /// The tables of `table`, if it is a CRR.
     pub fn find(conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
         let clock = format!("{}__crsql_clock", table.name);
         let pks = format!("{}__crsql_pks", table.name);

@@ -1,9 +1,9 @@
-//! Recording what a run has proven, once that is what is there.
+//! Recording what a run has verified, once that is what is there.
 
 use super::Run;
 use crate::digest::RangeDigest;
 use crate::error::{Result, RunError};
-use crate::pipeline::change::{Proven, Ready};
+use crate::pipeline::change::{Ready, Verified};
 use crate::pipeline::drain::ENOUGH;
 use crate::pipeline::report::{ChangeReport, SetReport};
 use crate::state::proof::Proof;
@@ -22,11 +22,11 @@ pub(super) fn rows_total(report: &ChangeReport, ready: &Ready) -> u64 {
 impl Run<'_, '_> {
     /// Brings the proofs up to what is there until nothing has come since the last look, or it is clear
     /// that others are faster: what they note is derived again by the next run.
-    pub(super) fn prove_until_open(&mut self, prepared: &mut [Ready]) -> Result<()> {
+    pub(super) fn verify_until_open(&mut self, prepared: &mut [Ready]) -> Result<()> {
         const ROUNDS: u32 = 3;
         for round in 0..=ROUNDS {
             if round > 0 || prepared.len() > 1 {
-                self.prove_again(prepared)?;
+                self.verify_again(prepared)?;
             }
             let last = round == ROUNDS || self.report.rows_dirty > ENOUGH;
             if self.open(prepared, last)? {
@@ -38,20 +38,20 @@ impl Run<'_, '_> {
 
     /// While later changes were worked on, others may have written to the tables of earlier ones, and
     /// so have we where a value is derived from another: the proofs are brought up to what is there now.
-    fn prove_again(&mut self, prepared: &mut [Ready]) -> Result<()> {
-        let proven = std::mem::take(&mut self.proven);
+    fn verify_again(&mut self, prepared: &mut [Ready]) -> Result<()> {
+        let verified = std::mem::take(&mut self.verified);
         self.report.rows_total = 0;
         (self.report.rows_user_owned, self.report.rows_dirty) = (0, 0);
         self.report.rows_overwritable = 0;
-        for (index, (ready, proven)) in prepared.iter_mut().zip(proven).enumerate() {
+        for (index, (ready, verified)) in prepared.iter_mut().zip(verified).enumerate() {
             let before = ready.change().counters;
-            let known = match proven {
-                Proven::Values(found) => Some(found),
-                Proven::Index(_) => None,
+            let known = match verified {
+                Verified::Values(found) => Some(found),
+                Verified::Index(_) => None,
             };
-            let proven = ready.prove(self.job, known)?;
+            let verified = ready.verify(self.job, known)?;
             let mut report = std::mem::take(&mut self.report.changes[index]);
-            self.record_proof(ready, proven, &mut report)?;
+            self.record_proof(ready, verified, &mut report)?;
             self.count(before, ready.change().counters);
             self.report.rows_total += rows_total(&report, ready);
             self.report.changes[index] = report;
@@ -69,55 +69,55 @@ impl Run<'_, '_> {
     pub(super) fn record_proof(
         &mut self,
         ready: &mut Ready,
-        proven: Proven,
+        verified: Verified,
         report: &mut ChangeReport,
     ) -> Result<()> {
-        report.rows_verified = proven.rows();
-        report.digest = proven.digest().map(RangeDigest::to_hex);
+        report.rows_verified = verified.rows();
+        report.digest = verified.digest().map(RangeDigest::to_hex);
         let change = ready.change_mut();
-        change.rows_total = proven.rows();
+        change.rows_total = verified.rows();
         change.phase = Phase::Following;
-        match &proven {
-            Proven::Index(found) => {
+        match &verified {
+            Verified::Index(found) => {
                 report.index.get_or_insert_default().entries = found.entries;
             }
-            Proven::Values(found) => change.counters.rows_skipped = found.proof.skipped,
+            Verified::Values(found) => change.counters.rows_skipped = found.proof.skipped,
         }
         let change = change.clone();
         self.job.session.transact_again(|conn| Ok(change.save(conn)?))?;
         let conn = self.job.conn();
-        if let (Some(subject), Proven::Values(found)) = (ready.subject(), &proven) {
+        if let (Some(subject), Verified::Values(found)) = (ready.subject(), &verified) {
             report.set = subject.store().map(|_| SetReport::new(&found.proof.set));
             self.report.add(conn, subject, &found.proof)?;
         }
         self.report.rows_dirty += ready.notes(conn)?;
-        self.proven.push(proven);
+        self.verified.push(verified);
         Ok(())
     }
 
-    /// Every change is proven: the migration is open from now on. False, with nothing changed, if rows
+    /// Every change is verified: the migration is open from now on. False, with nothing changed, if rows
     /// have come since they were counted; `last` does not ask.
     pub(super) fn open(&mut self, prepared: &[Ready], last: bool) -> Result<bool> {
         let id = self.job.id();
         let token = self.job.session.token();
         let mut digest = RangeDigest::default();
-        self.proven.iter().filter_map(Proven::digest).for_each(|found| digest += found);
+        self.verified.iter().filter_map(Verified::digest).for_each(|found| digest += found);
         let mut found = Proof {
             token,
-            rows: self.proven.iter().map(Proven::rows).sum(),
+            rows: self.verified.iter().map(Verified::rows).sum(),
             rows_skipped: prepared.iter().map(|p| p.change().counters.rows_skipped).sum(),
             rows_user_owned: self.report.rows_user_owned,
             rows_dirty: self.report.rows_dirty,
             digest: digest.to_hex(),
             ..Proof::default()
         };
-        let (migration, proven) = (self.job.migration, &self.proven);
+        let (migration, verified) = (self.job.migration, &self.verified);
         let done = self.job.session.transact_again(|conn| {
-            for (ready, proven) in prepared.iter().zip(proven) {
+            for (ready, verified) in prepared.iter().zip(verified) {
                 if !ready.has_marks(conn, migration)? {
                     return Err(RunError::altered(id, &ready.change().table));
                 }
-                if !last && ready.has_more(conn, proven)? {
+                if !last && ready.has_more(conn, verified)? {
                     return Ok(false);
                 }
             }

@@ -146,8 +146,8 @@ fn a_replica_that_is_further_counts() {
 fn each_local_condition_fails_with_its_evidence() {
     for step in STEPS {
         let all = fleet_of(before(step), |_| {});
-        let unproven = Facts { phase: Phase::Filling, ..facts() };
-        fails(step, &unproven, &all, "verified", ["it is filling", "dotfill run m --db r.db"]);
+        let unverified = Facts { phase: Phase::Filling, ..facts() };
+        fails(step, &unverified, &all, "verified", ["it is filling", "dotfill run m --db r.db"]);
         let closed = Facts { phase: Phase::Closed, ..facts() };
         fails(step, &closed, &all, "verified", ["it is closed", "forget"]);
         let noted = Facts { waiting: 3, ..facts() };
@@ -217,11 +217,11 @@ fn each_replica_that_is_not_ready_is_named() {
             "same-data",
             ["b (edge-3) has the same old form", "dotfill ack m"],
         );
-        let unproven = with(&|ack| ack.verified = false);
+        let unverified = with(&|ack| ack.verified = false);
         fails(
             step,
             &facts(),
-            &unproven,
+            &unverified,
             "replicas-ready",
             ["b (edge-3) is not verified", "dotfill ack"],
         );

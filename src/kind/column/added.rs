@@ -6,12 +6,12 @@ use crate::db::{Column, Table, expr};
 use crate::migration::{Change, ColumnChange, Migration};
 
 /// Adds the columns to `table` that other changes than number `index` add; returns those changes.
-pub(crate) fn add_pending(
+pub(crate) fn add_planned(
     table: &mut Table,
     migration: &Migration,
     index: usize,
 ) -> Vec<ColumnChange> {
-    let mut pending = Vec::new();
+    let mut planned = Vec::new();
     for (number, change) in migration.changes.iter().enumerate() {
         let Change::Column(column) = change else { continue };
         let is_new = table.column(&column.column).is_none();
@@ -27,13 +27,13 @@ pub(crate) fn add_pending(
             generated: false,
             reads: Vec::new(),
         });
-        pending.push(column.clone());
+        planned.push(column.clone());
     }
-    pending
+    planned
 }
 
 /// Those of the columns `added` that `sources` are, and that these are derived from.
-pub(crate) fn read_pending(
+pub(crate) fn read_planned(
     table: &Table,
     sources: &[String],
     added: &[ColumnChange],
@@ -57,16 +57,16 @@ impl Resolved {
     /// The same with what other changes derive in the place of the columns that they add: an estimate
     /// needs values before there are any.
     pub(crate) fn before_others(mut self) -> Self {
-        if self.pending.is_empty() {
+        if self.planned.is_empty() {
             return self;
         }
         let select = |value: &dyn Fn(&ColumnChange) -> String| {
             let column = |c: &ColumnChange| format!("(\n{}\n) AS {}", value(c), ident(&c.column));
-            format!("SELECT {}", list(self.pending.iter().map(column)))
+            format!("SELECT {}", list(self.planned.iter().map(column)))
         };
         let mut from = select(&|_| "NULL".to_owned());
         // Each may be derived from the others: after as many rounds as there are, all have a value.
-        for _ in &self.pending {
+        for _ in &self.planned {
             let derived = select(&|c| match (&c.value, &c.filter) {
                 (None, _) => "NULL".to_owned(),
                 (Some(value), None) => value.clone(),
@@ -78,8 +78,8 @@ impl Resolved {
         }
         let over = |sql: &mut String| *sql = format!("(SELECT (\n{sql}\n) FROM ({from}))");
         std::iter::once(&mut self.target.value).chain(&mut self.target.filter).for_each(over);
-        let pending = &self.pending;
-        self.target.sources.retain(|name| !pending.iter().any(|change| change.column == *name));
+        let planned = &self.planned;
+        self.target.sources.retain(|name| !planned.iter().any(|change| change.column == *name));
         self
     }
 }

@@ -72,13 +72,13 @@ mod tests {
 
     use super::*;
     use crate::kind::column::plans::places;
-    use crate::kind::orphans::{PendingSql, pending_schema};
+    use crate::kind::orphans::{OrphanSql, orphan_schema};
 
     #[test]
     fn statements_per_row_seek() {
         for place in places() {
             let (n, table) = (place.target.n, &place.target.table);
-            place.conn.execute_batch(&pending_schema(n, table)).expect("a side table");
+            place.conn.execute_batch(&orphan_schema(n, table)).expect("a side table");
             for overwrite in [Overwrite::Differing, Overwrite::Missing] {
                 let sql = ApplySql::new(&place.target, overwrite);
                 for (user, dirty) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -87,7 +87,7 @@ mod tests {
                 place.assert_seeks(&sql.look());
                 place.assert_seeks(&sql.note_differing());
             }
-            let sql = PendingSql::new(n, table, place.target.layout.crsqlite());
+            let sql = OrphanSql::new(n, table, place.target.layout.crsqlite());
             for sql in [&sql.exists, &sql.add, &sql.remove, &sql.find] {
                 place.assert_seeks(sql);
             }

@@ -2,7 +2,7 @@
 
 use super::Target;
 use super::owner::Filter;
-use crate::db::keys::{RangeSql, given, has_row_key, row_keys};
+use crate::db::keys::{RangeSql, given, row_keys};
 use crate::db::quote::list;
 use crate::kind::deltas::Ownership;
 

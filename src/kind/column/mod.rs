@@ -49,13 +49,13 @@ pub struct Target {
     /// What a cell holds if an insert does not name the column, unless that is NULL or may differ
     /// from row to row.
     pub default: Option<Datum>,
-    /// True where a NULL counts as "nobody has written this yet".
+    /// Whether a NULL counts as "nobody has written this yet".
     pub fill_null: bool,
-    /// True where the declared default counts as "nobody has written this yet".
+    /// Whether the declared default counts as "nobody has written this yet".
     pub fill_default: bool,
-    /// True where a row whose expression fails is left NULL and counted.
+    /// Whether a row whose expression fails is left NULL and counted.
     pub skip_errors: bool,
-    /// True where cells that are ours may hold another value before the fill: a column that is
+    /// Whether cells that are ours may hold another value before the fill: a column that is
     /// older than the migration, in a table whose users' cells have clock rows, or that is to be
     /// recomputed whatever it holds.
     pub overwrite: bool,
@@ -79,7 +79,7 @@ impl Target {
         is_empty(cell, self.default.as_ref())
     }
 
-    /// The condition that a cell holds the column's default, where that is not NULL.
+    /// The condition that a cell holds the column's default, if that is not NULL.
     pub fn holds_default(&self, cell: &str) -> String {
         match &self.default {
             Some(default) => format!("{cell} COLLATE BINARY IS {default}"),
@@ -87,7 +87,7 @@ impl Target {
         }
     }
 
-    /// True where a cell with this value is empty.
+    /// Whether a cell with this value is empty.
     pub fn is_empty_value(&self, cell: &Datum) -> bool {
         *cell == Datum::Null || self.default.as_ref() == Some(cell)
     }

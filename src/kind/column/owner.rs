@@ -111,7 +111,7 @@ impl Target {
         }
     }
 
-    /// True where every cell of a plain table is recomputed, whatever it holds.
+    /// Whether every cell of a plain table is recomputed, whatever it holds.
     pub fn recomputes_all(&self) -> bool {
         self.overwrite && self.filter.is_none() && self.layout.is_plain()
     }

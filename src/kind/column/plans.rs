@@ -108,7 +108,7 @@ impl Place {
             .unwrap_or_else(|e| panic!("{}: {e}\n{sql}", self.name))
     }
 
-    /// The tables of cr-sqlite, where there are any.
+    /// The tables of cr-sqlite, if there are any.
     pub fn crsqlite(&self) -> Option<&CrTable> {
         match &self.target.layout {
             Layout::Plain => None,

@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::added::{add_pending, read_pending};
+use super::added::{add_planned, read_planned};
 use super::strategy::{Choice, Question, choose};
 use super::triggers::{UserTrigger, refusal, user_triggers};
 use super::{Target, default_of};
@@ -22,13 +22,13 @@ use crate::state::Strategy;
 pub struct Resolved {
     /// What is filled, from what, and where. Its number is 0 until it is recorded.
     pub target: Target,
-    /// True where the column is there already.
+    /// Whether the column is there already.
     pub column_exists: bool,
     /// Why this strategy was chosen, for people.
     pub why: String,
 
     /// Changes that add columns from which it is derived.
-    pub pending: Vec<ColumnChange>,
+    pub planned: Vec<ColumnChange>,
     /// What the database belongs to.
     pub environment: Environment,
 }
@@ -69,7 +69,7 @@ pub fn resolve_column(
         target,
         column_exists: exists,
         why: String::new(),
-        pending: Vec::new(),
+        planned: Vec::new(),
         environment,
     };
     match origin {
@@ -87,9 +87,9 @@ impl Resolved {
     fn derive_here(&mut self, change: &ColumnChange, at: At<'_>) -> Result<()> {
         let target = &mut self.target;
         let mut whole = target.table.clone();
-        let added = add_pending(&mut whole, at.0, at.1);
+        let added = add_planned(&mut whole, at.0, at.1);
         let Expressions { sources, constant, fallible } = Expressions::judge(&whole, change, at)?;
-        self.pending = read_pending(&whole, &sources, &added);
+        self.planned = read_planned(&whole, &sources, &added);
         Choice { strategy: target.strategy, why: self.why } = choose(&Question {
             change,
             table: &target.table,
@@ -223,7 +223,7 @@ fn check_corrosion(
     }
 }
 
-/// True where the target column exists and can be filled; false where it is absent.
+/// True if the target column exists and can be filled; false if it is absent.
 fn check_target(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<bool> {
     let Some(column) = table.column(&change.column) else {
         return Ok(false);

@@ -147,8 +147,8 @@ impl<'a> FillSql<'a> {
         self.insert_keys("", &self.target.refused_table(), "", &which)
     }
 
-    /// Notes the unproven rows of a range, so that the drain derives them.
-    pub fn note_unproven(&self, bounded: bool) -> String {
+    /// Notes the unverified rows of a range, so that the drain derives them.
+    pub fn note_unverified(&self, bounded: bool) -> String {
         let differs = self.target.differs_from(&self.target.derived());
         format!("{} AND {differs}", self.note_unclaimed(bounded))
     }

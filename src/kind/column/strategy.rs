@@ -87,7 +87,7 @@ impl Question<'_> {
         !hidden_by_filter && default_is(self.table, self.change, constant)
     }
 
-    /// True where no cell that is to be filled can hold a NULL, and none another value.
+    /// Whether no cell that is to be filled can hold a NULL, and none another value.
     fn leaves_no_null(&self) -> bool {
         let stays = self.constant == Some(&Datum::Null) || !self.change.fill_null;
         let column = self.table.column(&self.change.column);
@@ -189,7 +189,7 @@ pub(crate) fn fits_schema(value: &Datum) -> bool {
     }
 }
 
-/// True where the column stores `value` as its default, or could: it is not there yet. A change
+/// Whether the column stores `value` as its default, or could: it is not there yet. A change
 /// without a value leaves the default that is there.
 pub(crate) fn default_is(table: &Table, change: &ColumnChange, value: &Datum) -> bool {
     let affinity = Affinity::of(&change.type_name, table.strict);

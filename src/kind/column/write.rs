@@ -45,7 +45,7 @@ impl Write for Target {
 
     fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
         let (what, sql) = ("note rows that verification found missing", FillSql::new(self));
-        match range.run(conn, what, &sql.note_unproven(range.bounded())) {
+        match range.run(conn, what, &sql.note_unverified(range.bounded())) {
             // Some row's expression fails: the drain tells which.
             Err(error) if error.is_row_error() => {
                 range.run(conn, what, &sql.note_unclaimed(range.bounded()))

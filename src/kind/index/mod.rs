@@ -23,7 +23,7 @@ pub struct IndexTarget {
     pub filter: Option<String>,
     /// Whether two rows may not have the same terms.
     pub unique: bool,
-    /// True where a term or the condition is an expression: its evaluation may fail.
+    /// Whether a term or the condition is an expression: its evaluation may fail.
     pub evaluates: bool,
     /// What the schema must have under its name.
     pub shape: IndexShape,

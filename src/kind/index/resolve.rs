@@ -13,7 +13,7 @@ use crate::db::index::{IndexShape, IndexTerm, Named, named, term_of, value_of};
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Doing, KeyKind, Table, absent};
 use crate::error::{Result, RunError};
-use crate::kind::column::added::add_pending;
+use crate::kind::column::added::add_planned;
 use crate::kind::resolve::{At, known_environment};
 use crate::migration::{ColumnChange, IndexChange, IndexTerms};
 
@@ -27,10 +27,10 @@ pub struct ResolvedIndex {
     pub target: IndexTarget,
     /// What has its name there.
     pub found: Found,
-    /// True where the table is one of cr-sqlite.
+    /// Whether the table is one of cr-sqlite.
     pub replicated: bool,
     /// Columns that other changes of the file add, with what fills them.
-    pub pending: Vec<ColumnChange>,
+    pub planned: Vec<ColumnChange>,
     /// Columns that it is of.
     pub reads: Vec<String>,
     /// Functions that it calls and that may fail for a row.
@@ -77,7 +77,7 @@ pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Res
     let case = Case { conn, at, change };
     let environment = known_environment(conn)?;
     case.check_keys()?;
-    let (table, pending) = case.table()?;
+    let (table, planned) = case.table()?;
     let replicated = CrTable::find(conn, &table)?.is_some();
     let (functions, reads) = case.judge(&table)?;
     let fallible: Vec<String> = functions.into_iter().filter(|name| !never_fails(name)).collect();
@@ -85,9 +85,9 @@ pub fn resolve_index(conn: &Connection, at: At<'_>, change: &IndexChange) -> Res
         case.check_harmless(&table, &fallible)?;
     }
     let mut target = case.target(table)?;
-    target.shape = case.shape(&target, &pending)?;
+    target.shape = case.shape(&target, &planned)?;
     let found = Found::look(conn, &target)?;
-    Ok(ResolvedIndex { target, found, replicated, pending, reads, fallible, environment })
+    Ok(ResolvedIndex { target, found, replicated, planned, reads, fallible, environment })
 }
 
 impl ResolvedIndex {
@@ -149,8 +149,8 @@ impl Case<'_> {
     fn table(&self) -> Result<(Table, Vec<ColumnChange>)> {
         let mut table =
             self.at.table("table", Table::read_to_index(self.conn, &self.change.table))?;
-        let pending = add_pending(&mut table, self.at.0, self.at.1);
-        Ok((table, pending))
+        let planned = add_planned(&mut table, self.at.0, self.at.1);
+        Ok((table, planned))
     }
 
     /// Has `SQLite` judge the expressions; returns the functions that they call, and the columns that
@@ -284,7 +284,7 @@ impl Case<'_> {
     }
 
     /// What the schema has once the index is built: read off an empty copy of the table.
-    fn shape(&self, target: &IndexTarget, pending: &[ColumnChange]) -> Result<IndexShape> {
+    fn shape(&self, target: &IndexTarget, planned: &[ColumnChange]) -> Result<IndexShape> {
         let refused = |error: &rusqlite::Error| {
             self.at.refused(
                 self.change.terms.key(),
@@ -292,7 +292,7 @@ impl Case<'_> {
                 "correct its columns, expressions or where",
             )
         };
-        let court = court(self.conn, &target.table, pending).map_err(|error| refused(&error))?;
+        let court = court(self.conn, &target.table, planned).map_err(|error| refused(&error))?;
         court.execute_batch(&target.create()).map_err(|error| refused(&error))?;
         match named(&court, &target.name)? {
             Named::Index(shape) => self.check_collations(&shape).map(|()| shape),
@@ -310,7 +310,7 @@ impl Case<'_> {
 fn court(
     conn: &Connection,
     table: &Table,
-    pending: &[ColumnChange],
+    planned: &[ColumnChange],
 ) -> rusqlite::Result<Connection> {
     let court = Connection::open_in_memory()?;
     let sql: String = conn.query_row(
@@ -323,7 +323,7 @@ fn court(
     for off in [DbConfig::SQLITE_DBCONFIG_DQS_DDL, DbConfig::SQLITE_DBCONFIG_DQS_DML] {
         court.set_db_config(off, false)?;
     }
-    for column in pending {
+    for column in planned {
         let definition = format!("{} {}", ident(&column.column), column.type_name);
         court.execute_batch(&format!("ALTER TABLE {} ADD COLUMN {definition}", table.sql()))?;
     }
@@ -371,7 +371,7 @@ mod tests {
         statement.query_map([], detail).and_then(Iterator::collect).expect("a plan")
     }
 
-    /// A count that the index answered for the table would prove nothing, and a look-up that scanned
+    /// A count that the index answered for the table would verify nothing, and a look-up that scanned
     /// it would never end.
     #[test]
     fn the_table_answers_for_itself_and_entries_are_sought() {

@@ -89,7 +89,7 @@ pub struct SetTarget {
     pub removes: String,
     /// The view, unquoted.
     pub view: String,
-    /// True where flawed elements are left out and counted; false where they stop the run.
+    /// True if flawed elements are left out and counted; false if they stop the run.
     pub skip_malformed: bool,
     /// The objects whose epoch is closed.
     pub closed: ClosedObjects,

@@ -13,7 +13,7 @@ use super::*;
 use crate::crdt::crsqlite::{self, CrTable};
 use crate::db::{Datum, Pick, Position, Range, Table};
 use crate::digest::dot::DotDeriver;
-use crate::kind::orphans::{PendingSql, adds_without_object};
+use crate::kind::orphans::{OrphanSql, adds_without_object};
 use crate::migration::SetFormat;
 use crate::state;
 
@@ -191,9 +191,9 @@ fn statements_seek() {
         let (n, table) = (place.target.n, &place.target.table);
         place
             .conn
-            .execute_batch(&crate::kind::orphans::pending_schema(n, table))
+            .execute_batch(&crate::kind::orphans::orphan_schema(n, table))
             .expect("a side table");
-        let apply = PendingSql::new(n, table, None);
+        let apply = OrphanSql::new(n, table, None);
         let adds = [false, true].map(|after| adds_without_object(table, &place.target.adds, after));
         let of_one =
             [&apply.exists, &apply.add, &apply.remove, &apply.find, &apply.select[1], &adds[1]];

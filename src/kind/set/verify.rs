@@ -61,7 +61,7 @@ pub(crate) fn see_objects(
         let position = Position::decode(&key).unwrap_or_else(|| Position(Vec::new()));
         if judge.object(&position.0, &[], adds)?.1 == Holds::Wrong {
             let (cell, sources) = (key.as_slice(), &[][..]);
-            see(&Seen { cell, key: key.len(), sources, cells: 0, held: Holds::Orphan });
+            see(&Seen { cell, key: key.len(), sources, cells: 0, held: Holds::Stray });
         }
     }
     Ok(found)

@@ -1,4 +1,4 @@
-//! The data path of an index: rows looked at, built, proven, taken back. The SQL is elsewhere.
+//! The data path of an index: rows looked at, built, verified, taken back. The SQL is elsewhere.
 //!
 //! `CREATE INDEX` is one statement and one transaction, so nothing of it can be resumed and no limit
 //! can interrupt it: what can be found wrong is found before it, from reads that hold no lock, and
@@ -20,7 +20,7 @@ use crate::state::{self, ChangeRow, IndexRow, Phase};
 
 pub(crate) use build::fill;
 
-pub(crate) use proof::{IndexProof, prove, prove_on};
+pub(crate) use proof::{IndexProof, verify, verify_on};
 
 /// An index that is ready to be built.
 #[derive(Clone, Debug)]

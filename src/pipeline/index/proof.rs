@@ -1,7 +1,7 @@
 //! The proof of an index: it is there with its definition, and has as many entries as the table has
 //! rows for it, counted in one snapshot; on request every row is looked up in it.
 //!
-//! # Why that proves it
+//! # Why that verifies it
 //! An entry belongs to one row. Where every row has an entry, and there are as many entries as rows,
 //! every entry belongs to a row. The counts alone do not tell which row has an entry; `SQLite` keeps
 //! an index true from the moment in which it was built, so they find an index that somebody has cut
@@ -33,7 +33,7 @@ pub(crate) struct IndexProof {
     pub rows: u64,
     /// Entries.
     pub entries: u64,
-    /// Rows without an entry, where they were looked for.
+    /// Rows without an entry, if they were looked for.
     pub missing: u64,
     /// The keys of some of them.
     pub examples: Vec<Position>,
@@ -43,7 +43,7 @@ pub(crate) struct IndexProof {
 
 impl IndexProof {
     /// Rows for which the index is not what it must be.
-    pub(crate) fn unproven(&self) -> u64 {
+    pub(crate) fn unverified(&self) -> u64 {
         match self.lost {
             Some(_) => self.rows.max(1),
             None => self.missing.max(self.rows.abs_diff(self.entries)),
@@ -56,7 +56,7 @@ impl IndexProof {
         if let Some(lost) = &self.lost {
             return Some(format!("index {name} is not there as the migration defines it: {lost}"));
         }
-        if self.unproven() == 0 {
+        if self.unverified() == 0 {
             return None;
         }
         let missing = match (self.missing, self.examples.first()) {
@@ -75,12 +75,12 @@ impl IndexProof {
     }
 }
 
-/// Proves an index that a run has built or found.
-pub(crate) fn prove(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexProof> {
+/// Verifies an index that a run has built or found.
+pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexProof> {
     job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
     job.turn()?;
     let watch = Watch::new(Stage::Verifying, "counting entries", &job.options.cancel, job.monitor);
-    match prove_on(&job.db, &ready.target, false, &watch) {
+    match verify_on(&job.db, &ready.target, false, &watch) {
         Err(RunError::Interrupted { .. }) => Err(RunError::Stopped(Stop::Interrupted)),
         Err(error) => Err(error),
         Ok(proof) => {
@@ -100,8 +100,8 @@ pub(crate) fn prove(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexPro
     }
 }
 
-/// Proves an index, in one snapshot; `integrity` looks every row up in it.
-pub(crate) fn prove_on(
+/// Verifies an index, in one snapshot; `integrity` looks every row up in it.
+pub(crate) fn verify_on(
     db: &Path,
     target: &IndexTarget,
     integrity: bool,

@@ -88,7 +88,7 @@ impl ApplyReport {
         self.rows_dirty += count.noted;
     }
 
-    pub(crate) fn proved(&mut self, proof: &ShippedProof) {
+    pub(crate) fn verified(&mut self, proof: &ShippedProof) {
         self.rows_user_owned += proof.user;
         self.rows_deleted += proof.deleted;
         self.rows_right += proof.right;

@@ -1,4 +1,4 @@
-//! Writing and proving what another replica has derived: each row by its key, each batch in one transaction. Derives
+//! Writing and verifying what another replica has derived: each row by its key, each batch in one transaction. Derives
 //! nothing.
 //!
 //! # Invariants
@@ -17,7 +17,7 @@ use crate::db::{Datum, DbError, Doing, Sql};
 use crate::error::Result;
 use crate::kind::Subject;
 use crate::kind::deltas::{Applied, AppliedCount, Overwrite, Receiving, key};
-use crate::kind::orphans::{PendingSql, adds_without_object};
+use crate::kind::orphans::{OrphanSql, adds_without_object};
 use crate::kind::rows::Then;
 use crate::pipeline::session::{Committed, Session};
 use crate::segment::{Rows, set_value};
@@ -39,12 +39,12 @@ pub struct ShippedProof {
     pub wrong: Vec<usize>,
 }
 
-/// Writes and proves shipped rows of one change.
+/// Writes and verifies shipped rows of one change.
 pub struct Applier {
     subject: Subject,
     migration: String,
     overwrite: Overwrite,
-    sql: PendingSql,
+    sql: OrphanSql,
 }
 
 impl Applier {
@@ -56,7 +56,7 @@ impl Applier {
         overwrite: Overwrite,
         cr: Option<&CrTable>,
     ) -> Self {
-        let sql = PendingSql::new(subject.n(), subject.table(), cr);
+        let sql = OrphanSql::new(subject.n(), subject.table(), cr);
         Self { subject: subject.clone(), migration: migration.to_owned(), overwrite, sql }
     }
 
@@ -102,8 +102,8 @@ impl Applier {
     ) -> Result<AppliedCount> {
         let mut count = AppliedCount::default();
         let mut write = self.subject.applier(self.to(conn), change)?;
-        let any_pending = format!("SELECT 1 FROM _dotfill_pending_{} LIMIT 1", self.subject.n());
-        let mut any_pending = conn.has("look for orphans", &any_pending, [])?;
+        let any_orphan = format!("SELECT 1 FROM _dotfill_pending_{} LIMIT 1", self.subject.n());
+        let mut any_orphan = conn.has("look for orphans", &any_orphan, [])?;
         for i in range {
             let here = write(rows, i)?;
             count += here.unwrap_or_default();
@@ -113,12 +113,12 @@ impl Applier {
                     key.push(rows.value(i).into());
                     let what = "remember a value whose row has not arrived";
                     conn.run(what, &self.sql.add, params_from_iter(key))?;
-                    any_pending = true;
+                    any_orphan = true;
                     continue;
                 }
                 count.deleted += 1;
             }
-            if any_pending {
+            if any_orphan {
                 let what = "forget a value whose row has arrived";
                 let known = conn.run(what, &self.sql.remove, params_from_iter(key(rows, i)))?;
                 count.arrived += u64::from(known > 0 && here.is_some_and(|here| here.written > 0));
@@ -135,8 +135,8 @@ impl Applier {
         Ok(length.is_some_and(|length| length % 2 == 0))
     }
 
-    /// Proves rows of a block from the data, in one short snapshot.
-    pub fn prove(
+    /// Verifies rows of a block from the data, in one short snapshot.
+    pub fn verify(
         &self,
         conn: &Connection,
         rows: &Rows,
@@ -153,8 +153,8 @@ impl Applier {
                 Applied::Wrong => proof.wrong.push(i),
                 Applied::Absent => {
                     let key = params_from_iter(key(rows, i));
-                    let is_pending = conn.has("look for orphans", &self.sql.find, key)?;
-                    proof.deleted += u64::from(!is_pending);
+                    let is_orphan = conn.has("look for orphans", &self.sql.find, key)?;
+                    proof.deleted += u64::from(!is_orphan);
                 }
             }
         }
@@ -162,7 +162,7 @@ impl Applier {
     }
 
     /// At most `limit` remembered rows after the key `after`, in order.
-    pub fn pending(
+    pub fn orphans(
         &self,
         conn: &Connection,
         after: Option<&[Datum]>,

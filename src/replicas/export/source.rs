@@ -17,7 +17,7 @@ use crate::replicas::shapes;
 use crate::segment::Shape;
 use crate::state::{ChangeRow, MigrationRow, Phase, Strategy, is_noted};
 
-/// The phase, where there is something to export.
+/// The phase, if there is something to export.
 pub(crate) fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<Phase> {
     let id = migration.id.as_str();
     let row = MigrationRow::read(conn, id)?;

@@ -65,10 +65,10 @@ pub struct SnapshotReport {
     pub seconds: f64,
 }
 
-/// Writes the new form of a proven migration.
+/// Writes the new form of a verified migration.
 ///
 /// # Errors
-/// [`RunError::Refused`] if it has no sets, is not proven, or objects wait to be derived;
+/// [`RunError::Refused`] if it has no sets, is not verified, or objects wait to be derived;
 /// [`RunError::Interrupted`]; else when the rows cannot be read or the lines not be written. No file of
 /// that name is made or changed then.
 pub fn snapshot(
@@ -84,7 +84,7 @@ pub fn snapshot(
     }
     let began = Instant::now();
     let watch = Watch::new(Stage::Exporting, "writing the snapshot", cancel, monitor);
-    // Refuses what is not proven, or was another file.
+    // Refuses what is not verified, or was another file.
     drop(Replica::open(db, migration, &watch)?);
     let (path, result) = match to {
         SnapshotTo::Stream(out) => {

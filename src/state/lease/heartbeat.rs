@@ -1,6 +1,6 @@
 //! The heartbeat of a runner that writes nothing for a while: a thread with a connection of its own.
 //!
-//! Reading, measuring, proving and waiting for others' transactions take as long as they take. The
+//! Reading, measuring, verifying and waiting for others' transactions take as long as they take. The
 //! writer's transactions count heartbeats; where none came for a quarter of the lease period, this
 //! thread counts one. After some of these it falls silent, until somebody asks. It writes that and the
 //! counter under its token and nothing else, and ends when the token is no longer the row's.

@@ -2,7 +2,7 @@
 //!
 //! # Definitions
 //! - The *lease* is a row of `_dotfill_lease`: owner, *token*, *heartbeat*. It is free where it has
-//!   no owner. `_dotfill_runner` says more of the same owner; it counts only where its token is the
+//!   no owner. `_dotfill_runner` says more of the same owner; it counts only if its token is the
 //!   same.
 //! - The *token* is the number of an acquisition. It only ever grows. The first one of a row is
 //!   drawn at random from 2^40, so that a runner of a migration that was forgotten and begun anew
@@ -13,7 +13,7 @@
 //!
 //! # The rule
 //! *Every write transaction of a runner reads its token from the lease's row inside that
-//! transaction, and commits only where it finds it.* `write::Session` is the one place that begins
+//! transaction, and commits only if it finds it.* `write::Session` is the one place that begins
 //! them. Four writes are none of it: the acquisition itself (which compares the row with what was
 //! seen), the release (one statement with the token in its condition), the question to a silent
 //! holder (the same) and the copying of the WAL (which changes no content). `forget` takes the
@@ -170,7 +170,7 @@ impl Lease {
         })
     }
 
-    /// Counts a heartbeat while the runner reads, measures or proves: outside of any transaction,
+    /// Counts a heartbeat while the runner reads, measures or verifies: outside of any transaction,
     /// and without waiting for a lock for longer than the connection does. False if the lease is no
     /// longer ours.
     pub fn beat(&self, conn: &Connection) -> Result<bool, DbError> {

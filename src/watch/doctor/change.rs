@@ -5,7 +5,7 @@ use super::{Doctor, Finding, shell, stamp};
 use crate::crdt::crsqlite::{self, CrTable};
 use crate::db::quote::ident;
 use crate::db::{DbError, Table, definition, has_table, standing};
-use crate::epoch::{is_left, pending_count};
+use crate::epoch::{is_left, old_write_count};
 use crate::error::RunError;
 use crate::kind::Kind;
 use crate::kind::column::Target;
@@ -274,7 +274,7 @@ impl Case<'_, '_> {
     /// The writes that the triggers of a closed epoch have noted.
     fn epoch(&mut self, set: &EpochSet) -> Result<(), DbError> {
         let what = self.what("epoch of");
-        match (pending_count(&self.doctor.conn, self.change.n)?, set.target.is_followed()) {
+        match (old_write_count(&self.doctor.conn, self.change.n)?, set.target.is_followed()) {
             (0, true) => self.ok(what, "closed, of a share of its objects: old writes are refused"),
             (0, false) => self.ok(what, "closed, of all its objects: old writes are refused"),
             (pending, _) => {

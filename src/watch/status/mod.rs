@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::db::{self, Access, DbError, Doing};
 use crate::engine;
-use crate::epoch::{OutcomeCount, disagreements, outcomes, pending_count};
+use crate::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
 use crate::migration::{Change, Migration};
 use crate::pipeline::settings::Settings;
 use crate::state::lease::Holder;
@@ -224,7 +224,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         mode: has_sets(&row).then_some(mode.mode),
         cohort_percent: mode.cohort_percent,
         is_closing: mode.is_closing,
-        old_writes_undecided: total(pending_count)?,
+        old_writes_undecided: total(old_write_count)?,
         quarantined: QuarantineRow::count(conn, &waiting)?,
         old_writes: outcomes(conn, id)?,
         disagreements: total(disagreements)?,
@@ -263,7 +263,7 @@ fn has_sets(row: &MigrationRow) -> bool {
         .is_ok_and(|m| m.changes.iter().any(|change| matches!(change, Change::OrSet(_))))
 }
 
-/// A hundred only where the rows are proven.
+/// A hundred only if the rows are verified.
 fn percent(phase: Phase, changes: &[ChangeRow]) -> f64 {
     match phase {
         Phase::Following | Phase::Closed | Phase::Applied => 100.0,

@@ -20,7 +20,7 @@ fn statements_over_a_range_seek() {
             }
             place.assert_seeks(&sql.select_derived(bounded));
             place.assert_seeks(&sql.count(bounded));
-            place.assert_seeks(&sql.note_unproven(bounded));
+            place.assert_seeks(&sql.note_unverified(bounded));
             place.assert_seeks(&sql.note_unclaimed(bounded));
             place.assert_seeks(&sql.clear(bounded));
             for filter in FILTERS {
