@@ -15,13 +15,14 @@ use crate::kind::Subject;
 use crate::kind::index::IndexTarget;
 use crate::kind::resolve::{At, Origin, ResolvedChange};
 use crate::migration::Migration;
+use crate::pipeline::check::check_verified;
 use crate::pipeline::index::{self, IndexProof};
 use crate::pipeline::marks;
 use crate::pipeline::ordered::Cut;
 use crate::pipeline::progress::Watch;
 use crate::pipeline::verifier::{Detail, RangeProof};
 use crate::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
-use crate::state::{ChangeRow, MigrationRow, Phase, is_noted, rows_dirty};
+use crate::state::{ChangeRow, MigrationRow, Phase, is_noted, proof, rows_dirty};
 
 /// A change that the replica has verified once.
 pub(crate) struct Known {
@@ -76,7 +77,7 @@ impl<'w> Replica<'w> {
     /// [`RunError::Refused`] if the migration is not verified there.
     pub(crate) fn open(db: &Path, migration: &Migration, watch: &'w Watch<'w>) -> Result<Self> {
         let mut conn = reader(db)?;
-        let row = check_phase(&conn, db, migration)?;
+        let row = check_verified(&conn, db, migration)?;
         // What was fed by deltas is not followed either.
         let closed = matches!(row.phase, Phase::Closed | Phase::Applied);
         let (mut changes, mut indexes, mut cannot_derive) = (Vec::new(), Vec::new(), None);
@@ -180,9 +181,7 @@ impl<'w> Replica<'w> {
 
     /// The `SQLite` that evaluated the expressions for the recorded proof.
     pub(crate) fn verified_sqlite_version(&self) -> Option<String> {
-        let proof: serde_json::Value =
-            serde_json::from_str(self.row.proof.as_ref()?).unwrap_or_default();
-        Some(proof.get("sqlite_version")?.as_str()?.to_owned())
+        Some(proof::recorded(&self.row)?.sqlite_version).filter(|version| !version.is_empty())
     }
 
     /// The local proof of one change.
@@ -255,25 +254,5 @@ impl<'w> Replica<'w> {
 
     fn schema_version(&self) -> Result<i64, DbError> {
         self.conn.value("read the schema's version", "PRAGMA schema_version", [])
-    }
-}
-
-/// The migration's row; refuses a migration that has no proof.
-fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
-    let id = migration.id.as_str();
-    let row = MigrationRow::read(conn, id)?;
-    let Some(row) = row else {
-        return Err(RunError::never_run(id, db));
-    };
-    if row.digest != migration.digest {
-        return Err(RunError::refused(
-            id,
-            format!("{} has run another file under that id", db.display()),
-            format!("`dotfill verify {id} --db FILE` verifies the one that was run"),
-        ));
-    }
-    match row.phase {
-        Phase::Following | Phase::Closed | Phase::Applied => Ok(row),
-        phase => Err(RunError::not_verified(id, phase)),
     }
 }

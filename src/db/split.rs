@@ -28,12 +28,10 @@ impl Position {
         let keys = list(table.key.iter().map(|key| ident(&key.name)));
         let [term] = table.scan.terms.as_slice() else { return Ok(self.clone()) };
         let sql = format!("SELECT {keys} FROM {} WHERE {} = ?1", table.sql(), term.sql);
-        let found = conn.first(
-            "look up the key of a row",
-            &sql,
-            rusqlite::params_from_iter(&self.0),
-            |row| Self::from_row(row, table.key.len()),
-        )?;
+        let found =
+            conn.first("look up the key of a row", &sql, params_from_iter(&self.0), |row| {
+                Self::from_row(row, table.key.len())
+            })?;
         Ok(found.unwrap_or_else(|| self.clone()))
     }
 
@@ -108,7 +106,7 @@ impl Range {
         let range = RangeSql::new(&table.scan);
         let sql = range.select(&range.terms.join(", "), table, self.bounded());
         let mut after = self.after.clone();
-        let bounds = rusqlite::params_from_iter(self.parameters());
+        let bounds = params_from_iter(self.parameters());
         conn.all("list the keys of a range", &sql, bounds, |row| {
             let through = Position::from_row(row, range.terms.len())?;
             Ok(Self { after: after.replace(through.clone()), through, rows: 1 })
@@ -126,12 +124,10 @@ impl Range {
         let rows = rows.max(1);
         let sql = cut_sql(table, self.bounded());
         let parameters = self.parameters().chain(std::iter::once(&rows as &dyn ToSql));
-        let found = conn.first(
-            "cut a range of rows",
-            &sql,
-            rusqlite::params_from_iter(parameters),
-            |row| Position::from_row(row, table.scan.terms.len()),
-        )?;
+        let found =
+            conn.first("cut a range of rows", &sql, params_from_iter(parameters), |row| {
+                Position::from_row(row, table.scan.terms.len())
+            })?;
         let Some(through) = found else { return Ok((self, None)) };
         let left = self.rows.saturating_sub(rows);
         let rest = Self { after: Some(through.clone()), through: self.through, rows: left };
@@ -149,7 +145,7 @@ impl Range {
             table.sql(),
             RangeSql::new(&table.scan).within(self.bounded())
         );
-        conn.value("weigh a range of rows", &sql, rusqlite::params_from_iter(self.parameters()))
+        conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
     }
 
     /// Extends this range by the one that follows it.
@@ -399,18 +395,14 @@ impl<'a> Splitter<'a> {
 
     /// The rows that are left, of which there are fewer than a range has.
     fn count_rest(&self, bounded: usize, bounds: &[Datum]) -> Result<u64, DbError> {
-        self.conn.value(
-            "count the last rows",
-            &self.left[bounded],
-            rusqlite::params_from_iter(bounds),
-        )
+        self.conn.value("count the last rows", &self.left[bounded], params_from_iter(bounds))
     }
 
     fn seek(&self, sql: &str, bounds: &[Datum]) -> Result<Option<Position>, DbError> {
         self.conn.first(
             "look for the end of a range of rows",
             sql,
-            rusqlite::params_from_iter(bounds),
+            params_from_iter(bounds),
             |row| Position::from_row(row, self.scan.terms.len()),
         )
     }

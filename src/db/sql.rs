@@ -4,7 +4,7 @@ use rusqlite::types::{FromSql, Type};
 use rusqlite::{Connection, Params, Row};
 use serde::de::DeserializeOwned;
 
-use super::{DbError, Doing};
+use super::{Datum, DbError, Doing};
 
 /// Runs statements; `what` is what an error says that we were doing.
 pub(crate) trait Sql {
@@ -87,4 +87,9 @@ fn each(
         && more(row).doing(what)?
     {}
     Ok(())
+}
+
+/// All columns of a row.
+pub fn cells(row: &Row<'_>) -> rusqlite::Result<Vec<Datum>> {
+    (0..row.as_ref().column_count()).map(|i| row.get(i)).collect()
 }

@@ -38,9 +38,7 @@ pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
     let of = |triggers: bool| -> Result<Vec<(String, String)>, DbError> {
         let sql = "SELECT name, coalesce(sql, '') FROM sqlite_schema \
                    WHERE name GLOB '_dotfill_*' AND (type = 'trigger') = ?1";
-        conn.all("list dotfill's tables and triggers", sql, [triggers], |row| {
-            Ok((row.get(0)?, row.get(1)?))
-        })
+        conn.all("list dotfill's tables and triggers", sql, [triggers], |row| row.try_into())
     };
     let tables = of(false)?;
     let is_gone =

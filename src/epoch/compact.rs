@@ -18,14 +18,14 @@ use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::parameters;
 use super::settle::event;
-use super::{cells, parameters};
 use crate::crdt::crsqlite::CrTable;
 use crate::crdt::reader;
 use crate::db::keys::{RangeSql, same};
 use crate::db::output::{append, check_output};
 use crate::db::quote::{ident, list, text};
-use crate::db::{DbError, Splitter, Sql, Table, to_json};
+use crate::db::{DbError, Splitter, Sql, Table, cells, to_json};
 use crate::error::{Result, RunError};
 use crate::kind::set::OldForm;
 use crate::kind::set::mode::EpochSet;

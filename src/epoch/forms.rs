@@ -15,11 +15,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::{cells, parameters};
+use super::parameters;
 use crate::crdt::reader;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Pick, Splitter, Sql, rows_of};
+use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, rows_of};
 use crate::digest::dot::DotDeriver;
 use crate::error::{Result, RunError, Stop};
 use crate::kind::Kind;

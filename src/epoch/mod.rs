@@ -15,9 +15,9 @@ mod steps;
 #[cfg(test)]
 mod tests;
 
-use rusqlite::{Connection, Row};
+use rusqlite::Connection;
 
-use crate::db::{Datum, DbError};
+use crate::db::DbError;
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin};
 use crate::kind::set::SetTarget;
@@ -97,11 +97,6 @@ pub(crate) fn sets_in(conn: &Connection, migration: &Migration) -> Result<Vec<Ep
 /// `?1, ?2, ..`: as many parameters.
 fn parameters(count: usize) -> Vec<String> {
     (1..=count).map(|i| format!("?{i}")).collect()
-}
-
-/// All columns of a row.
-fn cells(row: &Row<'_>) -> rusqlite::Result<Vec<Datum>> {
-    (0..row.as_ref().column_count()).map(|i| row.get(i)).collect()
 }
 
 /// Keys that others have noted of a migration and that wait to be derived again, and writes of the old

@@ -1,6 +1,6 @@
 //! What one row holds, as it is shown to people.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
@@ -47,7 +47,7 @@ pub fn contents(
     let columns = sources.iter().chain(cell).map(|name| ident(name)).chain(["NULL".to_owned()]);
     let (columns, is_key) = (list(columns), given(row_keys(table)));
     let sql = format!("SELECT {columns} FROM {} WHERE {is_key} LIMIT 1", table.sql());
-    let parameters = rusqlite::params_from_iter(key);
+    let parameters = params_from_iter(key);
     conn.first("look at a row that differs", &sql, parameters, |row| {
         let value = |i: usize| Ok::<_, rusqlite::Error>(shown(row.get(i)?));
         let named = sources.iter().enumerate().map(|(i, name)| Ok((name.clone(), value(i)?)));

@@ -88,17 +88,12 @@ pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<
     if known.digest == migration.digest {
         return Ok(());
     }
-    // A text that does not parse was written by another release.
-    let before = Migration::parse(&known.text, Path::new("the file that was run")).ok();
-    let differs = before.and_then(|before| before.difference(migration));
+
     let id = &known.id;
     let forget = format!("`dotfill forget {id} --db FILE`, then run this one");
     Err(RunError::refused(
         id,
-        match differs {
-            Some(differs) => format!("this database has run another file under that id: {differs}"),
-            None => "this database has run another file under that id".to_owned(),
-        },
+        format!("this database {}", another_file(known, migration)),
         match known.phase {
             Phase::Failed => format!("that one has failed: {forget}"),
             Phase::RolledBack => format!("that one was rolled back: {forget}"),
@@ -248,4 +243,29 @@ pub fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> 
         )
         | None => Ok(()),
     }
+}
+
+/// The row of a migration whose rows were verified here; refuses any other.
+pub fn check_verified(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
+    let id = migration.id.as_str();
+    let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
+    if row.digest != migration.digest {
+        let problem = format!("{} {}", db.display(), another_file(&row, migration));
+        let remedy = format!(
+            "`dotfill verify {id} --db FILE` verifies the one that was run; every command takes its id"
+        );
+        return Err(RunError::refused(id, problem, remedy));
+    }
+    match row.phase {
+        Phase::Following | Phase::Closed | Phase::Applied => Ok(row),
+        phase => Err(RunError::not_verified(id, phase)),
+    }
+}
+
+fn another_file(known: &MigrationRow, migration: &Migration) -> String {
+    // A text that does not parse was written by another release.
+    let before = Migration::parse(&known.text, Path::new("the file that was run")).ok();
+    let differs =
+        before.and_then(|before| before.difference(migration)).map(|it| format!(": {it}"));
+    format!("has run another file under that id{}", differs.unwrap_or_default())
 }

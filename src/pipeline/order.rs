@@ -4,11 +4,11 @@
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, Sql};
 use crate::error::{Result, RunError};
 use crate::kind::resolve::ResolvedChange;
 use crate::migration::Migration;
-use crate::state::{self, ChangeRow, MigrationRow, Phase, SetRow};
+use crate::state::{ChangeRow, MigrationRow, Phase, SetRow};
 
 /// How the changes of a migration depend on one another.
 #[derive(Clone, Debug)]
@@ -158,28 +158,22 @@ fn of_change(change: &ResolvedChange) -> Node {
 /// The changes of other migrations that are followed here. Their triggers name what they read.
 fn of_others(conn: &Connection, id: &str) -> Result<Vec<Node>, DbError> {
     let mut nodes = Vec::new();
-    if !state::exists(conn)? {
-        return Ok(nodes);
-    }
+
     let what = "look for values that are derived from others";
-    let mut triggers = conn
-        .prepare(
-            "SELECT tbl_name, sql FROM sqlite_schema WHERE type = 'trigger' \
-             AND name IN ('_dotfill_' || ?1 || '_source', '_dotfill_' || ?1 || '_rows_update')",
-        )
-        .doing(what)?;
+    let sql = "SELECT tbl_name, sql FROM sqlite_schema WHERE type = 'trigger' \
+             AND name IN ('_dotfill_' || ?1 || '_source', '_dotfill_' || ?1 || '_rows_update')";
     for other in MigrationRow::all(conn)?.into_iter().filter(|other| other.id != id) {
         for change in ChangeRow::of(conn, &other.id)? {
             if matches!(change.phase, Phase::Closed | Phase::RolledBack) {
                 continue;
             }
             let is_set = SetRow::read(conn, change.n)?.is_some();
-            let mut rows = triggers.query([change.n]).doing(what)?;
-            while let Some(row) = rows.next().doing(what)? {
-                let sql: String = row.get(1).doing(what)?;
+            for (table, sql) in
+                conn.all(what, sql, [change.n], |row| <(_, String)>::try_from(row))?
+            {
                 nodes.push(Node {
                     other: Some(other.id.clone()),
-                    table: row.get(0).doing(what)?,
+                    table,
                     fills: (!is_set).then(|| change.column.clone()),
                     reads: columns_of(&sql),
                     is_set,

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
 use super::job::Job;
 use super::prepare::Prepared;
@@ -80,7 +80,7 @@ impl Findings {
         let after = RangeSql::new(&table.scan).after(end.is_some()).to_owned();
         let sql = format!("SELECT 1 FROM {} WHERE {after} LIMIT 1", table.sql());
         let parameters = end.iter().flat_map(|position| position.0.iter());
-        conn.has("look for rows that came since", &sql, rusqlite::params_from_iter(parameters))
+        conn.has("look for rows that came since", &sql, params_from_iter(parameters))
     }
 }
 

@@ -15,13 +15,13 @@ use std::time::Instant;
 use serde::Serialize;
 
 use self::only::Only;
-use self::source::check_phase;
 use crate::crdt::reader;
 use crate::db::hex;
 use crate::epoch::chain::fact;
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Stage};
+use crate::pipeline::check::check_verified;
 use crate::pipeline::progress::Watch;
 use crate::pipeline::report::Outcome;
 use crate::segment::{ChainHeader, ChainWriter, Scope, SegmentSize, StreamSink};
@@ -97,7 +97,7 @@ pub fn export(
 ) -> Result<ExportReport> {
     let (began, id) = (Instant::now(), migration.id.as_str());
     let mut conn = reader(db)?;
-    let phase = check_phase(&conn, db, migration)?;
+    let phase = check_verified(&conn, db, migration)?.phase;
     let sources = sources(&mut conn, migration, phase)?;
     let only = options.only.as_ref().map(|path| Only::open(path, id, &sources)).transpose()?;
     let scope = if only.is_some() { Scope::Some } else { Scope::All };

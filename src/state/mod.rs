@@ -95,7 +95,7 @@ mod sides;
 
 use rusqlite::Connection;
 
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Sql};
 
 pub use change::{ChangeRow, Counters, MigrationRow, Phase, Strategy, percent};
 pub use fleet::FleetRow;
@@ -153,7 +153,7 @@ pub fn last_event(
         "SELECT id, detail FROM _dotfill_events WHERE migration = ?1 AND kind = ?2 \
          ORDER BY id DESC LIMIT 1",
         [migration, kind],
-        |row| Ok((row.get(0)?, row.get(1)?)),
+        |row| row.try_into(),
     )
 }
 
@@ -166,16 +166,9 @@ pub fn events(
     if !knows_jobs(conn)? {
         return Ok(Vec::new());
     }
-    let mut statement = conn
-        .prepare_cached(
-            "SELECT at, kind, detail FROM (SELECT * FROM _dotfill_events WHERE migration = ?1 \
-             ORDER BY id DESC LIMIT ?2) ORDER BY id",
-        )
-        .doing("read the events")?;
-    statement
-        .query_map((migration, limit), |row| Ok((row.get(0)?, row.get(1)?, row.get(2)?)))
-        .and_then(Iterator::collect)
-        .doing("read the events")
+    let sql = "SELECT at, kind, detail FROM (SELECT * FROM _dotfill_events WHERE migration = ?1 \
+             ORDER BY id DESC LIMIT ?2) ORDER BY id";
+    conn.all("read the events", sql, (migration, limit), |row| row.try_into())
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::{ChangeRow, MigrationRow, Phase, SetRow};
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, Sql};
 
 /// What a proof over a whole table found.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,18 +43,14 @@ pub fn is_unchanged(conn: &Connection, id: &str, proof: &Proof) -> Result<bool, 
 pub fn schema(conn: &Connection, id: &str) -> Result<String, DbError> {
     let mut hasher = blake3::Hasher::new();
     let what = "read the definitions of the tables";
-    let mut statement = conn
-        .prepare_cached(
-            "SELECT type, name, coalesce(sql, '') FROM sqlite_schema \
-             WHERE tbl_name = ?1 COLLATE NOCASE ORDER BY type, name",
-        )
-        .doing(what)?;
+    let sql = "SELECT type, name, coalesce(sql, '') FROM sqlite_schema \
+             WHERE tbl_name = ?1 COLLATE NOCASE ORDER BY type, name";
     for change in ChangeRow::of(conn, id)? {
         for name in names(conn, change)? {
-            let mut rows = statement.query([&name]).doing(what)?;
-            while let Some(row) = rows.next().doing(what)? {
-                for column in 0..3 {
-                    let text: String = row.get(column).doing(what)?;
+            for row in
+                conn.all(what, sql, [&name], |row| <(String, String, String)>::try_from(row))?
+            {
+                for text in <[String; 3]>::from(row) {
                     hasher.update(&(text.len() as u64).to_le_bytes());
                     hasher.update(text.as_bytes());
                 }

@@ -18,9 +18,9 @@ mod tests;
 
 use std::fmt;
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::Connection;
 
-use crate::db::{Datum, DbError, Doing, Sql};
+use crate::db::{Datum, DbError, Sql, cells};
 
 pub use waiting::{Gap, PartVersion, gaps, part_versions};
 
@@ -151,7 +151,7 @@ impl Backlog {
         let last = key.replace(", ", " DESC, ");
         for order in [key, &format!("{last} DESC")] {
             let sql = format!("SELECT {key} FROM {table} ORDER BY {order} LIMIT 1");
-            let row = first_row(conn, &sql)?.unwrap_or_default();
+            let row = numbers(conn, &sql)?;
             self.note(&row);
         }
         Ok(())
@@ -204,14 +204,7 @@ fn count_of(datum: &Datum) -> u64 {
     }
 }
 
-/// The one row of an aggregate.
+/// The first row; no values if there is none.
 fn numbers(conn: &Connection, sql: &str) -> Result<Vec<Datum>, DbError> {
-    Ok(first_row(conn, sql)?.unwrap_or_default())
-}
-
-fn first_row(conn: &Connection, sql: &str) -> Result<Option<Vec<Datum>>, DbError> {
-    let what = "read what the Corrosion agent has to do";
-    let mut statement = conn.prepare_cached(sql).doing(what)?;
-    let width = statement.column_count();
-    statement.query_row([], |row| (0..width).map(|i| row.get(i)).collect()).optional().doing(what)
+    Ok(conn.first("read what the Corrosion agent has to do", sql, [], cells)?.unwrap_or_default())
 }

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, Row};
 
 use super::{BUFFERED, GAPS, SEQS};
-use crate::db::{DbError, Doing, hex};
+use crate::db::{DbError, Sql, hex};
 
 /// A version of an actor that waits in the buffer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,16 +77,12 @@ type Key = (Vec<u8>, i64);
 /// Per version, table and column: rows, and what this node lacks of the two.
 fn buffered(conn: &Connection) -> Result<Vec<(Key, u64, Option<String>)>, DbError> {
     let what = "read the agent's buffered changes";
-    let mut statement = conn
-        .prepare(
-            "SELECT b.site_id, b.db_version, count(*), b.\"table\", b.cid, \
+    let sql = "SELECT b.site_id, b.db_version, count(*), b.\"table\", b.cid, \
              EXISTS (SELECT 1 FROM pragma_table_info(b.\"table\")), b.cid = '-1' OR EXISTS \
              (SELECT 1 FROM pragma_table_info(b.\"table\") AS c WHERE c.name = b.cid) \
              FROM __corro_buffered_changes AS b \
-             GROUP BY b.site_id, b.db_version, b.\"table\", b.cid",
-        )
-        .doing(what)?;
-    let rows = statement.query_map([], |row| {
+             GROUP BY b.site_id, b.db_version, b.\"table\", b.cid";
+    conn.all(what, sql, [], |row| {
         let (table, column): (String, String) = (row.get(3)?, row.get(4)?);
         let unknown = match (row.get(5)?, row.get(6)?) {
             (false, _) => Some(format!("table {table}")),
@@ -94,8 +90,7 @@ fn buffered(conn: &Connection) -> Result<Vec<(Key, u64, Option<String>)>, DbErro
             (true, true) => None,
         };
         Ok(((row.get(0)?, row.get(1)?), row.get(2)?, unknown))
-    });
-    rows.and_then(Iterator::collect).doing(what)
+    })
 }
 
 type Ranges = Vec<(i64, i64)>;
@@ -103,17 +98,13 @@ type Ranges = Vec<(i64, i64)>;
 /// Per version: the ranges that are there, in order, and the last `seq` of the version.
 fn seqs(conn: &Connection) -> Result<Vec<(Key, Ranges, i64)>, DbError> {
     let what = "read the agent's bookkeeping of parts";
-    let mut statement = conn
-        .prepare(
-            "SELECT site_id, db_version, start_seq, end_seq, last_seq FROM \
-             __corro_seq_bookkeeping ORDER BY site_id, db_version, start_seq",
-        )
-        .doing(what)?;
-    let mut rows = statement.query([]).doing(what)?;
+    let sql = "SELECT site_id, db_version, start_seq, end_seq, last_seq FROM \
+             __corro_seq_bookkeeping ORDER BY site_id, db_version, start_seq";
+
     let mut found: Vec<(Key, Ranges, i64)> = Vec::new();
-    while let Some(row) = rows.next().doing(what)? {
-        let read = || Ok(((row.get(0)?, row.get(1)?), (row.get(2)?, row.get(3)?), row.get(4)?));
-        let (key, range, last_seq) = read().doing(what)?;
+    let read =
+        |row: &Row<'_>| Ok(((row.get(0)?, row.get(1)?), (row.get(2)?, row.get(3)?), row.get(4)?));
+    for (key, range, last_seq) in conn.all(what, sql, [], read)? {
         match found.last_mut() {
             Some((known, ranges, _)) if *known == key => ranges.push(range),
             _ => found.push((key, vec![range], last_seq)),
@@ -145,16 +136,11 @@ pub fn gaps(conn: &Connection) -> Result<Vec<Gap>, DbError> {
     if !GAPS.is_here(conn)? {
         return Ok(found);
     }
-    let mut statement = conn
-        .prepare(
-            "SELECT actor_id, \"start\", \"end\" FROM __corro_bookkeeping_gaps \
-             ORDER BY actor_id, \"start\"",
-        )
-        .doing(what)?;
-    let mut rows = statement.query([]).doing(what)?;
-    while let Some(row) = rows.next().doing(what)? {
-        let read = || Ok((row.get::<_, Vec<u8>>(0)?, (row.get(1)?, row.get(2)?)));
-        let (site, range) = read().doing(what)?;
+    let sql = "SELECT actor_id, \"start\", \"end\" FROM __corro_bookkeeping_gaps \
+             ORDER BY actor_id, \"start\"";
+
+    let read = |row: &Row<'_>| Ok((row.get::<_, Vec<u8>>(0)?, (row.get(1)?, row.get(2)?)));
+    for (site, range) in conn.all(what, sql, [], read)? {
         let actor = actor(&site);
         match found.last_mut() {
             Some(gap) if gap.actor == actor => gap.ranges.push(range),

@@ -26,7 +26,7 @@ use rusqlite::Connection;
 use super::{Environment, environment};
 use crate::db::keys::{given, row_keys};
 use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, Doing, Sql, Table};
+use crate::db::{DbError, Sql, Table, has_table};
 
 pub use column::{add_column, check_triggers};
 pub use functions::{finalize, load_extension, register};
@@ -85,19 +85,16 @@ pub struct CrTable {
 impl CrTable {
     /// The tables of `table`, if it is a CRR.
     pub fn find(conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
-        let clock = format!("{}__crsql_clock", table.name);
-        let pks = format!("{}__crsql_pks", table.name);
-        let found: i64 = conn
-            .query_row(
-                "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name IN (?1, ?2)",
-                [&clock, &pks],
-                |row| row.get(0),
-            )
-            .doing("look for cr-sqlite's tables")?;
-        if found != 2 {
+        if !Self::exists(conn, &table.name)? {
             return Ok(None);
         }
         Ok(Some(Self { alter_stamps: !environment(conn)?.corrosion, ..Self::named(&table.name) }))
+    }
+
+    /// Whether cr-sqlite replicates the table of that name.
+    pub fn exists(conn: &Connection, table: &str) -> Result<bool, DbError> {
+        Ok(has_table(conn, &format!("{table}__crsql_clock"))?
+            && has_table(conn, &format!("{table}__crsql_pks"))?)
     }
 
     /// The tables that cr-sqlite makes for a table of that name.

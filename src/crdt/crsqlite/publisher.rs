@@ -34,7 +34,7 @@ impl Publisher {
             "read the sites of cr-sqlite",
             "SELECT site_id, ordinal FROM crsql_site_id",
             [],
-            |row| Ok((row.get(0)?, row.get(1)?)),
+            |row| row.try_into(),
         )?;
         let publishers: std::collections::HashSet<[u8; 16]> =
             sites.iter().map(|(site, _)| Self::site(migration, site)).collect();

@@ -1,7 +1,7 @@
 //! The clock rows of a column in a table of cr-sqlite.
 
-use rusqlite::Connection;
 use rusqlite::types::ToSql;
+use rusqlite::{Connection, params_from_iter};
 
 use super::Target;
 use crate::crdt::crsqlite::{CrTable, Publisher};
@@ -68,22 +68,14 @@ impl ClockSql {
 
     /// Has a cell that was filled stay managed.
     pub fn keep_managed(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
-        conn.run(
-            "keep the clock row of a filled cell",
-            &self.keep_managed,
-            rusqlite::params_from_iter(key),
-        )?;
+        conn.run("keep the clock row of a filled cell", &self.keep_managed, params_from_iter(key))?;
         Ok(())
     }
 
     /// Gives the clock row of a cell that is empty again back.
     pub fn give_back(&self, conn: &Connection, key: &[Datum]) -> Result<(), DbError> {
         for sql in &self.give_back {
-            conn.run(
-                "give the clock row of an emptied cell back",
-                sql,
-                rusqlite::params_from_iter(key),
-            )?;
+            conn.run("give the clock row of an emptied cell back", sql, params_from_iter(key))?;
         }
         Ok(())
     }
@@ -97,10 +89,10 @@ impl ClockSql {
         seq: i64,
     ) -> Result<(), DbError> {
         let what = "publish a change record";
-        conn.run(what, &self.create_key, rusqlite::params_from_iter(key))?;
+        conn.run(what, &self.create_key, params_from_iter(key))?;
         let rest: [&dyn ToSql; 3] = [&publisher.db_version, &publisher.ordinal, &seq];
         let key = key.iter().map(|value| value as &dyn ToSql);
-        conn.run(what, &self.publish, rusqlite::params_from_iter(key.chain(rest)))?;
+        conn.run(what, &self.publish, params_from_iter(key.chain(rest)))?;
         Ok(())
     }
 }

@@ -376,9 +376,7 @@ impl Cells<'_> {
     ) -> Result<Cell, DbError> {
         if self.clock.is_some() {
             let found: Option<(i64, bool)> =
-                conn.first("read a clock row", find, rusqlite::params_from_iter(key), |row| {
-                    Ok((row.get(0)?, row.get(1)?))
-                })?;
+                conn.first("read a clock row", find, params_from_iter(key), |row| row.try_into())?;
             return Ok(match found {
                 None | Some((0, true)) => Cell::Managed,
                 Some((_, true)) => Cell::Inserted,

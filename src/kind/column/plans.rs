@@ -1,7 +1,7 @@
 //! For tests: tables of several key kinds, plain and of cr-sqlite, with rows in them and in every
 //! side table; and the judgement that a statement's query plan scans none of them.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
 use super::Target;
 use super::notes::{note_indexes, note_schema};
@@ -101,9 +101,7 @@ impl Place {
         let mut statement =
             self.conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}")).unwrap_or_else(problem);
         statement
-            .query_map(rusqlite::params_from_iter(vec![0; statement.parameter_count()]), |row| {
-                row.get(3)
-            })
+            .query_map(params_from_iter(vec![0; statement.parameter_count()]), |row| row.get(3))
             .and_then(Iterator::collect)
             .unwrap_or_else(|e| panic!("{}: {e}\n{sql}", self.name))
     }

@@ -10,6 +10,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, OptionalExtension};
 use serde::Serialize;
 
+use crate::crdt::crsqlite::CrTable;
 use crate::db::expr::plain;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table, absent, is_row_error};
@@ -53,7 +54,7 @@ pub fn user_triggers(
     for (name, writes) in firing {
         let mut replicated = Vec::new();
         for table in &writes {
-            if is_replicated(conn, table)? {
+            if CrTable::exists(conn, table)? {
                 replicated.push(table.clone());
             }
         }
@@ -142,14 +143,4 @@ fn note(context: &AuthContext<'_>, seen: &mut Writes) {
     {
         writes.insert(table_name.to_owned());
     }
-}
-
-fn is_replicated(conn: &Connection, table: &str) -> Result<bool, DbError> {
-    conn.query_row(
-        "SELECT count(*) FROM sqlite_schema WHERE type = 'table' AND name = ?1",
-        [format!("{table}__crsql_clock")],
-        |row| row.get::<_, i64>(0),
-    )
-    .map(|n| n > 0)
-    .doing("look for cr-sqlite's tables")
 }

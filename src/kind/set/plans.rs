@@ -1,7 +1,7 @@
 //! No statement that runs per object, per add or per range scans a table, and a read of one object
 //! through the view does not either; with every kind of key, old form and layout.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, params_from_iter};
 
 use super::deltas::{shipped_one, shipped_range};
 use super::notes::set_note_schema;
@@ -71,7 +71,7 @@ impl Place {
     fn plan(&self, sql: &str) -> rusqlite::Result<Vec<String>> {
         let mut statement = self.conn.prepare(&format!("EXPLAIN QUERY PLAN {sql}"))?;
         let parameters = vec![0; statement.parameter_count()];
-        let rows = statement.query_map(rusqlite::params_from_iter(parameters), |row| row.get(3))?;
+        let rows = statement.query_map(params_from_iter(parameters), |row| row.get(3))?;
         rows.collect()
     }
 

@@ -2,11 +2,11 @@
 //! ones a unique index does not allow. Reads in short snapshots, but for the search for equal rows,
 //! which is one.
 
-use rusqlite::Connection;
+use rusqlite::{Connection, Row, params_from_iter};
 
 use crate::crdt::reader;
 use crate::db::keys::RangeSql;
-use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, is_row_error};
+use crate::db::{DbError, Doing, Position, Range, Splitter, Sql, cells, is_row_error};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::index::IndexTarget;
 use crate::monitor::Stage;
@@ -84,7 +84,7 @@ fn evaluate(job: &mut Job<'_>, conn: &Connection, target: &IndexTarget) -> Resul
 }
 
 fn count(conn: &Connection, sql: &str, range: &Range) -> rusqlite::Result<()> {
-    conn.prepare_cached(sql)?.query_row(rusqlite::params_from_iter(range.parameters()), |_| Ok(()))
+    conn.prepare_cached(sql)?.query_row(params_from_iter(range.parameters()), |_| Ok(()))
 }
 
 /// The row of `range` that fails, with what `SQLite` says.
@@ -118,25 +118,12 @@ fn equal_rows(
     target: &IndexTarget,
 ) -> Result<Vec<(Position, Vec<Position>)>, DbError> {
     let what = "look for rows that a unique index does not allow";
-    let terms = target.terms.len();
-    let mut statement = conn.prepare(&target.duplicates(EXAMPLES)).doing(what)?;
-    let groups: Vec<Position> = statement
-        .query_map([], |row| Position::from_row(row, terms))
-        .and_then(Iterator::collect)
-        .doing(what)?;
-    let mut statement = conn.prepare(&target.rows_with(2)).doing(what)?;
-    let keys = target.table.key.len();
-    groups
-        .into_iter()
-        .map(|group| {
-            let values: &Vec<Datum> = &group.0;
-            let rows = statement
-                .query_map(rusqlite::params_from_iter(values), |row| Position::from_row(row, keys))
-                .and_then(Iterator::collect)
-                .doing(what)?;
-            Ok((group, rows))
-        })
-        .collect()
+    let position = |row: &Row<'_>| cells(row).map(Position);
+    let with_rows = |terms: Position| {
+        let rows = conn.all(what, &target.rows_with(2), params_from_iter(&terms.0), position)?;
+        Ok((terms, rows))
+    };
+    conn.all(what, &target.duplicates(EXAMPLES), [], position)?.into_iter().map(with_rows).collect()
 }
 
 fn not_unique(target: &IndexTarget, found: &[(Position, Vec<Position>)]) -> String {

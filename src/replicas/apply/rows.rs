@@ -13,7 +13,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use crate::crdt::crsqlite::CrTable;
-use crate::db::{Datum, DbError, Doing, Sql};
+use crate::db::{Datum, DbError, Doing, Sql, cells};
 use crate::error::Result;
 use crate::kind::Subject;
 use crate::kind::deltas::{Applied, AppliedCount, Overwrite, Receiving, key};
@@ -171,7 +171,7 @@ impl Applier {
         let keys = self.subject.table().key.len();
         let mut rows = Rows::new(keys);
         let sql = &self.sql.select[usize::from(after.is_some())];
-        for row in keys_after(conn, ("read the orphans", sql), after, limit, keys + 1)? {
+        for row in keys_after(conn, ("read the orphans", sql), after, limit)? {
             rows.push(row[..keys].iter().map(Datum::as_ref), row[keys].as_ref());
         }
         Ok(rows)
@@ -191,8 +191,7 @@ impl Applier {
     ) -> Result<Vec<Vec<Datum>>, DbError> {
         let Some(adds) = self.subject.store() else { return Ok(Vec::new()) };
         let sql = adds_without_object(self.subject.table(), adds, after.is_some());
-        let keys = self.subject.table().key.len();
-        keys_after(conn, ("look for adds without an object", &sql), after, limit, keys)
+        keys_after(conn, ("look for adds without an object", &sql), after, limit)
     }
 
     /// Deletes the adds of ours of these objects, as far as they are still not here.
@@ -224,9 +223,8 @@ fn keys_after(
     (what, sql): (&str, &str),
     after: Option<&[Datum]>,
     limit: u64,
-    columns: usize,
 ) -> Result<Vec<Vec<Datum>>, DbError> {
     let limit = Datum::Integer(limit.cast_signed());
     let parameters = params_from_iter(after.unwrap_or_default().iter().chain([&limit]));
-    conn.all(what, sql, parameters, |row| (0..columns).map(|i| row.get(i)).collect())
+    conn.all(what, sql, parameters, cells)
 }

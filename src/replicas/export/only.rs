@@ -19,8 +19,9 @@ use serde_json::Value;
 
 use super::{Chain, EXPORTED, Source};
 use crate::crdt::reader;
-use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Position, Sql, Table, from_json};
+use crate::db::keys::{given, row_keys};
+use crate::db::quote::list;
+use crate::db::{Datum, DbError, Position, Sql, Table, cells, from_json};
 use crate::error::{Result, RunError};
 use crate::input;
 
@@ -155,14 +156,9 @@ impl Source {
 
 /// The key as its row stores it; `None` if there is no such row.
 fn stored(conn: &Connection, table: &Table, key: &[Datum]) -> Result<Option<Vec<Datum>>, DbError> {
-    let names: Vec<String> = table.key.iter().map(|key| ident(&key.name)).collect();
-    let pairs: Vec<String> =
-        names.iter().zip(1..).map(|(name, i)| format!("{name} IS ?{i}")).collect();
-    let (names, is_key) = (list(names), pairs.join(" AND "));
+    let (names, is_key) = (list(row_keys(table)), given(row_keys(table)));
     let sql = format!("SELECT {names} FROM {} WHERE {is_key} LIMIT 1", table.sql());
-    conn.first("look for a row that is to be exported", &sql, params_from_iter(key), |row| {
-        (0..key.len()).map(|i| row.get(i)).collect()
-    })
+    conn.first("look for a row that is to be exported", &sql, params_from_iter(key), cells)
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! What of a migration can be exported, and how it is told whose a cell is.
 
-use std::path::Path;
-
 use rusqlite::Connection;
 
 use crate::db::keys::row_keys;
@@ -11,25 +9,10 @@ use crate::kind::Subject;
 use crate::kind::deltas::Ownership;
 use crate::kind::resolve::At;
 use crate::migration::Migration;
-use crate::pipeline::check::check_same;
 use crate::pipeline::marks;
 use crate::replicas::shapes;
 use crate::segment::Shape;
-use crate::state::{ChangeRow, MigrationRow, Phase, Strategy, is_noted};
-
-/// The phase, if there is something to export.
-pub(crate) fn check_phase(conn: &Connection, db: &Path, migration: &Migration) -> Result<Phase> {
-    let id = migration.id.as_str();
-    let row = MigrationRow::read(conn, id)?;
-    let Some(row) = row else {
-        return Err(RunError::never_run(id, db));
-    };
-    check_same(&row, migration)?;
-    match row.phase {
-        phase @ (Phase::Following | Phase::Closed | Phase::Applied) => Ok(phase),
-        phase => Err(RunError::not_verified(id, phase)),
-    }
-}
+use crate::state::{ChangeRow, Phase, Strategy, is_noted};
 
 /// What of one change is exported, and how.
 pub(crate) struct Source {

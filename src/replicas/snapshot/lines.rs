@@ -37,11 +37,11 @@ use std::io::Write;
 
 use rusqlite::{Connection, Row};
 use serde::Serialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::Failed;
 use crate::crdt::environment;
-use crate::db::{Datum, DbError, Doing, hex, to_json};
+use crate::db::{Datum, DbError, Doing, Sql, hex, to_json};
 use crate::epoch::site;
 use crate::kind::Kind;
 use crate::kind::set::SetTarget;
@@ -258,15 +258,7 @@ fn versions(conn: &Connection) -> Result<Value, DbError> {
     if !environment(conn)?.site_versions {
         return Ok(Value::Null);
     }
-    let rows: Map<String, Value> = conn
-        .prepare("SELECT site_id, db_version FROM crsql_db_versions ORDER BY site_id")
-        .and_then(|mut s| {
-            s.query_map([], |row| {
-                let site: Vec<u8> = row.get(0)?;
-                Ok((hex(&site), json!(row.get::<_, i64>(1)?)))
-            })?
-            .collect()
-        })
-        .doing("read the versions of the sites")?;
-    Ok(Value::Object(rows))
+    let sql = "SELECT lower(hex(site_id)), db_version FROM crsql_db_versions";
+    let read = |row: &Row<'_>| <(String, i64)>::try_from(row);
+    Ok(conn.all("read the versions of the sites", sql, [], read)?.into_iter().collect())
 }
