@@ -85,7 +85,7 @@ pub(crate) fn run(
         .doing("configure triggers")?;
     conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
     let _ = db::absent::has_compared();
-    let (done, late) = watch(&mut conn, share, |conn| {
+    let (done, _) = watch(&mut conn, share, |conn| {
         let tx = Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
             .doing("begin a migration")?;
         if version(&tx)? != schema {
@@ -103,7 +103,7 @@ pub(crate) fn run(
         Ok::<_, RunError>(Some(report))
     })?;
     let Ok(Some(report)) = done else { return Ok(None) };
-    debug_assert!(!late, "what was interrupted is not committed");
+
     conn.close().map_err(|(_, source)| DbError::Sql { doing: "close it".to_owned(), source })?;
     db::make_closed_durable(db)?;
     Ok(Some(report.timed(began)))

@@ -32,6 +32,8 @@ impl Service {
             assert!(began.elapsed() < Duration::from_secs(30), "node {node} does not begin");
             std::thread::sleep(Duration::from_millis(10));
         }
+        // A connection of cr-sqlite that has read its changes learns of new tables once it commits.
+        replica.run("PRAGMA user_version = 1", []);
         service
     }
 }
