@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use crate::common::{Replica, plain_db};
 use crate::deltas::export;
 use crate::job::{Job, one_column, small_batches};
-use crate::steal::steal_everywhere;
+use crate::steal::{steal_everywhere, steal_from_every_command};
 
 const TABLE: &str = "CREATE TABLE t (id TEXT NOT NULL PRIMARY KEY, src TEXT, n INT);";
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 40)
@@ -43,31 +43,9 @@ fn open(db: &Path) {
 }
 
 #[test]
-fn run_and_close() {
-    steal_everywhere(8, &plain, &|db, monitor| {
-        let mut job = job(db);
-        job.options.close = true;
-        job.try_run(monitor).map(drop)
-    });
-}
-
-#[test]
-fn run_again_over_notes() {
-    steal_everywhere(2, &open, &|db, monitor| job(db).try_run(monitor).map(drop));
-}
-
-#[test]
-fn close() {
-    steal_everywhere(2, &open, &|db, monitor| {
-        engine::close(db, &job(db).migration, &options(), monitor).map(drop)
-    });
-}
-
-#[test]
-fn rollback() {
-    steal_everywhere(6, &open, &|db, monitor| {
-        engine::rollback(db, &job(db).migration, &options(), monitor).map(drop)
-    });
+fn run_close_and_rollback() {
+    let job = job(Path::new(""));
+    steal_from_every_command(&job.migration, &job.options, [plain, open], 6);
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod common;
 mod job;
 mod scene;
 #[path = "../engine/steal.rs"]
+#[allow(dead_code, reason = "shared with the tests of columns and sets")]
 mod steal;
 #[path = "../engine/watch.rs"]
 #[allow(dead_code, reason = "shared with the tests of columns")]

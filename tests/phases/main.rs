@@ -7,6 +7,7 @@ mod common;
 mod plain;
 mod scenario;
 #[path = "../engine/steal.rs"]
+#[allow(dead_code, reason = "shared with the tests of columns and sets")]
 mod steal;
 #[path = "../engine/watch.rs"]
 #[allow(dead_code, reason = "shared with the tests of columns")]

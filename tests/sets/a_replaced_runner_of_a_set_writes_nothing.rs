@@ -3,12 +3,12 @@
 
 use std::path::Path;
 
-use dotfill::engine::{self, RunError};
+use dotfill::engine::RunError;
 use rusqlite::Connection;
 
 use crate::common::{Client, extension};
 use crate::set::{PROJECTS, SetJob, tags};
-use crate::steal::steal_everywhere;
+use crate::steal::{steal_everywhere, steal_from_every_command};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 25)
     INSERT INTO projects (id, tags) SELECT i, '[\"a\", \"b' || (i % 3) || '\"]' FROM i;";
@@ -37,33 +37,9 @@ fn open(db: &Path) {
 }
 
 #[test]
-fn run_and_close() {
-    steal_everywhere(8, &plain, &|db, monitor| {
-        let mut job = job(db);
-        job.options.close = true;
-        job.try_run(monitor).map(drop)
-    });
-}
-
-#[test]
-fn run_again_over_notes() {
-    steal_everywhere(2, &open, &|db, monitor| job(db).try_run(monitor).map(drop));
-}
-
-#[test]
-fn close() {
-    steal_everywhere(2, &open, &|db, monitor| {
-        let job = job(db);
-        engine::close(db, &job.migration, &job.options, monitor).map(drop)
-    });
-}
-
-#[test]
-fn rollback() {
-    steal_everywhere(4, &open, &|db, monitor| {
-        let job = job(db);
-        engine::rollback(db, &job.migration, &job.options, monitor).map(drop)
-    });
+fn run_close_and_rollback() {
+    let job = job(Path::new(""));
+    steal_from_every_command(&job.migration, &job.options, [plain, open], 4);
 }
 
 #[test]
