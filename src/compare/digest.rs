@@ -15,7 +15,7 @@ use crate::pipeline::verify::Findings;
 /// The digest tree of every change of a verified migration. Writes nothing and needs no lease.
 ///
 /// # Errors
-/// [`RunError::Refused`] if the migration is not verified yet; [`RunError::Interrupted`]; else when
+/// [`crate::engine::RunError::Refused`] if the migration is not verified yet; [`crate::engine::RunError::Interrupted`]; else when
 /// rows cannot be read.
 pub fn digest(
     db: &Path,

@@ -111,7 +111,7 @@ pub struct IndexVerdict {
 /// Compares every row with what it should hold. Writes nothing; a run may go on at the same time.
 ///
 /// # Errors
-/// [`RunError::Refused`] if the migration is not filled yet; [`RunError::Interrupted`]; otherwise
+/// [`crate::engine::RunError::Refused`] if the migration is not filled yet; [`crate::engine::RunError::Interrupted`]; otherwise
 /// if rows cannot be read.
 pub fn verify(
     db: &Path,

@@ -90,7 +90,7 @@ impl Range {
         self.through.0.is_empty()
     }
 
-    /// The values for the parameters of [`RangeSql::within`].
+    /// The values for the parameters of `RangeSql::within`.
     pub fn parameters(&self) -> impl Iterator<Item = &dyn ToSql> {
         let after = self.after.iter().flat_map(|position| position.0.iter());
         after.chain(self.through.0.iter()).map(|value| value as &dyn ToSql)

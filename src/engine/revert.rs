@@ -22,8 +22,8 @@ use rusqlite::Connection;
 use crate::db::DbError;
 use crate::error::{Result, RunError, apart};
 use crate::migration::{Migration, OnFailure};
-use crate::pipeline::clear::{Cleared, take_back};
 use crate::pipeline::job::Job;
+use crate::pipeline::rollback::{Cleared, take_back};
 use crate::state::{self, ChangeRow, IndexRow, MigrationRow, Phase, ShippedRow};
 
 /// The kinds of the events.

@@ -10,11 +10,11 @@ use crate::kind::resolve::ResolvedChange;
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::pipeline::check::Purpose;
-use crate::pipeline::clear::{Cleared, take_back};
 use crate::pipeline::gone;
 use crate::pipeline::job::{Job, Planned};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::report::Outcome;
+use crate::pipeline::rollback::{Cleared, take_back};
 use crate::state::{self, AppliedRow, ChangeRow, MigrationRow, Phase, ShippedRow};
 
 /// What rolling back did.

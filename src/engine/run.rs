@@ -28,12 +28,12 @@ use crate::replicas::fed;
 use crate::replicas::ship::{self, Ship};
 use crate::state::{self, ChangeRow, MigrationRow, Phase, ShippedRow, Strategy};
 
-/// As [`crate::engine::run`] if nobody else has the lease, and exports the values once they are verified: the folder
+/// As [`crate::engine::run()`] if nobody else has the lease, and exports the values once they are verified: the folder
 /// or stream has every managed cell when the run is complete. A folder is continued where an earlier run was
 /// stopped; a stream begins anew, with all rows.
 ///
 /// # Errors
-/// As [`crate::engine::run`]; [`RunError::Held`] where another process runs the migration: its chain would not be
+/// As [`crate::engine::run()`]; [`RunError::Held`] where another process runs the migration: its chain would not be
 /// ours; [`RunError::Refused`] if the destination holds something else, or nothing has to be
 /// shipped: nothing is written to the database then. Where the destination fails, what was filled
 /// stays, and the same call continues.

@@ -1,6 +1,6 @@
-//! Modes, epochs and gates of sets: which step a migration may take, what every replica has to say
-//! first, the triggers of a closed epoch, and what becomes of the old writes that they note. The
-//! modes themselves are in [`crate::state`].
+//! Modes, epochs and gates of sets: which step a migration may take, what every replica has to say first, and
+//! what becomes of old writes. The triggers that refuse or note those are part of a set's schema, in
+//! [`crate::kind::set::epoch`]; the modes themselves are in [`crate::state`].
 
 pub(crate) mod chain;
 mod compact;

@@ -35,7 +35,7 @@ pub struct RunOptions {
     pub lease: Duration,
     /// The size of the blocks and segments of deltas that a run writes.
     pub segments: SegmentSize,
-    /// If another process runs the migration, `run` fails with [`RunError::Held`] instead of
+    /// If another process runs the migration, `run` fails with [`crate::engine::RunError::Held`] instead of
     /// waiting for its result.
     pub no_wait: bool,
     /// `run` tries a migration again that has failed for good.

@@ -98,7 +98,7 @@ impl Look<'_> {
         let (open, work) = (|| self.open(), |conn: &Connection, task| self.verify(conn, task));
         std::thread::scope(|scope| {
             let mut findings = Findings::default();
-            for verified in ordered(scope, (threads, threads * 4), cut, &open, &work)? {
+            for verified in ordered(scope, (threads, threads * 2), cut, &open, &work)? {
                 let verified = verified?;
                 facts(&verified.2)?;
                 findings.add(verified);

@@ -18,7 +18,7 @@
 //!
 //! A file is called `<ordinal, 10 digits>-<header, rows or manifest>.dotfill`.
 //!
-//! The bodies of a header and of a manifest are JSON objects: [`ChainHeader`] and [`Manifest`]. The shapes
+//! The bodies of a header and of a manifest are JSON objects: [`ChainHeader`] and `Manifest`. The shapes
 //! of a header are the tables whose rows the chain holds, one for each change of the migration. Of sets,
 //! `column` is the old form that dots are derived from (a column, or a child table), `type_name` is its
 //! format (`json`, `csv`, `lines` or `rows`), a row is an object, and its value is a set ([`crate::segment::set`]).

@@ -68,7 +68,7 @@ fn squeeze(sql: &str) -> String {
 }
 
 /// Adds a column and re-creates the triggers. The caller holds a write transaction and has called
-/// [`check_triggers`].
+/// `check_triggers`.
 pub fn add_column(conn: &Connection, table: &Table, definition: &str) -> Result<(), DbError> {
     let what = format!("add a column to {}", table.sql());
     conn.execute_batch(&format!("ALTER TABLE {} ADD COLUMN {definition}", table.sql()))

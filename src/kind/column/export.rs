@@ -7,7 +7,7 @@ use crate::db::quote::list;
 use crate::kind::deltas::Ownership;
 
 /// The statements of an export of one target, whose table is walked by its key. Each selects the key columns, a
-/// [`Verdict`] and the cell.
+/// `Verdict` and the cell.
 #[derive(Clone, Debug)]
 pub struct ExportSql {
     ranges: [String; 2],

@@ -159,7 +159,7 @@ impl Target {
         ))
     }
 
-    /// The code of a row's [`crate::kind::deltas::Verdict`] in an export.
+    /// The code of a row's `Verdict` in an export.
     pub fn verdict(&self, ownership: Ownership, filter: Filter) -> String {
         let side = |table: &str| {
             format!("EXISTS (SELECT 1 FROM {table} WHERE {})", has_row_key(table, &self.table))

@@ -7,7 +7,7 @@
 //! whose dot is not in `removes`.
 //!
 //! An add is *migrated* when its dot is the migration dot of its key and element
-//! ([`crate::transform::dot`]): that can be computed from the row alone. It is *clockless* when
+//! ([`crate::digest::dot`]): that can be computed from the row alone. It is *clockless* when
 //! cr-sqlite has no clock row for it (in a plain table every row is). Clockless migrated adds are
 //! ours; every other row is a user's and is never touched.
 //!

@@ -17,7 +17,7 @@ use crate::crdt::reader;
 use crate::db::{DbError, Doing, Sql};
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin};
-use crate::migration::Migration;
+use crate::migration::{Change, Migration};
 use crate::replicas::shapes::{is_shipped, misfit, shape_of};
 use crate::segment::{
     ChainHeader, ChainReader, ChainStats, Coming, DeltaError, Fault, Item, Rows, Segment,
@@ -80,9 +80,12 @@ pub(crate) fn migration(header: &ChainHeader) -> Result<Migration> {
     let name = format!("{}.toml", header.migration);
     let migration =
         Migration::parse(&header.migration_text, Path::new(&name)).map_err(RunError::Migration)?;
+    // Only a column may get its values in another way.
+    let fits = |(shape, change)| is_shipped(shape) || matches!(change, &Change::Column(_));
     let sound = migration.id == header.migration
         && migration.digest == header.migration_digest
-        && migration.changes.len() == header.shapes.len();
+        && migration.changes.len() == header.shapes.len()
+        && header.shapes.iter().zip(&migration.changes).all(fits);
     if sound {
         return Ok(migration);
     }

@@ -35,7 +35,10 @@ pub fn take_back(job: &mut Job<'_>, index: usize, cleared: &mut Cleared) -> Resu
     let mut ready = match Ready::prepare(job, index)? {
         Ready::Values(ready) => ready,
         Ready::Index(ready) => {
-            job.turn()?;
+            // A failure is told at once, whatever pauses the job.
+            if job.phase()? != Some(Phase::Failed) {
+                job.turn()?;
+            }
             cleared.kept.push(index::take_back(job, &ready)?);
             return Ok(());
         }
