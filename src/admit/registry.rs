@@ -182,7 +182,7 @@ impl Registry {
         let mut rows = MigrationRow::all(conn)?;
         let is_taken_back =
             |row: &MigrationRow| matches!(row.phase, Phase::Failed | Phase::RolledBack);
-        rows.sort_by_key(is_taken_back);
+        rows.sort_by_cached_key(|row| usize::from(is_taken_back(row)));
         for row in rows {
             let refused = |problem: String, remedy: &str| {
                 let problem = format!("migration {}: {problem}", row.id);

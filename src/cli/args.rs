@@ -7,10 +7,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser, ValueParser};
-use clap::{Arg, ArgGroup, ArgMatches, Args, Command, CommandFactory, arg, value_parser};
+use clap::{Arg, ArgGroup, ArgMatches, Command, CommandFactory, arg, value_parser};
 use clap_complete::Shell;
 
-use super::ensure::EnsureArgs;
 use super::time;
 use crate::files::Portion;
 use crate::guide::PAGES;
@@ -578,7 +577,15 @@ fn quarantine() -> Command {
 
 fn ensure() -> Command {
     let about = "Build the indexes of a migration on a PostgreSQL server, once for all who ask";
-    EnsureArgs::augment_args(Command::new("ensure")).about(about)
+    Command::new("ensure").about(about).after_help(super::ensure::HELP).args([
+        arg!(migration: <MIGRATION> "The migration file (TOML), with changes of the kind \"index\""),
+        arg!(--url <URL> "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")
+            .required(true),
+        arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a build goes on")
+            .value_parser(super::time::parse),
+        arg!(--"no-wait" "End at once, with exit code 5, if another process is at work"),
+        arg!(--retry "Try again what has failed for good"),
+    ])
 }
 
 fn help() -> Vec<Command> {

@@ -1,9 +1,8 @@
 //! `ensure`, and `status --url`: the indexes of a migration on a server.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use clap::Args;
 use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome, list};
@@ -12,28 +11,7 @@ use crate::ensure::{self, Call, Fault, How, Nature, Report, State, Target};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 
-/// Arguments of `ensure`.
-#[derive(Args, Clone, Debug)]
-#[command(after_help = HELP)]
-pub struct EnsureArgs {
-    /// The migration file (TOML), with changes of the kind "index"
-    #[arg(value_name = "MIGRATION")]
-    pub migration: String,
-    /// postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable
-    #[arg(long, value_name = "URL")]
-    pub url: String,
-    /// Give up after this long, such as 90s, 10m or 2h; a build goes on
-    #[arg(long, value_name = "TIME", value_parser = crate::cli::time::parse)]
-    pub timeout: Option<Duration>,
-    /// End at once, with exit code 5, if another process is at work
-    #[arg(long)]
-    pub no_wait: bool,
-    /// Try again what has failed for good
-    #[arg(long)]
-    pub retry: bool,
-}
-
-const HELP: &str = "\
+pub(super) const HELP: &str = "\
 The password: in the URL, or in PGPASSWORD. Parameters of the URL, as libpq has them:
 sslmode=disable, prefer (the default), require (encrypted, for whoever answers) or verify-full (the
 certificate is checked), sslrootcert, sslcert, sslkey, connect_timeout, target_session_attrs. A
@@ -46,12 +24,13 @@ time is over and nobody builds; 5 somebody builds, or the server still does afte
 --timeout.";
 
 /// Runs `ensure`.
-pub fn run(args: &EnsureArgs, context: &Context) -> Result<Outcome, Failure> {
-    let migration = Migration::load(Path::new(&args.migration))?;
-    let target = Target::parse(&args.url)?;
+pub fn run(context: &Context) -> Result<Outcome, Failure> {
+    let migration = Migration::load(Path::new(context.cli.migration().unwrap_or_default()))?;
+    let target = Target::parse(&context.get::<String>("url").unwrap_or_default())?;
     let began = Instant::now();
     let report = context.watch(|show| {
-        let (timeout, no_wait, retry) = (args.timeout, args.no_wait, args.retry);
+        let (timeout, no_wait, retry) =
+            (context.get("timeout"), context.flag("no-wait"), context.flag("retry"));
         let call = Call { timeout, no_wait, retry, ..call(context, show) };
         ensure::ensure(&migration, &target, &call, false)
     })?;

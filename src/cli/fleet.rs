@@ -68,7 +68,7 @@ fn start(wanted: &mut Wanted, file: &Migration, context: &Context) -> Result<()>
     }
     let nodes = context.cli.args.get_many::<String>("nodes").unwrap_or_default();
     wanted.nodes.extend(nodes.cloned());
-    wanted.nodes.sort();
+    wanted.nodes.sort_unstable();
     wanted.nodes.dedup();
     wanted.dropped.retain(|node| !wanted.nodes.contains(node));
     wanted.file.clone_from(&file.text);

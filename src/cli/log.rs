@@ -3,45 +3,42 @@
 use std::io::{self, Write};
 
 use indicatif::MultiProgress;
-use tracing::level_filters::LevelFilter;
-use tracing_subscriber::filter::Targets;
-use tracing_subscriber::prelude::*;
+use log::{LevelFilter, Log, Metadata, Record};
 
 use super::args::Cli;
 use super::output;
 
-/// Starts the log at the level that was asked for; `RUST_LOG` overrides it.
+/// Starts the log at the level that was asked for; `RUST_LOG` (`info`, or `dotfill=info`) overrides it.
 pub fn start(cli: &Cli, bars: &MultiProgress) {
     let level = match cli.args.get_count("verbose") {
-        _ if cli.flag("quiet") => LevelFilter::ERROR,
-        0 => LevelFilter::WARN,
-        1 => LevelFilter::INFO,
-        _ => LevelFilter::DEBUG,
+        _ if cli.flag("quiet") => LevelFilter::Error,
+        0 => LevelFilter::Warn,
+        1 => LevelFilter::Info,
+        _ => LevelFilter::Debug,
     };
-    let asked = std::env::var("RUST_LOG").ok().and_then(|asked| asked.parse::<Targets>().ok());
-    let filter = asked.unwrap_or_else(|| Targets::new().with_default(level));
-    let bars = bars.clone();
-    let lines = tracing_subscriber::fmt::layer()
-        .with_target(false)
-        .without_time()
-        .with_ansi(false)
-        .with_writer(move || BesideBars(bars.clone()));
-    // A second subscriber in one process (a test) is refused, and the first one stays.
-    let _ = tracing_subscriber::registry().with(lines.with_filter(filter)).try_init();
+    let asked = std::env::var("RUST_LOG").unwrap_or_default();
+    let asked = asked.rsplit(',').find_map(|one| one.trim_start_matches("dotfill=").parse().ok());
+    log::set_max_level(asked.unwrap_or(level));
+    // A second log in one process (a test) is refused, and the first one stays.
+    let _ = log::set_boxed_logger(Box::new(BesideBars(bars.clone())));
 }
 
 struct BesideBars(MultiProgress);
 
-impl Write for BesideBars {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // A line break inside a line is text of somebody else's: what follows must not pass for ours.
-        let line = String::from_utf8_lossy(bytes);
-        let line = format!("{}\n", output::visible(line.trim_end()).replace('\n', "\n    "));
-        self.0.suspend(|| io::stderr().write_all(line.as_bytes()))?;
-        Ok(bytes.len())
+impl Log for BesideBars {
+    fn enabled(&self, about: &Metadata<'_>) -> bool {
+        about.target().starts_with("dotfill")
     }
 
-    fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
+    fn log(&self, record: &Record<'_>) {
+        if self.enabled(record.metadata()) {
+            let line = format!("{:>5} {}", record.level(), record.args());
+            // A line break inside a line is text of somebody else's: what follows must not pass for ours.
+            let line = output::visible(line.trim_end()).replace('\n', "\n    ") + "\n";
+            // Nobody can be told that standard error is gone.
+            let _ = self.0.suspend(|| io::stderr().write_all(line.as_bytes()));
+        }
     }
+
+    fn flush(&self) {}
 }

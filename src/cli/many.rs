@@ -119,7 +119,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let place = work.journal.map(|journal| {
         let place = journal.path.display().to_string();
         if let Err(error) = journal.finish() {
-            tracing::warn!("{place}: {error}: the next command opens files again that are done");
+            log::warn!("{place}: {error}: the next command opens files again that are done");
         }
         place
     });
@@ -446,7 +446,7 @@ impl Tally {
     /// Why files are not in order, the most frequent cause first.
     fn causes(&self) -> Vec<&Cause> {
         let mut causes: Vec<&Cause> = self.causes.values().collect();
-        causes.sort_by_key(|cause| Reverse(cause.files));
+        causes.sort_by_cached_key(|cause| Reverse(cause.files));
         causes
     }
 

@@ -33,16 +33,15 @@ mod watch;
 use std::io::Write;
 use std::path::Path;
 
-use clap::FromArgMatches;
-use indicatif::MultiProgress;
-
 use args::Cli;
-pub use context::Context;
-pub use failure::Failure;
+use indicatif::MultiProgress;
 use outcome::Outcome;
 
 use crate::db;
 use crate::watch::doctor::shell::word;
+
+pub use context::Context;
+pub use failure::Failure;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\
@@ -100,10 +99,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
         "plan" => plan::run(context),
         "run" => run::run(context),
         "status" => status::run(context),
-        "ensure" => {
-            let args = ensure::EnsureArgs::from_arg_matches(&context.cli.args);
-            ensure::run(&args.map_err(|error| Failure::refused(error.to_string()))?, context)
-        }
+        "ensure" => ensure::run(context),
         "stop" => settings::stop(context),
         "pause" => settings::pause(context),
         "resume" => settings::resume(context),

@@ -137,11 +137,11 @@ impl Monitor for Show {
     }
 
     fn note(&self, message: &str) {
-        tracing::info!("{message}");
+        log::info!("{message}");
     }
 
     fn warn(&self, message: &str) {
-        tracing::warn!("{message}");
+        log::warn!("{message}");
     }
 }
 

@@ -57,7 +57,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
             return Err(over(&seen, &format!("not verified after {}", units::duration(most))));
         }
         if !told && !seen.running {
-            tracing::warn!("nobody runs {id}; `{}` continues it", context.command("run"));
+            log::warn!("nobody runs {id}; `{}` continues it", context.command("run"));
             told = true;
         }
         std::thread::sleep(LOOK_EVERY);

@@ -94,7 +94,7 @@ impl Walk<'_> {
             self.by_leaves(&mut differing)?
         };
         let Differing { in_flight, diverged, mut shown, .. } = differing;
-        shown.sort_by_key(|(_, verdict)| *verdict);
+        shown.sort_by_cached_key(|(_, verdict)| *verdict as usize);
         Ok(Walked { here, there, in_flight, diverged, differences: self.show(shown)? })
     }
 

@@ -51,7 +51,7 @@ pub fn guarded(expression: &str) -> String {
             }
         }
     }
-    inserts.sort_by_key(|(at, _)| *at);
+    inserts.sort_by_cached_key(|(at, _)| *at);
     let (mut sql, mut done) = (String::with_capacity(expression.len()), 0);
     for (at, text) in inserts {
         sql.push_str(&expression[done..at]);

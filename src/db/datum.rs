@@ -28,6 +28,7 @@ pub enum Datum {
 
 /// Appends the encoding of `value` that DESIGN's dots use: a tag byte (0 NULL, 1 INTEGER, 2 REAL,
 /// 3 TEXT, 4 BLOB), then i64 LE, f64 bits LE, or u64 LE length and the bytes.
+#[inline]
 pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
     let (tag, word, bytes) = match value {
         ValueRef::Null => return out.push(0),
@@ -36,9 +37,10 @@ pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {
         ValueRef::Text(bytes) => (3, (bytes.len() as u64).to_le_bytes(), bytes),
         ValueRef::Blob(bytes) => (4, (bytes.len() as u64).to_le_bytes(), bytes),
     };
-    out.push(tag);
-    out.extend_from_slice(&word);
-    out.extend_from_slice(bytes);
+    out.extend_from_slice(&(u128::from(u64::from_le_bytes(word)) << 8 | tag).to_le_bytes()[..9]);
+    if !bytes.is_empty() {
+        out.extend_from_slice(bytes);
+    }
 }
 
 impl Datum {

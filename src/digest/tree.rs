@@ -176,18 +176,17 @@ pub fn shape(table: &Table, name: &str, form: &str, sources: Option<&[String]>) 
 }
 
 /// The leaf, of `leaves`, of the row with an encoded key.
+#[inline]
 pub(crate) fn leaf_of(leaf_key: &[u8; 32], key: &[u8], leaves: usize) -> usize {
     let hash = blake3::keyed_hash(leaf_key, key);
-    let mut first = [0; 8];
-    first.copy_from_slice(&hash.as_bytes()[..8]);
-    let leaf = u64::from_be_bytes(first).checked_shr(64 - leaves.ilog2()).unwrap_or(0);
+    let first = hash.as_bytes().first_chunk().map_or(0, |first| u64::from_be_bytes(*first));
+    let leaf = first.checked_shr(64 - leaves.ilog2()).unwrap_or(0);
     usize::try_from(leaf).unwrap_or(0)
 }
 
 /// The first 16 bytes of a keyed hash, as u128 LE.
+#[inline]
 pub(crate) fn hash(key: &[u8; 32], bytes: &[u8]) -> u128 {
     let hash = blake3::keyed_hash(key, bytes);
-    let mut first = [0; 16];
-    first.copy_from_slice(&hash.as_bytes()[..16]);
-    u128::from_le_bytes(first)
+    hash.as_bytes().first_chunk().map_or(0, |first| u128::from_le_bytes(*first))
 }

@@ -293,7 +293,7 @@ impl Sum {
     }
 
     fn finish(mut self) -> (RunReport, RangeDigest) {
-        self.changes.sort_by_key(|(index, _)| *index);
+        self.changes.sort_by_cached_key(|(index, _)| *index);
         self.report.changes = self.changes.into_iter().map(|(_, change)| change).collect();
         self.report.digest = Some(self.digest.to_hex());
         self.report.sum_up();

@@ -94,7 +94,7 @@ impl Run<'_, '_> {
         let done = apart(self.work(&order, &mut prepared))?;
         let changes = std::mem::take(&mut self.report.changes);
         let mut changes: Vec<_> = order.iter().zip(changes).collect();
-        changes.sort_by_key(|(index, _)| **index);
+        changes.sort_by_cached_key(|(index, _)| **index);
         self.report.changes = changes.into_iter().map(|(_, change)| change).collect();
         self.finish(&prepared, done.err())
     }

@@ -1,6 +1,6 @@
 //! The service of one node: it hears what is wanted, does it, and reports.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -49,7 +49,7 @@ pub fn serve(db: &Path, node: &str, options: &RunOptions, monitor: &dyn Monitor)
     let cluster = Cluster::of(db, options.agent.as_deref(), options.crsqlite.as_deref())?;
     let node = Node { db, name: node, cluster, options, monitor };
     std::thread::scope(|scope| {
-        let mut jobs = BTreeMap::new();
+        let mut jobs = HashMap::new();
         let mut told = String::new();
         while !options.cancel.load(Ordering::Relaxed) {
             let heard = node.hear(scope, &mut jobs);
@@ -130,7 +130,7 @@ impl Node<'_> {
     fn hear<'s>(
         &'s self,
         scope: &'s Scope<'s, '_>,
-        jobs: &mut BTreeMap<String, Arc<Job>>,
+        jobs: &mut HashMap<String, Arc<Job>>,
     ) -> Result<()> {
         let conn = self.cluster.reader()?;
         for (id, text) in Cluster::orders(&conn)? {

@@ -223,11 +223,18 @@ fn get_sets(cursor: &mut Cursor<'_>, n: usize) -> Result<Column, DeltaError> {
 
 /// The first byte of each text, then the second one of each, and so on: texts of one length.
 fn by_byte<T: AsRef<[u8]>>(texts: &[T], size: usize) -> Vec<u8> {
-    (0..size).flat_map(|at| texts.iter().map(move |text| text.as_ref()[at])).collect()
+    let mut bytes = Vec::with_capacity(size * texts.len());
+    for at in 0..size {
+        bytes.extend(texts.iter().map(|text| text.as_ref()[at]));
+    }
+    bytes
 }
 
 /// What [`by_byte`] was made of: `n` texts, one after the other.
 fn by_text(bytes: &[u8], n: usize) -> Vec<u8> {
+    if n == 1 {
+        return bytes.to_vec();
+    }
     let mut texts = vec![0; bytes.len()];
     let size = (bytes.len() / n).max(1);
     for (at, of_each) in bytes.chunks_exact(n).enumerate() {

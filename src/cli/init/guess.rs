@@ -67,7 +67,7 @@ fn from_columns(table: &Table, target: &str) -> Vec<(String, String)> {
         .filter(|column| !column.name.eq_ignore_ascii_case(target) && column.key_position == 0)
         .filter(|column| !column.type_name.eq_ignore_ascii_case("BLOB") && shared(column) > 0)
         .collect();
-    related.sort_by_key(|column| std::cmp::Reverse(shared(column)));
+    related.sort_by_cached_key(|column| std::cmp::Reverse(shared(column)));
     let begins = |word: &str| {
         let column = related.iter().find(|c| words(&c.name).first().is_some_and(|w| w == word));
         column.map(|column| name(&column.name))

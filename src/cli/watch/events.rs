@@ -129,7 +129,7 @@ fn find(program: &Path) -> Option<PathBuf> {
 fn deliver(program: &Path, lines: &Receiver<String>) {
     for line in lines {
         if let Err(why) = start(program, &line) {
-            tracing::warn!(
+            log::warn!(
                 "--on-event {}: {why}; it was to hear of {}",
                 program.display(),
                 line.trim_end()

@@ -49,7 +49,12 @@ impl Schema for Target {
         (&self.table.name, self.sources.clone())
     }
 
-    fn create(&mut self, conn: &Connection, change: &mut ChangeRow, _: bool) -> Result<String> {
+    fn create(
+        &mut self,
+        conn: &Connection,
+        change: &mut ChangeRow,
+        derives: bool,
+    ) -> Result<String> {
         let (add, table) = (self.table.column(&self.column).is_none(), self.table.sql());
         let has = "SELECT 1 FROM pragma_table_xinfo(?1) WHERE name = ?2 COLLATE NOCASE";
         if conn.has("look for the column", has, [&self.table.name, &self.column])? == add {
@@ -72,7 +77,7 @@ impl Schema for Target {
             let schema = note_schema_drop(self.n) + &note_schema(self) + &refused_schema(self);
             conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?;
         }
-        if Phase::of(conn, &change.migration)? == Some(Phase::Applying) {
+        if !derives {
             change.phase = Phase::Applying;
         }
         change.filled = !self.is_followed();

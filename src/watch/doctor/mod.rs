@@ -93,7 +93,7 @@ pub fn examine(db: &Path) -> Result<Vec<Finding>, DbError> {
         doctor.findings.push(Finding::ok("migrations", "none was run here"));
     }
     doctor.conn.execute_batch("COMMIT").doing("end a snapshot")?;
-    doctor.findings.sort_by_key(|finding| Reverse(finding.severity as u8));
+    doctor.findings.sort_by_cached_key(|finding| Reverse(finding.severity as usize));
     Ok(doctor.findings)
 }
 
