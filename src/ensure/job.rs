@@ -234,6 +234,8 @@ impl Job<'_> {
                 let is_refused = self.seen.problem.is_some();
                 if is_refused { Ok(()) } else { Err(self.fail(Cause::Data, &fault)) }
             }
+            // A standby has tried nothing: it is asked until it is promoted, or the time is over.
+            _ if fault.is("25006") => Err(fault),
             _ => {
                 self.faults.push(fault.clone());
                 Err(fault)

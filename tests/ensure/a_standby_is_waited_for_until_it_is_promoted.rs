@@ -12,7 +12,10 @@ fn whoever_finds_a_standby_asks_again() {
     server.stand_by();
     server.go_on();
     let mut caller = scene.start(&["--timeout", "1m", "-v"]);
-    caller.wait_for("is a standby");
+    // More often than a build is attempted.
+    for _ in 0..5 {
+        caller.wait_for("is a standby");
+    }
     Sql::open(&server.url("postgres")).run("SELECT pg_promote()");
     caller.end().expect_complete();
 
