@@ -51,9 +51,9 @@ pub fn status(migration: Option<&str>, url: &str, context: &Context) -> Result<O
         context.watch(|show| ensure::ensure(&migration, &target, &call(context, show), true))?;
     // What all indexes together are: the first state that one of them is in.
     let is = |state: &State| report.indexes.iter().any(|one| one.state == *state);
-    let phase = State::ALL.into_iter().find(is).unwrap_or(State::Proven);
+    let phase = State::ALL.into_iter().find(is).unwrap_or(State::Verified);
     let (outcome, reason) = match phase {
-        State::Proven => (Outcome::Done, None),
+        State::Verified => (Outcome::Done, None),
         State::Building => (Outcome::InProgress, Some("an index is being built")),
         _ => (Outcome::Stopped, Some("an index is not there, or not as the file says")),
     };
@@ -74,7 +74,7 @@ fn call<'a>(context: &'a Context, monitor: &'a dyn Monitor) -> Call<'a> {
 fn described(report: &Report) -> String {
     let lines = report.indexes.iter().map(|one| {
         let what = match one.state {
-            State::Proven => "valid, as the file says",
+            State::Verified => "valid, as the file says",
             State::Building => "being built",
             State::Invalid => {
                 "INVALID, left by a build that failed; `dotfill ensure` builds it anew"

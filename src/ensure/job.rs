@@ -55,7 +55,7 @@ impl Job<'_> {
         Ok(self.report(None))
     }
 
-    /// Works until the index is proven, or it is certain that it cannot be.
+    /// Works until the index is verified, or it is certain that it cannot be.
     pub fn run(mut self) -> Result<IndexReport, Fault> {
         let (call, mut afresh) = (self.call, true);
         loop {
@@ -68,18 +68,18 @@ impl Job<'_> {
                 }
                 state
             });
-            let is_proven = match state {
+            let is_verified = match state {
                 Err(fault) if fault.may_pass() && call.is_ended() => {
                     let state = format!("{}; {fault}", self.seen);
                     return Err(self.stopped(&state, self.seen.in_way.is_some()));
                 }
-                state => state? == State::Proven,
+                state => state? == State::Verified,
             };
-            // Nothing counts as proven before it was read with nothing remembered.
-            if is_proven && afresh {
+            // Nothing counts as verified before it was read with nothing remembered.
+            if is_verified && afresh {
                 break;
             }
-            afresh = is_proven;
+            afresh = is_verified;
         }
         let how = match self.waits {
             _ if self.has_built => How::Built,
@@ -114,12 +114,12 @@ impl Job<'_> {
         let has_verdict = self.look(afresh)?;
         let (state, reason) = (self.seen.state(), self.seen.reason().unwrap_or_default());
         match state {
-            State::Proven if afresh && has_verdict => {
+            State::Verified if afresh && has_verdict => {
                 if let Err(fault) = self.server.record(None) {
                     self.call.monitor.warn(&format!("an old verdict stays written down: {fault}"));
                 }
             }
-            State::Proven => {}
+            State::Verified => {}
             State::Different | State::Refused => {
                 let details = json!(self.seen.index);
                 return Err(Fault { details, ..Fault::new(Nature::Refused, reason) });
@@ -176,7 +176,7 @@ impl Job<'_> {
             return Err(Fault::new(Nature::Refused, why));
         } else if call.no_wait {
             let state = self.seen.to_string();
-            let fault = Fault::new(Nature::Building, format!("it is not proven: {state}"));
+            let fault = Fault::new(Nature::Building, format!("it is not verified: {state}"));
             return Err(Fault { details: json!({ "state": state }), ..fault });
         }
         match known {
@@ -318,7 +318,7 @@ impl Job<'_> {
             ),
         };
         let details = json!({ "state": state, "building": building });
-        Fault { details, ..Fault::new(nature, format!("it is not proven{why}")) }
+        Fault { details, ..Fault::new(nature, format!("it is not verified{why}")) }
     }
 
     /// Somebody has tried, and failed for good.

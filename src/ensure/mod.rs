@@ -2,7 +2,7 @@
 //! of callers at once, one of them builds, all of them get the same verdict, and none says done
 //! before the index is valid and is the one that the file asks for.
 //!
-//! `ensure` works until every index of a migration is proven, or only looks. What an index is,
+//! `ensure` works until every index of a migration is verified, or only looks. What an index is,
 //! is decided in `seen`, from what `server` saw.
 //!
 //! # What done means
@@ -62,7 +62,7 @@ pub(crate) struct IndexReport {
     /// Its table, as the file names it.
     pub table: String,
     pub state: State,
-    /// How it came to be; `None` if nobody waited until it was proven.
+    /// How it came to be; `None` if nobody waited until it was verified.
     pub how: Option<How>,
     /// How many builds this caller began.
     pub attempts: usize,
@@ -79,7 +79,7 @@ pub(crate) struct IndexReport {
 }
 
 words! {
-    /// How a proven index came to be.
+    /// How a verified index came to be.
     pub(crate) enum How {
         /// It was there, whole and as wanted, when we came.
         Found = "found",
@@ -104,12 +104,12 @@ words! {
         Invalid = "invalid",
         Missing = "missing",
         /// Whole, and as wanted.
-        Proven = "proven",
+        Verified = "verified",
     }
 }
 
 /// Sees to it that every index of a migration is there, valid, and as the file says: in the order
-/// of the file, and no further than to the first one that is not proven. With `survey` it only looks at
+/// of the file, and no further than to the first one that is not verified. With `survey` it only looks at
 /// each, and nothing is written that stays.
 pub(crate) fn ensure(
     migration: &Migration,

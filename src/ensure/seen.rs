@@ -53,7 +53,7 @@ impl Seen {
             _ if self.no_table => State::Missing,
             _ if self.problem.is_some() => State::Refused,
             Some(index) if !index.differences.is_empty() => State::Different,
-            Some(index) if index.whole => State::Proven,
+            Some(index) if index.whole => State::Verified,
             _ if self.verdict.is_some() => State::Failed,
             _ if self.in_way.is_some() => State::Building,
             Some(_) => State::Invalid,
@@ -143,8 +143,8 @@ mod tests {
     #[test]
     fn proven_means_that_it_is_there_whole_and_as_wanted() {
         for (seen, [table, index, whole, differs, ..]) in all() {
-            let is_proven = table && index && whole && !differs;
-            assert_eq!(seen.state() == State::Proven, is_proven, "{seen:?}");
+            let is_verified = table && index && whole && !differs;
+            assert_eq!(seen.state() == State::Verified, is_verified, "{seen:?}");
         }
     }
 

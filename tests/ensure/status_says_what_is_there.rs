@@ -22,7 +22,7 @@ fn each_state_has_its_word_and_exit_code() {
     assert!(index["progress"]["waits"].as_str().unwrap().contains("idle in transaction"));
     writer.run("COMMIT");
     ends(callers);
-    assert_eq!(phase(0).0, "proven");
+    assert_eq!(phase(0).0, "verified");
 
     scene.sql.run("DROP INDEX users_email; CREATE INDEX users_email ON users (id)");
     let (word, index) = phase(4);
