@@ -3,7 +3,7 @@
 //! # Definitions
 //! Change records, disk bytes and wire bytes are sums over all replicas; WAL bytes and seconds are
 //! those of one. Disk bytes are what database files grow by, beyond their free pages and after
-//! checkpoints. Wire bytes are the payload of change records (see `record.rs`) times the replicas
+//! checkpoints. Wire bytes are the payload of change records (`crdt/crsqlite/record.rs`) times the replicas
 //! that have yet to receive each, or for `derive` one digest per replica that is compared with the
 //! first. Seconds are those of the sample, times the rows: other machines, cold files and a busy
 //! application take longer.

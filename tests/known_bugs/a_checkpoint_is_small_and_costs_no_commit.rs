@@ -2,7 +2,7 @@
 //!
 //! It is one key, however many rows are behind it, and is written by the transaction of its rows.
 //!
-//! Taken out: (1) that it is one key (`advanced` in `write/fill.rs` appended to the one before); (2)
+//! Taken out: (1) that it is one key (`advance` in `pipeline/writer.rs` appended to the one before); (2)
 //! that it is part of the batch (`engine/writer.rs` saved it in a transaction of its own).
 //! Seen: (1) a checkpoint of 4600 bytes; (2) 204 commits for 100 batches.
 

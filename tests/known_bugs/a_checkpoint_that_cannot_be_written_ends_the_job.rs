@@ -3,7 +3,7 @@
 //! The checkpoint is part of the transaction of its rows: where it cannot be written, neither are they,
 //! and the job ends. (`tests/faults` fails every write of the file in turn, with the same claim.)
 //!
-//! Taken out: the `?` behind `change.save` in `Filler::fill` (`write/fill.rs`).
+//! Taken out: the `?` behind `change.save` in `Session::transact_change`.
 //! Seen: all 400 rows are filled, and nothing says how far the job is.
 
 use dotfill::engine::Outcome;

@@ -13,7 +13,7 @@
 //!
 //! # The rule
 //! *Every write transaction of a runner reads its token from the lease's row inside that
-//! transaction, and commits only if it finds it.* `write::Session` is the one place that begins
+//! transaction, and commits only if it finds it.* `pipeline::session` is the one place that begins
 //! them. Four writes are none of it: the acquisition itself (which compares the row with what was
 //! seen), the release (one statement with the token in its condition), the question to a silent
 //! holder (the same) and the copying of the WAL (which changes no content). `forget` takes the
