@@ -81,6 +81,10 @@ pub(super) const MISSING: &str = "/* look for like names */ SELECT 'there is no 
 /// storage parameters, the tablespace and comments are no part of it: they are the operator's.
 /// `indnullsnotdistinct` exists since 15; by way of JSON it may be absent. Indexes that belong to one
 /// that is not valid, or to another one of the table than `$2`, cannot become parts of ours.
+///
+/// The rows come from a snapshot, but the server prints an index as it is now: as NULL if it was dropped
+/// since. Such an index is left out. `statement` is asked for last, and once (`OFFSET 0`): if it is there,
+/// the index was there for all of `parts`.
 pub(super) const TREE: &str = "/* read the indexes */ WITH RECURSIVE tree(oid, level) AS (
     SELECT to_regclass($1)::oid, 0 UNION ALL SELECT i.inhrelid, level + 1
     FROM tree t JOIN pg_class p ON p.oid = t.oid AND p.relkind = 'p'
@@ -91,7 +95,7 @@ pub(super) const TREE: &str = "/* read the indexes */ WITH RECURSIVE tree(oid, l
         coalesce(pg_partition_root(i.indexrelid) <> i.indexrelid, false) AS attached,
         (SELECT conname FROM pg_constraint WHERE conindid = i.indexrelid
            AND contype IN ('p', 'u', 'x')) AS constraint,
-        pg_get_indexdef(i.indexrelid) AS statement, i.indnkeyatts AS terms,
+        i.indnkeyatts AS terms,
         ARRAY[CASE WHEN i.indisexclusion THEN 'an exclusion constraint'
             WHEN NOT i.indisunique THEN 'not unique' WHEN NOT i.indimmediate THEN 'unique, deferrable'
             WHEN (to_jsonb(i) ->> 'indnullsnotdistinct')::bool THEN 'unique, NULLs not distinct'
@@ -104,13 +108,14 @@ pub(super) const TREE: &str = "/* read the indexes */ WITH RECURSIVE tree(oid, l
           coalesce((SELECT '(' || string_agg(pg_get_indexdef(i.indexrelid, k, false), ', ' ORDER BY k)
                || ')' FROM generate_series(i.indnkeyatts + 1, i.indnatts::int) k), 'nothing'),
           coalesce(pg_get_expr(i.indpred, i.indrelid), 'none'),
-          i.indclass::text, i.indcollation::text] AS parts
+          i.indclass::text, i.indcollation::text] AS parts,
+        pg_get_indexdef(i.indexrelid) AS statement
       FROM pg_index i JOIN pg_class r ON r.oid = i.indexrelid JOIN pg_am a ON a.oid = r.relam
       WHERE i.indrelid = t.oid AND NOT EXISTS (
         SELECT FROM pg_index o JOIN pg_class oc ON oc.oid = o.indexrelid
         WHERE o.indexrelid = pg_partition_root(i.indexrelid) AND o.indexrelid <> i.indexrelid
           AND CASE WHEN o.indrelid = to_regclass($1) THEN oc.relname <> $2 ELSE NOT o.indisvalid END)
-      ) x), '[]') AS indexes
+      OFFSET 0) x WHERE statement IS NOT NULL), '[]') AS indexes
   FROM tree t JOIN pg_class c ON c.oid = t.oid JOIN pg_namespace n ON n.oid = c.relnamespace
   ORDER BY level, 3, 4";
 

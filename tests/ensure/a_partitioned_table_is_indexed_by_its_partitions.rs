@@ -158,3 +158,20 @@ fn what_postgresql_has_not_for_partitioned_tables_is_refused_before_anything_is_
     scene.ensure(&[]).expect_code(2).expect_words(&[words]);
     assert_eq!(indexes(&scene), [""; 0]);
 }
+
+/// The question about indexes waits for the partition's lock, with a snapshot that still has the index.
+#[test]
+fn an_index_that_is_dropped_while_it_is_read_is_not_there() {
+    let scene = scene(EVENTS);
+    scene.sql.run("CREATE INDEX stays ON e1 (id); CREATE INDEX goes ON e2 (id)");
+    let other = Sql::open(&scene.url);
+    other.run("BEGIN; LOCK e1; DROP INDEX goes");
+    let caller = scene.start(&[]);
+    let waits = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database()
+                 AND wait_event = 'relation' AND query LIKE '/* read the indexes%'";
+    eventually("the question waits", || scene.sql.cell(waits) == "1");
+    other.run("COMMIT");
+    caller.end().expect_complete();
+    scene.sql.run("DROP INDEX stays");
+    assert_eq!(indexes(&scene), ALL);
+}
