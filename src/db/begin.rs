@@ -3,6 +3,7 @@
 //! Each connection waits by itself for whoever has the database locked, as long as [`PATIENCE`] says. A
 //! runner's connection gives up sooner, and its transactions try again: so it can do other things too.
 
+use std::cell::Cell;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,6 +18,11 @@ use super::{DbError, Doing, is_busy};
 const PATIENCE: Duration = Duration::from_secs(30);
 /// Between two tries.
 const PAUSE: Duration = Duration::from_millis(10);
+
+thread_local! {
+    /// Whether [`until_free`] will try again, after a look at its caller's flag.
+    static TRIES_AGAIN: Cell<bool> = const { Cell::new(false) };
+}
 
 static ENDING: OnceLock<Arc<AtomicBool>> = OnceLock::new();
 
@@ -34,7 +40,7 @@ pub(super) fn is_ending() -> bool {
 
 /// The busy handler of our connections: true while a lock is worth another try.
 pub(super) fn wait_for_lock(tries: i32) -> bool {
-    let most = if is_ending() { Duration::from_millis(250) } else { PATIENCE };
+    let most = if is_ending() || TRIES_AGAIN.get() { Duration::from_millis(250) } else { PATIENCE };
     std::thread::sleep(PAUSE);
     PAUSE * tries.unsigned_abs() < most
 }
@@ -48,8 +54,7 @@ pub fn begin<'a>(
     begin_unless(conn, behavior, what, &AtomicBool::new(false))
 }
 
-/// As [`begin`], and gives up as soon as `cancel` is set. How soon that is heard is up to the busy
-/// handler of the connection.
+/// As [`begin`], and gives up soon after `cancel` is set.
 pub fn begin_unless<'a>(
     conn: &'a mut Connection,
     behavior: TransactionBehavior,
@@ -69,7 +74,10 @@ pub fn until_free<T>(
 ) -> Result<T, DbError> {
     let began = Instant::now();
     loop {
-        match attempt() {
+        TRIES_AGAIN.set(true);
+        let tried = attempt();
+        TRIES_AGAIN.set(false);
+        match tried {
             Err(error) if !is_busy(&error) => return Err(error).doing(what),
             Err(_) if cancel.load(Ordering::Relaxed) || is_ending() => {
                 return Err(DbError::Interrupted { doing: what.to_owned() });

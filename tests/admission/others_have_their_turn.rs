@@ -67,7 +67,9 @@ fn a_signal_ends_it_and_loses_nothing() {
     assert!(admission.batch(&fed()).unwrap().is_empty(), "nothing more is decided");
     let other = projects.conn();
     other.execute_batch("BEGIN IMMEDIATE").unwrap();
+    let began = std::time::Instant::now();
     let waits = admission.give_up_buffered(1);
+    assert!(began.elapsed().as_secs() < 15, "it has waited for the lock to the end");
     assert!(matches!(waits, Err(DbError::Interrupted { .. })), "{waits:?}");
     other.execute_batch("ROLLBACK").unwrap();
     cancel.store(false, Ordering::Relaxed);
