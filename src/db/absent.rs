@@ -22,6 +22,12 @@ thread_local! {
 /// even for columns outside of its key, which it never compares. What does compare by one is
 /// interrupted, and [`has_compared`] tells: nothing that was written then may stay.
 pub fn name_collations(conn: &Connection) -> rusqlite::Result<()> {
+    // Most schemas have none, and this is much cheaper to compile than what follows.
+    let any =
+        "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%collate%without%rowid%'";
+    if !conn.prepare(any)?.exists([])? {
+        return Ok(());
+    }
     let outside = "SELECT DISTINCT x.coll FROM sqlite_schema AS t, pragma_index_list(t.name) AS i, \
                    pragma_index_xinfo(i.name) AS x WHERE t.type = 'table' AND t.sql LIKE '%collate%' \
                    AND t.sql LIKE '%without%rowid%' AND i.origin = 'pk' AND NOT x.key \

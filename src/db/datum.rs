@@ -62,6 +62,7 @@ impl Datum {
 }
 
 /// Reads back one value of [`encode`], and what follows it; `None` if the bytes are none.
+#[inline]
 pub fn decode(bytes: &[u8]) -> Option<(ValueRef<'_>, &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     if *tag == 0 {

@@ -125,16 +125,19 @@ pub trait Doing<T> {
 }
 
 impl<T> Doing<T> for Result<T, rusqlite::Error> {
+    #[inline]
     fn doing(self, what: impl Into<String>) -> Result<T, DbError> {
         match self {
             Ok(value) => Ok(value),
-            Err(source) => Err(failed(what.into(), source)),
+            Err(source) => Err(failed(what, source)),
         }
     }
 }
 
 #[cold]
-fn failed(doing: String, source: rusqlite::Error) -> DbError {
+#[inline(never)]
+fn failed(doing: impl Into<String>, source: rusqlite::Error) -> DbError {
+    let doing = doing.into();
     if is_busy(&source) && begin::is_ending() {
         DbError::Interrupted { doing }
     } else {

@@ -50,7 +50,7 @@ pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
                 drop(connect(path, Access::Write)?);
                 return connect(path, access);
             }
-            configure(open_unchanging(path, &error)?, path)
+            configure(open_unchanging(path, &error)?, path, access)
         }
         error if error.is_busy() => Err(begin::busy(Some(path), &opening(path), began)),
         DbError::Interrupted { .. } => Err(DbError::Interrupted { doing: opening(path) }),
@@ -73,7 +73,7 @@ fn connect(path: &Path, access: Access) -> Result<Connection, DbError> {
     if tidies {
         conn.execute_batch("PRAGMA query_only = ON").doing("configure the connection")?;
     }
-    configure(conn, path)
+    configure(conn, path, access)
 }
 
 /// Opens `path` as a file that does not change, after `error`.
@@ -121,19 +121,24 @@ fn opening(path: &Path) -> String {
     format!("open {}", path.display())
 }
 
-fn configure(mut conn: Connection, path: &Path) -> Result<Connection, DbError> {
+fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connection, DbError> {
     let set_up = |conn: &mut Connection| {
         conn.busy_handler(Some(begin::wait_for_lock))?;
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)?;
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
-        conn.execute_batch("PRAGMA cache_size = -8192; PRAGMA synchronous = NORMAL;")
+        // Or a statement whose plan may depend on a parameter is compiled again for each row.
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        conn.execute_batch(match access {
+            // A reader passes each page once: a large cache would only push out the processor's.
+            // 1 MiB keeps the inner pages of some million rows.
+            Access::Read => "PRAGMA cache_size = -1024",
+            Access::Write => "PRAGMA cache_size = -8192; PRAGMA synchronous = NORMAL",
+        })
     };
     set_up(&mut conn).doing("configure the connection")?;
     clock::register(&conn)?;
     conn.set_prepared_statement_cache_capacity(64);
-    conn.query_row("SELECT count(*) FROM sqlite_schema", [], |row| row.get::<_, i64>(0))
-        .and_then(|_| absent::name_collations(&conn))
-        .doing(format!("read the schema of {}", path.display()))?;
+    absent::name_collations(&conn).doing(format!("read the schema of {}", path.display()))?;
     Ok(conn)
 }
 
@@ -229,4 +234,26 @@ fn writable(path: &Path) -> bool {
     let real = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     let folder = real.parent().filter(|p| !p.as_os_str().is_empty()).unwrap_or(Path::new("."));
     access(path, Mode::WRITE_OK).is_ok() && access(folder, Mode::WRITE_OK).is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_statement_is_compiled_once_whatever_is_bound() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("t.db");
+        let schema =
+            "CREATE TABLE adds (id NOT NULL, element, PRIMARY KEY (id, element)) WITHOUT ROWID";
+        Connection::open(&path).and_then(|conn| conn.execute_batch(schema)).expect("a table");
+        let compiled_again = |conn: Connection| {
+            let sql = "SELECT element FROM adds WHERE id IS ?1 ORDER BY id, element";
+            let mut select = conn.prepare(sql).expect("a statement");
+            assert!((0..10).all(|id| select.exists([id]) == Ok(false)));
+            select.get_status(rusqlite::StatementStatus::RePrepare)
+        };
+        assert!(compiled_again(Connection::open(&path).expect("plain")) > 0, "premise");
+        assert_eq!(compiled_again(open(&path, Access::Write).expect("ours")), 0);
+    }
 }

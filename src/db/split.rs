@@ -16,7 +16,11 @@ pub struct Position(pub Vec<Datum>);
 impl Position {
     /// Reads a position from the first columns of a row.
     pub fn from_row(row: &Row<'_>, terms: usize) -> rusqlite::Result<Self> {
-        (0..terms).map(|i| row.get(i)).collect::<rusqlite::Result<_>>().map(Self)
+        let mut values = Vec::with_capacity(terms);
+        for i in 0..terms {
+            values.push(row.get_ref(i)?.into());
+        }
+        Ok(Self(values))
     }
 
     /// The key of the row that stands here, which people know it by; the position itself where that

@@ -15,7 +15,7 @@ use super::Source;
 use super::rows::ExportReader;
 use crate::crdt::reader;
 use crate::db::quote::ident;
-use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, make_durable};
+use crate::db::{Datum, Position, Range, Splitter, make_durable};
 use crate::error::{Result, RunError};
 use crate::kind::deltas::{Exported, Ownership, TooLarge};
 use crate::monitor::Monitor;
@@ -142,7 +142,7 @@ impl<'c> Chain<'c> {
         };
         watch.passed(self.writer.stats().rows[change]);
         let (db, header, rows) = (self.db.clone(), self.writer.header(), self.size.block_rows);
-        let open = || Ok(passing_reader(&db)?);
+        let open = || Ok(reader(&db)?);
         let read = |conn: &Connection, range: Range| {
             let (found, rest) = source.reader(conn).read(&range)?;
             Ok((encode(&header, change, found)?, range, rest))
@@ -150,7 +150,7 @@ impl<'c> Chain<'c> {
         let begun = at.end.take().map(|through| Range { after: at.through.clone(), through, rows });
         let after = begun.as_ref().map(|range| range.through.clone()).or(at.through.clone());
         let cut = |hand_out: &mut dyn FnMut(Range) -> bool| {
-            let conn = passing_reader(&db)?;
+            let conn = reader(&db)?;
             // Rows that are inserted meanwhile are dirty: they would have no end.
             let mut ranges =
                 Splitter::new(&conn, source.subject.table(), rows, after.clone()).until_now()?;
@@ -245,14 +245,6 @@ impl<'c> Chain<'c> {
         self.monitor.commit(true);
         Ok(())
     }
-}
-
-/// A connection for who passes each page once. A large cache would hold nothing that comes again, and push
-/// what does out of the processor's; 1 MiB keeps the inner pages of some million rows.
-fn passing_reader(db: &Path) -> Result<Connection, DbError> {
-    let conn = reader(db)?;
-    conn.execute_batch("PRAGMA cache_size = -1024").doing("configure the connection")?;
-    Ok(conn)
 }
 
 /// Takes the rows out of what was read together and encodes them; refuses a row that no delta can hold, by its
