@@ -51,6 +51,7 @@ impl Exported {
     }
 
     /// Adds or counts a row, with whose value its receiver has to do as with `bytes`.
+    #[inline]
     pub fn add<'v>(
         &mut self,
         key: impl ExactSizeIterator<Item = ValueRef<'v>> + Clone,

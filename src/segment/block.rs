@@ -32,20 +32,24 @@
 //! allocates in proportion to its budget, whatever the bytes claim.
 
 use std::cell::RefCell;
-use std::io::{self, Write};
+use std::io;
 
 use rusqlite::types::ValueRef;
 use zstd::bulk::{Compressor, Decompressor};
+use zstd::zstd_safe::CParameter;
 
 use super::cursor::{Cursor, length, put_bytes, put_varint};
 use super::file::seal;
 use super::set::each_element;
 use super::{CELL_BYTES, Column, DeltaError, Fault, ROWS_BYTES_MAX, ROWS_MAX, Rows, Shape};
+use crate::db::encode;
 
-/// A higher level of compression gains 1-2 % here and halves the speed.
-const LEVEL: i32 = 3;
+/// Levels of compression. Texts repeat one another, and a higher level gains 1-2 % at half the speed; in the
+/// n-th bytes of values there is little to search for.
+const OF_TEXTS: i32 = 3;
+const OF_BYTES: i32 = 1;
 /// Values on which a writer tries how they are stored best.
-const SAMPLE: usize = 2048;
+const SAMPLE: usize = 512;
 
 /// The form of numbers, and of texts, that can hold any.
 const PLAIN: u8 = 0;
@@ -165,7 +169,7 @@ fn put_column(column: &Column, mut out: Vec<u8>) -> Result<Vec<u8>, DeltaError> 
             ValueRef::Blob(blob) => texts[1].push(blob),
         }
     }
-    put_stream(&classes, &mut out)?;
+    put_stream(&classes, OF_BYTES, &mut out)?;
     for numbers in numbers.iter().filter(|numbers| !numbers.is_empty()) {
         put_numbers(numbers, &mut out)?;
     }
@@ -207,25 +211,27 @@ fn get_sets(cursor: &mut Cursor<'_>, n: usize) -> Result<Column, DeltaError> {
     let start = cursor.clone();
     let (counts, sum) = get_sizes(cursor, n)?;
     let elements = get_column(cursor, sum)?;
-    // An element counts twice: once as a value of the column, once as the bytes of its set.
-    cursor.charge(elements.encoded(0..sum).len())?;
-    let (mut sets, mut next) = (Column::default(), 0);
+    let (mut sets, mut set, mut elements) = (Column::default(), Vec::new(), elements.iter());
     for count in counts {
-        let set = elements.encoded(next..next + count);
-        if each_element(set, |_| {}).is_none() {
+        set.clear();
+        elements.by_ref().take(count).for_each(|element| encode(element, &mut set));
+        // An element counts twice: once as a value of the column, once as the bytes of its set.
+        cursor.charge(set.len())?;
+        if each_element(&set, |_| {}).is_none() {
             return Err(start.bad("the elements of a set are not in their order"));
         }
-        sets.push(ValueRef::Blob(set));
-        next += count;
+        sets.push(ValueRef::Blob(&set));
     }
     Ok(sets)
 }
 
 /// The first byte of each text, then the second one of each, and so on: texts of one length.
-fn by_byte<T: AsRef<[u8]>>(texts: &[T], size: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(size * texts.len());
-    for at in 0..size {
-        bytes.extend(texts.iter().map(|text| text.as_ref()[at]));
+fn by_byte(texts: &[&[u8]], size: usize) -> Vec<u8> {
+    let mut bytes = vec![0; size * texts.len()];
+    for (at, of_each) in bytes.chunks_exact_mut(texts.len()).enumerate() {
+        for i in 0..texts.len() {
+            of_each[i] = texts[i][at];
+        }
     }
     bytes
 }
@@ -238,20 +244,26 @@ fn by_text(bytes: &[u8], n: usize) -> Vec<u8> {
     let mut texts = vec![0; bytes.len()];
     let size = (bytes.len() / n).max(1);
     for (at, of_each) in bytes.chunks_exact(n).enumerate() {
-        texts.chunks_exact_mut(size).zip(of_each).for_each(|(text, byte)| text[at] = *byte);
+        for (i, byte) in of_each.iter().enumerate() {
+            texts[i * size + at] = *byte;
+        }
     }
     texts
 }
 
 fn put_numbers(numbers: &[u64], out: &mut Vec<u8>) -> Result<(), DeltaError> {
     put_shortest(DIFFERENCES, numbers, out, |form, numbers, out| {
-        let mut last = 0;
-        let word = |n: &u64| {
+        let (mut bytes, mut last) = (vec![0; 8 * numbers.len()], 0);
+        for (mut at, n) in numbers.iter().enumerate() {
             let step = n.wrapping_sub(std::mem::replace(&mut last, *n)).cast_signed();
-            if form == PLAIN { *n } else { (step << 1 ^ step >> 63).cast_unsigned() }
-        };
-        let words: Vec<[u8; 8]> = numbers.iter().map(word).map(u64::to_le_bytes).collect();
-        put_stream(&by_byte(&words, 8), out)?;
+            let mut word =
+                if form == PLAIN { *n } else { (step << 1 ^ step >> 63).cast_unsigned() };
+            while word != 0 {
+                bytes[at] = word.to_le_bytes()[0];
+                (word, at) = (word >> 8, at + numbers.len());
+            }
+        }
+        put_stream(&bytes, OF_BYTES, out)?;
         Ok(true)
     })
 }
@@ -266,14 +278,19 @@ fn get_numbers(cursor: &mut Cursor<'_>, n: usize) -> Result<Vec<u64>, DeltaError
     if form > DIFFERENCES || bytes.len() != n * 8 {
         return Err(start.bad("numbers do not fit the rows"));
     }
-    let mut last = 0_u64;
-    let number = |word: &[u8; 8]| {
-        let word = u64::from_le_bytes(*word);
-        let step = word >> 1 ^ (word & 1).wrapping_neg();
-        last = if form == PLAIN { word } else { last.wrapping_add(step) };
-        last
-    };
-    Ok(by_text(&bytes, n).as_chunks().0.iter().map(number).collect())
+    let (mut words, mut last) = (vec![0_u64; n], 0_u64);
+    for (at, of_each) in bytes.chunks_exact(n).enumerate() {
+        for i in 0..n {
+            words[i] |= u64::from(of_each[i]) << (8 * at);
+        }
+    }
+    if form == DIFFERENCES {
+        for word in &mut words {
+            last = last.wrapping_add(*word >> 1 ^ (*word & 1).wrapping_neg());
+            *word = last;
+        }
+    }
+    Ok(words)
 }
 
 /// Numbers that are sizes of something in memory, and their sum.
@@ -308,13 +325,13 @@ fn put_texts(texts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), DeltaError> {
         if form == BY_BYTE {
             let fits = texts.iter().all(|text| text.len() == size);
             return if fits {
-                put_stream(&by_byte(texts, size), out).map(|()| true)
+                put_stream(&by_byte(texts, size), OF_BYTES, out).map(|()| true)
             } else {
                 Ok(false)
             };
         }
         let mut numbers = [const { Vec::new() }; NUMBERS_MAX];
-        let (mut sizes, mut bytes) = (Vec::new(), Vec::new());
+        let (mut sizes, mut bytes) = (Vec::with_capacity(texts.len()), Vec::new());
         for text in texts {
             let start = bytes.len();
             if form == PLAIN {
@@ -325,7 +342,7 @@ fn put_texts(texts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), DeltaError> {
             sizes.push((bytes.len() - start) as u64);
         }
         put_numbers(&sizes, out)?;
-        put_stream(&bytes, out)?;
+        put_stream(&bytes, OF_TEXTS, out)?;
         let mut numbers = numbers.iter().take_while(|numbers| !numbers.is_empty());
         numbers.try_for_each(|numbers| put_numbers(numbers, out))?;
         Ok(true)
@@ -337,9 +354,9 @@ fn put_texts(texts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), DeltaError> {
 fn put_apart(mut text: &[u8], rest: &mut Vec<u8>, numbers: &mut [Vec<u64>]) -> bool {
     let mut numbers = numbers.iter_mut();
     while let Some((byte, after)) = text.split_first() {
-        let digits = text.iter().take(DIGITS_MAX).take_while(|byte| byte.is_ascii_digit()).count();
         // Zeros before a number belong to the text.
-        if digits == 0 || digits > 1 && *byte == b'0' {
+        if !byte.is_ascii_digit() || *byte == b'0' && after.first().is_some_and(u8::is_ascii_digit)
+        {
             rest.push(*byte);
             text = after;
             if *byte == 0 {
@@ -348,8 +365,13 @@ fn put_apart(mut text: &[u8], rest: &mut Vec<u8>, numbers: &mut [Vec<u64>]) -> b
             continue;
         }
         let Some(numbers) = numbers.next() else { return false };
-        let digit = |number, byte: &u8| number * 10 + u64::from(byte - b'0');
-        numbers.push(text[..digits].iter().fold(0, digit));
+        let (mut number, mut digits) = (0, 0);
+        while digits < DIGITS_MAX
+            && let Some(digit @ b'0'..=b'9') = text.get(digits)
+        {
+            (number, digits) = (number * 10 + u64::from(digit - b'0'), digits + 1);
+        }
+        numbers.push(number);
         rest.push(0);
         text = &text[digits..];
     }
@@ -394,8 +416,7 @@ fn get_texts(cursor: &mut Cursor<'_>, n: usize) -> Result<Texts, DeltaError> {
         for (i, part) in text.split(|byte| *byte == 0).enumerate() {
             if i > 0 {
                 let number = next.next().and_then(Iterator::next).unwrap_or(0);
-                // Memory takes it.
-                let _ = write!(made.bytes, "{number}");
+                made.bytes.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
             }
             made.bytes.extend_from_slice(part);
         }
@@ -413,21 +434,22 @@ fn put_shortest<T>(
     out: &mut Vec<u8>,
     put: impl Fn(u8, &[T], &mut Vec<u8>) -> Result<bool, DeltaError>,
 ) -> Result<(), DeltaError> {
-    let (mut best, mut bytes) = (PLAIN, usize::MAX);
+    let (mut best, sample) = (Vec::new(), &values[..values.len().min(SAMPLE)]);
     for form in PLAIN..=last {
-        let mut tried = Vec::new();
-        let fits = put(form, &values[..values.len().min(SAMPLE)], &mut tried)?;
-        if fits && tried.len() < bytes {
-            (best, bytes) = (form, tried.len());
+        let mut tried = vec![form];
+        if put(form, sample, &mut tried)? && (form == PLAIN || tried.len() < best.len()) {
+            best = tried;
         }
     }
-    for form in [best, PLAIN] {
-        let mut bytes = vec![form];
-        if put(form, values, &mut bytes)? {
-            out.append(&mut bytes);
-            break;
+    if sample.len() < values.len() {
+        for form in [best[0], PLAIN] {
+            best = vec![form];
+            if put(form, values, &mut best)? {
+                break;
+            }
         }
     }
+    out.append(&mut best);
     Ok(())
 }
 
@@ -441,12 +463,15 @@ thread_local! {
 fn with_zstd<T>(work: impl FnOnce(&mut Zstd) -> io::Result<T>) -> io::Result<T> {
     ZSTD.with_borrow_mut(|slot| match slot {
         Some(zstd) => work(zstd),
-        None => work(slot.insert((Compressor::new(LEVEL)?, Decompressor::new()?))),
+        None => work(slot.insert((Compressor::default(), Decompressor::new()?))),
     })
 }
 
-fn put_stream(bytes: &[u8], out: &mut Vec<u8>) -> Result<(), DeltaError> {
-    let frame = with_zstd(|(compressor, _)| compressor.compress(bytes));
+fn put_stream(bytes: &[u8], level: i32, out: &mut Vec<u8>) -> Result<(), DeltaError> {
+    let frame = with_zstd(|(compressor, _)| {
+        compressor.set_parameter(CParameter::CompressionLevel(level))?;
+        compressor.compress(bytes)
+    });
     let frame = frame.map_err(DeltaError::io("compress", "a block"))?;
     put_varint(bytes.len(), out);
     put_varint(frame.len(), out);

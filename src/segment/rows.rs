@@ -1,10 +1,8 @@
 //! A batch of rows: the key and the value of each, column by column, without an allocation per value.
 
-use std::ops::Range;
-
 use rusqlite::types::ValueRef;
 
-use crate::db::{decode, encode};
+use crate::db::encode;
 
 /// What a value costs besides its bytes, in bytes: what [`Column::byte_size`] counts for each.
 pub(crate) const CELL_BYTES: usize = 16;
@@ -12,42 +10,57 @@ pub(crate) const CELL_BYTES: usize = 16;
 /// Values of one column, each with its own storage class, as `SQLite` stores them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Column {
-    /// The values one after the other, as [`encode`] writes them: equal ones are equal bit by bit.
-    encoded: Vec<u8>,
-    /// Where each begins.
-    starts: Vec<usize>,
-    byte_size: usize,
+    cells: Vec<Cell>,
+    /// Those of all texts and blobs.
+    bytes: Vec<u8>,
+}
+
+/// A value; equal ones are equal bit by bit. Texts and blobs are where their bytes begin and end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cell {
+    Null,
+    Integer(i64),
+    Real(u64),
+    Text(usize, usize),
+    Blob(usize, usize),
 }
 
 impl Column {
     /// Adds a value.
+    #[inline]
     pub(super) fn push(&mut self, value: ValueRef<'_>) {
-        self.byte_size += CELL_BYTES;
+        let start = self.bytes.len();
         if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
-            self.byte_size += bytes.len();
+            self.bytes.extend_from_slice(bytes);
         }
-        self.starts.push(self.encoded.len());
-        encode(value, &mut self.encoded);
+        self.cells.push(match value {
+            ValueRef::Null => Cell::Null,
+            ValueRef::Integer(integer) => Cell::Integer(integer),
+            ValueRef::Real(real) => Cell::Real(real.to_bits()),
+            ValueRef::Text(_) => Cell::Text(start, self.bytes.len()),
+            ValueRef::Blob(_) => Cell::Blob(start, self.bytes.len()),
+        });
     }
 
     /// The values in order.
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = ValueRef<'_>> {
-        (0..self.starts.len()).map(|i| self.get(i))
+        (0..self.cells.len()).map(|i| self.get(i))
     }
 
+    #[inline]
     pub(super) fn get(&self, i: usize) -> ValueRef<'_> {
-        decode(&self.encoded[self.starts[i]..]).map_or(ValueRef::Null, |(value, _)| value)
-    }
-
-    /// These values as [`encode`] writes them.
-    pub(super) fn encoded(&self, range: Range<usize>) -> &[u8] {
-        let start = |i| self.starts.get(i).copied().unwrap_or(self.encoded.len());
-        &self.encoded[start(range.start)..start(range.end)]
+        match self.cells[i] {
+            Cell::Null => ValueRef::Null,
+            Cell::Integer(integer) => ValueRef::Integer(integer),
+            Cell::Real(bits) => ValueRef::Real(f64::from_bits(bits)),
+            Cell::Text(start, end) => ValueRef::Text(&self.bytes[start..end]),
+            Cell::Blob(start, end) => ValueRef::Blob(&self.bytes[start..end]),
+        }
     }
 
     /// Bytes that the values take, at 16 a value and those of texts and blobs.
     pub(super) fn byte_size(&self) -> usize {
-        self.byte_size
+        CELL_BYTES * self.cells.len() + self.bytes.len()
     }
 }
 
@@ -68,16 +81,20 @@ impl Rows {
 
     /// Adds a row. `key` has a value for each key column; more are not looked at, and too few
     /// are refused when the rows are encoded.
+    #[inline]
     pub fn push<'a>(&mut self, key: impl IntoIterator<Item = ValueRef<'a>>, value: ValueRef<'_>) {
-        for (column, value) in self.keys.iter_mut().zip(key) {
-            column.push(value);
+        let mut key = key.into_iter();
+        for column in &mut self.keys {
+            if let Some(value) = key.next() {
+                column.push(value);
+            }
         }
         self.values.push(value);
     }
 
     /// How many rows.
     pub fn len(&self) -> usize {
-        self.values.starts.len()
+        self.values.cells.len()
     }
 
     /// True without rows.
@@ -100,13 +117,16 @@ impl Rows {
 
     /// The key of row `i` as [`encode`] writes its values.
     pub(crate) fn encoded_key(&self, i: usize) -> Vec<u8> {
-        self.keys.iter().flat_map(|column| column.encoded(i..i + 1)).copied().collect()
+        let mut key = Vec::new();
+        self.key(i).for_each(|value| encode(value, &mut key));
+        key
     }
 
     /// The value of row `i`.
     ///
     /// # Panics
     /// If there is no such row, as a slice does.
+    #[inline]
     pub fn value(&self, i: usize) -> ValueRef<'_> {
         self.values.get(i)
     }
