@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::Operation;
 use crate::db::{Affinity, DbError, Table};
-use crate::migration::{Change, Migration, OldWrites, OrSetChange, SetFormat, SetSource};
+use crate::migration::{Migration, OldWrites, OrSetChange, SetFormat, SetSource};
 use crate::state::{MigrationRow, ModeRow, Phase};
 
 /// The version of a set's operations before its migration.
@@ -193,8 +193,7 @@ impl Registry {
             })?;
             let is_over = is_taken_back(&row);
             let mode = if is_over { ModeRow::default() } else { ModeRow::read(conn, &row.id)? };
-            for change in &migration.changes {
-                let Change::OrSet(set) = change else { continue };
+            for (_, set) in migration.sets() {
                 if is_over && registry.find(&set.table, set.source.name()).is_some() {
                     continue;
                 }

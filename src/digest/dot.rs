@@ -37,9 +37,15 @@ impl Dot {
         Some(Self(dot))
     }
 
+    /// The dot that a stored value is; `None` unless it is a BLOB of 16 bytes.
+    pub fn stored(value: ValueRef<'_>) -> Option<Self> {
+        let ValueRef::Blob(bytes) = value else { return None };
+        bytes.try_into().ok().map(Self)
+    }
+
     /// Whether a stored value is this dot.
     pub fn is(self, stored: &Datum) -> bool {
-        matches!(stored, Datum::Blob(bytes) if bytes[..] == self.0[..])
+        Self::stored(stored.as_ref()) == Some(self)
     }
 }
 
@@ -72,7 +78,7 @@ impl DotDeriver {
             hasher.update(&(field.len() as u64).to_le_bytes());
             hasher.update(field.as_bytes());
         }
-        Self { key: *hasher.finalize().as_bytes(), input: Vec::with_capacity(256), object: 0 }
+        Self { key: *hasher.finalize().as_bytes(), input: Vec::new(), object: 0 }
     }
 
     /// The dot of the fact that the row with this key holds `element`.
@@ -99,6 +105,7 @@ impl DotDeriver {
     /// Turns to the row with this key: [`Self::element`] gives the dots of its elements.
     pub fn object<'v>(&mut self, key: impl ExactSizeIterator<Item = ValueRef<'v>>) {
         self.input.clear();
+        self.input.reserve(256);
         let columns = u32::try_from(key.len()).unwrap_or(u32::MAX);
         self.input.extend_from_slice(&columns.to_le_bytes());
         key.for_each(|value| encode(value, &mut self.input));

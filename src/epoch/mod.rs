@@ -24,7 +24,7 @@ use crate::kind::set::SetTarget;
 use crate::kind::set::epoch::standing;
 use crate::kind::set::mode::EpochSet;
 use crate::kind::set::resolve::resolve_set;
-use crate::migration::{Change, Migration};
+use crate::migration::Migration;
 use crate::state::{ChangeRow, Phase, rows_dirty};
 
 pub use compact::Compaction;
@@ -78,8 +78,7 @@ pub(crate) fn sets_in(conn: &Connection, migration: &Migration) -> Result<Vec<Ep
     }
     let changes = ChangeRow::of(conn, id)?;
     let mut sets = Vec::new();
-    for (position, change) in migration.changes.iter().enumerate() {
-        let Change::OrSet(change) = change else { continue };
+    for (position, change) in migration.sets() {
         let target = resolve_set(conn, At(migration, position), change, Origin::Rows)?;
         let row = changes.iter().find(|row| row.position == position);
         let n = row.map(|row| row.n).ok_or_else(|| {

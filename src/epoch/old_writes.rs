@@ -40,7 +40,7 @@ use crate::crdt::crsqlite::{CrTable, Publisher};
 use crate::crdt::environment;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Doing, Pick, Sql, encode, has_table, rows_of, to_json};
+use crate::db::{Datum, DbError, Doing, Sql, encode, has_table, rows_of, to_json};
 use crate::digest::dot::{Dot, DotDeriver};
 use crate::error::{Result, RunError};
 use crate::kind::Kind;
@@ -272,7 +272,7 @@ impl<'s> Decider<'s> {
         let now = one_object(conn, &self.set.target, &self.sql, key, |elements| {
             Ok::<_, RunError>(elements.sound.iter().map(Element::to_datum).collect::<Vec<_>>())
         })?;
-        let adds = adds(conn, &self.sql, Pick::One(key))?.into_iter().flat_map(|(_, adds)| adds);
+        let adds = adds(conn, &self.sql, key)?.into_iter();
         let adds: Vec<Datum> = adds.map(|(_, dot)| dot).collect();
         if let (Some(now), Take::Counted) = (&now, take) {
             self.count(note, now, &adds, &mut dots)?;
@@ -368,7 +368,8 @@ impl<'s> Decider<'s> {
             let is_removed = self.is_removed(&blob(dot))?;
             if !is_removed && adds.contains(&blob(dot)) {
                 known.push(shown);
-            } else if is_removed || is_clocked(conn, &self.sql, &note.key, &element, &blob(dot))? {
+            } else if is_removed || is_clocked(conn, &self.sql, &note.key, (element.as_ref(), dot))?
+            {
                 gone.push(shown);
             } else {
                 new.push(shown);

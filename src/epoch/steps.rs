@@ -20,7 +20,7 @@ use crate::error::{Result, RunError, apart};
 use crate::kind::Kind;
 use crate::kind::set::epoch::triggers;
 use crate::kind::set::mode::EpochSet;
-use crate::migration::{Change, Migration};
+use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::pipeline::change::Ready;
 use crate::pipeline::check::Purpose;
@@ -225,9 +225,7 @@ fn others(job: &Job<'_>, asked: &AdvanceOptions) -> Result<Others> {
 
 /// Makes the sets of a job ready, which puts back the triggers that they have lost.
 fn prepare(job: &mut Job<'_>) -> Result<Vec<Ready>> {
-    let is_set = |index: &usize| matches!(job.migration.changes[*index], Change::OrSet(_));
-    let sets: Vec<usize> = (0..job.resolved.len()).filter(is_set).collect();
-    sets.into_iter().map(|index| Ready::prepare(job, index)).collect()
+    job.migration.sets().map(|(index, _)| Ready::prepare(job, index)).collect()
 }
 
 /// A migration on its way from one mode to another.

@@ -123,7 +123,17 @@ impl Migration {
 
     /// Whether one of its changes is a set.
     pub(crate) fn has_sets(&self) -> bool {
-        self.changes.iter().any(|change| matches!(change, Change::OrSet(_)))
+        self.sets().next().is_some()
+    }
+
+    /// The change at a position, if it is a set.
+    pub(crate) fn set(&self, position: usize) -> Option<&OrSetChange> {
+        if let Change::OrSet(set) = self.changes.get(position)? { Some(set) } else { None }
+    }
+
+    /// Its sets, each with its position.
+    pub(crate) fn sets(&self) -> impl Iterator<Item = (usize, &OrSetChange)> {
+        (0..self.changes.len()).filter_map(|position| Some((position, self.set(position)?)))
     }
 }
 

@@ -163,7 +163,9 @@ fn run(
         // If threads are few, those that it cannot do without come first.
         let more = if job.threads() > 2 { job.threads() - 1 } else { 0 };
         let verified = ordered(scope, (more, VERIFY_QUEUE), pass_on, &connect, &verify)?;
-        let inputs = ordered(scope, (readers, AHEAD), cut, &open, &read)?;
+        // What readers have derived takes memory while it waits.
+        let ahead = if by_readers { AHEAD.min(16 * readers) } else { AHEAD };
+        let inputs = ordered(scope, (readers, ahead), cut, &open, &read)?;
         let counter = threads::spawn(scope, count);
         if counter.is_err() {
             count()?;

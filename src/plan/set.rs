@@ -169,10 +169,9 @@ fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<F
                 found.example.get_or_insert_with(example);
             }
             if target.tables.adds {
-                let there = adds(conn, &sql, Pick::One(key))?;
-                let there: Vec<Datum> =
-                    there.into_iter().flat_map(|(_, adds)| adds).map(|(_, dot)| dot).collect();
-                missing.retain(|(_, dot)| !there.iter().any(|known| dot.is(known)));
+                let there = adds(conn, &sql, key)?;
+
+                missing.retain(|(_, dot)| !there.iter().any(|(_, known)| dot.is(known)));
             }
             for (element, _) in &missing {
                 found.missing += Records { count: 1, bytes: record_bytes(target, key, element) };

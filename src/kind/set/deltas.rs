@@ -191,7 +191,7 @@ impl Ship for SetTarget {
             let mut right = difference.only_lacks();
             for (element, dot) in &difference.missing {
                 // What others have written or deleted stays theirs.
-                right &= is_clocked(conn, &writer.sql, &key, element, &(*dot).into())?;
+                right &= is_clocked(conn, &writer.sql, &key, (element.as_ref(), *dot))?;
             }
             Ok(if right { Applied::Right } else { Applied::Wrong })
         }))

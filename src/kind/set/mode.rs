@@ -8,7 +8,7 @@ use crate::db::keys::same;
 use crate::db::quote::ident;
 use crate::db::{DbError, Table};
 use crate::kind::Kind;
-use crate::migration::{Change, Migration, OldWrites};
+use crate::migration::{Migration, OldWrites};
 use crate::state::{FleetRow, ModeRow, side_table};
 
 /// A set that was begun here.
@@ -37,9 +37,7 @@ impl EpochSet {
         position: usize,
         target: SetTarget,
     ) -> Result<Option<Self>, DbError> {
-        let Some(Change::OrSet(change)) = migration.changes.get(position) else {
-            return Ok(None);
-        };
+        let Some(change) = migration.set(position) else { return Ok(None) };
         let old_replicated = match &target.old {
             OldForm::Column { .. } => target.is_replicated(),
             OldForm::Rows { table, .. } => {

@@ -38,12 +38,12 @@ impl SetTarget {
             if let (Some(flaw), false) = (elements.flaws.first(), self.skip_malformed) {
                 return Err(self.malformed(key, *flaw));
             }
-            let mut value = Vec::new();
             dots.object(key.iter().map(Datum::as_ref));
-            encode_adds(&mut dots, &elements, &mut value);
             let checked = derived.check.row();
             old.encode(checked);
-            checked.extend_from_slice(&value);
+            let start = checked.len();
+            encode_adds(&mut dots, &elements, checked);
+            let value = checked[start..].to_vec();
             derived.bytes += value.len() as u64;
             if !value.is_empty() {
                 let (key, writes) = (Position(key.to_vec()), elements.sound.len() as u64);
@@ -98,18 +98,21 @@ pub fn each_object<E: From<DbError>>(
     let keys = sql.keys();
     // The rows of one object of a child table.
     let mut group: Option<(Vec<Datum>, Vec<Datum>)> = None;
+    let mut key = vec![Datum::Null; keys];
     while let Some(row) = rows.next().doing(what)? {
-        let key = values(row, 0..keys).doing(what)?;
+        for (i, value) in key.iter_mut().enumerate() {
+            *value = row.get(i).doing(what)?;
+        }
         if let OldForm::Column { format, .. } = &target.old {
             visit(&key, &Source::Text(row.get_ref(keys).doing(what)?, *format))?;
             continue;
         }
-        let member = if row.get(keys).doing(what)? { keys + 1..keys + 2 } else { 0..0 };
-        let member = values(row, member).doing(what)?;
+        let has_member: bool = row.get(keys).doing(what)?;
+        let member = has_member.then(|| row.get(keys + 1)).transpose().doing(what)?;
         match &mut group {
             Some((same, values)) if *same == key => values.extend(member),
             _ => {
-                if let Some((key, values)) = group.replace((key, member)) {
+                if let Some((key, values)) = group.replace((key.clone(), Vec::from_iter(member))) {
                     visit(&key, &Source::Rows(&values))?;
                 }
             }
@@ -136,40 +139,57 @@ pub fn one_object<T, E: From<DbError>>(
     Ok(found)
 }
 
-fn values(row: &Row<'_>, columns: std::ops::Range<usize>) -> rusqlite::Result<Vec<Datum>> {
-    columns.map(|i| row.get(i)).collect()
-}
-
-/// The adds of one object: elements, each with what stands for its dot.
-pub type Adds = Vec<(Datum, Datum)>;
+/// An element and its dot.
+pub type Add<'a> = (ValueRef<'a>, Dot);
 
 /// A key with the adds of ours that its object has.
 pub type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
 
-/// The adds that there are, object by object.
+/// The adds of one object, whosever they are: each element with what stands for its dot.
 pub fn adds(
     conn: &Connection,
     sql: &SetSql,
-    pick: Pick<'_>,
-) -> Result<Vec<(Vec<Datum>, Adds)>, DbError> {
-    let what = "read the adds";
-    let keys = sql.keys();
-    let mut statement = conn.prepare_cached(sql.adds(pick)).doing(what)?;
-    let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
-    let mut groups: Vec<(Vec<Datum>, Adds)> = Vec::new();
-    while let Some(row) = rows.next().doing(what)? {
-        let add = (row.get(keys).doing(what)?, row.get(keys + 1).doing(what)?);
-        let has_key = |key: &[Datum]| {
-            key.iter()
-                .enumerate()
-                .all(|(i, value)| row.get_ref(i).is_ok_and(|v| v == value.as_ref()))
-        };
-        match groups.last_mut() {
-            Some((key, adds)) if has_key(key) => adds.push(add),
-            _ => groups.push((values(row, 0..keys).doing(what)?, vec![add])),
-        }
+    key: &[Datum],
+) -> Result<Vec<(Datum, Datum)>, DbError> {
+    let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
+    conn.all("read the adds", sql.adds(Pick::One(key)), params_from_iter(key), add)
+}
+
+/// The adds that may be migrated ones, by the length of their dots. All are in one buffer.
+#[derive(Default)]
+pub struct StoredAdds {
+    bytes: Vec<u8>,
+    /// Of each object, where its key begins, where its adds begin, and where they end.
+    objects: Vec<[usize; 3]>,
+}
+
+impl StoredAdds {
+    pub fn read(conn: &Connection, sql: &SetSql, pick: Pick<'_>) -> Result<Self, DbError> {
+        let (what, keys, mut stored) = ("read the adds", sql.keys(), Self::default());
+        let Self { bytes, objects } = &mut stored;
+        conn.all(what, sql.adds(pick), params_from_iter(pick.parameters()), |row| {
+            let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(()) };
+            let start = bytes.len();
+            bytes.reserve(256);
+            for i in 0..keys {
+                encode(row.get_ref(i)?, bytes);
+            }
+            let same = objects.pop_if(|[key, adds, _]| bytes[*key..*adds] == bytes[start..]);
+            let [key, adds, end] = same.unwrap_or([start, bytes.len(), bytes.len()]);
+            bytes.truncate(end);
+            encode_add((row.get_ref(keys)?, dot), bytes);
+            objects.push([key, adds, bytes.len()]);
+            Ok(())
+        })?;
+        Ok(stored)
     }
-    Ok(groups)
+
+    /// Each object's encoded key, and its adds as [`encoded_adds`] reads them.
+    pub fn objects(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.objects
+            .iter()
+            .map(|&[key, adds, end]| (&self.bytes[key..adds], &self.bytes[adds..end]))
+    }
 }
 
 /// Whether cr-sqlite has a clock row for an add: it is a user's, was published, or was deleted.
@@ -177,11 +197,11 @@ pub fn is_clocked(
     conn: &Connection,
     sql: &SetSql,
     key: &[Datum],
-    element: &Datum,
-    dot: &Datum,
+    (element, dot): Add<'_>,
 ) -> Result<bool, DbError> {
     let Some(sql) = &sql.is_clocked else { return Ok(false) };
-    let add = params_from_iter(key.iter().chain([element, dot]));
+    let add = [element.into(), dot.into()];
+    let add = params_from_iter(key.iter().chain(&add));
     conn.has("look at the clock row of an add", sql, add)
 }
 
@@ -193,13 +213,13 @@ pub fn own_adds(
     pick: Pick<'_>,
 ) -> Result<Vec<OwnAdds>, DbError> {
     let mut objects = Vec::new();
-    for (key, adds) in adds(conn, sql, pick)? {
+    for (key, adds) in StoredAdds::read(conn, sql, pick)?.objects() {
+        let key = Position::decode(key).map(|key| key.0).unwrap_or_default();
         dots.object(key.iter().map(Datum::as_ref));
-        let mut ours = Vec::with_capacity(adds.len());
-        for (element, is) in adds {
-            let dot = dots.element(element.as_ref());
-            if dot.is(&is) && !is_clocked(conn, sql, &key, &element, &is)? {
-                ours.push((element, dot));
+        let mut ours = Vec::new();
+        for (element, dot) in encoded_adds(adds) {
+            if dots.element(element) == dot && !is_clocked(conn, sql, &key, (element, dot))? {
+                ours.push((element.into(), dot));
             }
         }
         objects.push((key, ours));
@@ -222,18 +242,22 @@ pub fn ours_of(
 /// Appends the adds of the object that `dots` has turned to: each element, encoded, and its dot.
 pub fn encode_adds(dots: &mut DotDeriver, elements: &Elements<'_>, out: &mut Vec<u8>) {
     for element in &elements.sound {
-        encode(element.as_ref(), out);
-        out.extend_from_slice(&dots.element(element.as_ref()).0);
+        encode_add((element.as_ref(), dots.element(element.as_ref())), out);
     }
 }
 
+pub fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
+    encode(element, out);
+    out.extend_from_slice(&dot.0);
+}
+
 /// Reads back what [`encode_adds`] wrote.
-pub fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = (ValueRef<'_>, &[u8])> {
+pub fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = Add<'_>> {
     std::iter::from_fn(move || {
         let (element, rest) = decode(bytes)?;
-        let (dot, rest) = rest.split_at_checked(16)?;
+        let (dot, rest) = rest.split_first_chunk()?;
         bytes = rest;
-        Some((element, dot))
+        Some((element, Dot(*dot)))
     })
 }
 
@@ -268,9 +292,9 @@ impl Read for SetTarget {
             OldForm::Column { column, .. } if self.compares => std::slice::from_ref(column),
             OldForm::Column { .. } | OldForm::Rows { .. } => &[],
         };
-        let adds = adds(conn, &SetSql::new(self), Pick::One(key))?.into_iter();
+        let adds = adds(conn, &SetSql::new(self), key)?.into_iter();
         let add = |(element, dot)| json!({ "element": contents::shown(element), "dot": contents::shown(dot) });
-        let cell = adds.flat_map(|(_, adds)| adds).take(ADDS_SHOWN).map(add).collect();
+        let cell = adds.take(ADDS_SHOWN).map(add).collect();
         Ok(contents::contents(conn, &self.table, (sources, None), key)?
             .map(|held| Held { cell, ..held }))
     }

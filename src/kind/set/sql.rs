@@ -6,6 +6,9 @@ use crate::db::Pick;
 use crate::db::keys::{RangeSql, given, parameters};
 use crate::db::quote::{all, ident, list};
 
+/// Parameters of a statement that inserts many adds, about.
+const PARAMETERS: usize = 192;
+
 /// The statements of one target.
 #[derive(Clone, Debug)]
 pub struct SetSql {
@@ -16,6 +19,8 @@ pub struct SetSql {
     note_all: [String; 5],
     /// Adds a row: key, element, dot. Does nothing if it is there.
     pub insert: String,
+    /// How many adds are inserted at once, and the statement: `SQLite` keeps its place in the table between them.
+    pub insert_many: (usize, String),
     /// As `insert`, and nothing if cr-sqlite has a clock row for it: a user has deleted it.
     pub insert_unless_clocked: String,
     /// Deletes a row: key, element, dot.
@@ -55,6 +60,12 @@ impl SetSql {
         let values = parameters(keys + 2);
         let guard = is_clocked.as_ref().map_or("1".into(), |sql| format!("NOT EXISTS ({sql})"));
         let (side, key_values, names) = (list(sides.clone()), parameters(keys), list(names));
+        let (row, many) =
+            (format!("({})", vec!["?"; keys + 2].join(", ")), PARAMETERS.div_ceil(keys + 2));
+        let insert = |rows| {
+            let rows = vec![row.as_str(); rows].join(", ");
+            format!("INSERT INTO {adds} ({columns}) VALUES {rows} ON CONFLICT DO NOTHING")
+        };
         let each = |sql: &dyn Fn(&String) -> String| within.each_ref().map(sql);
         Self {
             keys,
@@ -77,9 +88,8 @@ impl SetSql {
                      UNION SELECT {names} FROM {adds} WHERE {within}"
                 )
             }),
-            insert: format!(
-                "INSERT INTO {adds} ({columns}) VALUES ({values}) ON CONFLICT DO NOTHING"
-            ),
+            insert: insert(1),
+            insert_many: (many, insert(many)),
             insert_unless_clocked: format!(
                 "INSERT INTO {adds} ({columns}) SELECT {values} WHERE {guard} ON CONFLICT DO NOTHING"
             ),

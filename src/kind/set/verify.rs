@@ -5,10 +5,10 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
-use super::elements::{Element, Elements};
-use super::read::{Adds, adds, each_object, is_clocked};
+use super::elements::Elements;
+use super::read::{StoredAdds, each_object, encode_add, encode_adds, encoded_adds, is_clocked};
 use super::sql::SetSql;
-use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, encoded, has_table};
+use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, has_table};
 use crate::digest::dot::{Dot, DotDeriver};
 use crate::kind::Kind;
 use crate::kind::rows::{Evaluate, Holds, See, Seen, SetFound};
@@ -24,57 +24,41 @@ pub(crate) fn see_objects(
     let (sql, mut found) = (SetSql::new(target), SetFound::default());
     let is_noted = target.is_followed() && has_table(conn, &target.dirty_table())?;
     let mut judge = Judge { conn, target, sql: &sql, dots: target.dots.clone(), is_noted };
-    let there = adds(conn, &sql, Pick::Range(range))?.into_iter();
-    let mut there: HashMap<Vec<u8>, Adds> =
-        there.map(|(key, adds)| (encoded(&key), adds)).collect();
-    let mut sources = Vec::new();
+    let stored = StoredAdds::read(conn, &sql, Pick::Range(range))?;
+    let mut there: HashMap<&[u8], &[u8]> = stored.objects().collect();
+    let (mut cell, mut sources) = (Vec::new(), Vec::new());
     each_object(conn, target, &sql, Pick::Range(range), &mut |key, old| {
-        let mut cell = encoded(key);
-        let (length, mut adds) = (cell.len(), there.remove(&cell).unwrap_or_default());
-        let mut held = Holds::Right;
-        if evaluate != Evaluate::Nothing {
+        cell.clear();
+        for value in key {
+            encode(value.as_ref(), &mut cell);
+        }
+        let (length, adds) = (cell.len(), there.remove(&cell[..]).unwrap_or_default());
+        let held = if evaluate == Evaluate::Nothing {
+            cell.extend_from_slice(adds);
+            Holds::Right
+        } else {
             let elements = if target.compares { old.elements() } else { Elements::default() };
             found.note(key, &elements.flaws);
-            judge.dots.object(key.iter().map(Datum::as_ref));
-            let wanted = elements.sound.iter().map(Element::to_datum);
-            let wanted: Vec<(Datum, Dot)> = wanted
-                .map(|element| {
-                    let dot = judge.dots.element(element.as_ref());
-                    (element, dot)
-                })
-                .collect();
-            (adds, held) = judge.object(key, &wanted, adds)?;
-        }
-        found.adds += adds.len() as u64;
-        encode_stored(&adds, &mut cell);
+            judge.object(key, &elements, adds, &mut cell)?
+        };
+        let cells = encoded_adds(&cell[length..]).count() as u64;
+        found.adds += cells;
         sources.clear();
         if target.compares {
             old.encode(&mut sources);
         }
-        let (cell, sources) = (cell.as_slice(), sources.as_slice());
-        see(&Seen { cell, key: length, sources, cells: adds.len() as u64, held });
+        see(&Seen { cell: &cell, key: length, sources: &sources, cells, held });
         Ok::<_, DbError>(())
     })?;
-    let mut orphans: Vec<_> = there.into_iter().collect();
-    orphans.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
-    for (key, adds) in orphans {
-        let position = Position::decode(&key).unwrap_or_else(|| Position(Vec::new()));
-        if judge.object(&position.0, &[], adds)?.1 == Holds::Wrong {
-            let (cell, sources) = (key.as_slice(), &[][..]);
-            see(&Seen { cell, key: key.len(), sources, cells: 0, held: Holds::Stray });
+    let mut strays = Vec::from_iter(there);
+    strays.sort_unstable();
+    for (cell, adds) in strays {
+        let key = Position::decode(cell).map(|key| key.0).unwrap_or_default();
+        if judge.object(&key, &Elements::default(), adds, &mut Vec::new())? == Holds::Wrong {
+            see(&Seen { cell, key: cell.len(), sources: &[], cells: 0, held: Holds::Stray });
         }
     }
     Ok(found)
-}
-
-/// Adds as they are stored, in the encoding of [`crate::kind::set::read::encode_adds`].
-fn encode_stored(adds: &Adds, out: &mut Vec<u8>) {
-    for (element, dot) in adds {
-        encode(element.as_ref(), out);
-        if let Datum::Blob(dot) = dot {
-            out.extend_from_slice(dot);
-        }
-    }
 }
 
 /// Compares single objects.
@@ -88,46 +72,41 @@ struct Judge<'j> {
 }
 
 impl Judge<'_> {
-    /// The migrated ones of the adds that an object has, and whether they are those that are wanted.
+    /// Whether the adds that are `there` are those of `elements`. Appends the migrated ones to `cell`.
     fn object(
         &mut self,
         key: &[Datum],
-        wanted: &[(Datum, Dot)],
-        there: Adds,
-    ) -> Result<(Adds, Holds), DbError> {
-        let is = |((element, dot), want): (&(Datum, Datum), &(Datum, Dot))| {
-            want.1.is(dot) && *element == want.0
-        };
-        if there.len() == wanted.len() && there.iter().zip(wanted).all(is) {
-            return Ok((there, Holds::Right));
-        }
+        elements: &Elements<'_>,
+        there: &[u8],
+        cell: &mut Vec<u8>,
+    ) -> Result<Holds, DbError> {
+        let start = cell.len();
         self.dots.object(key.iter().map(Datum::as_ref));
-        let migrated = there.into_iter();
-        let migrated: Adds =
-            migrated.filter(|(element, dot)| self.dots.element(element.as_ref()).is(dot)).collect();
-        if !self.target.compares {
-            return Ok((migrated, Holds::Right));
+        encode_adds(&mut self.dots, elements, cell);
+        if cell[start..] == *there {
+            return Ok(Holds::Right);
         }
-        let wanted: Vec<(&Datum, Datum)> =
-            wanted.iter().map(|(e, dot)| (e, (*dot).into())).collect();
-        let bytes = |dot: &Datum| if let Datum::Blob(dot) = dot { dot.clone() } else { Vec::new() };
-        let of_wanted: HashSet<Vec<u8>> = wanted.iter().map(|(_, dot)| bytes(dot)).collect();
-        let of_there: HashSet<Vec<u8>> = migrated.iter().map(|(_, dot)| bytes(dot)).collect();
-        let surplus = migrated.iter().filter(|(_, dot)| !of_wanted.contains(&bytes(dot)));
-        let missing = wanted.iter().filter(|(_, dot)| !of_there.contains(&bytes(dot)));
-        let unlike = surplus.map(|(e, dot)| (e, dot)).chain(missing.map(|(e, dot)| (*e, dot)));
+        let wanted = cell.split_off(start);
+        let migrated =
+            encoded_adds(there).filter(|(element, dot)| self.dots.element(*element) == *dot);
+        migrated.for_each(|add| encode_add(add, cell));
+        if !self.target.compares {
+            return Ok(Holds::Right);
+        }
+        let only = |these, others| {
+            let others: HashSet<Dot> = encoded_adds(others).map(|(_, dot)| dot).collect();
+            encoded_adds(these).filter(move |(_, dot)| !others.contains(dot))
+        };
         let mut held = Holds::Right;
-        for (element, dot) in unlike {
+        for add in only(&cell[start..], &wanted).chain(only(&wanted, &cell[start..])) {
             // In a closed epoch the old form does not say what is right.
-            let is_wrong =
-                self.target.is_followed() && !is_clocked(self.conn, self.sql, key, element, dot)?;
+            let is_wrong = self.target.is_followed() && !is_clocked(self.conn, self.sql, key, add)?;
             if is_wrong && !self.is_dirty(key)? {
-                held = Holds::Wrong;
-                break;
+                return Ok(Holds::Wrong);
             }
             held = Holds::Claimed;
         }
-        Ok((migrated, held))
+        Ok(held)
     }
 
     fn is_dirty(&self, key: &[Datum]) -> Result<bool, DbError> {

@@ -15,7 +15,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{Doing, ScanKey, definition};
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin};
-use crate::migration::{Change, Migration, SetFormat};
+use crate::migration::{Migration, SetFormat};
 use crate::state::ChangeRow;
 
 /// How far the translation is.
@@ -170,7 +170,7 @@ pub fn leave_view(
         return Ok(());
     }
     let resolve = |migration: &Migration| {
-        let Change::OrSet(set) = migration.changes.get(change.position)? else { return None };
+        let set = migration.set(change.position)?;
         Some(resolve_set(conn, At(migration, change.position), set, Origin::Deltas))
     };
     let alone = match migration.and_then(resolve) {

@@ -7,12 +7,12 @@
 
 use std::collections::HashSet;
 
-use rusqlite::types::ToSqlOutput;
+use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
 use super::elements::Element;
-use super::read::{encoded_adds, one_object, ours_of, own_adds};
+use super::read::{Add, encoded_adds, one_object, ours_of, own_adds};
 use super::sql::SetSql;
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
 use crate::digest::dot::Dot;
@@ -76,29 +76,49 @@ impl<'t> SetWriter<'t> {
                 (&now.rows, u64::MAX, now.flaws.skipped())
             }
         };
-        let mut count = Counters { rows_skipped, ..Counters::default() };
-        let mut insert = conn.prepare_cached(self.insert_sql(conn)?).doing(what)?;
+        let mut adds = Vec::new();
         for row in rows.iter().filter(|row| !is_drained(drained, &row.key, epoch)) {
-            let (key, Datum::Blob(adds)) = (&row.key.0, &row.value) else { continue };
-            for (i, value) in key.iter().enumerate() {
-                insert.raw_bind_parameter(i + 1, value).doing(what)?;
-            }
-            for (element, dot) in encoded_adds(adds) {
-                let element = ToSqlOutput::Borrowed(element);
-                insert.raw_bind_parameter(key.len() + 1, element).doing(what)?;
-                insert.raw_bind_parameter(key.len() + 2, dot).doing(what)?;
-                count.rows_written += insert.raw_execute().doing(what)? as u64;
-            }
+            let Datum::Blob(value) = &row.value else { continue };
+            adds.extend(encoded_adds(value).map(|add| (&row.key.0[..], add)));
         }
+        let rows_written = self.insert(conn, &adds).doing(what)?;
         conn.run(what, &self.sql.set_frontier, params_from_iter(&input.range().through.0))?;
-        Ok(count)
+        Ok(Counters { rows_written, rows_skipped, ..Counters::default() })
     }
 
-    /// The statement that inserts an add: clock rows are looked at only if there are any.
-    fn insert_sql(&self, conn: &Connection) -> Result<&str, DbError> {
-        let any = |sql: &String| conn.has("look for what users have added", sql, []);
-        let any = self.sql.any_key.as_ref().map_or(Ok(false), any)?;
-        Ok(if any { &self.sql.insert_unless_clocked } else { &self.sql.insert })
+    /// Inserts adds, each with the key of its object; how many were new. Clock rows are looked at only if there are any.
+    fn insert(&self, conn: &Connection, adds: &[(&[Datum], Add<'_>)]) -> rusqlite::Result<u64> {
+        let run = |sql: &str, at_once: usize, adds: &[(&[Datum], Add<'_>)]| {
+            if adds.is_empty() {
+                return Ok(0);
+            }
+            let (mut insert, mut written) = (conn.prepare_cached(sql)?, 0);
+            for some in adds.chunks(at_once) {
+                let mut at = 0;
+                let mut bind = |value| {
+                    at += 1;
+                    insert.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
+                };
+                for (key, (element, dot)) in some {
+                    for value in *key {
+                        bind(value.as_ref())?;
+                    }
+                    bind(*element)?;
+                    bind(ValueRef::Blob(&dot.0))?;
+                }
+                written += insert.raw_execute()? as u64;
+            }
+            Ok(written)
+        };
+        let SetSql { any_key, insert, insert_many: (many, insert_many), .. } = &self.sql;
+        if let Some(any) = any_key
+            && !adds.is_empty()
+            && conn.prepare_cached(any)?.exists([])?
+        {
+            return run(&self.sql.insert_unless_clocked, 1, adds);
+        }
+        let (most, rest) = adds.split_at(adds.len() - adds.len() % many);
+        Ok(run(insert_many, *many, most)? + run(insert, 1, rest)?)
     }
 
     /// What the old form of an object says; nothing if there is no such object.
@@ -126,6 +146,10 @@ impl<'t> SetWriter<'t> {
             (element, dot)
         });
         let want: Vec<(Datum, Dot)> = want.collect();
+        if ours.is_empty() || ours == want {
+            let missing = if ours.is_empty() { want } else { Vec::new() };
+            return Ok(Difference { surplus: Vec::new(), missing });
+        }
         let all = |adds: &[(Datum, Dot)]| adds.iter().map(|(_, dot)| *dot).collect::<HashSet<_>>();
         let (there, wanted) = (all(&ours), all(&want));
         let surplus = ours.into_iter().filter(|(_, dot)| !wanted.contains(dot));
@@ -140,21 +164,17 @@ impl<'t> SetWriter<'t> {
         key: &[Datum],
         difference: &Difference,
     ) -> Result<u64, DbError> {
-        let run = |what, sql: &str, (element, dot): &(Datum, Dot)| {
+        for (element, dot) in &difference.surplus {
             let dot = Datum::from(*dot);
-            conn.run(what, sql, params_from_iter(key.iter().chain([element, &dot])))
-        };
-        for add in &difference.surplus {
-            run("delete an add", &self.sql.delete, add)?;
+            conn.run(
+                "delete an add",
+                &self.sql.delete,
+                params_from_iter(key.iter().chain([element, &dot])),
+            )?;
         }
-        let mut written = 0;
-        if !difference.missing.is_empty() {
-            let insert = self.insert_sql(conn)?;
-            for add in &difference.missing {
-                written += run("write an add", insert, add)?;
-            }
-        }
-        Ok(written)
+        let missing =
+            difference.missing.iter().map(|(element, dot)| (key, (element.as_ref(), *dot)));
+        self.insert(conn, &missing.collect::<Vec<_>>()).doing("write an add")
     }
 }
 

@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::db::{self, Access, DbError, Doing};
 use crate::engine;
 use crate::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
-use crate::migration::{Change, Migration};
+use crate::migration::Migration;
 use crate::pipeline::settings::Settings;
 use crate::state::lease::Holder;
 use crate::state::{
@@ -259,8 +259,7 @@ fn seconds(rows: u64, rate: f64) -> f64 {
 
 /// Whether the migration's file has a change of a set.
 fn has_sets(row: &MigrationRow) -> bool {
-    Migration::parse(&row.text, Path::new(&row.id))
-        .is_ok_and(|m| m.changes.iter().any(|change| matches!(change, Change::OrSet(_))))
+    Migration::parse(&row.text, Path::new(&row.id)).is_ok_and(|m| m.has_sets())
 }
 
 /// A hundred only if the rows are verified.
