@@ -2,7 +2,7 @@
 
 use rusqlite::params;
 
-use super::records::{ChangeRecord, versions};
+use super::records::{ChangeRecord, begin, versions};
 use super::{Records, Replica};
 
 /// Brings to `to` what `from` has and `to` has not seen, per site, in one transaction; the count
@@ -18,7 +18,7 @@ pub fn merge(from: &Replica, to: &Replica) -> u64 {
         .filter(|change| change.site_id != own)
         .filter(|change| change.db_version > seen.get(&change.site_id).copied().unwrap_or(0))
         .collect();
-    to.execute_batch("BEGIN IMMEDIATE").unwrap();
+    begin(to, "IMMEDIATE");
     for change in &sent {
         apply(to, change);
     }

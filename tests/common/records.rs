@@ -47,7 +47,10 @@ impl Records {
     /// `live_connections_learn_the_column`).
     pub fn of(replica: &Replica) -> Self {
         let reader = replica.connect();
-        Self { changes: changes(&reader), versions: versions(&reader) }
+        begin(&reader, "DEFERRED");
+        let records = Self { changes: changes(&reader), versions: versions(&reader) };
+        reader.execute_batch("COMMIT").unwrap();
+        records
     }
 
     /// The records of one column.
@@ -74,6 +77,13 @@ fn stays(before: &ChangeRecord, now: &ChangeRecord) -> bool {
     before == now
         || (before.col_version.min(now.col_version) == 0
             && before.col_version.max(now.col_version) <= 1)
+}
+
+/// Begins a transaction, and reads its schema. If that has changed unseen when a connection first names
+/// `crsql_changes`, cr-sqlite fails, or goes on without the new tables.
+pub fn begin(client: &Client, how: &str) {
+    client.execute_batch(&format!("BEGIN {how}")).unwrap();
+    client.value::<i64>("SELECT count(*) FROM sqlite_schema", []);
 }
 
 fn changes(client: &Client) -> Vec<ChangeRecord> {
