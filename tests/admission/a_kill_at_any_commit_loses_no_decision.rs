@@ -1,8 +1,5 @@
 //! A process that is killed before or after any of its commits: the next one, fed the same, ends
 //! with the same decisions, and between them they have handed on every decision.
-//!
-//! The process that is killed is this test binary again, which finds its orders in an environment
-//! variable.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -10,15 +7,13 @@ use std::io::Write;
 use std::path::Path;
 
 use dotfill::admit::{Admission, AdmitLimits, Admitted, Operation};
-use dotfill::monitor::{Monitor, Quiet};
+use dotfill::monitor::Monitor;
 use dotfill::state::Mode;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
-use crate::common::kill::{self, AbortAt};
+use crate::common::kill;
 use crate::projects::{Projects, new_add, old_add, old_add_with};
-
-const ORDERS: &str = "DOTFILL_TEST_ADMIT_KILL";
 
 fn feed() -> Vec<Operation> {
     let needs = |op_id: &str| json!({"needs": {"operations": [op_id]}});
@@ -61,21 +56,6 @@ fn template() -> Projects {
     projects
 }
 
-/// The child's half: no test of its own.
-#[test]
-fn the_process_that_is_killed() {
-    let Ok(orders) = std::env::var(ORDERS) else { return };
-    let (point, folder) = orders.split_once(' ').unwrap();
-    let folder = Path::new(folder);
-    let monitor = AbortAt::new(point.parse().unwrap());
-    work(&folder.join("p.db"), &folder.join("answers"), &monitor);
-}
-
-fn killed(point: u64, folder: &Path) -> bool {
-    let orders = format!("{point} {}", folder.display());
-    kill::killed(module_path!(), "the_process_that_is_killed", ORDERS, &orders)
-}
-
 /// The last decision of each operation that was handed on.
 fn answers(path: &Path) -> BTreeMap<String, Value> {
     let text = fs::read_to_string(path).unwrap();
@@ -103,27 +83,16 @@ fn dump(db: &Path) -> Vec<String> {
 
 #[test]
 fn every_point() {
-    let projects = template();
-    let folder = |name: &str| {
-        let path = projects.folder.path().join(name);
-        fs::create_dir(&path).unwrap();
-        fs::copy(projects.db(), path.join("p.db")).unwrap();
-        path
+    let prepare = |folder: &Path| {
+        fs::copy(template().db(), folder.join("p.db")).unwrap();
     };
-    let whole = folder("whole");
-    work(&whole.join("p.db"), &whole.join("answers"), &Quiet);
-    let (want, said) = (dump(&whole.join("p.db")), answers(&whole.join("answers")));
-    assert_eq!(said.len(), 9, "premise: every operation is answered: {said:?}");
-    assert_eq!(said["\"w1\""]["decision"], "apply", "premise: what waited is released");
-    for point in 1.. {
-        let folder = folder(&point.to_string());
-        let (db, file) = (folder.join("p.db"), folder.join("answers"));
-        if !killed(point, &folder) {
-            assert!(point > 12, "premise: only {point} points");
-            break;
-        }
-        work(&db, &file, &Quiet);
-        assert_eq!(dump(&db), want, "killed at point {point}");
-        assert_eq!(answers(&file), said, "killed at point {point}");
-    }
+    let command = |folder: &Path, monitor: &dyn Monitor| {
+        work(&folder.join("p.db"), &folder.join("answers"), monitor)
+    };
+    kill::everywhere(12, &prepare, &command, &|folder| {
+        let said = answers(&folder.join("answers"));
+        assert_eq!(said.len(), 9, "every operation is answered: {said:?}");
+        assert_eq!(said["\"w1\""]["decision"], "apply", "what waited is released");
+        (dump(&folder.join("p.db")), said)
+    });
 }

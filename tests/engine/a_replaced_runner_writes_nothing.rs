@@ -1,64 +1,65 @@
-//! Every write transaction of every command checks the fencing token: where somebody takes the lease
-//! after the k-th commit, whatever k, nothing more is written. A write that did not check would
-//! change the dump.
+//! Every write transaction of every command checks the fencing token, for every kind of change: if somebody
+//! takes the lease after the k-th commit, whatever k, nothing more is written. A write that did not check
+//! would change the dump.
 
 use std::path::Path;
 
 use dotfill::engine::{self, Deltas, RunError, RunOptions};
-use dotfill::monitor::Quiet;
-use rusqlite::Connection;
 
-use crate::common::{Replica, plain_db};
 use crate::deltas::export;
-use crate::job::{Job, one_column, small_batches};
-use crate::steal::{steal_everywhere, steal_from_every_command};
+use crate::job::Job;
+use crate::kinds::{Case, DERIVED, Kind, for_kinds};
+use crate::steal::steal_everywhere;
 
-const TABLE: &str = "CREATE TABLE t (id TEXT NOT NULL PRIMARY KEY, src TEXT, n INT);";
-const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 40)
-    INSERT INTO t (id, src, n) SELECT 'k' || i, 'src ' || i, i FROM i;";
-const WRITES: &str = "INSERT INTO t (id, src) VALUES ('new', 'new');
-    UPDATE t SET src = 'changed' WHERE n IN (3, 33, 38); UPDATE t SET id = 'moved' WHERE n = 7;";
-
-fn options() -> RunOptions {
-    RunOptions { no_wait: true, ..small_batches() }
-}
-
-fn job(db: &Path) -> Job {
-    let mut job = Job::new(db, one_column("t", "target", "TEXT", "'v-' || src", ""));
-    job.options = options();
+fn job(case: Case, db: &Path) -> Job {
+    let mut job = case.job(db);
+    job.options.no_wait = true;
     job
 }
 
-fn plain(db: &Path) {
-    let conn = Connection::open(db).unwrap();
-    conn.pragma_update(None, "journal_mode", "WAL").unwrap();
-    conn.execute_batch(&format!("{TABLE}{ROWS}")).unwrap();
-}
-
-/// Filled, and then written by others.
-fn open(db: &Path) {
-    plain(db);
-    job(db).run();
-    Connection::open(db).unwrap().execute_batch(WRITES).unwrap();
+for_kinds!(run: all);
+fn run(case: Case) {
+    steal_everywhere(case.pick(8, 8, 5), &|db| drop(case.table(db, 40)), &|db, monitor| {
+        let Job { migration, options, .. } = job(case, db);
+        engine::run(db, &migration, &RunOptions { close: true, ..options }, monitor).map(drop)
+    });
 }
 
 #[test]
-fn run_close_and_rollback() {
-    let job = job(Path::new(""));
-    steal_from_every_command(&job.migration, &job.options, [plain, open], 6);
+fn replicate() {
+    run(Case::new(Kind::Column("replicate"), true));
 }
 
-#[test]
-fn the_reverting_of_what_fails() {
-    let broken = |db: &Path| {
-        plain(db);
-        let sql = "UPDATE t SET src = 'x' WHERE id = 'k30'";
-        Connection::open(db).unwrap().execute_batch(sql).unwrap();
+for_kinds!(what_follows_a_run: all);
+fn what_follows_a_run(case: Case) {
+    let open = |db: &Path| {
+        let client = case.table(db, 40);
+        job(case, db).run();
+        case.write(&client);
     };
-    steal_everywhere(8, &broken, &|db, monitor| {
-        let mut job = job(db);
-        let value = "CASE WHEN src = 'x' THEN json(src) ELSE src END";
-        job.migration = one_column("t", "target", "TEXT", value, "");
+    let Job { migration, options, .. } = &job(case, Path::new(""));
+    steal_everywhere(case.pick(2, 2, 0), &open, &|db, monitor| {
+        engine::run(db, migration, options, monitor).map(drop)
+    });
+    steal_everywhere(2, &open, &|db, monitor| {
+        engine::close(db, migration, options, monitor).map(drop)
+    });
+    steal_everywhere(case.pick(6, 4, 3), &open, &|db, monitor| {
+        engine::rollback(db, migration, options, monitor).map(drop)
+    });
+}
+
+for_kinds!(the_reverting_of_what_fails: values);
+fn the_reverting_of_what_fails(case: Case) {
+    // In the second range of the fill, so that there are values to take back.
+    let broken = |db: &Path| {
+        Case { key: "INTEGER", ..case }
+            .table(db, 1200)
+            .run("UPDATE t SET src = '{' WHERE n = 1200", []);
+    };
+    steal_everywhere(9, &broken, &|db, monitor| {
+        let mut job = job(case, db);
+        job.options.tuning.batch_rows_max = case.pick(250, 750, 0);
         match job.try_run(monitor) {
             Err(RunError::Failed { message, .. }) => {
                 assert!(message.contains("taken back"), "{message}");
@@ -69,45 +70,24 @@ fn the_reverting_of_what_fails() {
     });
 }
 
-#[test]
-fn apply() {
-    let source = plain_db(&format!("{TABLE}{ROWS}"));
-    let exported = job(Path::new(source.db()));
-    exported.run();
-    let deltas = source.folder().join("deltas");
-    export(source.db(), &exported.migration, &deltas);
-    steal_everywhere(8, &plain, &|db, monitor| {
-        engine::apply(db, Deltas::Folder(deltas.clone()), &options(), monitor).map(drop)
+for_kinds!(apply: values);
+fn apply(case: Case) {
+    let folder = tempfile::tempdir().unwrap();
+    let (source, deltas) = (job(case, &folder.path().join("t.db")), folder.path().join("deltas"));
+    case.table(&source.db, 40);
+    source.run();
+    export(&source.db, &source.migration, &deltas);
+    steal_everywhere(8, &|db| drop(case.table(db, 40)), &|db, monitor| {
+        engine::apply(db, Deltas::Folder(deltas.clone()), &source.options, monitor).map(drop)
     });
 }
 
-#[test]
-fn run_on_a_replicated_table() {
-    let replica = Replica::machines();
-    replica.insert_machines(20);
-    replica.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    let template = replica.path().to_owned();
-    for strategy in ["derive", "replicate"] {
-        let copy = |db: &Path| {
-            std::fs::copy(&template, db).unwrap();
-        };
-        steal_everywhere(2, &copy, &|db, monitor| {
-            let mut job = job(db);
-            let rest = format!("strategy = '{strategy}'");
-            job.migration = one_column("machines", "owner", "TEXT", "'o-' || app", &rest);
-            job.options.tuning.records_per_transaction = 2;
-            job.options.tuning.batch_rows_max = 2;
-            job.try_run(monitor).map(drop)
-        });
-    }
-}
-
-#[test]
-fn a_runner_may_have_had_nothing_more_to_write() {
-    // The other half of the rule: who keeps the lease is not disturbed by the check.
-    let db = plain_db(&format!("{TABLE}{ROWS}"));
-    let job = job(Path::new(db.db()));
+for_kinds!(who_keeps_the_lease_is_not_disturbed: all);
+fn who_keeps_the_lease_is_not_disturbed(case: Case) {
+    let folder = tempfile::tempdir().unwrap();
+    let job = job(case, &folder.path().join("t.db"));
+    case.table(&job.db, 40);
     job.run();
-    engine::close(&job.db, &job.migration, &job.options, &Quiet).unwrap();
+    job.close();
     engine::forget(&job.db, "m").unwrap();
 }

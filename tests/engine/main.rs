@@ -8,6 +8,7 @@ mod applications;
 mod common;
 mod deltas;
 mod job;
+mod kinds;
 mod steal;
 mod watch;
 
@@ -17,8 +18,7 @@ mod a_damaged_or_foreign_chain_is_refused_and_writes_nothing;
 mod a_digest_does_not_depend_on_where_rows_are_stored;
 mod a_fed_replica_lives_on;
 mod a_kill_at_any_commit_is_resumed;
-mod a_kill_of_a_run_with_deltas_is_resumed;
-mod a_kill_of_export_or_apply_is_resumed;
+mod a_kill_while_deltas_are_shipped_is_resumed;
 mod a_long_text_stays_out_of_the_schema;
 mod a_migration_ends_whatever_became_of_its_table;
 mod a_refused_value_is_the_failure_of_its_row;

@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::sync::Mutex;
 
-use dotfill::engine::{self, RunError, RunOptions};
-use dotfill::migration::Migration;
+use dotfill::engine::RunError;
 use dotfill::monitor::Monitor;
 use rusqlite::Connection;
 use rusqlite::types::Value;
@@ -75,27 +74,4 @@ pub fn steal_everywhere(least: u64, prepare: &dyn Fn(&Path), command: Command<'_
             Err(error) => panic!("after commit {k}: {error}"),
         }
     }
-}
-
-/// The same during each command in the life of a change of any kind. `new` makes a database, `open` one that
-/// was filled and then written by others; `rollback` is the premise on the commits of that command.
-pub fn steal_from_every_command(
-    migration: &Migration,
-    options: &RunOptions,
-    [new, open]: [fn(&Path); 2],
-    rollback: u64,
-) {
-    let closing = RunOptions { close: true, ..options.clone() };
-    steal_everywhere(8, &new, &|db, monitor| {
-        engine::run(db, migration, &closing, monitor).map(drop)
-    });
-    steal_everywhere(2, &open, &|db, monitor| {
-        engine::run(db, migration, options, monitor).map(drop)
-    });
-    steal_everywhere(2, &open, &|db, monitor| {
-        engine::close(db, migration, options, monitor).map(drop)
-    });
-    steal_everywhere(rollback, &open, &|db, monitor| {
-        engine::rollback(db, migration, options, monitor).map(drop)
-    });
 }

@@ -7,7 +7,7 @@
 //! `DOTFILL_TEST_MODEL=off` looks at the promises alone and not at what the model says.
 //!
 //! "In memory" is a file on a file system in memory, because `SQLite`'s in-memory databases have no WAL,
-//! which dotfill needs. Kills are interrupts after a commit here; `phases` and `sets` kill processes at
+//! which dotfill needs. Kills are interrupts after a commit here; `phases` and `engine` kill processes at
 //! every commit.
 //!
 //! # What the histories notice

@@ -10,17 +10,10 @@ mod common;
 #[allow(dead_code, reason = "shared with the tests of columns")]
 mod job;
 mod scene;
-#[path = "../engine/steal.rs"]
-#[allow(dead_code, reason = "shared with the tests of columns and sets")]
-mod steal;
-#[path = "../engine/watch.rs"]
-#[allow(dead_code, reason = "shared with the tests of columns")]
-mod watch;
 
 mod a_damaged_index_is_found;
-mod a_kill_at_any_commit_is_resumed;
+mod a_kill_in_the_build_leaves_no_part_of_it;
 mod a_long_build_keeps_its_lease;
-mod a_replaced_runner_of_an_index_writes_nothing;
 mod an_index_counts_by_its_definition;
 mod an_index_is_built_and_proven_on_every_key;
 mod an_index_of_a_replicated_table_harms_nothing;

@@ -1,7 +1,6 @@
 //! Whatever moves a migration of sets between its modes, or settles what has arrived, is killed before
 //! and after any of its commits: the same command then completes, and leaves what an uninterrupted one
-//! leaves; in plain tables and on replicas. The job that is killed is this test binary again, which finds
-//! its orders in an environment variable.
+//! leaves; in plain tables and on replicas.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,14 +12,11 @@ use dotfill::monitor::{Monitor, Quiet};
 use dotfill::state::Mode;
 use rusqlite::Connection;
 use rusqlite::types::Value;
-use tempfile::TempDir;
 
-use crate::common::kill::{self, AbortAt};
+use crate::common::kill;
 use crate::common::{Client, extension, merge, merge_both_ways, plain_db};
 use crate::plain::{Plain, STEPS};
 use crate::scenario::{PROJECTS, projects, site, tags};
-
-const ORDERS: &str = "DOTFILL_TEST_KILL_ADVANCE";
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 30)
     INSERT INTO projects SELECT 'P' || i, 'n', '[\"a\",\"b' || (i % 3) || '\"]' FROM i;";
@@ -58,22 +54,6 @@ enum Verb {
     /// The migration ends.
     Close,
 }
-
-const VERBS: [Verb; 13] = [
-    Verb::Step(0),
-    Verb::Step(1),
-    Verb::Step(2),
-    Verb::Share,
-    Verb::Back(0),
-    Verb::Back(2),
-    Verb::Settle("translate"),
-    Verb::Settle("reject"),
-    Verb::Settle("quarantine"),
-    Verb::Replay("reject"),
-    Verb::Replay("quarantine"),
-    Verb::Compact,
-    Verb::Close,
-];
 
 /// The verb, and whether the tables are those of a replica.
 type Scenario = (Verb, bool);
@@ -120,7 +100,7 @@ fn job((verb, replicated): Scenario, db: &Path) -> Plain {
     job
 }
 
-/// The folder of the fleet of all copies of a template.
+/// The folder of acknowledgements.
 fn fleet(db: &Path) -> PathBuf {
     db.parent().unwrap().join("fleet")
 }
@@ -208,15 +188,7 @@ fn through_modes(job: &Plain, steps: usize, fleet: &Path, id: &str) {
     ack();
 }
 
-/// A database as the command finds it, in one file that nobody has open.
-fn prepare(scenario: Scenario, folder: &Path) -> PathBuf {
-    let path = folder.join("template.db");
-    let db = if scenario.1 { replica(scenario, &path) } else { plain(scenario, &path) };
-    fs::copy(db, &path).unwrap();
-    path
-}
-
-fn plain(scenario: Scenario, path: &Path) -> PathBuf {
+fn plain(scenario: Scenario, path: &Path) {
     let (verb, db) = (scenario.0, plain_db(&format!("{PROJECTS}; {ROWS}")));
     let job = job(scenario, Path::new(db.db()));
     through_modes(&job, verb.mode(), &fleet(path), "p");
@@ -231,10 +203,10 @@ fn plain(scenario: Scenario, path: &Path) -> PathBuf {
     }
     settle_first(verb, &job);
     db.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    keep(&job.db, path)
+    fs::copy(&job.db, path).unwrap();
 }
 
-fn replica(scenario: Scenario, path: &Path) -> PathBuf {
+fn replica(scenario: Scenario, path: &Path) {
     let (verb, a, old) = (scenario.0, projects(), projects());
     a.execute_batch(ROWS).unwrap();
     merge_both_ways(&a, &old);
@@ -248,7 +220,7 @@ fn replica(scenario: Scenario, path: &Path) -> PathBuf {
     }
     settle_first(verb, &job);
     a.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
-    keep(&job.db, path)
+    fs::copy(&job.db, path).unwrap();
 }
 
 /// A replay needs something in quarantine.
@@ -256,13 +228,6 @@ fn settle_first(verb: Verb, job: &Plain) {
     if matches!(verb, Verb::Replay(_)) {
         job.run();
     }
-}
-
-/// Copies a database whose WAL is empty to where its folder does not go.
-fn keep(db: &Path, path: &Path) -> PathBuf {
-    let kept = path.with_extension("made");
-    fs::copy(db, &kept).unwrap();
-    kept
 }
 
 /// What is the same however often a command was interrupted.
@@ -317,50 +282,18 @@ fn dump((verb, replicated): Scenario, db: &Path) -> Vec<Vec<Value>> {
     dump
 }
 
-/// The child's half: no test of its own.
-#[test]
-fn the_job_that_is_killed() {
-    let Ok(orders) = std::env::var(ORDERS) else { return };
-    let mut words = orders.splitn(4, ' ');
-    let mut number = || words.next().unwrap().parse::<u64>().unwrap();
-    let (verb, replicated) = (usize::try_from(number()).unwrap(), number() == 1);
-    let point = number();
-    let db = PathBuf::from(words.next().unwrap());
-    execute((VERBS[verb], replicated), &db, &AbortAt::new(point));
-}
-
-/// Runs the child; true where it was killed.
-fn killed(scenario: Scenario, point: u64, db: &Path) -> bool {
-    let verb = VERBS.iter().position(|verb| *verb == scenario.0).unwrap();
-    let orders = format!("{verb} {} {point} {}", u8::from(scenario.1), db.display());
-    kill::killed(module_path!(), "the_job_that_is_killed", ORDERS, &orders)
-}
-
 /// Kills at every point of one command, in both layouts; `least` is the premise on how many there are.
 #[track_caller]
 fn kill_everywhere(verb: Verb, least: u64) {
     for replicated in [false, true] {
         let scenario = (verb, replicated);
-        let folder = TempDir::new().unwrap();
-        let template = prepare(scenario, folder.path());
-        let copy = |name: &str| {
-            let path = folder.path().join(name);
-            fs::copy(&template, &path).unwrap();
-            path
-        };
-        let whole = copy("whole.db");
-        execute(scenario, &whole, &Quiet);
-        let want = dump(scenario, &whole);
-        for point in 1.. {
-            let db = copy(&format!("{point}.db"));
-            if !killed(scenario, point, &db) {
-                assert!(point > least, "premise: only {point} points");
-                break;
-            }
-            // A command that was killed after its last commit may be repeated too.
-            execute(scenario, &db, &Quiet);
-            assert_eq!(dump(scenario, &db), want, "{scenario:?}, killed at point {point}");
-        }
+        let prepare = if replicated { replica } else { plain };
+        kill::everywhere(
+            least,
+            &|folder| prepare(scenario, &folder.join("t.db")),
+            &|folder, monitor| execute(scenario, &folder.join("t.db"), monitor),
+            &|folder| dump(scenario, &folder.join("t.db")),
+        );
     }
 }
 

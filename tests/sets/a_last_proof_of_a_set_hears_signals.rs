@@ -7,7 +7,7 @@ use dotfill::engine::{self, Outcome};
 use dotfill::monitor::{Monitor, Progress, Quiet, Stage};
 
 use crate::common::plain_db;
-use crate::set::{PROJECTS, SetJob, rows, tags};
+use crate::set::{Job, PROJECTS, rows, tags};
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 500)
     INSERT INTO projects (id, tags) SELECT i, '[\"a\", \"b' || (i % 3) || '\", \"c\"]' FROM i;";
@@ -29,7 +29,7 @@ impl Monitor for AtTheProof {
 #[test]
 fn run_and_close_end_and_continue() {
     let db = plain_db(&format!("{PROJECTS};{ROWS}"));
-    let job = || SetJob::new(db.db(), tags("json", ""));
+    let job = || Job::new(db.db(), tags("json", ""));
     // The first run proves what it fills on its way; a repeated one proves all of it.
     assert_eq!(job().run().outcome, Outcome::Complete);
     let stopped = job();

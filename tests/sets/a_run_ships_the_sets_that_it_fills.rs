@@ -8,7 +8,7 @@ use dotfill::engine::Outcome;
 
 use crate::common::plain_db;
 use crate::deltas::{apply, assert_same, export, run_shipping, sets, try_run_shipping};
-use crate::set::{PROJECTS, SetJob, rows, tags};
+use crate::set::{Job, PROJECTS, rows, tags};
 use crate::watch::AfterCommit;
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 60)
@@ -22,7 +22,7 @@ const WRITES: &str = "UPDATE projects SET tags = '[\"changed\"]' WHERE id % 10 =
 
 /// The chain has what an export has, and keys that are gone at most.
 #[track_caller]
-fn assert_holds_what_an_export_does(job: &SetJob, dir: &Path) {
+fn assert_holds_what_an_export_does(job: &Job, dir: &Path) {
     let exported = dir.with_extension("exported");
     export(job, &exported);
     let (want, got) = (sets(&exported), sets(dir));
@@ -34,7 +34,7 @@ fn assert_holds_what_an_export_does(job: &SetJob, dir: &Path) {
 #[test]
 fn a_run_ships_every_object() {
     let a = plain_db(&format!("{PROJECTS}; {ROWS}"));
-    let (job, dir) = (SetJob::new(a.db(), tags("json", "")), a.folder().join("deltas"));
+    let (job, dir) = (Job::new(a.db(), tags("json", "")), a.folder().join("deltas"));
     let report = run_shipping(&job, &dir);
     assert_eq!(report.delta_rows, 60);
     assert_eq!(sets(&dir).len(), 60);
@@ -54,7 +54,7 @@ fn what_others_change_meanwhile_is_shipped_again() {
     for close in [false, true] {
         let a = plain_db(&format!("{PROJECTS}; {ROWS}"));
         let dir = a.folder().join("deltas");
-        let mut job = SetJob::new(a.db(), tags("json", ""));
+        let mut job = Job::new(a.db(), tags("json", ""));
         let there = || std::fs::read_dir(&dir).map_or(0, Iterator::count);
         let cancel = std::sync::Arc::clone(&job.options.cancel);
         let monitor = AfterCommit::new(|_| {
@@ -65,7 +65,7 @@ fn what_others_change_meanwhile_is_shipped_again() {
         let stopped = try_run_shipping(&job, &dir, &monitor).unwrap();
         assert_eq!(stopped.outcome, Outcome::Interrupted);
         a.execute_batch(WRITES).unwrap();
-        job = SetJob::new(a.db(), tags("json", ""));
+        job = Job::new(a.db(), tags("json", ""));
         // A run in between may leave the chain out: what it derives is remembered.
         if close {
             job.run();

@@ -6,7 +6,7 @@ use dotfill::migration::Migration;
 use rusqlite::Connection;
 
 use crate::common::{PlainDb, Replica, extension, plain_db};
-use crate::set::{PROJECTS, SetJob, rows, tags, visible};
+use crate::set::{Job, PROJECTS, rows, tags, visible};
 use crate::watch::AfterCommit;
 
 const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 1500)
@@ -22,15 +22,15 @@ fn schema(conn: &Connection) -> Vec<String> {
     )
 }
 
-fn scene(migration: Migration) -> (PlainDb, SetJob) {
+fn scene(migration: Migration) -> (PlainDb, Job) {
     let db = plain_db(&format!("{PROJECTS};{ROWS}"));
-    let mut job = SetJob::new(db.db(), migration);
+    let mut job = Job::new(db.db(), migration);
     job.options.tuning.batch_rows_max = 500;
     (db, job)
 }
 
 #[track_caller]
-fn failure(job: &SetJob) -> String {
+fn failure(job: &Job) -> String {
     match job.try_run(&dotfill::monitor::Quiet) {
         Err(RunError::Failed { message, .. }) => message,
         other => panic!("{other:?}"),
@@ -118,7 +118,7 @@ fn on_cr_sqlite_no_record_and_no_table_is_left() {
     replica.execute_batch(ROWS).unwrap();
     let before = schema(&replica);
     let version: i64 = replica.value("SELECT crsql_db_version()", []);
-    let mut job = SetJob::new(replica.db(), tags("json", ""));
+    let mut job = Job::new(replica.db(), tags("json", ""));
     job.options.tuning.batch_rows_max = 500;
     job.options.crsqlite = Some(extension().to_owned());
     let said = failure(&job);
@@ -147,7 +147,7 @@ fn a_proof_is_of_the_tables_of_the_set_too() {
         job.run();
         assert!(!attest().counted, "{sql}");
     }
-    let mut closing = SetJob::new(db.db(), job.migration.clone());
+    let mut closing = Job::new(db.db(), job.migration.clone());
     closing.options.close = true;
     closing.run();
     let closed = attest();

@@ -9,7 +9,7 @@ use dotfill::monitor::Quiet;
 use rusqlite::{Connection, params};
 
 use crate::common::{Client, Replica, plain_db};
-use crate::set::{PROJECTS, SetJob, rows, tags};
+use crate::set::{Job, PROJECTS, rows, tags};
 
 const OBJECTS: i64 = 4000;
 
@@ -66,7 +66,7 @@ fn writes_dot(n: u64) -> [u8; 8] {
 type Writer = Box<dyn FnOnce(&AtomicBool) -> u64 + Send>;
 
 /// Runs the job beside `writers`, then to its end.
-fn beside(job: &SetJob, writers: Vec<Writer>) {
+fn beside(job: &Job, writers: Vec<Writer>) {
     let stop = Arc::new(AtomicBool::new(false));
     let written = AtomicU64::new(0);
     thread::scope(|scope| {
@@ -94,8 +94,8 @@ fn check(conn: &Connection) {
     assert_eq!(rows(conn, "PRAGMA integrity_check"), ["Text(\"ok\")"]);
 }
 
-fn job(db: &std::path::Path) -> SetJob {
-    let mut job = SetJob::new(db, tags("json", ""));
+fn job(db: &std::path::Path) -> Job {
+    let mut job = Job::new(db, tags("json", ""));
     job.options.tuning.batch_rows_max = 200;
     // The tables are there before the writers begin.
     job.options.tuning.stage_percent = Some(0.1);

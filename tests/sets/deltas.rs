@@ -13,7 +13,7 @@ use dotfill::monitor::{Monitor, Quiet};
 use dotfill::segment::{ChainReader, Item, set_elements};
 
 use crate::common::extension;
-use crate::set::SetJob;
+use crate::set::Job;
 
 pub fn try_export(
     db: &Path,
@@ -28,7 +28,7 @@ pub fn try_export(
 
 /// A whole export into a new folder.
 #[track_caller]
-pub fn export_with(job: &SetJob, dir: &Path, options: &ExportOptions) -> ExportReport {
+pub fn export_with(job: &Job, dir: &Path, options: &ExportOptions) -> ExportReport {
     if dir.exists() {
         std::fs::remove_dir_all(dir).unwrap();
     }
@@ -39,7 +39,7 @@ pub fn export_with(job: &SetJob, dir: &Path, options: &ExportOptions) -> ExportR
 }
 
 #[track_caller]
-pub fn export(job: &SetJob, dir: &Path) -> ExportReport {
+pub fn export(job: &Job, dir: &Path) -> ExportReport {
     export_with(job, dir, &ExportOptions::default())
 }
 
@@ -67,7 +67,7 @@ pub fn apply(db: impl AsRef<Path>, dir: &Path) -> ApplyReport {
 
 /// A run that ships what it fills, in small blocks and segments.
 pub fn try_run_shipping(
-    job: &SetJob,
+    job: &Job,
     dir: &Path,
     monitor: &dyn Monitor,
 ) -> Result<RunReport, RunError> {
@@ -78,7 +78,7 @@ pub fn try_run_shipping(
 }
 
 #[track_caller]
-pub fn run_shipping(job: &SetJob, dir: &Path) -> RunReport {
+pub fn run_shipping(job: &Job, dir: &Path) -> RunReport {
     let report = try_run_shipping(job, dir, &Quiet).unwrap_or_else(|error| panic!("run: {error}"));
     assert_eq!(report.outcome, Outcome::Complete, "{:?}", report.reason);
     assert!(report.delta_digest.is_some());
@@ -109,7 +109,7 @@ pub fn sets(dir: &Path) -> BTreeMap<String, Vec<String>> {
 
 /// The comparison of two replicas.
 #[track_caller]
-pub fn compare(job: &SetJob, other: &Path, diff: Option<&Path>) -> VerifyReport {
+pub fn compare(job: &Job, other: &Path, diff: Option<&Path>) -> VerifyReport {
     let options =
         CompareOptions { threads: 2, diff: diff.map(Path::to_owned), ..CompareOptions::default() };
     let against = engine::Against::Replica(other.to_owned());
@@ -118,7 +118,7 @@ pub fn compare(job: &SetJob, other: &Path, diff: Option<&Path>) -> VerifyReport 
 }
 
 #[track_caller]
-pub fn assert_same(job: &SetJob, other: &Path) {
+pub fn assert_same(job: &Job, other: &Path) {
     let report = compare(job, other, None);
     assert_eq!(report.verdict, Verdict::Equal, "{report:#?}");
 }

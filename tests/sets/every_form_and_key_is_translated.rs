@@ -2,7 +2,7 @@
 //! form, the view shows them throughout, and a second run adds nothing.
 
 use crate::common::plain_db;
-use crate::set::{SetJob, migration, rows, visible};
+use crate::set::{Job, migration, rows, visible};
 
 /// Elements of each object as the old form has them, by a key that is text.
 const OLD: [(&str, &str, &str, &str); 5] = [
@@ -64,7 +64,7 @@ fn every_format_of_a_column_with_every_key() {
                 db.execute(&sql, [k, [json, csv, lines][n]]).unwrap();
             }
             let set = migration("objects", &format!("source = 'old'\nformat = '{format}'"));
-            let job = SetJob::new(db.db(), set);
+            let job = Job::new(db.db(), set);
             let report = job.run();
             let want = expected(&db, expressions);
             let what = format!("{declaration} {format}");

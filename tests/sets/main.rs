@@ -7,18 +7,16 @@
 #[allow(dead_code, unused_imports, reason = "shared with tests that call the binary")]
 mod common;
 mod deltas;
+#[path = "../engine/job.rs"]
+#[allow(dead_code, reason = "shared with the tests of columns")]
+mod job;
 #[allow(dead_code, reason = "not every test uses all of it")]
 mod set;
-#[path = "../engine/steal.rs"]
-mod steal;
 #[path = "../engine/watch.rs"]
 #[allow(dead_code, reason = "shared with the tests of columns")]
 mod watch;
 
-mod a_kill_at_any_commit_is_resumed;
-mod a_kill_of_shipped_sets_is_resumed;
 mod a_last_proof_of_a_set_hears_signals;
-mod a_replaced_runner_of_a_set_writes_nothing;
 mod a_run_ships_the_sets_that_it_fills;
 mod a_set_that_fails_for_good_is_taken_back;
 mod concurrent_writers_end_right;

@@ -11,7 +11,7 @@ use rusqlite::{Connection, params};
 use dotfill::digest::dot::DotDeriver;
 
 use crate::common::plain_db;
-use crate::set::{SetJob, migration, rows};
+use crate::set::{Job, migration, rows};
 use crate::watch::cancel_after;
 
 /// Objects are numbered below this.
@@ -84,15 +84,14 @@ impl World {
          CREATE TABLE member (n INTEGER PRIMARY KEY, object INT, tag, UNIQUE (object, tag));"
     }
 
-    fn job(&self, db: &str) -> SetJob {
+    fn job(&self, db: &str) -> Job {
         let source = match self.form {
             "rows" => {
                 "source_table = 'member'\nelement = 'tag'\nsource_key = ['object']".to_owned()
             }
             format => format!("source = 'old'\nformat = '{format}'"),
         };
-        let mut job =
-            SetJob::new(db, migration("objects", &format!("{source}\nmalformed = 'skip'")));
+        let mut job = Job::new(db, migration("objects", &format!("{source}\nmalformed = 'skip'")));
         job.options.tuning.batch_rows_max = 3;
         job
     }

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use rusqlite::params;
 
 use crate::common::{Records, Replica, merge, merge_both_ways};
-use crate::set::{PROJECTS, SetJob, rows, tags, visible};
+use crate::set::{Job, PROJECTS, rows, tags, visible};
 use crate::watch::cancel_after;
 
 const TABLES: &str = "
@@ -92,7 +92,7 @@ fn replica() -> Replica {
 }
 
 fn job(replica: &Replica, cancel: Option<u64>) -> Result<(), TestCaseError> {
-    let mut job = SetJob::new(replica.path(), tags("json", ""));
+    let mut job = Job::new(replica.path(), tags("json", ""));
     job.options.tuning.batch_rows_max = 2;
     let before = Records::of(replica);
     let monitor = cancel_after(cancel.unwrap_or(u64::MAX), &job.options.cancel);
@@ -129,8 +129,8 @@ fn history(events: &[(bool, Event)]) -> Result<(), TestCaseError> {
     prop_assert_eq!(rows(a, "SELECT * FROM tag_adds"), rows(b, "SELECT * FROM tag_adds"));
     prop_assert_eq!(rows(a, "SELECT * FROM tag_removes"), rows(b, "SELECT * FROM tag_removes"));
     prop_assert_eq!(visible(a), visible(b));
-    let jobs = replicas.each_ref().map(|r| SetJob::new(r.path(), tags("json", "")));
-    jobs.iter().for_each(SetJob::assert_equal);
+    let jobs = replicas.each_ref().map(|r| Job::new(r.path(), tags("json", "")));
+    jobs.iter().for_each(Job::assert_equal);
     prop_assert_eq!(jobs[0].digest(), jobs[1].digest());
     a.assert_sound();
     Ok(())

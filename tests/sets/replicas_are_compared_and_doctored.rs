@@ -6,22 +6,22 @@ use dotfill::engine::{self, Against, CompareOptions, LookOptions, Verdict};
 use dotfill::monitor::Quiet;
 
 use crate::common::{PlainDb, plain_db};
-use crate::set::{PROJECTS, SetJob, tags, visible};
+use crate::set::{Job, PROJECTS, tags, visible};
 
-fn filled(rows: i64) -> (PlainDb, SetJob) {
+fn filled(rows: i64) -> (PlainDb, Job) {
     let db = plain_db(PROJECTS);
     db.execute_batch(&format!(
         "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < {rows})
          INSERT INTO projects (id, tags) SELECT i, '[\"a\", \"b' || i || '\"]' FROM i;"
     ))
     .unwrap();
-    let job = SetJob::new(db.db(), tags("json", ""));
+    let job = Job::new(db.db(), tags("json", ""));
     job.run();
     (db, job)
 }
 
 /// The verdicts of a comparison with the other's digest, and with its file.
-fn compare(here: &SetJob, there: &SetJob) -> [(Verdict, u64, u64); 2] {
+fn compare(here: &Job, there: &Job) -> [(Verdict, u64, u64); 2] {
     let digest =
         engine::digest(&there.db, &there.migration, &LookOptions::default(), &Quiet).unwrap();
     let digest = Against::Digest { name: "there".to_owned(), digest: Box::new(digest) };

@@ -4,7 +4,7 @@
 use rusqlite::params;
 
 use crate::common::{Records, Replica, extension, merge, merge_both_ways};
-use crate::set::{PROJECTS, SetJob, adds, dot, rows, tags, visible};
+use crate::set::{Job, PROJECTS, adds, dot, rows, tags, visible};
 
 const TABLES: &str = "
     CREATE TABLE tag_adds (id INTEGER NOT NULL, element NOT NULL, dot BLOB NOT NULL,
@@ -16,8 +16,8 @@ fn replica() -> Replica {
     Replica::with_tables(&format!("{PROJECTS};{TABLES}"), &["projects", "tag_adds", "tag_removes"])
 }
 
-fn job(replica: &Replica) -> SetJob {
-    SetJob::new(replica.path(), tags("json", ""))
+fn job(replica: &Replica) -> Job {
+    Job::new(replica.path(), tags("json", ""))
 }
 
 fn insert(replica: &Replica, id: i64, tags: &str) {

@@ -2,16 +2,16 @@
 //! in its tables.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use dotfill::digest::dot::DotDeriver;
-use dotfill::engine::{
-    self, LookOptions, Outcome, RunError, RunOptions, RunReport, Verdict, VerifyReport,
-};
+use dotfill::engine::{self, LookOptions, Verdict, VerifyReport};
 use dotfill::migration::Migration;
-use dotfill::monitor::{Monitor, Quiet};
+use dotfill::monitor::Quiet;
 use rusqlite::Connection;
 use rusqlite::types::Value;
+
+pub use crate::job::Job;
 
 /// The table of most tests.
 pub const PROJECTS: &str =
@@ -33,49 +33,10 @@ pub fn migration(table: &str, rest: &str) -> Migration {
     Migration::parse(&text, Path::new("migration.toml")).unwrap_or_else(|e| panic!("{e}\n{text}"))
 }
 
-/// One migration, one database.
-pub struct SetJob {
-    pub db: PathBuf,
-    pub migration: Migration,
-    pub options: RunOptions,
-}
-
-impl SetJob {
-    pub fn new(db: impl Into<PathBuf>, migration: Migration) -> Self {
-        let mut options = RunOptions::default();
-        options.tuning.batch_rows_max = 7;
-        Self { db: db.into(), migration, options }
-    }
-
-    pub fn try_run(&self, monitor: &dyn Monitor) -> Result<RunReport, RunError> {
-        engine::run(&self.db, &self.migration, &self.options, monitor)
-    }
-
-    #[track_caller]
-    pub fn run(&self) -> RunReport {
-        let report = self.try_run(&Quiet).unwrap_or_else(|error| panic!("run: {error}"));
-        assert_eq!(report.outcome, Outcome::Complete, "{:?}", report.reason);
-        report
-    }
-
+impl Job {
     #[track_caller]
     pub fn refusal(&self) -> String {
         self.try_run(&Quiet).expect_err("a refusal").to_string()
-    }
-
-    #[track_caller]
-    pub fn close(&self) {
-        let report = engine::close(&self.db, &self.migration, &self.options, &Quiet)
-            .unwrap_or_else(|error| panic!("close: {error}"));
-        assert_eq!(report.outcome, Outcome::Complete, "{:?}", report.reason);
-    }
-
-    #[track_caller]
-    pub fn rollback(&self) -> engine::RollbackReport {
-        let report = engine::rollback(&self.db, &self.migration, &self.options, &Quiet)
-            .unwrap_or_else(|error| panic!("rollback: {error}"));
-        assert_eq!(report.outcome, Outcome::Complete, "{:?}", report.reason);
-        report
     }
 
     #[track_caller]

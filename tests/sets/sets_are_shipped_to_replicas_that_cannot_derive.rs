@@ -13,7 +13,7 @@ use rusqlite::Connection;
 
 use crate::common::{PlainDb, eventually, plain_db};
 use crate::deltas::{apply, assert_same, compare, export, export_with, sets, try_apply};
-use crate::set::{PROJECTS, SetJob, dot, migration, rows, tags, visible};
+use crate::set::{Job, PROJECTS, dot, migration, rows, tags, visible};
 
 /// Declarations of the key and the names of its columns, with expressions over a number `i`.
 const KEYS: [(&str, &[&str], &[&str]); 7] = [
@@ -81,7 +81,7 @@ fn every_format_with_every_key() {
             let what = format!("{declaration} {format}");
             let a = objects(declaration, names, expressions, old);
             let set = migration("objects", &format!("source = 'old'\nformat = '{format}'"));
-            let job = SetJob::new(a.db(), set);
+            let job = Job::new(a.db(), set);
             job.run();
             let dir = a.folder().join("deltas");
             let report = export(&job, &dir);
@@ -97,7 +97,7 @@ fn every_format_with_every_key() {
             let c = objects(declaration, names, expressions, old);
             apply(c.db(), &dir);
             assert_eq!(all_adds(&c), all_adds(&a), "{what}");
-            assert_eq!(SetJob::new(c.db(), job.migration.clone()).digest(), job.digest(), "{what}");
+            assert_eq!(Job::new(c.db(), job.migration.clone()).digest(), job.digest(), "{what}");
         }
     }
 }
@@ -113,7 +113,7 @@ fn a_child_table_and_compound_keys() {
          INSERT INTO tags SELECT b, a, a / 2.0 FROM objects;"
     ));
     let form = "source_table = 'tags'\nelement = 'tag'\nsource_key = ['a', 'b']";
-    let job = SetJob::new(a.db(), migration("objects", form));
+    let job = Job::new(a.db(), migration("objects", form));
     job.run();
     let dir = a.folder().join("deltas");
     export(&job, &dir);
@@ -131,9 +131,9 @@ const ROWS: &str = "WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM
     INSERT INTO projects (id, tags) SELECT i, '[\"a\", \"b' || (i % 3) || '\"]' FROM i;";
 
 /// A sender and its job; a receiver without the column of the old form.
-fn pair() -> (PlainDb, SetJob, PlainDb) {
+fn pair() -> (PlainDb, Job, PlainDb) {
     let a = plain_db(&format!("{PROJECTS}; {ROWS}"));
-    let job = SetJob::new(a.db(), tags("json", ""));
+    let job = Job::new(a.db(), tags("json", ""));
     job.run();
     let b = plain_db("CREATE TABLE projects (id INTEGER NOT NULL PRIMARY KEY, name TEXT);");
     b.execute_batch(
@@ -235,7 +235,7 @@ fn ten_differing_objects_move_little() {
 fn a_replica_that_derives_derives_what_differs() {
     let (a, job, _) = pair();
     let c = plain_db(&format!("{PROJECTS}; {ROWS}"));
-    let theirs = SetJob::new(c.db(), tags("json", ""));
+    let theirs = Job::new(c.db(), tags("json", ""));
     theirs.run();
     c.execute_batch("UPDATE projects SET tags = '[\"theirs\"]' WHERE id = 9").unwrap();
     theirs.run();
@@ -258,7 +258,7 @@ fn a_fed_replica_derives_for_itself_from_the_next_run_on() {
     let c = plain_db(&format!("{PROJECTS}; {ROWS}"));
     c.execute_batch("UPDATE projects SET tags = '[\"own\"]' WHERE id = 9").unwrap();
     apply(c.db(), &dir);
-    let theirs = SetJob::new(c.db(), tags("json", ""));
+    let theirs = Job::new(c.db(), tags("json", ""));
     assert_eq!(theirs.verify().verdict, Verdict::Inconclusive);
     theirs.run();
     theirs.assert_equal();
@@ -273,7 +273,7 @@ fn a_fed_replica_is_closed_rolled_back_and_forgotten() {
     let (a, job, b) = pair();
     let dir = a.folder().join("deltas");
     export(&job, &dir);
-    let theirs = SetJob::new(b.db(), tags("json", ""));
+    let theirs = Job::new(b.db(), tags("json", ""));
     apply(b.db(), &dir);
     theirs.close();
     assert_eq!(all_adds(&b), all_adds(&a));
@@ -289,7 +289,7 @@ fn a_fed_replica_is_closed_rolled_back_and_forgotten() {
     let (_, _, c) = pair();
     apply(c.db(), &dir);
     c.execute_batch("INSERT INTO tag_adds VALUES (2, 'mine', x'01')").unwrap();
-    let rolled = SetJob::new(c.db(), tags("json", "")).rollback();
+    let rolled = Job::new(c.db(), tags("json", "")).rollback();
     assert_eq!(rolled.rows_cleared, 100);
     assert_eq!(rows(&c, "SELECT * FROM tag_adds").len(), 1);
 }

@@ -5,7 +5,7 @@ use dotfill::engine::RunOptions;
 
 use crate::common::{Records, Replica, merge, merge_both_ways};
 use crate::deltas::{apply, export, try_apply};
-use crate::set::{PROJECTS, SetJob, dot, rows, tags, visible};
+use crate::set::{Job, PROJECTS, dot, rows, tags, visible};
 
 const TABLES: &str = "
     CREATE TABLE tag_adds (id INTEGER NOT NULL, element NOT NULL, dot BLOB NOT NULL,
@@ -16,8 +16,8 @@ fn replica() -> Replica {
     Replica::with_tables(&format!("{PROJECTS};{TABLES}"), &["projects", "tag_adds", "tag_removes"])
 }
 
-fn job(replica: &Replica) -> SetJob {
-    SetJob::new(replica.path(), tags("json", ""))
+fn job(replica: &Replica) -> Job {
+    Job::new(replica.path(), tags("json", ""))
 }
 
 /// A replica that is filled, and one with the same objects that is not.

@@ -7,10 +7,10 @@ use std::path::Path;
 use dotfill::plan::{ChangePlan, Cost, PlanOptions, Way, plan};
 
 use crate::common::{Records, Replica, plain_db};
-use crate::set::{SetJob, migration, tags};
+use crate::set::{Job, migration, tags};
 
 #[track_caller]
-fn plan_of(job: &SetJob, options: &PlanOptions) -> ChangePlan {
+fn plan_of(job: &Job, options: &PlanOptions) -> ChangePlan {
     let mut made = plan(&job.db, &job.migration, options).unwrap_or_else(|e| panic!("{e}"));
     made.changes.remove(0)
 }
@@ -50,8 +50,7 @@ fn disk_and_elements_of_a_plain_table() {
              WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 60000)
              INSERT INTO projects SELECT {id}, 'name', {old} FROM n;"
         ));
-        let mut job =
-            SetJob::new(db.db(), migration("projects", "source = 'tags'\nformat = 'json'"));
+        let mut job = Job::new(db.db(), migration("projects", "source = 'tags'\nformat = 'json'"));
         job.options = dotfill::engine::RunOptions::default();
         let sampled = plan_of(&job, &PlanOptions::default());
         let counted = plan_of(&job, &PlanOptions { exact: true, ..PlanOptions::default() });
@@ -85,7 +84,7 @@ fn records_of_a_replica_are_those_of_its_own_triggers() {
          WHERE i < 3000) SELECT i, json_array('urgent', 'x' || i, i) FROM n",
         [],
     );
-    let job = SetJob::new(a.path(), tags("json", ""));
+    let job = Job::new(a.path(), tags("json", ""));
     let plan = plan_of(&job, &PlanOptions { replicas: 3, ..PlanOptions::default() });
     let (naive, all) = (cost(&plan, Way::Update), cost(&plan, Way::UpdateEverywhere));
     assert_eq!((naive.change_records, all.change_records), (9000, 27_000));
@@ -117,11 +116,11 @@ fn what_is_malformed_is_told_before_the_run() {
         "CREATE TABLE projects (id INTEGER PRIMARY KEY, tags TEXT);
          INSERT INTO projects VALUES (1, '[\"a\"]'), (2, '[null, \"b\"]'), (3, 'no json');",
     );
-    let strict = plan_of(&SetJob::new(db.db(), tags("json", "")), &PlanOptions::default());
+    let strict = plan_of(&Job::new(db.db(), tags("json", "")), &PlanOptions::default());
     let set = strict.set.as_ref().unwrap();
     assert_eq!((set.elements.about, set.flawed.values().sum::<u64>()), (2, 2));
     assert!(strict.hints[0].contains("the run would stop"), "{:?}", strict.hints);
-    let job = SetJob::new(db.db(), tags("json", "malformed = 'skip'"));
+    let job = Job::new(db.db(), tags("json", "malformed = 'skip'"));
     let skips = plan_of(&job, &PlanOptions::default());
     assert!(skips.hints[0].contains("left out"), "{:?}", skips.hints);
     let grown = dotfill::plan::predicted_growth(Path::new(db.db()), &job.migration).unwrap();

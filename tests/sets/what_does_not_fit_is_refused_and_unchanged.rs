@@ -5,7 +5,7 @@ use dotfill::migration::Migration;
 use dotfill::plan::schema;
 
 use crate::common::{Replica, plain_db};
-use crate::set::{PROJECTS, SetJob, migration, rows, tags};
+use crate::set::{Job, PROJECTS, migration, rows, tags};
 
 const ADDS: &str = "CREATE TABLE tag_adds (id INTEGER NOT NULL, element NOT NULL, dot BLOB NOT NULL, \
                     PRIMARY KEY (id, element, dot))";
@@ -14,7 +14,7 @@ const ADDS: &str = "CREATE TABLE tag_adds (id INTEGER NOT NULL, element NOT NULL
 fn refused(schema: &str, migration: Migration, words: &[&str]) {
     let db = plain_db(schema);
     let before = rows(&db, "SELECT * FROM sqlite_schema");
-    let said = SetJob::new(db.db(), migration).refusal();
+    let said = Job::new(db.db(), migration).refusal();
     for word in words {
         assert!(said.contains(word), "{word:?} is not in {said}");
     }
@@ -91,7 +91,7 @@ fn what_is_missing_or_has_another_shape() {
     );
     // Texts are all that the other formats have.
     let db = plain_db(&format!("{PROJECTS}; {}", ADDS.replace("element NOT", "element TEXT NOT")));
-    SetJob::new(db.db(), tags("csv", "")).run();
+    Job::new(db.db(), tags("csv", "")).run();
 }
 
 #[test]
@@ -123,23 +123,23 @@ fn what_is_wrong_with_a_child_table() {
 #[test]
 fn a_table_that_is_replicated_with_one_that_is_not() {
     let replica = Replica::with_tables(&format!("{PROJECTS}; {ADDS}"), &["projects"]);
-    let said = SetJob::new(replica.path(), tags("json", "")).refusal();
+    let said = Job::new(replica.path(), tags("json", "")).refusal();
     assert!(said.contains("SELECT crsql_as_crr('tag_adds')"), "{said}");
     let replica = Replica::with_tables(&format!("{PROJECTS}; {ADDS}"), &["tag_adds"]);
-    let said = SetJob::new(replica.path(), tags("json", "")).refusal();
+    let said = Job::new(replica.path(), tags("json", "")).refusal();
     assert!(said.contains("replicated by cr-sqlite, and table \"projects\" is not"), "{said}");
 }
 
 #[test]
 fn tables_of_another_migration_are_refused() {
     let db = plain_db(PROJECTS);
-    SetJob::new(db.db(), tags("json", "")).run();
+    Job::new(db.db(), tags("json", "")).run();
     let other = Migration::parse(
         "id = 'other'\n[[change]]\nkind = 'or_set'\ntable = 'projects'\nsource = 'name'\n\
          format = 'csv'\nadds = 'other_adds'\nremoves = 'TAG_REMOVES'\nview = 'other_view'\n",
         "other.toml".as_ref(),
     );
-    let said = SetJob::new(db.db(), other.unwrap()).refusal();
+    let said = Job::new(db.db(), other.unwrap()).refusal();
     assert!(said.contains("\"TAG_REMOVES\" is made by migration tags-v2 already"), "{said}");
 }
 
@@ -156,7 +156,7 @@ fn the_schema_that_is_printed_fits() {
             replica.execute_batch(&statement.sql).unwrap();
             replica.run("SELECT crsql_as_crr(?1)", [&statement.table]);
         }
-        SetJob::new(replica.path(), tags("json", "")).run();
+        Job::new(replica.path(), tags("json", "")).run();
         assert!(schema(replica.path(), &tags("json", "")).unwrap().iter().all(|s| s.exists));
     }
 }

@@ -2,7 +2,7 @@
 //! reason and listed where the file says `malformed = "skip"`.
 
 use crate::common::plain_db;
-use crate::set::{PROJECTS, SetJob, migration, rows, tags, visible};
+use crate::set::{Job, PROJECTS, migration, rows, tags, visible};
 
 const ROWS: &str = r#"
 INSERT INTO projects (id, tags) VALUES
@@ -12,7 +12,7 @@ INSERT INTO projects (id, tags) VALUES
 #[test]
 fn fail_names_the_row_and_what_stands_there() {
     let db = plain_db(&format!("{PROJECTS};{ROWS}"));
-    let job = SetJob::new(db.db(), tags("json", ""));
+    let job = Job::new(db.db(), tags("json", ""));
     let said = job.refusal();
     for words in ["table projects, row (4), tags", "an element is NULL", "malformed = \"skip\""] {
         assert!(said.contains(words), "{said}");
@@ -39,7 +39,7 @@ fn fail_names_the_row_and_what_stands_there() {
 #[test]
 fn skip_keeps_the_sound_elements_and_counts_the_others() {
     let db = plain_db(&format!("{PROJECTS};{ROWS}"));
-    let job = SetJob::new(db.db(), tags("json", "malformed = 'skip'"));
+    let job = Job::new(db.db(), tags("json", "malformed = 'skip'"));
     let report = job.run();
     let want = [
         "Integer(1) Text(\"a\")",
@@ -84,7 +84,7 @@ fn rows_of_a_child_table_are_elements() {
            (1, 'a'), (1, 'b'), (1, 'a'), (2, 7), (2, 7.0), (2, NULL), (2, x'00'), (9, 'orphan');",
     );
     let source = "source_table = 'project_tags'\nelement = 'tag'\nsource_key = ['project']";
-    let job = SetJob::new(db.db(), migration("projects", &format!("{source}\nmalformed = 'skip'")));
+    let job = Job::new(db.db(), migration("projects", &format!("{source}\nmalformed = 'skip'")));
     let report = job.run();
     let mut want =
         vec!["Integer(1) Text(\"a\")", "Integer(1) Text(\"b\")", "Integer(2) Integer(7)"];
