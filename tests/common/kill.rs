@@ -45,6 +45,7 @@ pub fn killed(point: u64, folder: &Path) -> bool {
     let output = Command::new(std::env::current_exe().expect("this test"))
         .args([std::thread::current().name().expect("the name of this test"), "--exact"])
         .env(ORDERS, serde_json::json!([CALLS.get(), point, folder]).to_string())
+        .envs(super::extension::known())
         .output()
         .expect("the child starts");
     let said = String::from_utf8_lossy(&output.stdout);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use crate::common::{Client, Replica, eventually, plain_db};
 use crate::deltas::{assert_holds_what_an_export_does, try_run};
 use crate::job::{Job, assert_sound, one_column};
 use crate::limits_hold::EXPENSIVE;
+use crate::watch::in_step_with;
 
 const ROWS: i64 = 50_000;
 const THREADS: i64 = 2;
@@ -43,13 +44,20 @@ impl Numbers {
 /// One thread's writes, on rows that no other thread touches. A REPLACE that leaves the target out
 /// is, to cr-sqlite, a NULL at version 2 where the cell had a clock row, and so a user's: only a
 /// plain table gets one (`replaces`).
-fn write(writer: &Writer, thread: i64, stop: &AtomicBool, mut model: Model) -> Model {
+fn write(
+    writer: &Writer,
+    thread: i64,
+    stop: &AtomicBool,
+    writes: &AtomicU64,
+    mut model: Model,
+) -> Model {
     let (conn, replaces) = (writer.get(), matches!(writer, Writer::Plain(_)));
     let mut numbers = Numbers(u64::try_from(thread).unwrap() + 7);
     let mut fresh = 1_000_000 + thread;
     let run = |sql: &str, params: &[&dyn rusqlite::ToSql]| {
         let mut statement = conn.prepare_cached(sql).unwrap();
         assert_eq!(statement.execute(params).unwrap(), 1, "{sql}");
+        writes.fetch_add(1, Ordering::Relaxed);
     };
     for n in 0..WRITES_MAX {
         if stop.load(Ordering::Relaxed) {
@@ -110,15 +118,15 @@ fn write(writer: &Writer, thread: i64, stop: &AtomicBool, mut model: Model) -> M
 /// Runs while others write, then once more; every row is as the model says.
 fn check(job: &Job, connect: &(dyn Fn() -> Writer + Sync), evaluated_by: &str) {
     begin(job);
-    let stop = AtomicBool::new(false);
+    let (stop, writes) = (AtomicBool::new(false), &AtomicU64::new(0));
     let models: Vec<Model> = thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS)
             .map(|n| {
                 let stop = &stop;
-                scope.spawn(move || write(&connect(), n, stop, model(ROWS, n)))
+                scope.spawn(move || write(&connect(), n, stop, writes, model(ROWS, n)))
             })
             .collect();
-        let report = job.run();
+        let report = job.run_to(Outcome::Complete, &in_step_with(writes));
         assert_eq!(report.changes[0].evaluated_by, evaluated_by, "premise");
         stop.store(true, Ordering::Relaxed);
         threads.into_iter().map(|thread| thread.join().unwrap()).collect()
@@ -135,7 +143,7 @@ fn check_shipping(job: &Job, connect: &(dyn Fn() -> Writer + Sync)) {
     options.follow = true;
     options.cancel = Arc::default();
     let follower = Job { db: job.db.clone(), migration: job.migration.clone(), options };
-    let stop = AtomicBool::new(false);
+    let (stop, writes) = (AtomicBool::new(false), &AtomicU64::new(0));
     let models: Vec<Model> = thread::scope(|scope| {
         let follow = scope.spawn(|| try_run(&follower, &dir, &Quiet).unwrap());
         // A failure below ends the follower too, for whom the scope waits.
@@ -143,7 +151,7 @@ fn check_shipping(job: &Job, connect: &(dyn Fn() -> Writer + Sync)) {
         let threads: Vec<_> = (0..THREADS)
             .map(|n| {
                 let stop = &stop;
-                scope.spawn(move || write(&connect(), n, stop, model(ROWS, n)))
+                scope.spawn(move || write(&connect(), n, stop, writes, model(ROWS, n)))
             })
             .collect();
         let models = threads.into_iter().map(|thread| thread.join().unwrap()).collect();

@@ -182,12 +182,12 @@ impl Case {
     }
 }
 
-/// No two records at one place, no more of ours in a transaction than it may have, and none ahead of the
+/// No two records at one place, no more published in a transaction than it may have, and none ahead of the
 /// version of its site. Nobody asks for what has version 0 of a site.
 fn assert_places_are_sound(client: &Client, clock: &str) {
     for wrong in [
         "WHERE db_version > 0 GROUP BY site_id, db_version, seq HAVING count(*) > 1",
-        "WHERE col_version = 0 AND db_version > 0
+        "WHERE col_version = 0 AND db_version > 0 AND site_id > 0
          GROUP BY site_id, db_version HAVING count(*) > 7",
         "JOIN crsql_site_id AS s ON s.ordinal = c.site_id
          LEFT JOIN crsql_db_versions AS v ON v.site_id = s.site_id

@@ -47,3 +47,15 @@ pub fn cancel_after(commits: u64, cancel: &Arc<AtomicBool>) -> AfterCommit<'stat
         }
     })
 }
+
+/// Has a job go on only when others have written as often as it has committed, up to 100 times: on a busy
+/// machine it could end before they begin.
+pub fn in_step_with(writes: &AtomicU64) -> AfterCommit<'_> {
+    AfterCommit::new(|commits| {
+        let began = std::time::Instant::now();
+        while writes.load(Ordering::Relaxed) < commits.min(100) {
+            assert!(began.elapsed().as_secs() < 60, "others do not write");
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    })
+}

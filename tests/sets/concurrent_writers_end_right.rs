@@ -10,6 +10,7 @@ use rusqlite::{Connection, params};
 
 use crate::common::{Client, Replica, plain_db};
 use crate::set::{Job, PROJECTS, rows, tags};
+use crate::watch::in_step_with;
 
 const OBJECTS: i64 = 4000;
 
@@ -21,8 +22,8 @@ fn fill(conn: &Connection) {
     .unwrap();
 }
 
-/// Writes anything, as fast as it can, until it is told to stop; how much it wrote.
-fn write(conn: &Connection, seed: u64, stop: &AtomicBool) -> u64 {
+/// Writes anything, as fast as it can, until it is told to stop, and counts its writes.
+fn write(conn: &Connection, seed: u64, stop: &AtomicBool, written: &AtomicU64) {
     let mut state = seed;
     let mut next = |below: u64| {
         state =
@@ -54,16 +55,16 @@ fn write(conn: &Connection, seed: u64, stop: &AtomicBool) -> u64 {
         conn.query_row("SELECT count(*) FROM tags_visible WHERE id = ?1", [id], |_| Ok(()))
             .unwrap_or_else(|error| panic!("a read failed: {error}"));
         writes += 1;
+        written.fetch_add(1, Ordering::Relaxed);
     }
-    writes
 }
 
 fn writes_dot(n: u64) -> [u8; 8] {
     n.to_be_bytes()
 }
 
-/// Writes until it is told to stop; how much it wrote.
-type Writer = Box<dyn FnOnce(&AtomicBool) -> u64 + Send>;
+/// Writes until it is told to stop, and counts its writes.
+type Writer = Box<dyn FnOnce(&AtomicBool, &AtomicU64) + Send>;
 
 /// Runs the job beside `writers`, then to its end.
 fn beside(job: &Job, writers: Vec<Writer>) {
@@ -72,9 +73,9 @@ fn beside(job: &Job, writers: Vec<Writer>) {
     thread::scope(|scope| {
         for writer in writers {
             let (stop, written) = (&stop, &written);
-            scope.spawn(move || written.fetch_add(writer(stop), Ordering::Relaxed));
+            scope.spawn(move || writer(stop, written));
         }
-        let report = job.try_run(&Quiet);
+        let report = job.try_run(&in_step_with(&written));
         stop.store(true, Ordering::Relaxed);
         report.unwrap();
     });
@@ -111,10 +112,10 @@ fn on_a_plain_database() {
     let job = job(db.db().as_ref());
     let writer = |seed: u64| -> Writer {
         let path = db.db().to_owned();
-        Box::new(move |stop| {
+        Box::new(move |stop, written| {
             let conn = Connection::open(path).unwrap();
             conn.busy_timeout(std::time::Duration::from_secs(30)).unwrap();
-            write(&conn, seed, stop)
+            write(&conn, seed, stop, written)
         })
     };
     beside(&job, vec![writer(1), writer(2)]);
@@ -131,6 +132,9 @@ fn on_a_replica() {
     fill(&replica);
     let job = job(replica.path());
     let path = replica.path().to_owned();
-    beside(&job, vec![Box::new(move |stop| write(&Client::open(&path), 1, stop))]);
+    beside(
+        &job,
+        vec![Box::new(move |stop, written| write(&Client::open(&path), 1, stop, written))],
+    );
     check(&replica);
 }
