@@ -34,7 +34,7 @@ enum Before {
 }
 
 fn prepare(case: Case, before: Before, db: &Path) {
-    let (client, job) = (case.table(db, case.pick(60, 25, 900)), case.job(db));
+    let (client, job) = (case.table(db, case.pick(60, 25, 20_000)), case.job(db));
     match before {
         Before::Nothing => return,
         Before::Column if case.crsqlite => {
@@ -63,6 +63,15 @@ fn execute(case: Case, verb: Verb, db: &Path, monitor: &dyn Monitor) {
         Verb::Rollback => engine::rollback(db, &migration, &options, monitor).map(|r| r.outcome),
     };
     assert_eq!(outcome.unwrap(), Outcome::Complete);
+    if case.crsqlite {
+        // Of any site: no insert has stamped many cells here.
+        let most = "SELECT coalesce(max(n), 0) FROM (SELECT count(*) AS n FROM t__crsql_clock
+                    WHERE col_version = 0 AND db_version > 0 GROUP BY site_id, db_version)";
+        assert!(
+            Client::open(db).value::<i64>(most, []) <= 7,
+            "too many records in one transaction"
+        );
+    }
 }
 
 #[track_caller]

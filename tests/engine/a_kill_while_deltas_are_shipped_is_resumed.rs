@@ -101,6 +101,9 @@ fn ship_with_rows_again(case: Case, db: &Path, dir: &Path) {
     deltas::run_a_part(&case.job(db), dir, 2);
     Client::open(db).run("UPDATE t SET src = '[0]' WHERE id % 5 = 0", []);
     deltas::run(&case.job(db), dir);
+    // The set of the integer 0: its tag, and eight bytes.
+    let changed = case.pick("'v-[0]'", "x'010000000000000000'", "");
+    assert_eq!(deltas::values(dir)[&(0, "5".to_owned())], changed);
     let (mut chain, mut again) = (ChainReader::open_directory(dir).unwrap(), 0);
     while let Some(item) = chain.next_item().unwrap() {
         if let Item::Segment(segment) = item

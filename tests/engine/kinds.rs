@@ -128,7 +128,7 @@ impl Case {
     /// What users write into `t`, before and behind where a fill may have stopped.
     pub fn write(self, client: &Client) {
         let own = self.pick(
-            "INSERT INTO t (id, src, target) VALUES (1001, '[]', 'user');
+            "INSERT INTO t (id, src, target) VALUES (30001, '[]', 'user');
              UPDATE t SET target = 'user' WHERE n IN (4, 34, 59);
              UPDATE t SET src = '[5]', target = 'user' WHERE n IN (5, 35);
              UPDATE t SET target = NULL WHERE n = 36;",
@@ -136,10 +136,10 @@ impl Case {
              INSERT INTO t_removes SELECT dot FROM t_adds WHERE id IN (2, 20) AND element = 'a';",
             "",
         );
-        let all = r#"INSERT INTO t (id, src) VALUES (1000, '["new"]');
+        let all = r#"INSERT INTO t (id, src) VALUES (30000, '["new"]');
             UPDATE t SET src = '["a", "changed"]' WHERE n IN (3, 12, 24, 33, 58, 95, 140);
             UPDATE t SET src = NULL WHERE n IN (6, 66, 133);
-            UPDATE t SET id = 2000 + n WHERE n IN (4, 7, 13, 37, 120);
+            UPDATE t SET id = 40000 + n WHERE n IN (4, 7, 13, 37, 120);
             DELETE FROM t WHERE n IN (8, 14, 38);"#;
         client.execute_batch(&format!("{own}{all}")).unwrap();
     }
