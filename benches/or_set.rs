@@ -47,9 +47,9 @@ fn or_set(c: &mut Criterion) {
         .resolve(&mut common::reader(&fixture.db), Origin::Rows)
         .expect("resolved");
     let subject = resolved.values().expect("a set");
-    let mut splitter = Splitter::new(&conn, subject.table(), 1000, None);
+    let mut splitter = Splitter::new(subject.table(), 1000, None);
     let mut ranges = Vec::new();
-    while let Some(range) = splitter.next_range().expect("a range") {
+    while let Some(range) = splitter.next_range(&conn).expect("a range") {
         ranges.push(range);
     }
     let read = |ranges: &[Range]| {

@@ -16,9 +16,9 @@ fn scan(c: &mut Criterion) {
         let subject: Subject = Box::new(common::target(&conn, value));
         group.bench_function(name, |b| {
             b.iter(|| {
-                let mut splitter = Splitter::new(&conn, subject.table(), 1000, None);
+                let mut splitter = Splitter::new(subject.table(), 1000, None);
                 let mut rows = 0;
-                while let Some(range) = splitter.next_range().expect("a range") {
+                while let Some(range) = splitter.next_range(&conn).expect("a range") {
                     rows += subject
                         .derive(&conn, &range, u64::MAX)
                         .expect("rows")

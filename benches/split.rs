@@ -15,9 +15,9 @@ fn split(c: &mut Criterion) {
     for rows in [250, 1000, 8192] {
         group.bench_function(format!("{rows} rows a range"), |b| {
             b.iter(|| {
-                let mut splitter = Splitter::new(&conn, &table, rows, None);
+                let mut splitter = Splitter::new(&table, rows, None);
                 let mut ranges = 0_u64;
-                while splitter.next_range().expect("a range").is_some() {
+                while splitter.next_range(&conn).expect("a range").is_some() {
                     ranges += 1;
                 }
                 ranges

@@ -11,9 +11,9 @@ fn transform(c: &mut Criterion) {
     let fixture = common::plain();
     let conn = common::reader(&fixture.db);
     let subject: Subject = Box::new(common::target(&conn, "note"));
-    let mut splitter = Splitter::new(&conn, subject.table(), 8192, None);
+    let mut splitter = Splitter::new(subject.table(), 8192, None);
     let mut ranges = Vec::new();
-    while let Some(range) = splitter.next_range().expect("a range") {
+    while let Some(range) = splitter.next_range(&conn).expect("a range") {
         ranges.push(range);
     }
     let mut group = c.benchmark_group("transform");

@@ -204,31 +204,30 @@ fn run(fixture: &Fixture, migration: &Migration, batch: u64) -> Real {
 }
 
 fn fill(conn: &mut Connection, target: &dotfill::stages::Target, batch: u64) -> Option<i64> {
-    let sql = FillSql::new(target);
     let filter = Filter { dirty: false, user: target.overwrite };
     let mut after: Option<Position> = None;
     let mut ordinal = None;
     while let Some(range) =
-        Splitter::new(conn, &target.table, batch, after.take()).next_range().expect("a range")
+        Splitter::new(&target.table, batch, after.take()).next_range(conn).expect("a range")
     {
         let tx = conn.transaction().expect("begin");
         tx.execute("UPDATE _dotfill_lease SET heartbeat = heartbeat + 1", []).expect("a beat");
-        let bounded = range.bounded();
+        let sql = FillSql::new(target, &range);
         let parameters: Vec<&dyn ToSql> = range.parameters().collect();
         if let (Some(cr), Strategy::Replicate) = (target.layout.crsqlite(), target.strategy) {
             let publisher = Publisher::advance(&tx, "owner").expect("a publisher");
             let version: [&dyn ToSql; 2] = [&publisher.db_version, &publisher.ordinal];
             let all: Vec<&dyn ToSql> = range.parameters().chain(version).collect();
-            tx.prepare_cached(&sql.publish(cr, bounded, filter))
+            tx.prepare_cached(&sql.publish(cr, filter))
                 .and_then(|mut s| s.execute(all.as_slice()))
                 .expect("published");
             ordinal = Some(publisher.ordinal);
         }
-        tx.prepare_cached(&sql.update(bounded, filter))
+        tx.prepare_cached(&sql.update(filter))
             .and_then(|mut s| s.execute(parameters.as_slice()))
             .expect("filled");
         if let (Some(cr), Strategy::Derive) = (target.layout.crsqlite(), target.strategy) {
-            tx.prepare_cached(&sql.keep_managed(cr, bounded, filter))
+            tx.prepare_cached(&sql.keep_managed(cr, filter))
                 .and_then(|mut s| s.execute(parameters.as_slice()))
                 .expect("clock rows");
         }

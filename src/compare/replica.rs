@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 
-use parking_lot::RwLock;
 use rusqlite::Connection;
 
 use crate::crdt::reader;
@@ -20,6 +19,7 @@ use crate::pipeline::index::{self, IndexProof};
 use crate::pipeline::marks;
 use crate::pipeline::ordered::Cut;
 use crate::pipeline::progress::Watch;
+use crate::pipeline::readers::Readers;
 use crate::pipeline::verifier::{Detail, RangeProof};
 use crate::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
 use crate::state::{ChangeRow, MigrationRow, Phase, is_noted, proof, rows_dirty};
@@ -66,7 +66,9 @@ pub(crate) struct Replica<'w> {
     pub lost: Vec<String>,
     /// Whether its cells are not held against what its rows derive.
     values_only: bool,
-    conn: Connection,
+    pub readers: Readers,
+    /// Dropped after them: it may be the one that has to remove the WAL.
+    pub conn: Connection,
     watch: &'w Watch<'w>,
 }
 
@@ -107,7 +109,7 @@ impl<'w> Replica<'w> {
         let cannot_derive = cannot_derive.or(not_derived.map(str::to_owned));
         watch.guard(&mut conn)?;
         watch.expect(changes.iter().map(|change| change.rows_total).sum());
-        let (db, values_only) = (db.to_owned(), false);
+        let (db, readers, values_only) = (db.to_owned(), Readers::new(db), false);
         Ok(Self {
             db,
             closed,
@@ -117,6 +119,7 @@ impl<'w> Replica<'w> {
             cannot_derive,
             lost,
             values_only,
+            readers,
             conn,
             watch,
         })
@@ -165,7 +168,7 @@ impl<'w> Replica<'w> {
 
     /// The proof of one index; `integrity` looks every row up in it.
     pub(crate) fn verify_index(&self, target: &IndexTarget, integrity: bool) -> Result<IndexProof> {
-        index::verify_on(&self.db, target, integrity, self.watch)
+        index::verify_on(&self.readers, target, integrity, self.watch)
     }
 
     /// Keys that wait to be derived again.
@@ -217,8 +220,7 @@ impl<'w> Replica<'w> {
     ) -> Result<Findings> {
         let Known { subject, noted, .. } = &self.changes[index];
         let threads = crate::pipeline::job::readers(&self.db, threads);
-        let (watch, gate) = (Some(self.watch), RwLock::new(()));
-        let look = Look { db: &self.db, subject, gate: &gate, detail, watch };
+        let look = Look { readers: &self.readers, subject, detail, watch: Some(self.watch) };
         let cut: Cut<'_, Task> = &|to| match cut {
             Some(cut) => cut(&mut |range| to((range, Expected::Nothing))),
             None => look.split(None, to),

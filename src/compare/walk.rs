@@ -5,18 +5,16 @@
 
 mod unmatched;
 
-use std::path::Path;
-
 use self::unmatched::{Found, ROW_BYTES, Side, Unmatched};
 use super::difference::{DiffFile, Difference, RowVerdict};
 use super::replica::Replica;
-use crate::crdt::reader;
 use crate::db::{Datum, DbError, Position, Range, Splitter, Table, to_json};
 use crate::digest::compare::compare_leaves;
 use crate::digest::tree::RowFacts;
 use crate::error::Result;
 use crate::kind::Subject;
 use crate::pipeline::ordered::{Cut, HandOut};
+use crate::pipeline::readers::Readers;
 use crate::pipeline::verifier::{Detail, LeafSet};
 use crate::pipeline::verify::{Findings, RANGE_ROWS};
 
@@ -111,8 +109,10 @@ impl Walk<'_> {
 
     fn by_ranges(&self, differing: &mut Differing<'_>) -> Result<(Examined, Examined)> {
         let (here, ours) = self.sums(self.here, None)?;
-        let (db, table) = (&self.there.db, self.there.changes[self.index].subject.table());
-        let (there, theirs) = self.sums(self.there, Some(&|to| cut_alike(db, table, &ours, to)))?;
+        let (readers, table) =
+            (&self.there.readers, self.there.changes[self.index].subject.table());
+        let (there, theirs) =
+            self.sums(self.there, Some(&|to| cut_alike(readers, table, &ours, to)))?;
         let (mut theirs, mut group, mut bytes) = (theirs.into_iter(), [Vec::new(), Vec::new()], 0);
         // Last comes what the other one has behind our rows.
         for own in ours.into_iter().map(Some).chain([None]) {
@@ -210,22 +210,17 @@ impl Walk<'_> {
 
     /// Looks up what each side holds.
     fn show(&self, rows: Vec<(Vec<Datum>, RowVerdict)>) -> Result<Vec<Difference>> {
-        if rows.is_empty() {
-            return Ok(Vec::new());
-        }
-        let sides = [self.here, self.there].map(|replica| -> Result<_, DbError> {
-            Ok((reader(&replica.db)?, &replica.changes[self.index].subject))
-        });
-        let [here, there] = sides;
-        let (here, there) = (here?, there?);
+        let held = |side: &Replica<'_>, key: &[Datum]| {
+            side.changes[self.index].subject.contents(&side.conn, key)
+        };
         let shown = rows.into_iter().map(|(key, verdict)| {
             Ok(Difference {
                 table: self.subject().table().name.clone(),
                 column: self.subject().name().to_owned(),
                 key: key.iter().map(to_json).collect(),
                 verdict,
-                here: here.1.contents(&here.0, &key)?,
-                there: there.1.contents(&there.0, &key)?,
+                here: held(self.here, &key)?,
+                there: held(self.there, &key)?,
                 key_sql: Position(key).to_string(),
             })
         });
@@ -259,19 +254,19 @@ impl Sum {
 
 /// Cuts a table where the other one was cut, and finer where it has many more rows there.
 fn cut_alike(
-    db: &Path,
+    readers: &Readers,
     table: &Table,
     cuts: &[(Range, Sum)],
     send: HandOut<'_, Range>,
 ) -> Result<()> {
-    let conn = reader(db)?;
     for (range, _) in cuts {
         let mut rest = Some(range.clone());
         while let Some(range) = rest.take() {
-            let (first, more) = if holds_few(&range) {
+            let holds_few = range.integers().is_some_and(|(a, b)| a.abs_diff(b) <= RANGE_ROWS);
+            let (first, more) = if holds_few {
                 (range, None)
             } else {
-                range.cut(&conn, table, RANGE_ROWS)?
+                readers.read(|conn| Ok(range.cut(conn, table, RANGE_ROWS)?))?
             };
             rest = more.filter(|more| more.through != first.through);
             if !send(first) {
@@ -280,18 +275,5 @@ fn cut_alike(
         }
     }
     let after = cuts.last().map(|(range, _)| range.through.clone());
-    let mut beyond = Splitter::new(&conn, table, RANGE_ROWS, after);
-    while beyond.next_range()?.is_some_and(&mut *send) {}
-    Ok(())
-}
-
-/// Whether a range of integers has no more numbers than a range should have rows.
-fn holds_few(range: &Range) -> bool {
-    let after = range.after.as_ref().map(|position| position.0.as_slice());
-    match (after, range.through.0.as_slice()) {
-        (Some([Datum::Integer(after)]), [Datum::Integer(through)]) => {
-            after.abs_diff(*through) <= RANGE_ROWS
-        }
-        _ => false,
-    }
+    readers.split(Splitter::new(table, RANGE_ROWS, after), send).map(drop)
 }

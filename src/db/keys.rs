@@ -3,62 +3,82 @@
 
 use super::quote::{all, ident, list};
 use super::{ScanKey, ScanTerm, Table};
+use crate::db::{Pick, Range};
 
-/// The condition that a row lies in a half-open range `(after, up to and including]`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RangeSql {
-    /// The quoted terms, in order.
-    pub terms: Vec<String>,
-    /// The condition `key > (?1..)`.
-    after: String,
-    /// The condition `key <= (?n..)`, with its parameters after those of `after`.
-    through: String,
-    /// The condition `key <= (?1..)` alone.
-    through_first: String,
+impl ScanKey {
+    /// The columns of a position.
+    pub fn columns(&self) -> String {
+        list(self.terms.iter().map(|term| term.sql.clone()))
+    }
+
     /// The ORDER BY list that the b-tree has anyway.
-    pub order: String,
+    pub fn order(&self) -> String {
+        self.sorted("", false)
+    }
+
+    /// The same, or its reverse, with `prefix` before each column.
+    pub fn sorted(&self, prefix: &str, backwards: bool) -> String {
+        list(self.terms.iter().map(|ScanTerm { sql, collate, descending }| {
+            format!("{prefix}{sql}{collate}{}", if *descending == backwards { "" } else { " DESC" })
+        }))
+    }
+
+    /// The condition that a row lies in a range, whose bounds are the parameters.
+    pub fn within(&self, range: &Range) -> String {
+        let (after, through) = (|| beyond(self, 1, false), |first| beyond(self, first, true));
+        match (&range.after, range.is_open()) {
+            (None, true) => "1".to_owned(),
+            (Some(_), true) => after(),
+            (None, false) => through(1),
+            (Some(_), false) => all([after(), through(self.terms.len() + 1)]),
+        }
+    }
+
+    /// The condition that a row is at the position that is the parameters.
+    pub fn is_at(&self) -> String {
+        given(self.terms.iter().map(|term| format!("{}{}", term.sql, term.collate)))
+    }
 }
 
-impl RangeSql {
-    /// The conditions for a table that is walked by `scan`.
-    pub fn new(scan: &ScanKey) -> Self {
-        let terms: Vec<String> = scan.terms.iter().map(|t| t.sql.clone()).collect();
-        let order = scan
-            .terms
-            .iter()
-            .map(|t| format!("{}{}", t.sql, if t.descending { " DESC" } else { "" }));
-        Self {
-            after: beyond(scan, 1, false),
-            through: beyond(scan, terms.len() + 1, true),
-            through_first: beyond(scan, 1, true),
-            order: list(order),
-            terms,
+impl Table {
+    /// The quoted key columns.
+    pub(crate) fn keys(&self) -> Vec<String> {
+        self.key.iter().map(|key| ident(&key.name)).collect()
+    }
+
+    /// The key columns after `row` and a dot.
+    pub(crate) fn keys_of(&self, row: &str) -> Vec<String> {
+        self.key.iter().map(|key| format!("{row}.{}", ident(&key.name))).collect()
+    }
+
+    /// The condition that a row has the key that is the parameters.
+    pub(crate) fn has_key(&self) -> String {
+        given(self.key.iter().map(|key| ident(&key.name) + &self.collate(key)))
+    }
+
+    /// The condition that its `row` has these values as its key.
+    pub(crate) fn has_key_of(&self, row: &str, values: &[String]) -> String {
+        let pairs = self.keys_of(row).into_iter().zip(values).zip(&self.key);
+        all(pairs.map(|((name, value), key)| format!("{name} = {value}{}", self.collate(key))))
+    }
+
+    /// The condition that a row is picked.
+    pub(crate) fn is_picked(&self, pick: Pick<'_>) -> String {
+        match pick {
+            Pick::Range(range) => self.scan.within(range),
+            Pick::One(_) => self.has_key(),
         }
     }
 
-    /// The condition; parameters are the lower key (where `bounded`), then the upper key.
-    pub fn within(&self, bounded: bool) -> String {
-        if bounded {
-            format!("{} AND {}", self.after, self.through)
-        } else {
-            self.through_first.clone()
-        }
+    /// The rows of a range: what follows FROM, up to further conditions.
+    pub(crate) fn rows(&self, range: &Range) -> String {
+        format!("{} WHERE {}", self.sql(), self.scan.within(range))
     }
 
-    /// The condition for rows after a key, which is the parameters; all rows where not `bounded`.
-    pub fn after(&self, bounded: bool) -> &str {
-        if bounded { &self.after } else { "1" }
-    }
-
-    /// The first parameter number that is free.
-    pub fn next_parameter(&self, bounded: bool) -> usize {
-        if bounded { 2 * self.terms.len() + 1 } else { self.terms.len() + 1 }
-    }
-
-    /// Selects `columns` of the rows of a range of `table`, in order.
-    pub fn select(&self, columns: &str, table: &Table, bounded: bool) -> String {
-        let (table, within) = (table.sql(), self.within(bounded));
-        format!("SELECT {columns} FROM {table} WHERE {within} ORDER BY {}", self.order)
+    /// Selects `columns` of rows, in order.
+    pub(crate) fn select(&self, columns: &str, pick: Pick<'_>) -> String {
+        let (table, which, order) = (self.sql(), self.is_picked(pick), self.scan.order());
+        format!("SELECT {columns} FROM {table} WHERE {which} ORDER BY {order}")
     }
 }
 
@@ -67,10 +87,10 @@ impl RangeSql {
 fn beyond(scan: &ScanKey, first: usize, through: bool) -> String {
     let terms = &scan.terms;
     let operator = |term: &ScanTerm| if term.descending == through { ">" } else { "<" };
-    let parameter = |i: usize| format!("?{}", first + i);
+    let parameter = |i: usize| format!("?{}{}", first + i, terms[i].collate);
     let (lead, equal) = (&terms[0], if through { "=" } else { "" });
     if terms.iter().all(|term| term.descending == lead.descending) {
-        let names = list(terms.iter().map(|term| term.sql.clone()));
+        let names = scan.columns();
         let (values, operator) = (list((0..terms.len()).map(parameter)), operator(lead));
         return if terms.len() == 1 {
             format!("{names} {operator}{equal} {values}")
@@ -89,7 +109,7 @@ fn beyond(scan: &ScanKey, first: usize, through: bool) -> String {
     if through {
         ways.push(format!("({})", all(same(terms.len()))));
     }
-    format!("{} {}= ?{first} AND ({})", lead.sql, operator(lead), ways.join(" OR "))
+    format!("{} {}= {} AND ({})", lead.sql, operator(lead), parameter(0), ways.join(" OR "))
 }
 
 /// The columns of a side table that hold a key.
@@ -107,8 +127,7 @@ pub fn side_declarations(table: &Table, prefix: char) -> String {
 
 /// The quoted, qualified key columns of a table.
 pub fn row_keys(table: &Table) -> impl Iterator<Item = String> {
-    let name = table.sql();
-    table.key.iter().map(move |key| format!("{name}.{}", ident(&key.name)))
+    table.keys_of(&table.sql()).into_iter()
 }
 
 /// The condition that a row of `side` has the key of the table's current row.
@@ -128,8 +147,7 @@ pub fn parameters(count: usize) -> String {
 
 /// The condition that columns are pairwise equal.
 pub fn same(left: &[String], right: &[String]) -> String {
-    let pairs: Vec<String> = left.iter().zip(right).map(|(a, b)| format!("{a} = {b}")).collect();
-    pairs.join(" AND ")
+    all(left.iter().zip(right).map(|(a, b)| format!("{a} = {b}")))
 }
 
 /// The statement that indexes a side table by its key.
@@ -144,32 +162,42 @@ mod tests {
     fn scan(terms: &[(&str, bool)]) -> ScanKey {
         let terms = terms
             .iter()
-            .map(|(sql, descending)| ScanTerm { sql: (*sql).to_owned(), descending: *descending })
+            .map(|(sql, descending)| ScanTerm {
+                sql: (*sql).to_owned(),
+                collate: String::new(),
+                descending: *descending,
+            })
             .collect();
         ScanKey { terms, stable: true }
     }
 
     #[test]
     fn one_column_is_compared_directly() {
-        let range = RangeSql::new(&scan(&[("id", false)]));
-        assert_eq!(range.within(true), "id > ?1 AND id <= ?2");
-        assert_eq!(range.within(false), "id <= ?1");
-        assert_eq!(range.next_parameter(true), 3);
+        let key = scan(&[("id", false)]);
+        assert_eq!(key.within(&Range::example(&key, true)), "id > ?1 AND id <= ?2");
+        assert_eq!(key.within(&Range::example(&key, false)), "id <= ?1");
+        assert_eq!(key.within(&Range::beyond(None)), "1");
     }
 
     #[test]
     fn equal_directions_are_a_row_value() {
-        let range = RangeSql::new(&scan(&[("a", true), ("b", true)]));
-        assert_eq!(range.within(true), "(a, b) < (?1, ?2) AND (a, b) >= (?3, ?4)");
-        assert_eq!(range.order, "a DESC, b DESC");
+        let key = scan(&[("a", true), ("b", true)]);
+        assert_eq!(
+            key.within(&Range::example(&key, true)),
+            "(a, b) < (?1, ?2) AND (a, b) >= (?3, ?4)"
+        );
+        assert_eq!(key.order(), "a DESC, b DESC");
     }
 
     #[test]
     fn mixed_directions_are_spelled_out() {
-        let range = RangeSql::new(&scan(&[("a", false), ("b", true)]));
-        assert_eq!(range.after(true), "a >= ?1 AND ((a > ?1) OR (a = ?1 AND b < ?2))");
+        let key = scan(&[("a", false), ("b", true)]);
         assert_eq!(
-            range.within(false),
+            key.within(&Range::beyond(Range::example(&key, true).after)),
+            "a >= ?1 AND ((a > ?1) OR (a = ?1 AND b < ?2))"
+        );
+        assert_eq!(
+            key.within(&Range::example(&key, false)),
             "a <= ?1 AND ((a < ?1) OR (a = ?1 AND b > ?2) OR (a = ?1 AND b = ?2))"
         );
     }

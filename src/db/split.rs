@@ -2,12 +2,13 @@
 //! range, no values loaded, no snapshot held between ranges. Works for every key that the table's
 //! b-tree may have, whatever its distribution.
 
+use crate::db::cells;
+use crate::db::datum::unhex;
 use rusqlite::types::ToSql;
 use rusqlite::{Connection, Row, params_from_iter};
 
-use super::keys::RangeSql;
 use super::quote::{ident, list};
-use super::{Datum, DbError, KeyKind, ScanKey, Sql, Table, encoded, hex};
+use super::{Datum, DbError, KeyKind, Sql, Table, encoded, hex};
 
 /// A place in the order of a table: the values of its scan key.
 #[derive(Clone, Debug, PartialEq)]
@@ -29,9 +30,8 @@ impl Position {
         if table.key_kind != KeyKind::Rowid {
             return Ok(self.clone());
         }
-        let keys = list(table.key.iter().map(|key| ident(&key.name)));
-        let [term] = table.scan.terms.as_slice() else { return Ok(self.clone()) };
-        let sql = format!("SELECT {keys} FROM {} WHERE {} = ?1", table.sql(), term.sql);
+        let (keys, is_at) = (list(table.keys()), table.scan.is_at());
+        let sql = format!("SELECT {keys} FROM {} WHERE {is_at}", table.sql());
         let found =
             conn.first("look up the key of a row", &sql, params_from_iter(&self.0), |row| {
                 Self::from_row(row, table.key.len())
@@ -57,10 +57,7 @@ impl Position {
 
     /// Reads what [`Self::to_text`] wrote; `None` if it is something else.
     pub fn from_text(text: &str) -> Option<Self> {
-        let digits = (0..text.len()).step_by(2);
-        let byte = |i: usize| u8::from_str_radix(text.get(i..i + 2)?, 16).ok();
-        let bytes: Vec<u8> = digits.map(byte).collect::<Option<_>>()?;
-        Self::decode(&bytes).filter(|position| !position.0.is_empty())
+        Self::decode(&unhex(text)?).filter(|position| !position.0.is_empty())
     }
 }
 
@@ -94,25 +91,24 @@ impl Range {
         self.through.0.is_empty()
     }
 
-    /// The values for the parameters of `RangeSql::within`.
+    /// The values for the parameters of its condition.
     pub fn parameters(&self) -> impl Iterator<Item = &dyn ToSql> {
         let after = self.after.iter().flat_map(|position| position.0.iter());
         after.chain(self.through.0.iter()).map(|value| value as &dyn ToSql)
     }
 
-    /// Whether there is a lower bound.
-    pub fn bounded(&self) -> bool {
-        self.after.is_some()
+    /// The number of the first parameter after its bounds.
+    pub(crate) fn next_parameter(&self) -> usize {
+        self.parameters().count() + 1
     }
 
     /// The rows of this range of `table` as ranges of one row each, in order.
     pub fn one_by_one(&self, conn: &Connection, table: &Table) -> Result<Vec<Self>, DbError> {
-        let range = RangeSql::new(&table.scan);
-        let sql = range.select(&range.terms.join(", "), table, self.bounded());
+        let sql = table.select(&table.scan.columns(), Pick::Range(self));
         let mut after = self.after.clone();
         let bounds = params_from_iter(self.parameters());
         conn.all("list the keys of a range", &sql, bounds, |row| {
-            let through = Position::from_row(row, range.terms.len())?;
+            let through = Position(cells(row)?);
             Ok(Self { after: after.replace(through.clone()), through, rows: 1 })
         })
     }
@@ -126,16 +122,27 @@ impl Range {
         rows: u64,
     ) -> Result<(Self, Option<Self>), DbError> {
         let rows = rows.max(1);
-        let sql = cut_sql(table, self.bounded());
+        let sql = cut_sql(table, &self);
         let parameters = self.parameters().chain(std::iter::once(&rows as &dyn ToSql));
-        let found =
-            conn.first("cut a range of rows", &sql, params_from_iter(parameters), |row| {
-                Position::from_row(row, table.scan.terms.len())
-            })?;
+        let found = conn.first("cut a range of rows", &sql, params_from_iter(parameters), cells)?;
         let Some(through) = found else { return Ok((self, None)) };
+        let (first, rest) = self.split_at(Position(through), rows);
+        Ok((first, Some(rest)))
+    }
+
+    /// Its first `rows` rows, of which the last is at `through`, and the rest.
+    pub(crate) fn split_at(self, through: Position, rows: u64) -> (Self, Self) {
         let left = self.rows.saturating_sub(rows);
         let rest = Self { after: Some(through.clone()), through: self.through, rows: left };
-        Ok((Self { after: self.after, through, rows: rows.min(self.rows) }, Some(rest)))
+        (Self { after: self.after, through, rows: rows.min(self.rows) }, rest)
+    }
+
+    /// Its bounds, if each is one integer.
+    pub(crate) fn integers(&self) -> Option<(i64, i64)> {
+        match (&self.after.as_ref()?.0[..], &self.through.0[..]) {
+            ([Datum::Integer(after)], [Datum::Integer(through)]) => Some((*after, *through)),
+            _ => None,
+        }
     }
 
     /// What the rows weigh; their text and BLOBs are not read for that.
@@ -143,12 +150,7 @@ impl Range {
         let stored = table.columns.iter().filter(|column| !column.generated);
         let sums: Vec<String> =
             stored.map(|c| format!("total(octet_length({}))", ident(&c.name))).collect();
-        let sql = format!(
-            "SELECT CAST({} AS INTEGER) FROM {} WHERE {}",
-            sums.join(" + "),
-            table.sql(),
-            RangeSql::new(&table.scan).within(self.bounded())
-        );
+        let sql = format!("SELECT CAST({} AS INTEGER) FROM {}", sums.join(" + "), table.rows(self));
         conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
     }
 
@@ -174,14 +176,6 @@ pub enum Pick<'p> {
 }
 
 impl<'p> Pick<'p> {
-    /// The number of its kind, of five: all rows, those after a position, through one, between two, one row.
-    pub(crate) fn place(self) -> usize {
-        match self {
-            Self::Range(range) => usize::from(range.bounded()) + 2 * usize::from(!range.is_open()),
-            Self::One(_) => 4,
-        }
-    }
-
     /// The values for the parameters of its condition.
     pub fn parameters(self) -> impl Iterator<Item = &'p dyn ToSql> {
         let (range, key) = match self {
@@ -193,18 +187,20 @@ impl<'p> Pick<'p> {
     }
 }
 
-/// The position of the n-th row of a range, where more rows follow: parameters are its bounds, then
-/// n.
-fn cut_sql(table: &Table, bounded: bool) -> String {
-    let range = RangeSql::new(&table.scan);
-    format!(
-        "SELECT {} FROM {} WHERE {} ORDER BY {} LIMIT 1 OFFSET ?{} - 1",
-        range.terms.join(", "),
-        table.sql(),
-        range.within(bounded),
-        range.order,
-        range.next_parameter(bounded)
-    )
+/// The position of the n-th row of a range: parameters are its bounds, then n.
+fn cut_sql(table: &Table, range: &Range) -> String {
+    let positions = table.select(&table.scan.columns(), Pick::Range(range));
+    format!("{positions} LIMIT 1 OFFSET ?{} - 1", range.next_parameter())
+}
+
+/// The position of the last row of a range.
+fn last_sql(table: &Table, range: &Range) -> String {
+    let (columns, backwards) = (table.scan.columns(), table.scan.sorted("", true));
+    format!("SELECT {columns} FROM {} ORDER BY {backwards} LIMIT 1", table.rows(range))
+}
+
+fn count_sql(table: &Table, range: &Range) -> String {
+    format!("SELECT count(*) FROM {}", table.rows(range))
 }
 
 /// Ranges of an integer key that are cut by arithmetic after one that was walked and found dense;
@@ -215,200 +211,80 @@ const STRIDES_MAX: u32 = 240;
 /// What the rows of a light range weigh at most, unless it has one.
 const LIGHT_BYTES: u64 = 1 << 20;
 
-/// Cuts one table into ranges.
+/// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
+/// fast others append.
 ///
 /// A range is found by walking the b-tree, which touches its pages. Where the key is an integer
 /// and nearly every number is taken, most ranges are cut by arithmetic instead: a range of `n`
 /// numbers has at most `n` rows.
 #[derive(Debug)]
 pub struct Splitter<'a> {
-    conn: &'a Connection,
-    range: RangeSql,
-    scan: ScanKey,
-    table: String,
+    table: &'a Table,
     rows: u64,
-    after: Option<Position>,
-    /// The last row that is cut, if there is one.
-    end: Option<Position>,
-    step: [String; 2],
-    rest: [String; 2],
-    left: [String; 2],
-    /// Whether the key is one integer, ascending.
-    integer: bool,
-    /// The largest integer key when it was last looked at, and how many ranges may still be cut
-    /// below it without a walk.
-    strides: (i64, u32),
-    /// How many there are after the next dense walk.
-    strides_next: u32,
-    /// The table, where its rows are weighed.
-    weighed: Option<Table>,
+    /// What is left; it has no end before the first cut.
+    rest: Option<Range>,
+    /// How many ranges may still be cut without a walk, and how many after the next dense one.
+    strides: (u32, u32),
+    is_light: bool,
 }
 
 impl<'a> Splitter<'a> {
     /// Cuts `table` into ranges of `rows` rows, beginning after `after`.
-    pub fn new(conn: &'a Connection, table: &Table, rows: u64, after: Option<Position>) -> Self {
-        let statements = [String::new(), String::new()];
-        let mut splitter = Self {
-            conn,
-            range: RangeSql::new(&table.scan),
-            scan: table.scan.clone(),
-            table: table.sql(),
-            rows,
-            after,
-            end: None,
-            step: statements.clone(),
-            rest: statements.clone(),
-            left: statements,
-            integer: table.key_kind == KeyKind::Integer,
-            strides: (i64::MIN, 0),
-            strides_next: STRIDES,
-            weighed: None,
-        };
-        splitter.prepare();
-        splitter
+    pub fn new(table: &'a Table, rows: u64, after: Option<Position>) -> Self {
+        let rest = Some(Range { rows: u64::MAX, ..Range::beyond(after) });
+        Self { table, rows, rest, strides: (0, STRIDES), is_light: false }
     }
 
-    /// Cuts ranges that fit into memory, whatever their rows weigh. Looks at each row for that.
-    pub fn light(self, table: &Table) -> Self {
-        Self { weighed: Some(table.clone()), ..self }
+    /// Whether to cut ranges that fit into memory, whatever their rows weigh. That looks at each row.
+    pub fn light(self, is_light: bool) -> Self {
+        Self { is_light, ..self }
     }
 
-    /// Ends at the row that is the last one now: rows that are appended meanwhile are left out, so that
-    /// there is an end however fast others insert.
-    pub fn until_now(mut self) -> Result<Self, DbError> {
-        let end = self.seek(&self.rest[0], &[])?;
-        // Of an empty table nothing is left in any case.
-        self.end = Some(end.unwrap_or_else(|| Position(vec![Datum::Null; self.scan.terms.len()])));
-        self.prepare();
-        Ok(self)
-    }
-
-    fn prepare(&mut self) {
-        let Self { range, table, rows, .. } = self;
-        let (terms, ends) = (range.terms.join(", "), self.end.is_some());
-        let within = |bounded: bool| {
-            if ends { range.within(bounded) } else { range.after(bounded).to_owned() }
-        };
-        let walk = |bounded: bool| {
-            format!(
-                "SELECT {terms} FROM {table} WHERE {} ORDER BY {} LIMIT 1 OFFSET {}",
-                within(bounded),
-                range.order,
-                rows.saturating_sub(1)
-            )
-        };
-        let backwards: Vec<String> = self
-            .scan
-            .terms
-            .iter()
-            .map(|t| format!("{}{}", t.sql, if t.descending { "" } else { " DESC" }))
-            .collect();
-        let backwards = backwards.join(", ");
-        let last = |bounded: bool| {
-            let within = within(bounded);
-            format!("SELECT {terms} FROM {table} WHERE {within} ORDER BY {backwards} LIMIT 1")
-        };
-        let left = |bounded: bool| {
-            let within = within(bounded);
-            let some = format!("SELECT 1 FROM {table} WHERE {within} ORDER BY {}", range.order);
-            format!("SELECT count(*) FROM ({some} LIMIT {rows})")
-        };
-        self.step = [walk(false), walk(true)];
-        self.rest = [last(false), last(true)];
-        self.left = [left(false), left(true)];
+    /// Whether it is known that no range follows.
+    pub fn is_done(&self) -> bool {
+        self.rest.is_none()
     }
 
     /// The next range; `None` after the last row.
-    pub fn next_range(&mut self) -> Result<Option<Range>, DbError> {
-        let Some(mut range) = self.cut_next()? else { return Ok(None) };
-        if let Some(table) = &self.weighed {
-            while range.rows > 1 && range.bytes(self.conn, table)? > LIGHT_BYTES {
-                let half = range.rows / 2;
-                (range, _) = range.cut(self.conn, table, half)?;
-            }
-            self.after = Some(range.through.clone());
+    pub fn next_range(&mut self, conn: &Connection) -> Result<Option<Range>, DbError> {
+        let Some(mut rest) = self.rest.take() else { return Ok(None) };
+        if rest.is_open() {
+            let (sql, after) = (last_sql(self.table, &rest), params_from_iter(rest.parameters()));
+            let last = conn.first("look for the last row", &sql, after, cells)?;
+            let Some(last) = last else { return Ok(None) };
+            rest.through = Position(last);
         }
-        Ok(Some(range))
+        let mut range = self.first_of(conn, rest.clone())?;
+        while self.is_light && range.rows > 1 && range.bytes(conn, self.table)? > LIGHT_BYTES {
+            let half = range.rows / 2;
+            range = Range { rows: half, ..range.cut(conn, self.table, half)?.0 };
+        }
+        if range.through != rest.through {
+            self.rest = Some(Range { after: Some(range.through.clone()), ..rest });
+        }
+        Ok(Some(range).filter(|range| range.rows > 0))
     }
 
-    fn cut_next(&mut self) -> Result<Option<Range>, DbError> {
-        if let Some(range) = self.stride() {
-            return Ok(Some(range));
-        }
-        let bounded = usize::from(self.after.is_some());
-        let bounds = self.bounds(true);
-        let found = match self.seek(&self.step[bounded], &bounds)? {
-            Some(through) => Some((through, self.rows)),
-            // Fewer rows are left. A rate limit is charged for what is said here, so they are counted.
-            None => match self.seek(&self.rest[bounded], &bounds)? {
-                Some(through) => Some((through, self.count_rest(bounded, &bounds)?)),
-                None => None,
-            },
-        };
-        let Some((through, rows)) = found else {
-            return Ok(None);
-        };
-        let range = Range { after: self.after.replace(through.clone()), through, rows };
-        self.look_for_strides(&range)?;
-        Ok(Some(range))
-    }
-
-    /// The next range by arithmetic, if that is allowed.
-    fn stride(&mut self) -> Option<Range> {
-        let (last, left) = self.strides;
-        let [Datum::Integer(at)] = self.after.as_ref()?.0.as_slice() else { return None };
-        let through = at.checked_add_unsigned(self.rows)?;
-        if left == 0 || through >= last {
-            return None;
-        }
-        self.strides.1 -= 1;
-        let through = Position(vec![Datum::Integer(through)]);
-        Some(Range { after: self.after.replace(through.clone()), through, rows: self.rows })
-    }
-
-    /// After a walk: if at least 9 of 10 numbers were taken, the next ranges need none.
-    fn look_for_strides(&mut self, walked: &Range) -> Result<(), DbError> {
-        let Some(after) = walked.after.as_ref().filter(|_| self.integer) else { return Ok(()) };
-        let ([Datum::Integer(from)], [Datum::Integer(to)]) =
-            (after.0.as_slice(), walked.through.0.as_slice())
-        else {
-            return Ok(());
-        };
-        let dense = walked.rows.saturating_mul(10) >= to.abs_diff(*from).saturating_mul(9);
-        if dense
-            && *to >= self.strides.0
-            && let Some(Position(last)) = self.seek(&self.rest[0], &self.bounds(false))?
-            && let [Datum::Integer(last)] = last.as_slice()
+    fn first_of(&mut self, conn: &Connection, rest: Range) -> Result<Range, DbError> {
+        let (left, next) = self.strides;
+        if let Some((after, last)) = rest.integers().filter(|_| left > 0)
+            && let Some(through) = after.checked_add_unsigned(self.rows).filter(|at| *at < last)
         {
-            self.strides.0 = *last;
+            self.strides.0 -= 1;
+            return Ok(rest.split_at(Position(vec![Datum::Integer(through)]), self.rows).0);
         }
-        (self.strides.1, self.strides_next) = if dense {
-            (self.strides_next, (2 * self.strides_next).min(STRIDES_MAX))
-        } else {
-            (0, STRIDES)
-        };
-        Ok(())
-    }
-
-    /// The values for the parameters of a statement: the place that was reached, if it is `bounded`
-    /// by that, and the end.
-    fn bounds(&self, bounded: bool) -> Vec<Datum> {
-        let after = self.after.iter().filter(|_| bounded);
-        after.chain(&self.end).flat_map(|position| position.0.iter().cloned()).collect()
-    }
-
-    /// The rows that are left, of which there are fewer than a range has.
-    fn count_rest(&self, bounded: usize, bounds: &[Datum]) -> Result<u64, DbError> {
-        self.conn.value("count the last rows", &self.left[bounded], params_from_iter(bounds))
-    }
-
-    fn seek(&self, sql: &str, bounds: &[Datum]) -> Result<Option<Position>, DbError> {
-        self.conn.first(
-            "look for the end of a range of rows",
-            sql,
-            params_from_iter(bounds),
-            |row| Position::from_row(row, self.scan.terms.len()),
-        )
+        let (mut range, more) = rest.cut(conn, self.table, self.rows)?;
+        if more.is_none() {
+            // A rate limit is charged for what is said here.
+            let (sql, bounds) = (count_sql(self.table, &range), range.parameters());
+            range.rows = conn.value("count the last rows", &sql, params_from_iter(bounds))?;
+        }
+        // If at least 9 of 10 numbers were taken, the next ranges need no walk.
+        let numbers = range.integers().map(|(after, through)| through.abs_diff(after));
+        let is_dense = self.table.key_kind == KeyKind::Integer
+            && numbers.is_some_and(|all| range.rows.saturating_mul(10) >= all.saturating_mul(9));
+        self.strides = if is_dense { (next, (2 * next).min(STRIDES_MAX)) } else { (0, STRIDES) };
+        Ok(range)
     }
 }
 

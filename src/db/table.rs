@@ -5,7 +5,7 @@ use rusqlite::Connection;
 
 use super::expr::plain;
 use super::quote::ident;
-use super::sql_tokens::{items, spelling, tokens};
+use super::sql_tokens::{Token, items, spelling, tokens};
 use super::{DbError, Doing, Sql};
 use crate::migration::one_spelling;
 
@@ -98,10 +98,12 @@ words! {
 }
 
 /// One term of the order in which rows are walked.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ScanTerm {
     /// The quoted SQL name.
     pub sql: String,
+    /// What follows it when it is compared: a COLLATE clause, or nothing.
+    pub collate: String,
     pub descending: bool,
 }
 
@@ -130,17 +132,6 @@ pub struct Table {
     resolves_conflicts: bool,
 }
 
-/// The columns of what identifies a row of table ?1: name, direction, collation, and whether they
-/// are its primary key. Without one, those of the newest UNIQUE index over stored NOT NULL columns.
-const KEY: &str = "WITH by(name, is_primary) AS (SELECT l.name, l.origin = 'pk' \
-    FROM pragma_index_list(?1) AS l WHERE l.\"unique\" AND NOT l.partial AND (l.origin = 'pk' \
-    OR NOT EXISTS (SELECT 1 FROM pragma_index_xinfo(l.name) AS t \
-    LEFT JOIN pragma_table_xinfo(?1) AS c ON c.cid = t.cid \
-    WHERE t.key AND (c.cid IS NULL OR NOT c.\"notnull\" OR c.hidden >= 2))) \
-    ORDER BY l.origin = 'pk' DESC, l.seq DESC LIMIT 1) \
-    SELECT t.name, t.\"desc\", upper(t.coll), by.is_primary FROM by, pragma_index_xinfo(by.name) AS t \
-    WHERE t.key ORDER BY t.seqno";
-
 impl Table {
     /// Reads the description of `name`, whatever its case.
     pub fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
@@ -155,31 +146,26 @@ impl Table {
 
     fn read_as(conn: &Connection, name: &str, lasting: bool) -> Result<Self, DbError> {
         let refused = |problem: String, remedy: &str| Err(refused(conn, problem, remedy));
-        let (name, without_rowid, strict, create) = find(conn, name)?;
-        let table = ident(&name);
-        let what = format!("read the definition of {table}");
-        let columns = read_columns(conn, &what, &name, &create)?;
-        let mut terms = conn.all(&what, KEY, [&name], |row| {
-            Ok((row.get::<_, String>(0)?, row.get(1)?, row.get(2)?, row.get::<_, bool>(3)?))
-        })?;
-        let has_index = terms.first().is_some_and(|(.., is_primary)| *is_primary);
-        let alias = columns.iter().find(|column| column.key_position == 1 && !has_index);
-        if let Some(alias) = alias {
-            terms = vec![(alias.name.clone(), false, "BINARY".to_owned(), true)];
-        }
+        let (name, create) = find(conn, name)?;
+        let (sql, words) = (ident(&name), tokens(&create));
+        let has = |words: &[Token], word: &str| words.iter().any(|(one, _)| one == word);
+        let (definitions, options) = items(&words);
+        let (without_rowid, strict) = (has(options, "without"), has(options, "strict"));
+        let what = format!("read the definition of {sql}");
+        let columns = read_columns(conn, &what, &sql, &definitions)?;
+        let (terms, is_rowid) = read_key(conn, &what, &sql, &columns)?;
         if lasting && terms.is_empty() {
             return refused(
-                format!("table {table} has no usable key"),
+                format!("table {sql} has no usable key"),
                 "give it a PRIMARY KEY, or a UNIQUE index over NOT NULL columns, by which a row can \
                  be found again after VACUUM",
             );
         }
-        let key = terms.iter().filter_map(|(name, _, collation, _)| {
-            let column = columns.iter().find(|column| column.name == *name)?;
+        let key = terms.into_iter().map(|(column, descending, collation)| {
             let affinity = Affinity::of(&column.type_name, strict);
-            Some(KeyColumn { name: name.clone(), affinity, collation: collation.clone() })
+            (KeyColumn { name: column.name.clone(), affinity, collation }, descending)
         });
-        let mut key: Vec<KeyColumn> = key.collect();
+        let (key, descending): (Vec<KeyColumn>, Vec<bool>) = key.unzip();
         let is_known = |key: &&KeyColumn| ["BINARY", "NOCASE", "RTRIM"].contains(&&*key.collation);
         if let Some(KeyColumn { name, collation, .. }) = key.iter().find(|key| !is_known(key))
             && (lasting || without_rowid)
@@ -187,40 +173,59 @@ impl Table {
             let key = ident(name);
             return refused(
                 format!(
-                    "key column {key} of table {table} uses the collation {collation}, which only \
+                    "key column {key} of table {sql} uses the collation {collation}, which only \
                      the application knows"
                 ),
                 "dotfill can order keys by BINARY, NOCASE and RTRIM",
             );
         }
-        let key_kind = match (alias, without_rowid) {
-            (Some(_), _) => KeyKind::Integer,
-            (None, true) => KeyKind::WithoutRowid,
-            (None, false) => KeyKind::Rowid,
+        let key_kind = match (is_rowid, without_rowid) {
+            (true, _) => KeyKind::Integer,
+            (false, true) => KeyKind::WithoutRowid,
+            (false, false) => KeyKind::Rowid,
         };
-        let mut scan = ScanKey { terms: Vec::new(), stable: key_kind != KeyKind::Rowid };
-        if scan.stable {
-            let term = |(name, descending, ..): &(String, bool, _, _)| ScanTerm {
-                sql: ident(name),
-                descending: *descending,
-            };
-            scan.terms = terms.iter().map(term).collect();
-        } else {
-            let is_free = |name: &&str| !columns.iter().any(|c| c.name.eq_ignore_ascii_case(name));
-            let Some(rowid) = ["rowid", "_rowid_", "oid"].into_iter().find(is_free) else {
-                return refused(
-                    format!("table {table} hides all three names of its rowid"),
-                    "rename one of its columns rowid, oid or _rowid_",
-                );
-            };
-            scan.terms.push(ScanTerm { sql: rowid.to_owned(), descending: false });
-            if key.is_empty() {
-                let (name, collation) = (rowid.to_owned(), "BINARY".to_owned());
-                key.push(KeyColumn { name, affinity: Affinity::Integer, collation });
-            }
+        let scan = ScanKey { terms: Vec::new(), stable: false };
+        let resolves_conflicts = has(&words, "conflict");
+        let mut table = Self { name, columns, key, key_kind, scan, strict, resolves_conflicts };
+        if key_kind != KeyKind::Rowid {
+            table.scan = table.by_key(descending);
+            return Ok(table);
         }
-        let resolves_conflicts = create.to_ascii_lowercase().contains("conflict");
-        Ok(Self { name, columns, key, key_kind, scan, strict, resolves_conflicts })
+        let Some(rowid) = table.rowid_names().next() else {
+            return refused(
+                format!("table {sql} hides all three names of its rowid"),
+                "rename one of its columns rowid, oid or _rowid_",
+            );
+        };
+        table.scan.terms.push(ScanTerm { sql: rowid.clone(), ..ScanTerm::default() });
+        if table.key.is_empty() {
+            let (affinity, collation) = (Affinity::Integer, "BINARY".to_owned());
+            table.key.push(KeyColumn { name: rowid, affinity, collation });
+        }
+        Ok(table)
+    }
+
+    /// The names of the rowid that no column has taken.
+    fn rowid_names(&self) -> impl Iterator<Item = String> {
+        let names = ["rowid", "_rowid_", "oid"].into_iter();
+        names.filter(|name| self.column(name).is_none()).map(str::to_owned)
+    }
+
+    fn by_key(&self, descending: Vec<bool>) -> ScanKey {
+        let term = |(key, descending): (&KeyColumn, bool)| ScanTerm {
+            sql: ident(&key.name),
+            collate: self.collate(key),
+            descending,
+        };
+        ScanKey { terms: self.key.iter().zip(descending).map(term).collect(), stable: true }
+    }
+
+    /// Compares a key column as the key does, whose collation may be another one than the column's.
+    pub(super) fn collate(&self, key: &KeyColumn) -> String {
+        match self.key_kind {
+            KeyKind::Integer => String::new(),
+            KeyKind::Rowid | KeyKind::WithoutRowid => format!(" COLLATE {}", key.collation),
+        }
     }
 
     /// The column called `name`, whatever its ASCII case.
@@ -252,8 +257,7 @@ impl Table {
     /// instead of by a rowid that does not.
     pub fn walk_by_key(&mut self) {
         if self.key_kind == KeyKind::Rowid {
-            let term = |key: &KeyColumn| ScanTerm { sql: ident(&key.name), descending: false };
-            self.scan = ScanKey { terms: self.key.iter().map(term).collect(), stable: true };
+            self.scan = self.by_key(vec![false; self.key.len()]);
         }
     }
 
@@ -306,25 +310,32 @@ fn refused(conn: &Connection, problem: String, remedy: &str) -> DbError {
     DbError::Unusable { path, problem, remedy: remedy.to_owned() }
 }
 
-/// The stored name of a table, whether it is WITHOUT ROWID and STRICT, and the statement that made
-/// it.
-fn find(conn: &Connection, name: &str) -> Result<(String, bool, bool, String), DbError> {
-    let sql = "SELECT type, name, wr, strict, (SELECT sql FROM sqlite_schema AS s \
-               WHERE s.type = 'table' AND s.name = l.name) \
-               FROM pragma_table_list AS l WHERE schema = 'main' AND name = ?1 COLLATE NOCASE";
-    let found = conn.first("list the tables", sql, [name], |row| {
-        let create: Option<String> = row.get(4)?;
-        let about = (row.get(1)?, row.get(2)?, row.get(3)?, create.unwrap_or_default());
-        Ok((row.get::<_, String>(0)?, about))
-    })?;
-    match found {
+/// What is called `name`, whatever its case: `table`, `view`, `virtual` or `shadow`, its stored name, and the
+/// statement that made it.
+pub fn relation(conn: &Connection, name: &str) -> Result<Option<[String; 3]>, DbError> {
+    let what = "list the tables";
+    let sql = "SELECT type, name, sql, EXISTS (SELECT 1 FROM sqlite_schema \
+               WHERE type = 'table' AND NOT coalesce(rootpage, 0)) FROM sqlite_schema \
+               WHERE name = ?1 COLLATE NOCASE AND type IN ('table', 'view')";
+    let found = conn.first(what, sql, [name], |row| row.try_into())?;
+    let Some((mut kind, name, create, any_virtual)) = found else { return Ok(None) };
+    // This pragma compiles every view.
+    if any_virtual {
+        kind = conn.value(what, "SELECT type FROM pragma_table_list(?1)", [&name])?;
+    }
+    Ok(Some([kind, name, create]))
+}
+
+/// The stored name of an ordinary table, and the statement that made it.
+fn find(conn: &Connection, name: &str) -> Result<(String, String), DbError> {
+    match relation(conn, name)? {
         None => Err(refused(
             conn,
             format!("no table {}", ident(name)),
             "check the name in the migration file against the database given with --db",
         )),
-        Some((kind, about)) if kind == "table" => Ok(about),
-        Some((kind, (name, ..))) => Err(refused(
+        Some([kind, name, create]) if kind == "table" => Ok((name, create)),
+        Some([kind, name, _]) => Err(refused(
             conn,
             format!("{} is a {kind}{}", ident(&name), if kind == "view" { "" } else { " table" }),
             "dotfill changes ordinary tables only: name the table that stores the rows",
@@ -332,24 +343,57 @@ fn find(conn: &Connection, name: &str) -> Result<(String, bool, bool, String), D
     }
 }
 
-/// The columns of `table`, which the statement `create` has made: only that tells what generated
-/// ones are computed from.
+/// A column of a key, whether it descends, and its collation.
+type KeyTerm<'c> = (&'c Column, bool, String);
+
+/// What identifies a row, and whether that is the rowid: the primary key, or else the oldest UNIQUE index over
+/// stored NOT NULL columns.
+fn read_key<'c>(
+    conn: &Connection,
+    what: &str,
+    table: &str,
+    columns: &'c [Column],
+) -> Result<(Vec<KeyTerm<'c>>, bool), DbError> {
+    let indexes: Vec<(i64, String, bool, String, bool)> =
+        conn.all(what, &format!("PRAGMA index_list({table})"), [], |row| row.try_into())?;
+    let primary = columns.iter().find(|column| column.key_position == 1);
+    for (_, index, is_unique, origin, is_partial) in indexes.into_iter().rev() {
+        if !is_unique || is_partial || primary.is_some() != (origin == "pk") {
+            continue;
+        }
+        let terms =
+            conn.all(what, &format!("PRAGMA index_xinfo({})", ident(&index)), [], |row| {
+                let column =
+                    usize::try_from(row.get::<_, i64>(1)?).ok().and_then(|at| columns.get(at));
+                let column =
+                    column.filter(|one| primary.is_some() || one.not_null && !one.generated);
+                let (descending, collation, is_key): (_, String, bool) =
+                    (row.get(3)?, row.get(4)?, row.get(5)?);
+                Ok(is_key.then(|| Some((column?, descending, collation.to_ascii_uppercase()))))
+            })?;
+        if let Some(terms) = terms.into_iter().flatten().collect() {
+            return Ok((terms, false));
+        }
+    }
+    let alias = primary.map(|column| (column, false, "BINARY".to_owned()));
+    Ok((Vec::from_iter(alias), primary.is_some()))
+}
+
+/// The columns of a table. Only their `definitions` tell what generated ones are computed from.
 fn read_columns(
     conn: &Connection,
     what: &str,
     table: &str,
-    create: &str,
+    definitions: &[&[Token]],
 ) -> Result<Vec<Column>, DbError> {
-    let sql = "SELECT name, type, \"notnull\", dflt_value, pk, hidden >= 2 \
-               FROM pragma_table_xinfo(?1) ORDER BY cid";
-    let mut columns = conn.all(what, sql, [table], |row| {
+    let mut columns = conn.all(what, &format!("PRAGMA table_xinfo({table})"), [], |row| {
         Ok(Column {
-            name: row.get(0)?,
-            type_name: one_spelling(&row.get::<_, String>(1)?),
-            not_null: row.get(2)?,
-            default: row.get(3)?,
-            key_position: row.get(4)?,
-            generated: row.get(5)?,
+            name: row.get(1)?,
+            type_name: one_spelling(&row.get::<_, String>(2)?),
+            not_null: row.get(3)?,
+            default: row.get(4)?,
+            key_position: row.get(5)?,
+            generated: row.get::<_, i64>(6)? >= 2,
             reads: Vec::new(),
         })
     })?;
@@ -359,7 +403,7 @@ fn read_columns(
     let name = |column: &Column| spelling(&tokens(&ident(&column.name)));
     let names: Vec<(String, String)> =
         columns.iter().map(|column| (name(column), column.name.clone())).collect();
-    for definition in items(&tokens(create)).0 {
+    for definition in definitions {
         let begins = definition.windows(2).position(|pair| pair[0].0 == "as" && pair[1].0 == "(");
         let column = columns.iter_mut().find(|column| name(column) == definition[0].0);
         let (Some(at), Some(column)) = (begins, column) else { continue };

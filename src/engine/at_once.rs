@@ -193,7 +193,7 @@ fn fill(
     for &index in order {
         let mut subject = resolved[index].clone();
         let (mut change, _) = create(conn, &mut subject, (id, index), true)?;
-        let rows = Splitter::new(conn, subject.table(), ALL_ROWS, None).next_range()?;
+        let rows = Splitter::new(subject.table(), ALL_ROWS, None).next_range(conn)?;
         if let Some(rows) = &rows {
             if let Some(seeder) = subject.seeder(&change).filter(|_| !change.seeded) {
                 seeder.note(conn, rows)?;
@@ -237,7 +237,7 @@ fn verify(
         if !lost.is_empty() || subject.is_followed() && any_dirty(&conn, change.n)? {
             return Ok(None);
         }
-        let rows = Splitter::new(&conn, subject.table(), ALL_ROWS, None).next_range()?;
+        let rows = Splitter::new(subject.table(), ALL_ROWS, None).next_range(&conn)?;
         if !sum.verify(&conn, &subject, &change, rows.as_ref())? {
             return Ok(None);
         }

@@ -21,8 +21,7 @@ use serde_json::{Map, Value, json};
 use super::parameters;
 use super::settle::event;
 use crate::crdt::crsqlite::CrTable;
-use crate::crdt::reader;
-use crate::db::keys::{RangeSql, same};
+use crate::db::keys::same;
 use crate::db::output::{append, check_output};
 use crate::db::quote::{ident, list, text};
 use crate::db::{DbError, Splitter, Sql, Table, cells, to_json};
@@ -165,7 +164,7 @@ fn statements(
     let is_key = same(&names[..keys], &parameters(keys));
     let rest = names.iter().zip(parameters(names.len())).skip(keys);
     let rest = rest.map(|(name, value)| format!(" AND {name} COLLATE BINARY IS {value}"));
-    let unchanged = is_key.clone() + &rest.collect::<String>();
+    let unchanged = table.has_key() + &rest.collect::<String>();
     let replicated = CrTable::find(conn, table)?;
     let CrTable { clock, pks, .. } = CrTable::named(&table.name);
     let is_row = format!("key = (SELECT __crsql_key FROM {pks} WHERE {is_key})");
@@ -201,24 +200,22 @@ fn remove(
     keeper: &mut Option<Keeper>,
     done: &mut Compaction,
 ) -> Result<u64> {
-    let (what, before, conn) = ("remove the old form", done.rows_removed, reader(&job.db)?);
-    let mut table = Table::read(&conn, set.old_table())?;
+    let (what, before) = ("remove the old form", done.rows_removed);
+    let mut table = Table::read(job.conn(), set.old_table())?;
     table.walk_by_key();
-    let (columns, remove, clock) = statements(&conn, set, &table)?;
-    let sql = RangeSql::new(&table.scan);
-    let mut splitter = Splitter::new(&conn, &table, RANGE_ROWS, None).light(&table);
-    while let Some(range) = splitter.next_range()? {
+    let (columns, remove, clock) = statements(job.conn(), set, &table)?;
+    let mut splitter = Splitter::new(&table, RANGE_ROWS, None).light(true);
+    while let Some(range) = splitter.next_range(job.conn())? {
         job.turn()?;
         let select = format!(
-            "SELECT {} FROM {} WHERE {} AND {} ORDER BY {}",
+            "SELECT {} FROM {} AND {} ORDER BY {}",
             list(columns.iter().map(|column| ident(column))),
-            table.sql(),
-            sql.within(range.bounded()),
+            table.rows(&range),
             holds_something(&set.target.old),
-            sql.order
+            table.scan.order()
         );
         let bounds = params_from_iter(range.parameters());
-        let rows = conn.all("read the old form", &select, bounds, cells)?;
+        let rows = job.conn().all("read the old form", &select, bounds, cells)?;
         if rows.is_empty() {
             continue;
         }

@@ -10,13 +10,11 @@
 //! does not depend on the order of rows, nor on objects without elements. Malformed elements of the old
 //! form are left out.
 
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rusqlite::{Connection, params_from_iter};
 
 use super::parameters;
-use crate::crdt::reader;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, rows_of};
@@ -25,8 +23,7 @@ use crate::error::{Result, RunError, Stop};
 use crate::kind::Kind;
 use crate::kind::set::elements::{Element, Elements};
 use crate::kind::set::mode::{EpochSet, visible_adds};
-use crate::kind::set::read::{each_object, one_object};
-use crate::kind::set::sql::SetSql;
+use crate::kind::set::sql::SetStore;
 use crate::state::{ClosedObjects, side_table};
 
 /// Objects that are compared in one snapshot.
@@ -102,7 +99,7 @@ impl Agreement {
 /// Compares the forms of one set.
 pub(super) struct Forms<'s> {
     set: &'s EpochSet,
-    sql: SetSql,
+    store: SetStore<'s>,
     /// What the new form shows of the object `?1..`.
     visible: String,
     /// One row if the object `?1..` is left out.
@@ -121,7 +118,7 @@ impl<'s> Forms<'s> {
         });
         let visible =
             format!("SELECT DISTINCT element {} ORDER BY element", visible_adds(target, &key));
-        Self { set, sql: SetSql::new(target), visible, left_out }
+        Self { set, store: SetStore::new(target), visible, left_out }
     }
 
     fn object(
@@ -177,14 +174,13 @@ impl<'s> Forms<'s> {
         let mut dirty = 0;
         for key in objects.iter().filter(|key| !key.contains(&Datum::Null)) {
             let key_is = || params_from_iter(key);
-            if target.is_followed() && conn.has(what, &self.sql.is_noted, key_is())? {
+            if target.is_followed() && conn.has(what, &self.store.is_noted, key_is())? {
                 dirty += conn.run(what, &note, key_is())?;
                 continue;
             }
             let mut found = Agreement::default();
-            one_object(conn, target, &self.sql, key, |elements| {
-                self.object(conn, key, elements, &mut found)
-            })?;
+            self.store
+                .one_object(conn, key, |elements| self.object(conn, key, elements, &mut found))?;
             conn.run(what, &unlist, key_is())?;
             if let Some(how) = found.examples.pop() {
                 let row = key.iter().cloned().chain([Datum::Text(how.into_bytes())]);
@@ -197,22 +193,21 @@ impl<'s> Forms<'s> {
 
 /// Compares the forms of every object.
 pub(super) fn compare(
-    db: &Path,
+    conn: &Connection,
     sets: &[EpochSet],
     all: bool,
     cancel: &AtomicBool,
 ) -> Result<Agreement> {
-    let conn = reader(db)?;
     let mut found = Agreement::default();
     for set in sets {
         let forms = Forms::new(set, all);
-        let mut splitter = Splitter::new(&conn, &set.target.table, RANGE_OBJECTS, None);
-        while let Some(range) = splitter.next_range()? {
+        let mut splitter = Splitter::new(&set.target.table, RANGE_OBJECTS, None);
+        while let Some(range) = splitter.next_range(conn)? {
             if cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
-            each_object(&conn, &set.target, &forms.sql, Pick::Range(&range), &mut |key, old| {
-                forms.object(&conn, key, &old.elements(), &mut found)
+            forms.store.each_object(conn, Pick::Range(&range), &mut |key, old| {
+                forms.object(conn, key, &old.elements(), &mut found)
             })?;
         }
     }

@@ -119,7 +119,7 @@ impl Facts {
         cancel: &AtomicBool,
     ) -> Result<Self> {
         let id = migration.id.as_str();
-        let agreement = compare(db, sets, all, cancel)?;
+        let agreement = compare(conn, sets, all, cancel)?;
         let phase = MigrationRow::read(conn, id)?.map_or(Phase::Filling, |row| row.phase);
         let [waiting, pending] = [waiting(conn, id)?, old_writes_of(conn, id)?];
         let quarantined = quarantined(conn, id)?;

@@ -49,8 +49,8 @@ use crate::kind::set::OldForm;
 use crate::kind::set::elements::{Element, Elements};
 use crate::kind::set::epoch::{GONE, SHIPPED, WRITTEN};
 use crate::kind::set::mode::{EpochSet, add_columns};
-use crate::kind::set::read::{adds, is_clocked, one_object, ours_of};
-use crate::kind::set::sql::SetSql;
+use crate::kind::set::sql::SetStore;
+use crate::kind::set::write::Difference;
 use crate::migration::OldWrites;
 use crate::state::{self, ChangeRow, QuarantineSource, Refusal, side_table};
 
@@ -112,15 +112,6 @@ pub(super) fn record_sql(table: &str, columns: &[String]) -> [String; 4] {
     ]
 }
 
-/// A row of the adds.
-fn add(key: &[Datum], element: &Datum, dot: Dot) -> Vec<Datum> {
-    key.iter().chain([element]).cloned().chain([blob(dot)]).collect()
-}
-
-fn blob(dot: Dot) -> Datum {
-    dot.into()
-}
-
 /// Which notes are taken, and what becomes of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Take {
@@ -166,7 +157,7 @@ impl Take {
             Ok(Note { id: row.get(0)?, why: row.get(1)?, source: row.get(2)?, key: key? })
         })?;
         let forget = format!("DELETE FROM {} WHERE id = ?1", set.side("oldwrite"));
-        let reship = Reship::is_kept(conn, target.n)?.then(|| Reship::new(target.n, &target.table));
+        let reship = Reship::kept(conn, target.n, &target.table)?;
         let mut decider = Decider::new(conn, set)?;
         for note in notes {
             conn.execute_batch("SAVEPOINT dotfill_decide").doing(what)?;
@@ -203,7 +194,7 @@ struct Note {
 pub(super) struct Decider<'s> {
     conn: &'s Connection,
     set: &'s EpochSet,
-    sql: SetSql,
+    store: SetStore<'s>,
     /// False beside an agent of Corrosion, which would not send on what another site has published:
     /// there it is owed.
     pub can_write: bool,
@@ -214,13 +205,14 @@ pub(super) struct Decider<'s> {
 impl<'s> Decider<'s> {
     pub fn new(conn: &'s Connection, set: &'s EpochSet) -> Result<Self, DbError> {
         let (can_write, done) = (!environment(conn)?.corrosion, Settled::default());
-        Ok(Self { conn, set, sql: SetSql::new(&set.target), can_write, publisher: None, done })
+        Ok(Self { conn, set, store: SetStore::new(&set.target), can_write, publisher: None, done })
     }
 
     /// Publishes an add. False if it was published before.
     pub fn add(&mut self, key: &[Datum], element: &Datum, dot: Dot) -> Result<bool, DbError> {
         let target = &self.set.target;
-        self.publish(&target.adds, &add_columns(target), &add(key, element, dot))
+        let row = [key, &[element.clone(), dot.into()]].concat();
+        self.publish(&target.adds, &add_columns(target), &row)
     }
 
     /// Publishes a remove.
@@ -262,20 +254,20 @@ impl<'s> Decider<'s> {
         let (conn, key) = (self.conn, &note.key);
         let mut dots = self.set.target.dots.clone();
         if note.why == SHIPPED {
-            for (element, dot) in ours_of(conn, &self.sql, &mut dots, key)? {
-                if note.source == blob(dot) {
-                    self.delete(key, &element, dot)?;
+            for (element, dot) in self.store.ours_of(conn, &mut dots, key)? {
+                if note.source == dot.into() {
+                    self.store.delete(conn, key, &element, dot)?;
                 }
             }
             return Ok(0);
         }
-        let now = one_object(conn, &self.set.target, &self.sql, key, |elements| {
+        let now = self.store.one_object(conn, key, |elements| {
             Ok::<_, RunError>(elements.sound.iter().map(Element::to_datum).collect::<Vec<_>>())
         })?;
-        let adds = adds(conn, &self.sql, key)?.into_iter();
+        let adds = self.store.adds(conn, key)?.into_iter();
         let adds: Vec<Datum> = adds.map(|(_, dot)| dot).collect();
         if let (Some(now), Take::Counted) = (&now, take) {
-            self.count(note, now, &adds, &mut dots)?;
+            self.count(note, now, &adds)?;
             return Ok(0);
         }
         for dot in &adds {
@@ -287,19 +279,14 @@ impl<'s> Decider<'s> {
             Some(_) if note.why == WRITTEN => self.written(note, &adds, &mut dots)?,
             _ => 0,
         };
-        for (element, dot) in ours_of(conn, &self.sql, &mut dots, key)? {
+        for (element, dot) in self.store.ours_of(conn, &mut dots, key)? {
             match &now {
-                None => self.delete(key, &element, dot)?,
+                None => self.store.delete(conn, key, &element, dot)?,
                 Some(now) if !now.contains(&element) => drop(self.add(key, &element, dot)?),
                 Some(_) => {}
             }
         }
         Ok(new)
-    }
-
-    fn delete(&self, key: &[Datum], element: &Datum, dot: Dot) -> Result<(), DbError> {
-        let row = params_from_iter(add(key, element, dot));
-        self.conn.run("delete an add", &self.sql.delete, row).map(drop)
     }
 
     fn is_removed(&self, dot: &Datum) -> Result<bool, DbError> {
@@ -318,13 +305,7 @@ impl<'s> Decider<'s> {
     }
 
     /// Gives the object the migrated adds of what was written, as in an open epoch.
-    fn count(
-        &self,
-        note: &Note,
-        now: &[Datum],
-        adds: &[Datum],
-        dots: &mut DotDeriver,
-    ) -> Result<(), DbError> {
+    fn count(&self, note: &Note, now: &[Datum], adds: &[Datum]) -> Result<(), DbError> {
         let (conn, target) = (self.conn, &self.set.target);
         let want = match &target.old {
             OldForm::Column { .. } if note.why == WRITTEN => {
@@ -343,16 +324,7 @@ impl<'s> Decider<'s> {
                 }
             }
         }
-        for (element, dot) in ours_of(conn, &self.sql, dots, &note.key)? {
-            if !want.contains(&element) {
-                self.delete(&note.key, &element, dot)?;
-            }
-        }
-        for element in &want {
-            let row = params_from_iter(add(&note.key, element, dots.element(element.as_ref())));
-            conn.run("write an add", &self.sql.insert_unless_clocked, row)?;
-        }
-        Ok(())
+        self.store.set(conn, &note.key, &self.store.difference(conn, &note.key, want)?).map(drop)
     }
 
     /// Decides the elements of a write, counts it, and lists it in quarantine if somebody has to
@@ -365,19 +337,24 @@ impl<'s> Decider<'s> {
         for element in &elements.sound {
             let (dot, element) = (dots.element(element.as_ref()), element.to_datum());
             let shown = to_json(&element);
-            let is_removed = self.is_removed(&blob(dot))?;
-            if !is_removed && adds.contains(&blob(dot)) {
+            let is_removed = self.is_removed(&dot.into())?;
+            if !is_removed && adds.contains(&dot.into()) {
                 known.push(shown);
-            } else if is_removed || is_clocked(conn, &self.sql, &note.key, (element.as_ref(), dot))?
+            } else if is_removed
+                || self.store.is_clocked(conn, &note.key, (element.as_ref(), dot))?
             {
                 gone.push(shown);
             } else {
                 new.push(shown);
                 if set.old_writes == OldWrites::Translate {
-                    let row = params_from_iter(add(&note.key, &element, dot));
-                    conn.run("translate an old write", &self.sql.insert, row)?;
+                    let missing = vec![(element, dot)];
+                    self.store.set(
+                        conn,
+                        &note.key,
+                        &Difference { surplus: Vec::new(), missing },
+                    )?;
                 } else if !set.mode.is_late {
-                    self.remove(blob(dot))?;
+                    self.remove(dot.into())?;
                 }
             }
         }

@@ -27,10 +27,8 @@ use super::gate::Facts;
 use super::old_writes::{Settled, Take};
 use super::{Ack, TRIES, disagreements, old_writes_of, parameters, sets_in};
 use crate::cluster::agent_of;
-use crate::crdt::reader;
-use crate::db::keys::RangeSql;
 use crate::db::quote::list;
-use crate::db::{Datum, DbError, Splitter, Sql, cells, has_table, rows_of};
+use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, has_table, rows_of};
 use crate::digest::cohort::bucket;
 use crate::error::Result;
 use crate::kind::Kind;
@@ -216,8 +214,7 @@ fn note_deleted(job: &mut Job<'_>, set: &EpochSet) -> Result<()> {
 
 /// Lets the objects of a share join the cohort; returns how many joined.
 pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<u64> {
-    let (what, reader) = ("close the epoch of objects", reader(&job.db)?);
-    let mut joined = 0;
+    let (what, mut joined) = ("close the epoch of objects", 0);
     for EpochSet { target, migration, .. } in sets {
         let insert = format!(
             "INSERT OR IGNORE INTO {} ({}) VALUES ({})",
@@ -225,11 +222,9 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
             list(target.side_keys()),
             list(parameters(target.table.key.len()))
         );
-        let select = format!("SELECT {} FROM {}", list(target.keys()), target.table.sql());
-        let within = RangeSql::new(&target.table.scan);
-        let mut splitter = Splitter::new(&reader, &target.table, OBJECTS_MAX as u64, None);
-        while let Some(range) = splitter.next_range()? {
-            let select = format!("{select} WHERE {}", within.within(range.bounded()));
+        let mut splitter = Splitter::new(&target.table, OBJECTS_MAX as u64, None);
+        while let Some(range) = splitter.next_range(job.conn())? {
+            let select = target.table.select(&list(target.keys()), Pick::Range(&range));
             job.turn()?;
             let done = job.session.transact_again(|conn| {
                 let mut joined = 0;

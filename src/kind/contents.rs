@@ -4,7 +4,6 @@ use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::db::keys::{given, row_keys};
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Sql, Table, to_json};
 
@@ -45,7 +44,7 @@ pub fn contents(
     key: &[Datum],
 ) -> Result<Option<Held>, DbError> {
     let columns = sources.iter().chain(cell).map(|name| ident(name)).chain(["NULL".to_owned()]);
-    let (columns, is_key) = (list(columns), given(row_keys(table)));
+    let (columns, is_key) = (list(columns), table.has_key());
     let sql = format!("SELECT {columns} FROM {} WHERE {is_key} LIMIT 1", table.sql());
     let parameters = params_from_iter(key);
     conn.first("look at a row that differs", &sql, parameters, |row| {

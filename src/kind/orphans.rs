@@ -3,7 +3,8 @@
 use crate::crdt::crsqlite::CrTable;
 use crate::db::Table;
 use crate::db::keys::{given, parameters, side_declarations, side_keys};
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{ident, list};
+use crate::state::side_table;
 
 /// The statement that creates the table of values whose row has not arrived, if it is absent.
 pub fn orphan_schema(n: i64, table: &Table) -> String {
@@ -39,11 +40,10 @@ pub struct OrphanSql {
 impl OrphanSql {
     /// Those of change `n`, for a table that is one of cr-sqlite if `cr` says so.
     pub fn new(n: i64, table: &Table, cr: Option<&CrTable>) -> Self {
-        let (pending, rows, names) = (format!("_dotfill_pending_{n}"), table.sql(), keys(table));
-        let sides = side_keys(table);
-        let pairs = all(names.iter().zip(&sides).map(|(key, side)| format!("t.{key} = p.{side}")));
-        let (side, is_side) = (list(sides.clone()), given(sides));
-        let is_key = given(names);
+        let (pending, rows, sides) = (side_table("pending", n), table.sql(), side_keys(table));
+        let pairs =
+            table.has_key_of("t", &Vec::from_iter(sides.iter().map(|side| format!("p.{side}"))));
+        let (side, is_side, is_key) = (list(sides.clone()), given(sides), table.has_key());
         let (values, next) = (parameters(table.key.len()), table.key.len() + 1);
         Self {
             exists: format!("SELECT 1 FROM {rows} WHERE {is_key}"),
@@ -62,12 +62,8 @@ impl OrphanSql {
                 )
             }),
             causal_length: cr.map(|cr| {
-                format!(
-                    "SELECT col_version FROM {} WHERE col_name = '-1' \
-                     AND key = (SELECT __crsql_key FROM {} WHERE {is_key})",
-                    cr.clock, cr.pks
-                )
-            }),
+                let key = cr.key_of_parameters(table);
+format!("SELECT col_version FROM {} WHERE col_name = '-1' AND key = {key}", cr.clock)}),
         }
     }
 }
@@ -75,18 +71,13 @@ impl OrphanSql {
 /// Keys of adds whose object is not here, in order: the first, or those after a key; at most as many as the last
 /// parameter says.
 pub fn adds_without_object(objects: &Table, adds: &str, after: bool) -> String {
-    let (table, adds, keys) = (objects.sql(), ident(adds), keys(objects));
-    let pairs = all(keys.iter().map(|key| format!("t.{key} = a.{key}")));
-    let keys = list(keys);
+    let (table, adds, keys) = (objects.sql(), ident(adds), list(objects.keys()));
+    let pairs = objects.has_key_of("t", &objects.keys_of("a"));
     let (within, limit) = following(&keys, objects, after);
     format!(
         "SELECT DISTINCT {keys} FROM {adds} AS a WHERE {within} AND NOT EXISTS \
          (SELECT 1 FROM {table} AS t WHERE {pairs}) ORDER BY {keys} LIMIT {limit}"
     )
-}
-
-fn keys(table: &Table) -> Vec<String> {
-    table.key.iter().map(|key| ident(&key.name)).collect()
 }
 
 /// The condition that a row comes after a key, if there is one, and the parameter of a LIMIT.

@@ -20,6 +20,11 @@ impl Reship {
         Self { keys: table.key.len(), sql: ReshipSql::new(n, table) }
     }
 
+    /// The same, if a chain is fed with it.
+    pub fn kept(conn: &Connection, n: i64, table: &Table) -> Result<Option<Self>, DbError> {
+        Ok(Self::is_kept(conn, n)?.then(|| Self::new(n, table)))
+    }
+
     /// Whether a chain is fed with change `n`.
     pub fn is_kept(conn: &Connection, n: i64) -> Result<bool, DbError> {
         has_table(conn, &format!("_dotfill_reship_{n}"))

@@ -57,12 +57,8 @@ impl ChangeBatch {
         }
         let rows = self.rows.split_off(at);
         let through = self.rows[at - 1].key.clone();
-        let range = Range {
-            after: Some(through.clone()),
-            through: std::mem::replace(&mut self.range.through, through),
-            rows: self.range.rows.saturating_sub(at as u64),
-        };
-        self.range.rows = self.range.rows.min(at as u64);
+        let range;
+        (self.range, range) = self.range.split_at(through, at as u64);
         let skipped = std::mem::take(&mut self.skipped);
         let rest = Self { range, whole: self.whole.clone(), rows, skipped, bytes: 0, ..self };
         (self, Some(rest))

@@ -1,11 +1,10 @@
 //! The database, as signals ask it: on a connection that cannot write.
 
-use std::path::{Path, PathBuf};
-
 use rusqlite::Connection;
 
 use crate::crdt::corrosion::Backlog;
-use crate::db::{self, Access, Datum, DbError, Sql};
+use crate::db::{self, Datum, DbError, Sql};
+use crate::pipeline::readers::Readers;
 use crate::throttle::{Ask, TuningError};
 
 /// Refuses a query of `--pause-when` that could never be asked: it would pause the job for ever.
@@ -26,34 +25,13 @@ pub(crate) fn check(conn: &Connection, sql: &str) -> Result<(), TuningError> {
     Err(TuningError::Flag { flag: "pause-when", problem })
 }
 
-/// The database, as signals ask it. Most jobs have none that does: it is opened when it is asked.
-pub(crate) struct Asked {
-    db: PathBuf,
-    conn: Option<Connection>,
-}
-
-impl Asked {
-    /// For the signals of a job over `db`.
-    pub(crate) fn new(db: &Path) -> Self {
-        Self { db: db.to_owned(), conn: None }
-    }
-
-    fn conn(&mut self) -> Result<&Connection, DbError> {
-        let conn = match self.conn.take() {
-            Some(conn) => conn,
-            None => db::open(&self.db, Access::Read)?,
-        };
-        Ok(self.conn.insert(conn))
-    }
-}
-
-impl Ask for Asked {
+impl Ask for &Readers {
     fn truth(&mut self, sql: &str) -> Result<Option<String>, String> {
-        self.conn().and_then(|conn| truth(conn, sql)).map_err(|error| error.to_string())
+        self.read_long(|conn| Ok(truth(conn, sql)?)).map_err(|error| error.to_string())
     }
 
     fn backlog(&mut self) -> Result<Backlog, String> {
-        self.conn().and_then(Backlog::read).map_err(|error| error.to_string())
+        self.read_long(|conn| Ok(Backlog::read(conn)?)).map_err(|error| error.to_string())
     }
 }
 

@@ -6,28 +6,25 @@
 //! ```
 //! Every channel is bounded. The writer owns the inner ends, and ends all other stages by dropping them.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crossbeam::channel::bounded;
-use parking_lot::RwLock;
-use rusqlite::Connection;
 
 use super::job::Job;
-use super::ordered::{Cut, hand_out_ranges, ordered};
+use super::ordered::{Cut, ordered};
 use super::prepare::Prepared;
 use super::report::ChangeReport;
 use super::verify::{Findings, Look, Task};
 use super::wal::checkpointing;
 use super::writer::{AHEAD, Shared, VERIFY_QUEUE, Verifying, Writer, records_max};
-use crate::crdt::reader;
-use crate::db::{DbError, Position, Range, Table};
+use crate::db::{Position, Range, Table};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::rows::Input;
 use crate::kind::set::view::ViewStage;
 use crate::monitor::Stage;
+use crate::pipeline::readers::Readers;
 use crate::state::{ChangeRow, Strategy};
 use crate::threads;
 
@@ -131,41 +128,39 @@ fn run(
     start: Option<&Position>,
     by_readers: bool,
 ) -> Result<Findings> {
-    let (db, gate) = (&*job.db.clone(), &*Arc::clone(&job.pace.gate));
+    let (db, readers) = (&*job.db.clone(), &*Arc::clone(&job.pace.readers));
     let shared = &Shared { rows_total: change.rows_total.into(), by_readers, ..Shared::default() };
-    let count = || count_rows(db, subject.table(), &shared.rows_total);
+    let count = || count_rows(readers, subject.table(), &shared.rows_total);
     if job.pace.tuning().stage_percent.is_some() {
         // A part of the rows can only be done of a known number.
         count()?;
     }
-    let (readers, grain) = if by_readers {
+    let (deriving, grain) = if by_readers {
         (job.threads(), READER_ROWS)
     } else {
         (0, GRAIN_ROWS.min(records_max(job, subject)))
     };
     let cut: Cut<'_, Range> =
-        &|to| hand_out_ranges((db, gate), subject, (grain, start.cloned()), to).map(drop);
-    let open = || Ok(by_readers.then(|| reader(db)).transpose()?);
-    let read = |conn: &Option<Connection>, range| match conn {
-        Some(conn) => derive((conn, gate), subject, shared, range),
-        None => Ok(Input::Range(range)),
+        &|to| readers.split(subject.splitter(grain, start.cloned()), to).map(drop);
+    let read = |range| {
+        if by_readers { derive(readers, subject, shared, range) } else { Ok(Input::Range(range)) }
     };
-    let look = Look { db, subject, gate, detail: None, watch: None };
+    let look = Look { readers, subject, detail: None, watch: None };
     let (written, to_verify) = bounded(VERIFY_QUEUE);
     let pass_on: Cut<'_, Task> = &|to| {
         to_verify.iter().all(to);
         Ok(())
     };
-    let (connect, verify) = (|| look.open(), |conn: &Connection, task| look.verify(conn, task));
+    let verify = |task| look.verify(task);
     let found = std::thread::scope(|scope| {
         // Dropped before the scope waits for those who listen to it.
         let written = written;
         // If threads are few, those that it cannot do without come first.
         let more = if job.threads() > 2 { job.threads() - 1 } else { 0 };
-        let verified = ordered(scope, (more, VERIFY_QUEUE), pass_on, &connect, &verify)?;
+        let verified = ordered(scope, (more, VERIFY_QUEUE), pass_on, &verify)?;
         // What readers have derived takes memory while it waits.
-        let ahead = if by_readers { AHEAD.min(16 * readers) } else { AHEAD };
-        let inputs = ordered(scope, (readers, ahead), cut, &open, &read)?;
+        let ahead = if by_readers { AHEAD.min(16 * deriving) } else { AHEAD };
+        let inputs = ordered(scope, (deriving, ahead), cut, &read)?;
         let counter = threads::spawn(scope, count);
         if counter.is_err() {
             count()?;
@@ -184,24 +179,19 @@ fn run(
 }
 
 /// What a reader makes of a range.
-fn derive(
-    (conn, gate): (&Connection, &RwLock<()>),
-    subject: &Subject,
-    shared: &Shared,
-    range: Range,
-) -> Result<Input> {
+fn derive(readers: &Readers, subject: &Subject, shared: &Shared, range: Range) -> Result<Input> {
     let epoch = shared.epoch.load(Ordering::Acquire);
-    let _reading = gate.read();
     let most = WAITING_BYTES_MAX.saturating_sub(shared.waiting_bytes.load(Ordering::Relaxed));
-    let Some(derived) = subject.derive(conn, &range, most)? else { return Ok(Input::Range(range)) };
+    let derived = readers.read(|conn| subject.derive(conn, &range, most))?;
+    let Some(derived) = derived else { return Ok(Input::Range(range)) };
     shared.waiting_bytes.fetch_add(derived.bytes, Ordering::Relaxed);
     Ok(Input::Derived(derived.into_batch(range, epoch)))
 }
 
 /// Counts the rows of a table, unless that was done.
-fn count_rows(db: &Path, table: &Table, total: &AtomicU64) -> Result<(), DbError> {
+fn count_rows(readers: &Readers, table: &Table, total: &AtomicU64) -> Result<()> {
     if total.load(Ordering::Relaxed) == 0 {
-        total.store(table.count_rows(&reader(db)?)?, Ordering::Relaxed);
+        total.store(readers.read_long(|conn| Ok(table.count_rows(conn)?))?, Ordering::Relaxed);
     }
     Ok(())
 }

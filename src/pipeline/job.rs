@@ -39,10 +39,10 @@ pub(crate) struct Job<'a> {
     pub migration: &'a Migration,
     pub options: &'a RunOptions,
     pub monitor: &'a dyn Monitor,
-    /// Before the session: what is dropped first ends first.
     pulse: Pulse,
-    pub session: Session<'a>,
     pub pace: Pace<'a>,
+    /// Dropped after the two above: the last connection removes the WAL, if it can write.
+    pub session: Session<'a>,
     pub started: Instant,
     /// The changes, resolved before anything was written.
     pub resolved: Vec<ResolvedChange>,
@@ -129,8 +129,8 @@ impl<'a> Planned<'a> {
             options,
             monitor,
             pulse,
-            session,
             pace,
+            session,
             started,
             resolved,
             order,

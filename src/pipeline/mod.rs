@@ -23,6 +23,7 @@ pub(crate) mod ordered;
 pub(crate) mod pace;
 pub(crate) mod prepare;
 pub(crate) mod progress;
+pub(crate) mod readers;
 pub(crate) mod report;
 pub(crate) mod reverify;
 pub(crate) mod rollback;

@@ -2,31 +2,26 @@
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::Path;
 use std::thread::Scope;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
-use parking_lot::RwLock;
 
-use crate::crdt::reader;
-use crate::db::{Position, Range, Splitter};
 use crate::error::{Result, RunError};
-use crate::kind::Subject;
 use crate::threads;
 
 type Numbered<T> = (usize, Result<T>);
 
 /// Calls `work` for each item that `cut` hands out, which ends when it is told that nobody wants more.
 ///
-/// Up to `threads` workers, each with a state of its own, are started as items come; if that is 0, or the
+/// Up to `threads` workers are started as items come; if that is 0, or the
 /// system allows none, the thread that cuts also works. At most `ahead` items are worked on or wait for
 /// earlier ones, however slow one of them is.
-pub fn ordered<'scope, I: Send + 'scope, S: Send + 'scope, T: Send + 'scope>(
+pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     (threads, ahead): (usize, usize),
     cut: Cut<'scope, I>,
-    open: &'scope (dyn Fn() -> Result<S> + Sync),
-    work: &'scope (dyn Fn(&S, I) -> Result<T> + Sync),
+
+    work: &'scope (dyn Fn(I) -> Result<T> + Sync),
 ) -> Result<Ordered<T>> {
     let (give, tickets) = bounded(ahead);
     let (send_item, items) = bounded::<(usize, I)>(ahead);
@@ -36,16 +31,10 @@ pub fn ordered<'scope, I: Send + 'scope, S: Send + 'scope, T: Send + 'scope>(
     }
     threads::spawn(scope, move || {
         let worker = || {
-            let (send, mut state) = (send.clone(), None);
-            move |(number, item)| {
-                let result = caught(|| match &state {
-                    Some(state) => work(state, item),
-                    None => work(state.insert(open()?), item),
-                });
-                send.send((number, result)).is_ok()
-            }
+            let send = send.clone();
+            move |(number, item)| send.send((number, caught(|| work(item)))).is_ok()
         };
-        let (mut number, mut has_workers, mut alone) = (0, false, worker());
+        let (mut number, mut has_workers, alone) = (0, false, worker());
         let mut hand_out = |item| {
             if number < threads {
                 let (items, work) = (items.clone(), worker());
@@ -67,32 +56,6 @@ pub fn ordered<'scope, I: Send + 'scope, S: Send + 'scope, T: Send + 'scope>(
 pub type HandOut<'h, I> = &'h mut dyn FnMut(I) -> bool;
 /// Hands out items, in order.
 pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
-
-/// Hands out ranges of `rows` rows after a position, up to the row that is the last one now: what is inserted
-/// behind that is noted. Holds `gate` while it holds a snapshot. Returns the position that it has reached.
-pub fn hand_out_ranges(
-    (db, gate): (&Path, &RwLock<()>),
-    subject: &Subject,
-    (rows, mut after): (u64, Option<Position>),
-    hand_out: HandOut<'_, Range>,
-) -> Result<Option<Position>> {
-    let (conn, table) = (reader(db)?, subject.table());
-    let mut splitter = Splitter::new(&conn, table, rows, after.clone()).until_now()?;
-    if subject.store().is_some() {
-        splitter = splitter.light(table);
-    }
-    let mut next = || {
-        let _reading = gate.read();
-        splitter.next_range()
-    };
-    while let Some(range) = next()? {
-        after = Some(range.through.clone());
-        if !hand_out(range) {
-            break;
-        }
-    }
-    Ok(after)
-}
 
 /// A panic as an error, so that nobody waits for what never comes.
 fn caught<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {

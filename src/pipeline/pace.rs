@@ -6,10 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use parking_lot::RwLock;
 use rusqlite::Connection;
 
-use super::ask::Asked;
 use super::options::RunOptions;
 use super::session::{Committed, Session};
 use super::settings::Settings;
@@ -21,6 +19,7 @@ use crate::db::locks::LockWatch;
 use crate::error::{Result, RunError, Stop};
 use crate::migration::MigrationId;
 use crate::monitor::{Monitor, Progress, Stage};
+use crate::pipeline::readers::Readers;
 use crate::state;
 use crate::state::lease::Fence;
 use crate::throttle::{
@@ -47,8 +46,7 @@ pub(crate) struct Pace<'a> {
     monitor: &'a dyn Monitor,
     migration: &'a MigrationId,
     cancel: Arc<AtomicBool>,
-    /// Held by our readers while they hold a snapshot.
-    pub gate: Arc<RwLock<()>>,
+    pub readers: Arc<Readers>,
     tuning: Tuning,
     /// What operators ask for, as it was read last, and when that was.
     asked_for: (Limits, Option<Instant>),
@@ -60,7 +58,6 @@ pub(crate) struct Pace<'a> {
     pub locks: LockWatch,
     /// The database that bears the name: the job ends soon after another one does.
     pub file: NamedFile,
-    asked: Asked,
     /// The WAL, for its checkpointer.
     pub(crate) wal: Wal,
     work: Work,
@@ -104,7 +101,7 @@ impl<'a> Pace<'a> {
             monitor,
             migration,
             cancel: Arc::clone(&options.cancel),
-            gate: Arc::new(RwLock::new(())),
+            readers: Arc::new(Readers::new(db)),
             throttles,
             politeness: Politeness::new(hold, tuning.batch_rows_max),
             asked_for: (Limits::default(), None),
@@ -112,7 +109,6 @@ impl<'a> Pace<'a> {
             tuning,
             locks: LockWatch::new(db),
             file: NamedFile::at(db),
-            asked: Asked::new(db),
             wal,
             work: Work::default(),
             row_bytes: ROW_BYTES_FIRST,
@@ -219,10 +215,10 @@ impl<'a> Pace<'a> {
             let (seen, wait) = (error.to_string(), Duration::from_millis(500));
             return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
         }
-        if let Some(pause) = self.wal.relieve(session.conn(), &self.gate, &self.locks)? {
+        if let Some(pause) = self.wal.relieve(session.conn(), &self.readers, &self.locks)? {
             return Ok(Verdict::Pause(pause));
         }
-        let verdict = self.throttles.check(self.clock.now(), &self.work, &mut self.asked);
+        let verdict = self.throttles.check(self.clock.now(), &self.work, &mut &*self.readers);
         for warning in self.throttles.take_warnings() {
             self.monitor.warn(&warning);
             self.warnings.push(warning);

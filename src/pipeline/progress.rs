@@ -29,7 +29,7 @@ pub struct LookOptions {
 
 /// One look at rows, as it goes. Any of its threads may say what it has done.
 pub(crate) struct Watch<'w> {
-    cancel: Arc<AtomicBool>,
+    pub cancel: Arc<AtomicBool>,
     doing: &'static str,
     monitor: &'w dyn Monitor,
     seen: Mutex<Seen>,
@@ -91,9 +91,7 @@ impl<'w> Watch<'w> {
 
     /// Has the statements of `conn` end as soon as the signal has come.
     pub(crate) fn guard(&self, conn: &mut Connection) -> Result<(), DbError> {
-        let cancel = Arc::clone(&self.cancel);
-        conn.progress_handler(INSTRUCTIONS, Some(move || cancel.load(Ordering::Relaxed)))
-            .doing("listen for signals")
+        listen(conn, Some(&self.cancel))
     }
 
     /// What came of some work; where the signal has come, that, whatever it was.
@@ -103,4 +101,25 @@ impl<'w> Watch<'w> {
         }
         result
     }
+}
+
+/// Has the statements of `conn` end as soon as `cancel` is set; without one, no longer.
+pub(crate) fn listen(
+    conn: &mut Connection,
+    cancel: Option<&Arc<AtomicBool>>,
+) -> Result<(), DbError> {
+    let is_set = cancel.cloned().map(|cancel| move || cancel.load(Ordering::Relaxed));
+    conn.progress_handler(INSTRUCTIONS, is_set).doing("listen for signals")
+}
+
+/// Does `work`, whose statements end as soon as `cancel` is set.
+pub(crate) fn interruptible<T>(
+    conn: &mut Connection,
+    cancel: &Arc<AtomicBool>,
+    work: impl FnOnce(&Connection) -> Result<T>,
+) -> Result<T> {
+    listen(conn, Some(cancel))?;
+    let done = work(conn);
+    listen(conn, None)?;
+    done
 }

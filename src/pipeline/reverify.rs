@@ -9,7 +9,6 @@ use super::job::Job;
 use super::prepare::Prepared;
 use super::verifier::RangeProof;
 use super::verify::{Expected, Findings, verify_heard, verify_table};
-use crate::db::keys::RangeSql;
 use crate::db::{Datum, DbError, Position, Range, Sql};
 use crate::error::Result;
 use crate::kind::Subject;
@@ -76,11 +75,9 @@ impl Findings {
 
     /// Whether the table has rows behind those that were looked at.
     pub(crate) fn has_more(&self, conn: &Connection, subject: &Subject) -> Result<bool, DbError> {
-        let (end, table) = (self.end(), subject.table());
-        let after = RangeSql::new(&table.scan).after(end.is_some()).to_owned();
-        let sql = format!("SELECT 1 FROM {} WHERE {after} LIMIT 1", table.sql());
-        let parameters = end.iter().flat_map(|position| position.0.iter());
-        conn.has("look for rows that came since", &sql, params_from_iter(parameters))
+        let rest = Range::beyond(self.end());
+        let sql = format!("SELECT 1 FROM {} LIMIT 1", subject.table().rows(&rest));
+        conn.has("look for rows that came since", &sql, params_from_iter(rest.parameters()))
     }
 }
 

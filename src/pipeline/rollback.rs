@@ -6,7 +6,6 @@ use super::job::Job;
 use super::prepare::Prepared;
 use super::seed::seed;
 use super::{index, marks};
-use crate::crdt::reader;
 use crate::db::{Splitter, Table};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
@@ -65,22 +64,20 @@ fn clear(
     change: &mut ChangeRow,
     removed: &mut u64,
 ) -> Result<()> {
-    let (conn, rows) = (reader(&job.db)?, job.pace.tuning().batch_rows_max.min(RANGE_ROWS));
-    let mut table = subject.table().clone();
-    let (mut splitter, total) = if let Some(store) = subject.store() {
-        table = Table::read(&conn, store)?;
+    let (mut table, mut total) = (subject.table().clone(), change.rows_total);
+    if let Some(store) = subject.store() {
+        (table, total) = (Table::read(job.conn(), store)?, 0);
         table.walk_by_key();
-        (Splitter::new(&conn, &table, rows, None).light(&table), 0)
-    } else {
-        (Splitter::new(&conn, &table, rows, None), change.rows_total)
-    };
+    }
+    let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
+    let mut splitter = Splitter::new(&table, rows, None).light(subject.store().is_some());
     job.pace.stage(Stage::Clearing, 0, total);
-    let mut left = splitter.next_range()?;
+    let mut left = splitter.next_range(job.conn())?;
     while let Some(whole) = left.clone() {
         drain(job, subject, change, Then::Clear, u64::MAX)?;
         let rows = job.turn()?;
         let (range, rest) =
-            if whole.rows > rows { whole.cut(&conn, &table, rows)? } else { (whole, None) };
+            if whole.rows > rows { whole.cut(job.conn(), &table, rows)? } else { (whole, None) };
         if range.rows > 1 {
             job.session.within(job.pace.share());
         }
@@ -89,7 +86,7 @@ fn clear(
             done => {
                 *removed += job.pace.after_batch(done?, range.rows, 0);
                 job.pace.passed(range.rows);
-                left = if rest.is_some() { rest } else { splitter.next_range()? };
+                left = if rest.is_some() { rest } else { splitter.next_range(job.conn())? };
             }
         }
     }

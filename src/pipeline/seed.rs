@@ -3,7 +3,6 @@
 use super::job::Job;
 use super::prepare::Prepared;
 use crate::crdt::crsqlite::CrTable;
-use crate::crdt::reader;
 use crate::db::{Splitter, Table};
 use crate::error::Result;
 use crate::kind::column::seed::Seeder;
@@ -44,10 +43,9 @@ fn seed_rows(
     change: &ChangeRow,
 ) -> Result<()> {
     job.pace.stage(Stage::Scanning, 0, change.rows_total);
-    let conn = reader(&job.db)?;
     let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
-    let mut splitter = Splitter::new(&conn, table, rows, None);
-    while let Some(range) = splitter.next_range()? {
+    let mut splitter = Splitter::new(table, rows, None);
+    while let Some(range) = splitter.next_range(job.conn())? {
         job.turn()?;
         let done = job.session.transact(|conn| Ok(seeder.note(conn, &range)?))?;
         job.pace.after_batch(done, range.rows, 0);
@@ -65,14 +63,13 @@ fn seed_clock(
     change: &mut ChangeRow,
 ) -> Result<()> {
     const SLICE_KEYS: i64 = 4000;
-    let conn = reader(&job.db)?;
-    let end = Seeder::clock_end(&conn, cr)?;
+    let end = Seeder::clock_end(job.conn(), cr)?;
     job.pace.stage(Stage::Scanning, 0, end.unsigned_abs());
     let mut after = -1;
     while after < end {
         let slice = (after, (after + SLICE_KEYS).min(end));
         let rows = slice.1.abs_diff(slice.0);
-        if seeder.slice_has_rows(&conn, cr, slice)? {
+        if seeder.slice_has_rows(job.conn(), cr, slice)? {
             job.turn()?;
             let done = job.session.transact_change(change, |conn, change| {
                 seeder.seed_slice(conn, cr, slice, change)

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use rusqlite::config::DbConfig;
@@ -16,6 +16,7 @@ use crate::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
 use crate::error::{Result, RunError};
 use crate::monitor::Monitor;
+use crate::pipeline::progress::listen;
 use crate::state::lease::{Fence, Lease};
 use crate::state::{ChangeRow, Sample};
 
@@ -344,15 +345,9 @@ impl<'a> Session<'a> {
         &mut self,
         body: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<Committed<T>> {
-        /// Instructions of `SQLite`'s machine between two looks at the signal.
-        const INSTRUCTIONS: i32 = 10_000;
-        let cancel = Arc::clone(&self.cancel);
-        let what = "listen for signals";
-        self.conn
-            .progress_handler(INSTRUCTIONS, Some(move || cancel.load(Ordering::Relaxed)))
-            .doing(what)?;
+        listen(&mut self.conn, Some(&self.cancel))?;
         let result = self.transact(body);
-        self.conn.progress_handler(0, None::<fn() -> bool>).doing(what)?;
+        listen(&mut self.conn, None)?;
         result
     }
 

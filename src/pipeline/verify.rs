@@ -1,28 +1,27 @@
 //! Verifying a whole table with several threads, and deriving again what a proof finds missing.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
-use parking_lot::RwLock;
 use rusqlite::Connection;
 
 use super::drain::drain_all;
 use super::job::Job;
-use super::ordered::{Cut, HandOut, hand_out_ranges, ordered};
+use super::ordered::{Cut, HandOut, ordered};
 use super::prepare::Prepared;
 use super::progress::Watch;
 use super::reverify::verify_rest;
 use super::verifier::{Detail, RangeProof, Verifier};
-use crate::crdt::reader;
 use crate::db::{Position, Range};
 use crate::digest::tree::RowFacts;
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::rows::Checked;
 use crate::monitor::{Quiet, Stage};
+use crate::pipeline::progress::interruptible;
+use crate::pipeline::readers::Readers;
 use crate::threads;
 
 /// Rows of one range to verify.
@@ -62,13 +61,11 @@ pub(crate) struct Findings {
     pub schema: i64,
 }
 
-/// What is verified, and how its readers stand back.
+/// What is verified, and by whom.
 #[derive(Clone, Copy)]
 pub(crate) struct Look<'p> {
-    pub db: &'p Path,
+    pub readers: &'p Readers,
     pub subject: &'p Subject,
-    /// Held by each reader while it holds a snapshot.
-    pub gate: &'p RwLock<()>,
     /// Whether the rows' facts are collected.
     pub detail: Option<Detail<'p>>,
     /// Hears of it.
@@ -95,10 +92,10 @@ impl Look<'_> {
         cut: Cut<'_, Task>,
         facts: Facts<'_>,
     ) -> Result<Findings> {
-        let (open, work) = (|| self.open(), |conn: &Connection, task| self.verify(conn, task));
+        let work = |task| self.verify(task);
         std::thread::scope(|scope| {
             let mut findings = Findings::default();
-            for verified in ordered(scope, (threads, threads * 2), cut, &open, &work)? {
+            for verified in ordered(scope, (threads, threads * 2), cut, &work)? {
                 let verified = verified?;
                 facts(&verified.2)?;
                 findings.add(verified);
@@ -107,20 +104,17 @@ impl Look<'_> {
         })
     }
 
-    /// The connection of one reader.
-    pub fn open(self) -> Result<Connection> {
-        let mut conn = reader(self.db)?;
-        if let Some(watch) = self.watch {
-            watch.guard(&mut conn)?;
-        }
-        Ok(conn)
+    /// Verifies one range.
+    pub fn verify(self, task: Task) -> Result<VerifiedRange> {
+        self.readers.read(|conn| match self.watch {
+            Some(watch) => interruptible(conn, &watch.cancel, |conn| self.verify_on(conn, task)),
+            None => self.verify_on(conn, task),
+        })
     }
 
-    /// Verifies one range.
-    pub fn verify(self, conn: &Connection, (range, expected): Task) -> Result<VerifiedRange> {
+    fn verify_on(self, conn: &Connection, (range, expected): Task) -> Result<VerifiedRange> {
         let mut verifier = Verifier::new(conn, self.subject);
         verifier.facts = self.detail;
-        let _reading = self.gate.read();
         let proof = match expected {
             Expected::Verified(proof) if verifier.holds_as_many(&range, &proof)? => proof,
             Expected::Nothing | Expected::Verified(_) => verifier.verify(&range, None)?,
@@ -139,9 +133,9 @@ impl Look<'_> {
         let is_apart = self.subject.store().is_some();
         let rows = if is_apart { RANGE_OBJECTS } else { RANGE_ROWS };
         let hand_out = &mut |range| hand_out((range, Expected::Nothing));
-        let end = hand_out_ranges((self.db, self.gate), self.subject, (rows, after), hand_out)?;
+        let end = self.readers.split(self.subject.splitter(rows, after.clone()), hand_out)?;
         if is_apart {
-            hand_out(Range::beyond(end));
+            hand_out(Range::beyond(end.or(after)));
         }
         Ok(())
     }
@@ -171,9 +165,9 @@ pub(crate) fn verify_heard(
     subject: &Subject,
     cut: impl Fn(&Look<'_>, HandOut<'_, Task>) -> Result<()> + Sync + Send,
 ) -> Result<Findings> {
-    let (db, threads, gate) = (job.db.clone(), job.threads(), Arc::clone(&job.pace.gate));
+    let (threads, readers) = (job.threads(), &*Arc::clone(&job.pace.readers));
     heard(job, &Arc::default(), &mut |_| Ok(()), |watch| {
-        let look = Look { db: &db, subject, gate: &gate, detail: None, watch: Some(watch) };
+        let look = Look { readers, subject, detail: None, watch: Some(watch) };
         look.verify_all(threads, &|send| cut(&look, send), &mut |_| Ok(()))
     })
 }

@@ -1,20 +1,20 @@
 //! Keeps the WAL small: copies it into the database outside the write lock, and has the writer
 //! wait a moment now and then so that the WAL can start again from its beginning.
 //!
-//! A WAL starts again when all of it has been copied and no reader needs it. Our own readers hold
-//! `gate` while they read, so the writer can wait for the few milliseconds that they need.
+//! A WAL starts again when all of it has been copied and no reader needs it. The writer waits
+//! the few milliseconds that our own readers need.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use crossbeam::channel::{Receiver, Sender, bounded};
-use parking_lot::RwLock;
 use rusqlite::Connection;
 
 use super::session::wal_pages;
 use crate::db::locks::LockWatch;
 use crate::db::{self, Access, DbError, Doing, beside};
 use crate::error::{Result, RunError};
+use crate::pipeline::readers::Readers;
 use crate::threads;
 use crate::throttle::Pause;
 
@@ -102,9 +102,11 @@ impl Wal {
         }
     }
 
-    /// Has the checkpointer copy what there is, while others still work.
+    /// Has the checkpointer copy what there is, while others still work, if that is worth its syncs.
     pub(crate) fn copy_now(&self) {
-        let _ = self.kick.try_send(());
+        if self.used_bytes() >= CHECKPOINT_BYTES / 4 {
+            let _ = self.kick.try_send(());
+        }
     }
 
     /// Before a batch: where more than half of the limit is used, sees to it that the WAL can start again.
@@ -112,7 +114,7 @@ impl Wal {
     pub(crate) fn relieve(
         &self,
         conn: &Connection,
-        gate: &RwLock<()>,
+        readers: &Readers,
         locks: &LockWatch,
     ) -> Result<Option<Pause>, DbError> {
         let used = self.used_bytes();
@@ -122,7 +124,7 @@ impl Wal {
         }
         let complete = checkpoint(conn, "PASSIVE")?;
         // Readers of ours that began before the checkpoint end here; later ones need no WAL.
-        drop(gate.write());
+        readers.wait();
         let near_limit = used.saturating_add(8 << 20) >= self.max_bytes;
         if complete || !near_limit {
             return Ok(None);
@@ -176,16 +178,20 @@ pub(crate) fn checkpointer(
     kicked: &Receiver<()>,
     ended: &Receiver<()>,
 ) -> Result<(), DbError> {
-    let conn = db::open(db, Access::Write)?;
-    loop {
+    let is_woken = || {
         crossbeam::select! {
-            recv(kicked) -> woken => match woken {
-                Ok(()) => { checkpoint(&conn, "PASSIVE")?; }
-                Err(_) => return Ok(()),
-            },
-            recv(ended) -> _ => return Ok(()),
+            recv(kicked) -> woken => woken.is_ok(),
+            recv(ended) -> _ => false,
+        }
+    };
+    if is_woken() {
+        let conn = db::open(db, Access::Write)?;
+        checkpoint(&conn, "PASSIVE")?;
+        while is_woken() {
+            checkpoint(&conn, "PASSIVE")?;
         }
     }
+    Ok(())
 }
 
 /// Does `work` while another thread, if one is to be had, copies the WAL into the database.

@@ -197,13 +197,7 @@ impl<'w> Writer<'w> {
         let rows = range.one_by_one(session.conn(), table)?;
         if let [_, .., _] = rows[..] {
             let (half, through) = (rows.len() as u64 / 2, &rows[rows.len() / 2 - 1].through);
-            let rest = Range {
-                after: Some(through.clone()),
-                through: range.through.clone(),
-                rows: range.rows.saturating_sub(half),
-            };
-            let (after, through) = (range.after.clone(), through.clone());
-            let first = Range { after, through, rows: range.rows.min(half) };
+            let (first, rest) = range.clone().split_at(through.clone(), half);
             let first = self.commit(session, &Input::Range(first))?;
             let rest = self.commit(session, &Input::Range(rest))?;
             return Ok(rest.after(&first).map(|mut rest| {

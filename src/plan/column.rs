@@ -191,7 +191,7 @@ impl Sample {
             let seeder = Seeder::new(target, &change);
             if let Some(cr) = cr {
                 seeder.seed_slice(own, cr, (i64::MIN, i64::MAX), &mut change)?;
-            } else if let Some(all) = Splitter::new(own, table, rows.max(1), None).next_range()? {
+            } else if let Some(all) = Splitter::new(table, rows.max(1), None).next_range(own)? {
                 seeder.note(own, &all)?;
             }
         }
@@ -226,11 +226,9 @@ impl Sample {
         let is_published = target.strategy == Strategy::Replicate;
         let first = if is_published { Some(self.publisher(&copy.conn, rows)?) } else { None };
         let ((written, failure), measured) = copy.measure(|conn| {
-            let (mut written, mut failure, mut after) = (0, None, None);
-            while let Some(range) =
-                Splitter::new(conn, &target.table, rows.min(self.rows.max(1)), after)
-                    .next_range()?
-            {
+            let (mut written, mut failure) = (0, None);
+            let mut splitter = Splitter::new(&target.table, rows.min(self.rows.max(1)), None);
+            while let Some(range) = splitter.next_range(conn)? {
                 let tx = conn.transaction().doing("begin a batch of the sample")?;
                 tx.execute_batch(
                     "UPDATE _dotfill_lease SET heartbeat = heartbeat + 1; \
@@ -256,7 +254,6 @@ impl Sample {
                 };
                 written += count.rows_written;
                 tx.commit().doing("commit a batch of the sample")?;
-                after = Some(range.through);
             }
             Ok((written, failure))
         })?;

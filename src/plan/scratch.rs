@@ -13,10 +13,10 @@ use rusqlite::{Connection, ToSql, params_from_iter};
 use tempfile::TempDir;
 
 use crate::crdt::crsqlite::{self, CrTable};
-use crate::db::keys::RangeSql;
+use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::{
-    Datum, DbError, Doing, Position, Range, Splitter, Sql, Table, absent, beside, clock,
+    Datum, DbError, Doing, Pick, Position, Range, Splitter, Sql, Table, absent, beside, clock,
 };
 use crate::error::Result;
 
@@ -125,7 +125,7 @@ impl Scratch {
         rows: u64,
         most: u64,
     ) -> Result<u64, DbError> {
-        let (name, range) = (table.sql(), RangeSql::new(&table.scan));
+        let name = table.sql();
         let what = format!("sample rows of {name}");
         let stored = table.columns.iter().filter(|column| !column.generated);
         let columns = list(stored.map(|column| ident(&column.name)));
@@ -135,22 +135,17 @@ impl Scratch {
         self.conn.execute_batch("BEGIN").doing(&what)?;
         let mut copied = 0;
         for stretch in stretches(original, table, rows, most)? {
-            let within = range.within(stretch.bounded());
             let parameters: Vec<_> = stretch.parameters().collect();
-            let select =
-                format!("SELECT {columns} FROM {name} WHERE {within} ORDER BY {}", range.order);
+            let select = table.select(&columns, Pick::Range(&stretch));
             let into = format!("{name} ({columns})");
             copied += copy(&select, &parameters, &into, STRETCH_BYTES_MAX)?;
             let Some(CrTable { clock, pks, .. }) = cr else { continue };
-            let keys: Vec<String> = table.key.iter().map(|key| ident(&key.name)).collect();
+            let (keys, rows) = (list(table.keys()), table.rows(&stretch));
             // The plus keeps the row's affinity from the pks table's columns, which have none, so that
             // their index can be used.
-            let same: Vec<String> = keys.iter().map(|key| format!("p.{key} = +r.{key}")).collect();
-            let numbered = format!(
-                "FROM (SELECT {} FROM {name} WHERE {within}) AS r CROSS JOIN {pks} AS p ON {}",
-                list(keys),
-                same.join(" AND ")
-            );
+            let same = same(&table.keys_of("p"), &table.keys_of("+r"));
+            let numbered =
+                format!("FROM (SELECT {keys} FROM {rows}) AS r CROSS JOIN {pks} AS p ON {same}");
             copy(&format!("SELECT p.* {numbered}"), &parameters, pks, u64::MAX)?;
             let cells = format!("CROSS JOIN {clock} AS c ON c.key = p.__crsql_key ORDER BY 1, 2");
             copy(&format!("SELECT c.* {numbered} {cells}"), &parameters, clock, u64::MAX)?;
@@ -232,7 +227,7 @@ pub(super) fn stretches(
     rows: u64,
     most: u64,
 ) -> Result<Vec<Range>, DbError> {
-    let next = |size, after| Splitter::new(conn, table, size, after).next_range();
+    let next = |size, after| Splitter::new(table, size, after).next_range(conn);
     if rows <= most {
         return Ok(next(most.max(1), None)?.into_iter().collect());
     }
@@ -251,13 +246,13 @@ pub(super) fn stretches(
         return Ok(found);
     }
     found.clear();
-    let mut places = Splitter::new(conn, table, (rows / STRETCHES).max(1), None);
+    let mut places = Splitter::new(table, (rows / STRETCHES).max(1), None);
     let mut after = None;
     while (found.len() as u64) < STRETCHES
         && let Some(range) = next(size, after)?
     {
         found.push(range);
-        let Some(place) = places.next_range()? else { break };
+        let Some(place) = places.next_range(conn)? else { break };
         after = Some(place.through);
     }
     Ok(found)

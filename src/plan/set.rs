@@ -26,8 +26,8 @@ use crate::error::Result;
 use crate::kind::Kind;
 use crate::kind::set::elements::Element;
 use crate::kind::set::notes::set_note_schema;
-use crate::kind::set::read::{OwnAdds, adds, each_object};
-use crate::kind::set::sql::SetSql;
+use crate::kind::set::read::OwnAdds;
+use crate::kind::set::sql::SetStore;
 use crate::kind::set::tables::{adds_schema, removes_schema};
 use crate::kind::set::view::{ViewStage, view_schema};
 use crate::kind::set::{OldForm, SetTarget};
@@ -143,7 +143,8 @@ pub(super) fn plan_set(
 /// Derives the adds of about `most` objects, and keeps those that are not there yet, unless all
 /// objects are counted.
 fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<Found> {
-    let (sql, mut dots, mut found) = (SetSql::new(target), target.dots.clone(), Found::default());
+    let (store, mut dots, mut found) =
+        (SetStore::new(target), target.dots.clone(), Found::default());
     let ranges = if rows <= most {
         vec![Range::beyond(None)]
     } else {
@@ -151,7 +152,7 @@ fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<F
     };
     for range in &ranges {
         // Flaws are counted here, and stop nothing.
-        each_object(conn, target, &sql, Pick::Range(range), &mut |key, old| {
+        store.each_object(conn, Pick::Range(range), &mut |key, old| {
             let elements = old.elements();
             dots.object(key.iter().map(Datum::as_ref));
             let all = elements.sound.iter().map(Element::to_datum);
@@ -169,7 +170,7 @@ fn look(conn: &Connection, target: &SetTarget, rows: u64, most: u64) -> Result<F
                 found.example.get_or_insert_with(example);
             }
             if target.tables.adds {
-                let there = adds(conn, &sql, key)?;
+                let there = store.adds(conn, key)?;
 
                 missing.retain(|(_, dot)| !there.iter().any(|(_, known)| dot.is(known)));
             }

@@ -22,7 +22,6 @@ use self::chain::{AgainKeys, Batch, Fed, Feed, check_shapes, migration, open, pi
 use self::rows::{Applier, ShippedProof};
 use super::{fed, shapes};
 use crate::crdt::crsqlite::CrTable;
-use crate::crdt::reader;
 use crate::db::{Datum, Doing};
 use crate::epoch::chain::ChainEpoch;
 use crate::error::{Result, RunError, apart};
@@ -194,14 +193,13 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     fn run(mut self, chain: ChainReader, again: AgainKeys) -> Result<ApplyReport> {
-        let mut conn = reader(&self.job.db)?;
-        let done = apart(self.all(chain, again, &mut conn))?;
+        let done = apart(self.all(chain, again))?;
         for change in self.changes.iter().filter(|change| change.is_shipped) {
             self.report.orphans += orphans(self.job.conn(), change.ready.change.n)?;
         }
         match done {
             Err(stop) => {
-                self.verify_last(&conn)?;
+                self.verify_last()?;
                 if self.is_idle {
                     // One that follows is only ever stopped; what it has done is done.
                     self.complete()?;
@@ -216,11 +214,11 @@ impl<'r, 'a> Apply<'r, 'a> {
         }
     }
 
-    fn all(&mut self, chain: ChainReader, again: AgainKeys, conn: &mut Connection) -> Result<()> {
+    fn all(&mut self, chain: ChainReader, again: AgainKeys) -> Result<()> {
         self.begin_changes()?;
         self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
         let feed = Feed::start(chain, again, self.job.options.follow)?;
-        checkpointing(&self.job.db.clone(), &self.job.pace.wal.kicked(), || self.feed(feed, conn))?;
+        checkpointing(&self.job.db.clone(), &self.job.pace.wal.kicked(), || self.feed(feed))?;
         self.fill_orphans()?;
         self.derive_noted()?;
         self.clear_strays()
@@ -244,7 +242,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Writes and verifies the whole chain, as far as it goes.
-    fn feed(&mut self, mut feed: Feed, conn: &mut Connection) -> Result<()> {
+    fn feed(&mut self, mut feed: Feed) -> Result<()> {
         loop {
             let rows = self.job.turn()?;
             match feed.next(rows)? {
@@ -252,19 +250,19 @@ impl<'r, 'a> Apply<'r, 'a> {
                     if std::mem::take(&mut self.is_idle) {
                         self.mark(Phase::Applying)?;
                     }
-                    self.batch(batch, conn)?;
+                    self.batch(batch)?;
                 }
                 Fed::Waiting => {
                     self.job.pace.idle(&mut self.job.session, REST)?;
                 }
                 Fed::Idle(end) => {
-                    self.verify_last(conn)?;
+                    self.verify_last()?;
                     self.ended(end);
                     self.follow()?;
                 }
                 Fed::End(end) => {
                     self.ended(end);
-                    return self.verify_last(conn);
+                    return self.verify_last();
                 }
             }
         }
@@ -276,10 +274,10 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Writes a batch while the one before is verified.
-    fn batch(&mut self, batch: Batch, conn: &mut Connection) -> Result<()> {
+    fn batch(&mut self, batch: Batch) -> Result<()> {
         if batch.is_again {
             // Its rows may be the same.
-            self.verify_last(conn)?;
+            self.verify_last()?;
         }
         let rows = batch.range.len() as u64 + batch.passed;
         self.report.rows += rows;
@@ -290,10 +288,9 @@ impl<'r, 'a> Apply<'r, 'a> {
         let proof = std::thread::scope(|scope| {
             let verifying = before.as_ref().map(|before| {
                 let applier = Arc::clone(&self.changes[before.change].applier);
-                let (conn, gate) = (&mut *conn, Arc::clone(&self.job.pace.gate));
+                let readers = Arc::clone(&self.job.pace.readers);
                 threads::spawn(scope, move || {
-                    let _reading = gate.read();
-                    applier.verify(conn, &before.rows, before.range.clone())
+                    readers.read(|conn| applier.verify(conn, &before.rows, before.range.clone()))
                 })
             });
             let verifying = verifying.transpose()?;
@@ -307,7 +304,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         self.job.pace.passed(rows);
         self.unverified = Some(batch);
         if let (Some(before), Some(proof)) = (before, proof) {
-            self.judge(before, proof, conn)?;
+            self.judge(before, proof)?;
         }
         self.stage_is_done();
         Ok(())
@@ -356,15 +353,15 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     /// Verifies what was written last.
-    fn verify_last(&mut self, conn: &Connection) -> Result<()> {
+    fn verify_last(&mut self) -> Result<()> {
         let Some(batch) = self.unverified.take() else { return Ok(()) };
         let applier = &self.changes[batch.change].applier;
-        let proof = applier.verify(conn, &batch.rows, batch.range.clone())?;
-        self.judge(batch, proof, conn)
+        let proof = applier.verify(self.job.conn(), &batch.rows, batch.range.clone())?;
+        self.judge(batch, proof)
     }
 
     /// Counts what a proof found, and writes again what it missed, until nothing is missing.
-    fn judge(&mut self, batch: Batch, mut proof: ShippedProof, conn: &Connection) -> Result<()> {
+    fn judge(&mut self, batch: Batch, mut proof: ShippedProof) -> Result<()> {
         let mut rows = batch.rows;
         for _ in 0..ROUNDS {
             self.report.verified(&proof);
@@ -373,7 +370,8 @@ impl<'r, 'a> Apply<'r, 'a> {
             }
             rows = Arc::new(pick(&rows, &proof.wrong));
             self.write(batch.change, &rows, 0..rows.len())?;
-            proof = self.changes[batch.change].applier.verify(conn, &rows, 0..rows.len())?;
+            proof =
+                self.changes[batch.change].applier.verify(self.job.conn(), &rows, 0..rows.len())?;
         }
         let Some(first) = proof.wrong.first() else { return Ok(()) };
         let example = key(&rows, *first).iter().map(Datum::to_string).collect::<Vec<_>>();
@@ -415,7 +413,8 @@ impl<'r, 'a> Apply<'r, 'a> {
             let mut ready = change.ready.clone();
             // What was shipped needs no expression; this does.
             let at = At(self.job.migration, index);
-            ready.subject = at.values(&at.resolve(&mut reader(&self.job.db)?, Origin::Rows)?)?;
+            ready.subject =
+                at.values(&self.job.pace.readers.read(|conn| at.resolve(conn, Origin::Rows))?)?;
             ready.subject.recorded(&ready.change);
             let (before, mut ready) = (ready.change.counters.rows_written, Ready::Values(ready));
             let left = ready.drain_all(self.job);

@@ -24,9 +24,9 @@ pub(crate) mod record;
 use rusqlite::Connection;
 
 use super::{Environment, environment};
-use crate::db::keys::{given, row_keys};
-use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, Sql, Table, has_table};
+use crate::db::keys::{given, row_keys, same};
+use crate::db::quote::{ident, list};
+use crate::db::{DbError, Range, Sql, Table, has_table};
 
 pub use column::{add_column, check_triggers};
 pub use functions::{finalize, load_extension, register};
@@ -111,30 +111,24 @@ impl CrTable {
     pub fn key_of_row(&self, table: &Table) -> String {
         // The key columns of the pks table have no type: without the plus, the row's affinity would
         // apply to them, and their index could not be used.
-        let same = self.pairs(table, |key, row| format!("{key} = +{row}"));
+        let same = same(&table.keys_of(&self.pks), &table.keys_of(&format!("+{}", table.sql())));
         format!("(SELECT __crsql_key FROM {} WHERE {same})", self.pks)
     }
 
     /// The number of the key given as parameters from `?1`, as a scalar subquery.
     pub fn key_of_parameters(&self, table: &Table) -> String {
-        let same = given(table.key.iter().map(|key| ident(&key.name)));
+        let same = given(table.keys());
         format!("(SELECT __crsql_key FROM {} WHERE {same})", self.pks)
     }
 
-    /// Key columns of the pks table and of the table's row, pair by pair.
-    pub fn pairs(&self, table: &Table, pair: impl Fn(String, String) -> String) -> String {
-        let key = table.key.iter().map(|key| format!("{}.{}", self.pks, ident(&key.name)));
-        all(key.zip(row_keys(table)).map(|(key, row)| pair(key, row)))
-    }
-
-    /// Gives every row of a range whose cell is NULL a key number, if it has none.
-    pub fn create_keys(&self, table: &Table, within: &str) -> String {
-        let keys = list(table.key.iter().map(|key| ident(&key.name)));
+    /// Gives every row of a range a key number, if it has none.
+    pub fn create_keys(&self, table: &Table, range: &Range) -> String {
+        let keys = list(table.keys());
         format!(
-            "INSERT INTO {} ({keys}) SELECT {} FROM {} WHERE {within} AND {} IS NULL",
+            "INSERT INTO {} ({keys}) SELECT {} FROM {} AND {} IS NULL",
             self.pks,
             list(row_keys(table)),
-            table.sql(),
+            table.rows(range),
             self.key_of_row(table)
         )
     }

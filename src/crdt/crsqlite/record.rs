@@ -46,7 +46,7 @@ pub fn record_bytes(
 ) -> Result<Records, DbError> {
     let mut records = Records::default();
     let Some(CrTable { clock, pks, .. }) = CrTable::find(conn, table)? else { return Ok(records) };
-    let keys: Vec<String> = table.key.iter().map(|key| ident(&key.name)).collect();
+    let keys: Vec<String> = table.keys();
     let same: Vec<String> = keys.iter().map(|key| format!("t.{key} = p.{key}")).collect();
     // Walks the clock's index of versions, then seeks key and row.
     let sql = format!(

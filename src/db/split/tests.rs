@@ -6,13 +6,12 @@ fn ranges(schema: &str, rows: u64) -> (Connection, Table, Vec<Range>) {
     let conn = Connection::open_in_memory().expect("memory");
     conn.execute_batch(schema).expect("schema");
     let table = Table::read(&conn, "t").expect("table");
-    let mut splitter = Splitter::new(&conn, &table, rows, None);
+    let mut splitter = Splitter::new(&table, rows, None);
     let mut found = Vec::new();
-    while let Some(range) = splitter.next_range().expect("split") {
+    while let Some(range) = splitter.next_range(&conn).expect("split") {
         found.push(range);
         assert!(found.len() < 10_000, "the splitter does not end");
     }
-    drop(splitter);
     (conn, table, found)
 }
 
@@ -21,12 +20,12 @@ fn ranges_until_now(schema: &str, behind: &str, rows: u64) -> (Connection, Table
     let conn = Connection::open_in_memory().expect("memory");
     conn.execute_batch(schema).expect("schema");
     let table = Table::read(&conn, "t").expect("table");
-    let mut splitter = Splitter::new(&conn, &table, rows, None).until_now().expect("an end");
+    let mut splitter = Splitter::new(&table, rows, None);
     let mut found = Vec::new();
     for i in 0..2000 {
+        let range = splitter.next_range(&conn).expect("split");
         conn.execute_batch(&behind.replace('?', &i.to_string())).expect(behind);
-        let Some(range) = splitter.next_range().expect("split") else {
-            drop(splitter);
+        let Some(range) = range else {
             return (conn, table, found);
         };
         found.push(range);
@@ -36,11 +35,10 @@ fn ranges_until_now(schema: &str, behind: &str, rows: u64) -> (Connection, Table
 
 fn covered(schema: &str, rows: u64) {
     let (conn, table, found) = ranges(schema, rows);
-    let sql = RangeSql::new(&table.scan);
     let total: i64 = conn.query_row("SELECT count(*) FROM t", [], |r| r.get(0)).expect("count");
     let mut seen = 0;
     for range in &found {
-        let count = format!("SELECT count(*) FROM t WHERE {}", sql.within(range.bounded()));
+        let count = format!("SELECT count(*) FROM t WHERE {}", table.scan.within(range));
         let parameters: Vec<_> = range.parameters().collect();
         let n: i64 = conn.query_row(&count, parameters.as_slice(), |r| r.get(0)).expect("range");
         assert!(n <= i64::try_from(rows).expect("small"), "{schema}: {n} rows in {range:?}");
@@ -85,10 +83,9 @@ fn rows_behind_the_last_one_of_the_beginning_are_left_out() {
         for rows in [1, 7, 1003, 5000] {
             let insert = format!("INSERT INTO t VALUES ({behind})");
             let (conn, table, found) = ranges_until_now(&schema, &insert, rows);
-            let sql = RangeSql::new(&table.scan);
             let mut seen = 0;
             for range in &found {
-                let within = sql.within(range.bounded());
+                let within = table.scan.within(range);
                 let count = format!("SELECT count(*) FROM t WHERE {within}");
                 let parameters: Vec<_> = range.parameters().collect();
                 let count: i64 =
@@ -134,15 +131,13 @@ fn a_position_survives_its_text_form() {
 #[test]
 fn ranges_are_found_without_a_scan_or_a_sort() {
     for place in crate::kind::column::plans::places() {
-        let splitter = Splitter::new(&place.conn, &place.target.table, 250, None);
-        for sql in [&splitter.step[1], &splitter.rest[1], &splitter.left[1]] {
-            place.assert_seeks(sql);
-        }
-        for bounded in [false, true] {
-            place.assert_seeks(&cut_sql(&place.target.table, bounded));
-        }
-        for sql in splitter.step.iter().chain(&splitter.rest) {
-            place.assert_takes_the_first(sql);
+        let table = &place.target.table;
+        for range in table.example_ranges() {
+            for sql in [cut_sql, last_sql, count_sql].map(|sql| sql(table, &range)) {
+                place.assert_seeks(&sql);
+                place.assert_takes_the_first(&sql);
+            }
+            place.assert_takes_the_first(&last_sql(table, &Range::beyond(range.after)));
         }
     }
 }
@@ -171,13 +166,12 @@ fn a_range_is_cut_by_the_rows_that_it_has_now() {
             100,
         );
         conn.execute_batch("DELETE FROM t WHERE id % 3").expect("deleted by others");
-        let sql = RangeSql::new(&table.scan);
         let mut seen = 0;
         for range in found {
             let mut rest = Some(range);
             while let Some(range) = rest {
                 let (part, more) = range.cut(&conn, &table, 7).expect("cut");
-                let count = format!("SELECT count(*) FROM t WHERE {}", sql.within(part.bounded()));
+                let count = format!("SELECT count(*) FROM t WHERE {}", table.scan.within(&part));
                 let parameters: Vec<_> = part.parameters().collect();
                 let n: i64 =
                     conn.query_row(&count, parameters.as_slice(), |r| r.get(0)).expect("count");
@@ -200,12 +194,43 @@ fn light_ranges_have_as_many_rows_as_fit_into_memory() {
     )
     .expect("a table");
     let table = Table::read(&conn, "t").expect("a table");
-    let mut splitter = Splitter::new(&conn, &table, 1000, None).light(&table);
+    let mut splitter = Splitter::new(&table, 1000, None).light(true);
     let mut ranges = Vec::new();
-    while let Some(range) = splitter.next_range().expect("a range") {
+    while let Some(range) = splitter.next_range(&conn).expect("a range") {
         assert!(range.rows == 1 || range.bytes(&conn, &table).expect("bytes") <= LIGHT_BYTES);
         ranges.push(range.rows);
     }
     assert_eq!((ranges.iter().sum::<u64>(), ranges[0], ranges[1]), (3000, 1000, 1000));
     assert!((6..20).contains(&ranges.len()), "{ranges:?}");
+}
+
+impl Range {
+    /// Some range of a table with that key: its first, or one with a lower bound.
+    pub(crate) fn example(key: &crate::db::ScanKey, is_bounded: bool) -> Self {
+        let through = Position(vec![Datum::Integer(1); key.terms.len()]);
+        Self { after: is_bounded.then(|| through.clone()), through, rows: 1 }
+    }
+}
+
+impl Table {
+    /// Both of [`Range::example`].
+    pub(crate) fn example_ranges(&self) -> [Range; 2] {
+        [false, true].map(|is_bounded| Range::example(&self.scan, is_bounded))
+    }
+}
+
+#[test]
+fn a_heavy_row_before_a_gap_in_the_keys_is_passed() {
+    let (conn, table, _) = ranges(
+        &format!(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, a); {MANY} INSERT INTO t (id) SELECT i FROM n;
+         DELETE FROM t WHERE id BETWEEN 202 AND 300;
+         UPDATE t SET a = zeroblob(2000000) WHERE id = 201"
+        ),
+        100,
+    );
+    // The third range is cut by arithmetic, and has one row.
+    let mut splitter = Splitter::new(&table, 100, None).light(true);
+    let last = std::iter::from_fn(|| splitter.next_range(&conn).expect("a range")).last();
+    assert_eq!(last.expect("ranges").through.0, [Datum::Integer(1003)]);
 }

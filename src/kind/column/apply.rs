@@ -4,7 +4,7 @@
 use super::Target;
 use super::notes::NoteKind;
 use super::owner::Filter;
-use crate::db::keys::{given, row_keys, side_keys};
+use crate::db::keys::{row_keys, side_keys};
 use crate::db::quote::list;
 use crate::kind::deltas::Overwrite;
 
@@ -30,7 +30,7 @@ impl<'a> ApplySql<'a> {
                 format!("{} AND {differs}", target.is_empty(&target.column_sql()))
             }
         };
-        Self { target, row_is: given(row_keys(&target.table)), value, open }
+        Self { target, row_is: target.table.has_key(), value, open }
     }
 
     /// Writes one cell, if it is ours and open.

@@ -5,6 +5,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::Target;
 use crate::crdt::crsqlite::{CrTable, Publisher};
+use crate::db::keys::parameters;
 use crate::db::keys::side_keys;
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{Datum, DbError, Sql};
@@ -26,9 +27,6 @@ impl ClockSql {
         let key = cr.key_of_parameters(&target.table);
         let column = text(&target.column);
         let keys = target.table.key.len();
-        let names: Vec<String> =
-            target.table.key.iter().map(|k| crate::db::quote::ident(&k.name)).collect();
-        let values: Vec<String> = (1..=keys).map(|i| format!("?{i}")).collect();
         let row = format!("{} WHERE __crsql_key = {key}", cr.pks);
         Self {
             target: target.clone(),
@@ -48,8 +46,8 @@ impl ClockSql {
             create_key: format!(
                 "INSERT OR IGNORE INTO {} ({}) VALUES ({})",
                 cr.pks,
-                names.join(", "),
-                values.join(", ")
+                list(target.table.keys()),
+                parameters(keys)
             ),
         }
     }

@@ -7,11 +7,12 @@ use rusqlite::{Connection, Statement, params_from_iter};
 use super::Target;
 use super::apply::ApplySql;
 use super::clock::ClockSql;
-use super::export::ExportSql;
 use super::notes::{add_key, note_indexes, note_schema, source_trigger};
 use super::owner::Filter;
 use crate::crdt::Layout;
 use crate::crdt::crsqlite::CrTable;
+use crate::db::keys::row_keys;
+use crate::db::quote::list;
 use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
 use crate::error::Result;
 use crate::kind::Ship;
@@ -44,11 +45,7 @@ impl Ship for Target {
             Ownership::Marks { .. } => Filter::now(conn, self)?,
             Ownership::Clock { .. } | Ownership::Value => Filter::default(),
         };
-        let sql = ExportSql::new(self, ownership, filter);
-        Ok(match pick {
-            Pick::Range(range) => sql.range(range.bounded()).to_owned(),
-            Pick::One(_) => sql.one,
-        })
+        Ok(select(self, ownership, filter, pick))
     }
 
     fn export(
@@ -150,4 +147,40 @@ fn bind(statement: &mut Statement<'_>, rows: &Rows, i: usize) -> Result<(), DbEr
         bound.doing("write a shipped value")?;
     }
     Ok(())
+}
+
+/// Selects the key columns, a [`Verdict`] and the cell.
+fn select(target: &Target, ownership: Ownership, filter: Filter, pick: Pick<'_>) -> String {
+    let rest = [target.verdict(ownership, filter), target.column_sql()];
+    target.table.select(&list(row_keys(&target.table).chain(rest)), pick)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kind::column::plans::places;
+
+    #[test]
+    fn no_statement_of_a_range_scans() {
+        for mut place in places() {
+            place.target.table.walk_by_key();
+            let mut ways = vec![
+                (Ownership::Marks { nulls: true }, Filter::ALL),
+                (Ownership::Marks { nulls: false }, Filter::default()),
+                (Ownership::Value, Filter::ALL),
+            ];
+            if !place.target.layout.is_plain() {
+                let clocks = [true, false].map(|derived| Ownership::Clock { derived });
+                ways.extend(clocks.map(|ownership| (ownership, Filter::ALL)));
+            }
+            for (ownership, filter) in ways {
+                let sql = |pick: Pick<'_>| select(&place.target, ownership, filter, pick);
+                place.assert_seeks(&sql(Pick::One(&[])));
+                for range in &place.target.table.example_ranges() {
+                    place.assert_seeks(&sql(Pick::Range(range)));
+                    place.assert_takes_the_first(&sql(Pick::Range(range)));
+                }
+            }
+        }
+    }
 }

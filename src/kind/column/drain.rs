@@ -30,7 +30,6 @@ pub(crate) struct Cells<'a> {
     pub(crate) sql: DrainSql,
     /// If clock rows tell whose a cell is.
     pub(crate) clock: Option<ClockSql>,
-    reship: Reship,
     then: Then,
 }
 
@@ -41,7 +40,7 @@ impl<'a> Cells<'a> {
             migration: migration.to_owned(),
             sql: DrainSql::new(target),
             clock: target.layout.crsqlite().map(|cr| ClockSql::new(cr, target)),
-            reship: Reship::new(target.n, &target.table),
+
             then,
         }
     }
@@ -57,8 +56,8 @@ impl<'a> Cells<'a> {
             Some(clock) => clock.find(&Publisher::ordinals(conn, &self.migration)?),
             None => String::new(),
         };
-        let reships = then == Then::Derive && Reship::is_kept(conn, self.target.n)?;
-        let mut batch = Batch { conn, last, find, then, publisher: None, reships };
+        let reship = Reship::kept(conn, self.target.n, &self.target.table)?;
+        let mut batch = Batch { conn, last, find, then, publisher: None, reship };
         for (key, claim) in &noted.keys {
             if self.clock.is_some() || *claim != Claim::Gone {
                 self.decide(&mut batch, key, *claim, &mut drained)?;
@@ -113,8 +112,8 @@ impl<'a> Cells<'a> {
                 (owner, Then::Leave) => drained.null_clocks |= owner == Cell::Inserted,
             }
         }
-        if is_ours && batch.reships {
-            self.reship.add(conn, key)?;
+        if let (Some(reship), Then::Derive, true) = (&batch.reship, batch.then, is_ours) {
+            reship.add(conn, key)?;
         }
         Ok(())
     }
@@ -222,8 +221,8 @@ struct Batch<'c> {
     find: String,
     then: Then,
     publisher: Option<Publisher>,
-    /// Whether a chain of deltas is to have the rows again.
-    reships: bool,
+    /// If a chain of deltas is to have derived rows again.
+    reship: Option<Reship>,
 }
 
 /// A row that has a noted key.

@@ -5,7 +5,6 @@ pub(crate) mod apply;
 pub(crate) mod clock;
 pub(crate) mod deltas;
 pub(crate) mod drain;
-pub(crate) mod export;
 pub(crate) mod notes;
 pub(crate) mod owner;
 #[cfg(test)]

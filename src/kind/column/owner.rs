@@ -256,7 +256,7 @@ impl CrTable {
         format!(
             "NOT EXISTS (SELECT 1 FROM {} WHERE {} AND NOT ({}))",
             target.table.sql(),
-            self.pairs(&target.table, |key, row| format!("{row} = {key}")),
+            target.table.has_key_of(&target.table.sql(), &target.table.keys_of(&self.pks)),
             target.is_unwritten(&target.column_sql())
         )
     }

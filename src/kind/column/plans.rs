@@ -31,7 +31,19 @@ struct Kind {
     key: &'static [&'static str],
 }
 
-const KINDS: [Kind; 6] = [
+const KINDS: [Kind; 8] = [
+    Kind {
+        name: "a collation that the key alone has",
+        schema: "CREATE TABLE t (id TEXT NOT NULL, src TEXT, target TEXT, \
+                 PRIMARY KEY (id COLLATE NOCASE))",
+        key: &["id"],
+    },
+    Kind {
+        name: "other collations than the columns, without rowid",
+        schema: "CREATE TABLE t (a TEXT, b TEXT COLLATE NOCASE, src TEXT, target TEXT, \
+                 PRIMARY KEY (a COLLATE NOCASE, b COLLATE BINARY)) WITHOUT ROWID",
+        key: &["a", "b"],
+    },
     Kind {
         name: "integer",
         schema: "CREATE TABLE t (id INTEGER NOT NULL PRIMARY KEY, src TEXT, target TEXT)",

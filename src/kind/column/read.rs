@@ -9,9 +9,10 @@ use super::Target;
 use super::sql::FillSql;
 use crate::crdt::Layout;
 use crate::db::absent::has_compared;
-use crate::db::keys::RangeSql;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Doing, Position, Range, Sql, encode, has_table, is_row_error};
+use crate::db::{
+    Datum, DbError, Doing, Pick, Position, Range, Sql, encode, has_table, is_row_error,
+};
 use crate::digest::tree::shape;
 use crate::error::Result;
 use crate::kind::contents::{Held, contents};
@@ -28,12 +29,8 @@ const PASS: Duration = Duration::from_millis(12);
 /// The time per row of selecting `columns`.
 fn pass(conn: &Connection, target: &Target, columns: &str) -> Result<Duration, DbError> {
     let what = format!("time the expression on rows of {}", target.table.sql());
-    let range = RangeSql::new(&target.table.scan);
-    let sql = format!(
-        "SELECT {columns} FROM {} ORDER BY {} LIMIT {ROWS_MAX}",
-        target.table.sql(),
-        range.order
-    );
+    let all = target.table.select(columns, Pick::Range(&Range::beyond(None)));
+    let sql = format!("{all} LIMIT {ROWS_MAX}");
     let mut statement = conn.prepare_cached(&sql).doing(&what)?;
 
     let mut rows = statement.query([]).doing(&what)?;
@@ -72,10 +69,9 @@ impl Read for Target {
     fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
         let mut derived = Derived::default();
         let what = format!("read rows up to {}", range.through);
-        let sql = FillSql::new(self);
-        let (terms, sources) = (sql.range.terms.len(), self.sources.len());
-        let mut statement =
-            conn.prepare_cached(&sql.select_derived(range.bounded())).doing(&what)?;
+        let sql = FillSql::new(self, range);
+        let (terms, sources) = (self.table.scan.terms.len(), self.sources.len());
+        let mut statement = conn.prepare_cached(&sql.select_derived()).doing(&what)?;
         let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
         loop {
             let row = match rows.next() {
@@ -115,8 +111,7 @@ impl Read for Target {
         let refused = self.skip_errors
             && evaluate != Evaluate::Nothing
             && has_table(conn, &self.refused_table())?;
-        let sql =
-            FillSql::new(self).select_proof(range.bounded(), evaluate, (with_sources, refused));
+        let sql = FillSql::new(self, range).select_proof(evaluate, (with_sources, refused));
         let keys = self.table.key.len();
         let cell_at = keys + if with_sources { self.sources.len() } else { 0 };
         let default = self.default.as_ref().map(Datum::as_ref);
@@ -142,7 +137,7 @@ impl Read for Target {
     }
 
     fn count_sql(&self, range: &Range) -> String {
-        FillSql::new(self).count(range.bounded())
+        FillSql::new(self, range).count()
     }
 
     fn contents(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Held>, DbError> {

@@ -1,12 +1,12 @@
 //! Finding the cells that are users' already, if the column is older than the migration or our triggers were
 //! gone for a while. The triggers stand before this begins, so that no write falls between.
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::Connection;
 
 use super::Target;
 use super::drain::Cells;
 use crate::crdt::crsqlite::{CrTable, Publisher};
-use crate::db::keys::{RangeSql, has_row_key, row_keys, side_keys};
+use crate::db::keys::{has_row_key, row_keys, side_keys};
 use crate::db::quote::{list, text};
 use crate::db::{DbError, Range, Sql};
 use crate::error::Result;
@@ -48,10 +48,7 @@ impl<'a> Seeder<'a> {
 
     /// Notes the users' cells of a range of a plain table, inside the caller's transaction.
     pub fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
-        let note = |range: &Range, again| {
-            let sql = self.of_range(range.bounded(), again);
-            conn.run(WHAT, &sql, params_from_iter(range.parameters()))
-        };
+        let note = |range: &Range, again| range.run(conn, WHAT, &self.of_range(range, again));
         match note(range, self.again) {
             Err(error) if error.is_row_error() => {}
             other => return other,
@@ -80,17 +77,16 @@ impl<'a> Seeder<'a> {
         )
     }
 
-    fn of_range(&self, bounded: bool, again: bool) -> String {
+    fn of_range(&self, range: &Range, again: bool) -> String {
         let (target, table) = (self.target, &self.target.table);
         let user = target.user_table();
         let theirs = if again { target.was_written_unnoticed() } else { target.is_users() };
         format!(
-            "INSERT INTO {user} ({}) SELECT {} FROM {} WHERE {} AND {theirs} \
+            "INSERT INTO {user} ({}) SELECT {} FROM {} AND {theirs} \
              AND NOT EXISTS (SELECT 1 FROM {user} WHERE {})",
             list(side_keys(table)),
             list(row_keys(table)),
-            table.sql(),
-            RangeSql::new(&table.scan).within(bounded),
+            table.rows(range),
             has_row_key(&user, table)
         )
     }
@@ -138,7 +134,9 @@ mod tests {
         for place in places() {
             let seeder = Seeder { target: &place.target, again: false };
             for (bounded, again) in [(false, false), (true, false), (false, true), (true, true)] {
-                place.assert_seeks(&seeder.of_range(bounded, again));
+                place.assert_seeks(
+                    &seeder.of_range(&Range::example(&place.target.table.scan, bounded), again),
+                );
             }
             if let Some(cr) = place.target.layout.crsqlite() {
                 place.assert_seeks(&seeder.of_slice(cr, "count(*)"));

@@ -4,27 +4,31 @@
 use super::Target;
 use super::owner::Filter;
 use crate::crdt::crsqlite::CrTable;
-use crate::db::keys::{RangeSql, given, has_row_key, row_keys, side_keys};
+use crate::db::keys::{has_row_key, row_keys, side_keys};
 use crate::db::quote::{ident, list, text};
+use crate::db::{Pick, Range};
 use crate::kind::rows::Evaluate;
 use crate::state::Strategy;
 
-/// Builds the statements of one target.
-#[derive(Clone, Debug)]
+/// Builds the statements of one target over one range, whose bounds are their first parameters.
+#[derive(Clone, Copy, Debug)]
 pub struct FillSql<'a> {
     target: &'a Target,
-    /// The conditions over ranges of its table.
-    pub range: RangeSql,
+    range: &'a Range,
 }
 
 impl<'a> FillSql<'a> {
     /// The statements for `target`.
-    pub fn new(target: &'a Target) -> Self {
-        Self { target, range: RangeSql::new(&target.table.scan) }
+    pub fn new(target: &'a Target, range: &'a Range) -> Self {
+        Self { target, range }
+    }
+
+    fn within(&self) -> String {
+        self.target.table.scan.within(self.range)
     }
 
     /// Rows of the range whose cell is ours and still to be filled.
-    fn to_fill(&self, bounded: bool, filter: Filter) -> String {
+    fn to_fill(&self, filter: Filter) -> String {
         let target = self.target;
         let empty = target.is_empty(&target.column_sql());
         let open = match &target.filter {
@@ -32,66 +36,53 @@ impl<'a> FillSql<'a> {
             Some(condition) => format!("{empty} AND (\n{condition}\n)"),
             None => empty,
         };
-        format!("{} AND {open}{}", self.range.within(bounded), target.unclaimed(filter))
+        format!("{} AND {open}{}", self.within(), target.unclaimed(filter))
     }
 
-    /// Fills a range: parameters are its bounds.
-    pub fn update(&self, bounded: bool, filter: Filter) -> String {
+    /// Fills the range.
+    pub fn update(&self, filter: Filter) -> String {
         let target = self.target;
         let value =
             if target.overwrite { target.derived() } else { format!("(\n{}\n)", target.value) };
-        target.set(&value, &self.to_fill(bounded, filter))
+        target.set(&value, &self.to_fill(filter))
     }
 
     /// Writes one derived value: parameters are the scan key, then the value.
     pub fn update_one(&self, filter: Filter) -> String {
-        let (target, terms) = (self.target, &self.range.terms);
-        let value = format!("?{}", terms.len() + 1);
+        let (target, scan) = (self.target, &self.target.table.scan);
+        let value = format!("?{}", scan.terms.len() + 1);
         let (empty, differs) = (target.is_empty(&target.column_sql()), target.differs_from(&value));
         let open = match &target.default {
             _ if target.overwrite => differs,
             Some(_) => format!("{empty} AND {differs}"),
             None => empty,
         };
-        target.set(
-            &value,
-            &format!("{} AND {open}{}", given(terms.iter().cloned()), target.unclaimed(filter)),
-        )
+        target.set(&value, &format!("{} AND {open}{}", scan.is_at(), target.unclaimed(filter)))
     }
 
     /// Scan keys, sources and derived values of the rows of a range, in order: of those that are empty, unless others
     /// may be overwritten.
-    pub fn select_derived(&self, bounded: bool) -> String {
+    pub fn select_derived(&self) -> String {
         let target = self.target;
         let empty = if target.overwrite {
             String::new()
         } else {
             format!(" AND {}", target.is_empty(&target.column_sql()))
         };
-        let columns = self.range.terms.iter().cloned().chain(self.sources());
-        format!(
-            "SELECT {} FROM {} WHERE {}{empty} ORDER BY {}",
-            list(columns.chain([target.derived()])),
-            target.table.sql(),
-            self.range.within(bounded),
-            self.range.order
-        )
+        let (scan, rows) = (&target.table.scan, target.table.rows(self.range));
+        let columns = [scan.columns()].into_iter().chain(self.sources()).chain([target.derived()]);
+        format!("SELECT {} FROM {rows}{empty} ORDER BY {}", list(columns), scan.order())
     }
 
     /// For each row of a range, in order: key columns, source columns if they are asked for, cell, and what it holds: 0 if
     /// that is the derived value; else 1 if the cell is managed and nobody has noted it, 2 if it is a user's or noted, 3
     /// if the table has refused the value, which is asked only if such values are known (`refused`).
-    pub fn select_proof(
-        &self,
-        bounded: bool,
-        evaluate: Evaluate,
-        (sources, refused): (bool, bool),
-    ) -> String {
+    pub fn select_proof(&self, evaluate: Evaluate, (sources, refused): (bool, bool)) -> String {
         let target = self.target;
         let sources = self.sources().filter(|_| sources);
         let cell = [target.column_sql(), self.held(evaluate, refused)];
         let columns = list(row_keys(&target.table).chain(sources).chain(cell));
-        self.range.select(&columns, &target.table, bounded)
+        target.table.select(&columns, Pick::Range(self.range))
     }
 
     fn held(&self, evaluate: Evaluate, refused: bool) -> String {
@@ -121,17 +112,13 @@ impl<'a> FillSql<'a> {
     }
 
     /// How many rows a range holds, and how many cells that are not empty.
-    pub fn count(&self, bounded: bool) -> String {
+    pub fn count(&self) -> String {
         let column = self.target.column_sql();
         let value = match &self.target.default {
             Some(_) => format!("CASE WHEN {} THEN NULL ELSE 1 END", self.target.is_empty(&column)),
             None => column,
         };
-        format!(
-            "SELECT count(*), count({value}) FROM {} WHERE {}",
-            self.target.table.sql(),
-            self.range.within(bounded)
-        )
+        format!("SELECT count(*), count({value}) FROM {}", self.target.table.rows(self.range))
     }
 
     /// The condition that the value of a row was refused by the table.
@@ -143,20 +130,20 @@ impl<'a> FillSql<'a> {
 
     /// Remembers that the table has refused the value of a row, whose scan key is the parameters.
     pub fn refuse(&self) -> String {
-        let which = format!("{} AND NOT {}", given(self.range.terms.clone()), self.is_refused());
+        let which = format!("{} AND NOT {}", self.target.table.scan.is_at(), self.is_refused());
         self.insert_keys("", &self.target.refused_table(), "", &which)
     }
 
     /// Notes the unverified rows of a range, so that the drain derives them.
-    pub fn note_unverified(&self, bounded: bool) -> String {
+    pub fn note_unverified(&self) -> String {
         let differs = self.target.differs_from(&self.target.derived());
-        format!("{} AND {differs}", self.note_unclaimed(bounded))
+        format!("{} AND {differs}", self.note_unclaimed())
     }
 
     /// Notes the rows of a range that are neither users' nor noted; evaluates nothing.
-    pub fn note_unclaimed(&self, bounded: bool) -> String {
+    pub fn note_unclaimed(&self) -> String {
         let target = self.target;
-        let which = self.range.within(bounded) + &target.unclaimed(Filter::ALL);
+        let which = self.within() + &target.unclaimed(Filter::ALL);
         self.insert_keys("kind, ", &target.dirty_table(), "0, ", &which)
     }
 
@@ -170,12 +157,12 @@ impl<'a> FillSql<'a> {
     }
 
     /// Empties our cells of a range.
-    pub fn clear(&self, bounded: bool) -> String {
+    pub fn clear(&self) -> String {
         let target = self.target;
         let column = target.column_sql();
         let which = format!(
             "{} AND NOT ({}){}",
-            self.range.within(bounded),
+            self.within(),
             target.is_empty(&column),
             target.unclaimed(Filter::ALL)
         );
@@ -183,23 +170,22 @@ impl<'a> FillSql<'a> {
     }
 
     /// Has the cells of a range that were filled stay managed. One that looks unwritten does anyhow.
-    pub fn keep_managed(&self, cr: &CrTable, bounded: bool, filter: Filter) -> String {
+    pub fn keep_managed(&self, cr: &CrTable, filter: Filter) -> String {
         let held = format!(" AND NOT ({})", self.target.is_unwritten(&self.target.column_sql()));
-        let rows = self.managed_rows(bounded, filter, &held);
+        let rows = self.managed_rows(filter, &held);
         cr.keep_managed(&self.target.column, &cr.key_of_row(&self.target.table), &rows)
     }
 
     /// Gives the clock rows of a range's managed cells back, which are empty again.
-    pub fn give_back(&self, cr: &CrTable, bounded: bool) -> [String; 2] {
-        let rows = self.managed_rows(bounded, Filter::ALL, "");
+    pub fn give_back(&self, cr: &CrTable) -> [String; 2] {
+        let rows = self.managed_rows(Filter::ALL, "");
         cr.give_back(&self.target.column, &cr.key_of_row(&self.target.table), &rows)
     }
 
-    fn managed_rows(&self, bounded: bool, filter: Filter, condition: &str) -> String {
+    fn managed_rows(&self, filter: Filter, condition: &str) -> String {
         format!(
-            "{} WHERE {}{condition}{}",
-            self.target.table.sql(),
-            self.range.within(bounded),
+            "{}{condition}{}",
+            self.target.table.rows(self.range),
             self.target.unclaimed(filter)
         )
     }
@@ -207,8 +193,8 @@ impl<'a> FillSql<'a> {
     /// Publishes the cells of a range that the fill is about to write. The parameters after the bounds are the
     /// `db_version` and the publisher's ordinal. `dotfill_seq` counts the records of a version
     /// ([`crate::crdt::crsqlite::register`]); a window function costs twice as much.
-    pub fn publish(&self, cr: &CrTable, bounded: bool, filter: Filter) -> String {
-        let next = self.range.next_parameter(bounded);
+    pub fn publish(&self, cr: &CrTable, filter: Filter) -> String {
+        let next = self.range.next_parameter();
         format!(
             "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq, ts) \
              SELECT {}, {}, 0, ?{next}, ?{}, dotfill_seq(?{next}), '0' FROM {} \
@@ -220,7 +206,7 @@ impl<'a> FillSql<'a> {
             text(&self.target.column),
             next + 1,
             self.target.table.sql(),
-            self.to_fill(bounded, filter),
+            self.to_fill(filter),
             self.target.derived()
         )
     }

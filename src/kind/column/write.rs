@@ -29,7 +29,7 @@ impl Write for Target {
         input: &Input,
         drained: &DrainedKeys,
     ) -> Result<Counters> {
-        let batch = Batch { conn, target: self, sql: &FillSql::new(self), change };
+        let batch = Batch { conn, target: self, change };
         match input {
             Input::Derived(rows) if self.strategy != Strategy::Replicate => {
                 batch.apply(rows, drained)
@@ -44,21 +44,19 @@ impl Write for Target {
     }
 
     fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
-        let (what, sql) = ("note rows that verification found missing", FillSql::new(self));
-        match range.run(conn, what, &sql.note_unverified(range.bounded())) {
+        let (what, sql) = ("note rows that verification found missing", FillSql::new(self, range));
+        match range.run(conn, what, &sql.note_unverified()) {
             // Some row's expression fails: the drain tells which.
-            Err(error) if error.is_row_error() => {
-                range.run(conn, what, &sql.note_unclaimed(range.bounded()))
-            }
+            Err(error) if error.is_row_error() => range.run(conn, what, &sql.note_unclaimed()),
             noted => noted,
         }
     }
 
     fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
-        let (what, sql) = ("empty the cells that dotfill filled", FillSql::new(self));
-        let cells = range.run(conn, what, &sql.clear(range.bounded()))?;
+        let (what, sql) = ("empty the cells that dotfill filled", FillSql::new(self, range));
+        let cells = range.run(conn, what, &sql.clear())?;
         if let Some(cr) = self.layout.crsqlite().filter(|_| self.strategy == Strategy::Derive) {
-            for statement in sql.give_back(cr, range.bounded()) {
+            for statement in sql.give_back(cr) {
                 range.run(conn, what, &statement)?;
             }
         }
@@ -85,12 +83,13 @@ impl Write for Target {
         let (dirty, refused) = (self.dirty_table(), self.refused_table());
         let note = format!("INSERT INTO {dirty} (kind, {keys}) SELECT 0, {keys} FROM {refused}");
         let retry = format!("{note}; DELETE FROM {refused};");
-        self.skip_errors.then(|| Skipping { remember: FillSql::new(self).refuse(), retry })
+        let remember = FillSql::new(self, &Range::beyond(None)).refuse();
+        self.skip_errors.then_some(Skipping { remember, retry })
     }
 }
 
 /// The table has refused a value: the proof must not take the row for one that was forgotten.
-fn refuse(conn: &Connection, sql: &FillSql<'_>, at: &Position) -> Result<(), DbError> {
+fn refuse(conn: &Connection, sql: FillSql<'_>, at: &Position) -> Result<(), DbError> {
     conn.run("remember a refused value", &sql.refuse(), params_from_iter(&at.0)).map(drop)
 }
 
@@ -98,7 +97,7 @@ fn refuse(conn: &Connection, sql: &FillSql<'_>, at: &Position) -> Result<(), DbE
 pub(crate) struct Batch<'a> {
     pub conn: &'a Connection,
     pub target: &'a Target,
-    pub sql: &'a FillSql<'a>,
+
     pub change: &'a ChangeRow,
 }
 
@@ -139,8 +138,7 @@ impl Batch<'_> {
         start()?;
         match self.run(range, sql, extra) {
             Err(error) if error.is_row_error() => {
-                let within = self.sql.range.within(range.bounded());
-                self.run(range, &cr.create_keys(&self.target.table, &within), &[])?;
+                self.run(range, &cr.create_keys(&self.target.table, range), &[])?;
                 start()?;
                 self.run(range, sql, extra)
             }
@@ -152,15 +150,15 @@ impl Batch<'_> {
     fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
         let keeps = |cr: &&CrTable| cr.alter_stamps || self.change.null_clocks;
         let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
-        let sql = self.sql.keep_managed(cr, range.bounded(), filter);
+        let sql = FillSql::new(self.target, range).keep_managed(cr, filter);
         self.write_clocks(cr, range, &sql, &[]).map(drop)
     }
 
     /// The statements of a batch. One that fails has changed nothing; those before it are undone
     /// by the savepoint.
     fn statements(&self, range: &Range, filter: Filter) -> Result<Counters, DbError> {
-        let bounded = range.bounded();
-        let update = self.sql.update(bounded, filter);
+        let sql = FillSql::new(self.target, range);
+        let update = sql.update(filter);
         let replicates = self.target.strategy == Strategy::Replicate;
         let Some(cr) = self.target.layout.crsqlite().filter(|_| replicates) else {
             let rows_written = self.run(range, &update, &[])?;
@@ -171,7 +169,7 @@ impl Batch<'_> {
         let all = || {
             let publisher = Publisher::advance(self.conn, &self.change.migration)?;
             let version: [&dyn ToSql; 2] = [&publisher.db_version, &publisher.ordinal];
-            let sql = self.sql.publish(cr, bounded, filter);
+            let sql = sql.publish(cr, filter);
             let change_records_written = self.write_clocks(cr, range, &sql, &version)?;
             if change_records_written == 0 {
                 let what = "take an unused version back";
@@ -200,7 +198,7 @@ impl Batch<'_> {
                 {
                     total.rows_skipped += 1;
                     if error.is_refusal() {
-                        refuse(self.conn, self.sql, &one.through)?;
+                        refuse(self.conn, FillSql::new(self.target, range), &one.through)?;
                     }
                 }
                 Err(error) => return Err(row_failed(self.conn, self.target, &one.through, error)),
@@ -211,8 +209,9 @@ impl Batch<'_> {
 
     fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters> {
         let filter = Filter::now(self.conn, self.target)?;
-        let sql = self.sql.update_one(filter);
-        let mut statement = self.conn.prepare_cached(&sql).doing("prepare a batch")?;
+        let sql = FillSql::new(self.target, &batch.range);
+        let mut statement =
+            self.conn.prepare_cached(&sql.update_one(filter)).doing("prepare a batch")?;
         let mut count = Counters::default();
         for row in &batch.rows {
             if is_drained(drained, &row.key, batch.epoch) {
@@ -224,7 +223,7 @@ impl Batch<'_> {
                     if is_row_error(&error) && self.target.skip_errors && !self.is_over() =>
                 {
                     count.rows_skipped += 1;
-                    refuse(self.conn, self.sql, &row.key)?;
+                    refuse(self.conn, sql, &row.key)?;
                 }
                 Err(source) => {
                     let error = DbError::Sql { doing: "write a derived value".to_owned(), source };

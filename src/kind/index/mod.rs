@@ -4,9 +4,8 @@
 pub(crate) mod resolve;
 
 use crate::db::index::IndexShape;
-use crate::db::keys::RangeSql;
 use crate::db::quote::{ident, list};
-use crate::db::{KeyKind, Table, clock};
+use crate::db::{KeyKind, Range, Table, clock};
 
 /// An index to build, and what it is of.
 #[derive(Clone, Debug)]
@@ -68,13 +67,13 @@ impl IndexTarget {
 
     /// Evaluates condition and terms on the rows of a range, whose parameters it takes; one count.
     /// Fails, as the build would, for a row that has a date function read the clock.
-    pub fn evaluate(&self, range: &RangeSql, bounded: bool) -> String {
+    pub fn evaluate(&self, range: &Range) -> String {
         let terms = self.terms.iter().map(|term| format!("count({})", clock::guarded(term)));
         format!(
             "SELECT count(*), {} FROM {} WHERE ({}) AND {}",
             list(terms),
             self.by_table(),
-            range.within(bounded),
+            self.table.scan.within(range),
             clock::guarded(&self.condition())
         )
     }
@@ -133,7 +132,7 @@ impl IndexTarget {
     }
 
     fn keys(&self) -> String {
-        list(self.table.key.iter().map(|key| ident(&key.name)))
+        list(self.table.keys())
     }
 
     fn condition(&self) -> String {

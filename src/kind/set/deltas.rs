@@ -15,13 +15,11 @@ use super::SetTarget;
 use super::epoch::forget;
 use super::mode::EpochSet;
 use super::notes::set_note_schema;
-use super::read::is_clocked;
-use super::sql::{SetSql, objects, order_of_objects};
+use super::sql::SetStore;
 use super::view::ViewStage;
-use super::write::SetWriter;
-use crate::crdt::Layout;
-use crate::db::keys::{RangeSql, given};
-use crate::db::quote::{all, ident, list};
+use crate::crdt::crsqlite::CrTable;
+use crate::db::keys::same;
+use crate::db::quote::{all, ident};
 use crate::db::standing::put_back;
 use crate::db::{Datum, DbError, Doing, Pick, Position, Sql};
 use crate::error::Result;
@@ -29,50 +27,32 @@ use crate::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
     refused_value, size,
 };
+use crate::kind::set::mode::add_columns;
+use crate::kind::set::write::Difference;
 use crate::kind::{Kind, Schema, Ship};
 use crate::migration::Migration;
 use crate::segment::{CELL_BYTES, ROWS_BYTES_MAX, set_elements, set_value};
 use crate::state::{ChangeRow, Phase, any_dirty, is_noted};
 
-/// The objects of a range in order, each once for each of its adds without a clock row, or once: the key, whether it is
+/// Objects in order, each once for each of its adds without a clock row, or once: the key, whether it is
 /// noted, element and dot, or NULL and NULL. `noted` if any object is, `clocks` if any add has a clock row.
-pub fn shipped_range(target: &SetTarget, bounded: bool, noted: bool, clocks: bool) -> String {
-    select(target, &RangeSql::new(&target.table.scan).within(bounded), noted, clocks)
-}
-
-/// The same of the object with the key `?1..`.
-pub fn shipped_one(target: &SetTarget, noted: bool, clocks: bool) -> String {
-    select(target, &given(target.keys()), noted, clocks)
-}
-
-fn select(target: &SetTarget, within: &str, noted: bool, clocks: bool) -> String {
-    let (keys, sides) = (target.keys(), target.side_keys());
-    let equal = |name: &str, names: &[String]| {
-        all(names.iter().zip(&sides).map(|(key, side)| format!("{name}.{key} = o.{side}")))
-    };
-    let dirty = target.dirty_table();
-    let is_noted = if noted {
-        format!("EXISTS (SELECT 1 FROM {dirty} AS d WHERE {})", equal("d", &sides))
-    } else {
-        "0".to_owned()
-    };
-    let mut on = equal("a", &keys);
-    if let (Layout::CrSqlite(adds), true) = (&target.layout, clocks) {
-        let (clock, pks) = (&adds.clock, &adds.pks);
-        let add = keys.iter().cloned().chain(["element".into(), "dot".into()]);
+pub fn shipped(target: &SetTarget, pick: Pick<'_>, noted: bool, clocks: bool) -> String {
+    let (keys, dirty) = (target.keys_of("o"), target.dirty_table());
+    let is_noted =
+        format!("EXISTS (SELECT 1 FROM {dirty} WHERE {})", same(&target.side_keys(), &keys));
+    let mut adds = format!("{} AS a ON {}", ident(&target.adds), same(&target.keys_of("a"), &keys));
+    if let Some(CrTable { clock, pks, .. }) = target.layout.crsqlite().filter(|_| clocks) {
         // The plus takes the affinity off: the columns of the pks table have none.
-        let add = all(add.map(|name: String| format!("p.{name} = +a.{name}")));
-        on = format!(
-            "{on} AND NOT EXISTS (SELECT 1 FROM {clock} AS c WHERE c.key = \
+        let add = all(add_columns(target).iter().map(|name| format!("p.{name} = +a.{name}")));
+        adds = format!(
+            "{adds} AND NOT EXISTS (SELECT 1 FROM {clock} AS c WHERE c.key = \
              (SELECT p.__crsql_key FROM {pks} AS p WHERE {add}))"
         );
     }
-    format!(
-        "SELECT {}, {is_noted}, a.element, a.dot FROM ({}) AS o LEFT JOIN {} AS a ON {on} ORDER BY {}",
-        list(sides.iter().map(|side| format!("o.{side}"))),
-        objects(target, within),
-        ident(&target.adds),
-        order_of_objects(target)
+    target.joined(
+        &format!("{}, a.element, a.dot", if noted { &is_noted } else { "0" }),
+        &adds,
+        pick,
     )
 }
 
@@ -95,12 +75,9 @@ impl Ship for SetTarget {
         pick: Pick<'_>,
     ) -> Result<String, DbError> {
         let any = |sql: &str| conn.has("read the adds to ship", sql, []);
-        let clocks = SetSql::new(self).any_key.as_deref().map_or(Ok(false), any)?;
+        let clocks = SetStore::new(self).any_key.as_deref().map_or(Ok(false), any)?;
         let noted = matches!(ownership, Ownership::Marks { .. }) && any_dirty(conn, self.n)?;
-        Ok(match pick {
-            Pick::Range(range) => shipped_range(self, range.bounded(), noted, clocks),
-            Pick::One(_) => shipped_one(self, noted, clocks),
-        })
+        Ok(shipped(self, pick, noted, clocks))
     }
 
     fn export(
@@ -143,7 +120,7 @@ impl Ship for SetTarget {
         _: &ChangeRow,
     ) -> Result<ForRow<'c, Option<AppliedCount>>> {
         let Receiving { conn, overwrite, .. } = to;
-        let writer = SetWriter::new(self);
+        let store = SetStore::new(self);
         Ok(Box::new(move |rows, i| {
             let key = key(rows, i);
             let Some(mut set) = rows.value(i).as_blob().ok().and_then(set_elements) else {
@@ -157,14 +134,14 @@ impl Ship for SetTarget {
             if !is_here {
                 set.clear();
             }
-            let difference = writer.difference(conn, &key, set)?;
+            let difference = store.difference(conn, &key, set)?;
             if overwrite == Overwrite::Differing {
-                count.values = writer.set(conn, &key, &difference)?;
-                count.written = u64::from(count.values > 0 || !difference.only_lacks());
-            } else if is_here && !difference.is_empty() {
-                let (what, sql) = ("note an object that is to be derived again", &writer.sql);
-                if !conn.has(what, &sql.is_noted, params_from_iter(&key))? {
-                    count.noted = conn.run(what, &sql.note, params_from_iter(&key))?;
+                count.values = store.set(conn, &key, &difference)?;
+                count.written = u64::from(count.values > 0 || !difference.surplus.is_empty());
+            } else if is_here && difference != Difference::default() {
+                let what = "note an object that is to be derived again";
+                if !conn.has(what, &store.is_noted, params_from_iter(&key))? {
+                    count.noted = conn.run(what, &store.note, params_from_iter(&key))?;
                 }
             }
             Ok(is_here.then_some(count))
@@ -173,7 +150,7 @@ impl Ship for SetTarget {
 
     fn finder<'c>(&'c self, to: Receiving<'c>) -> Result<ForRow<'c, Applied>> {
         let Receiving { conn, overwrite, .. } = to;
-        let writer = SetWriter::new(self);
+        let store = SetStore::new(self);
         Ok(Box::new(move |rows, i| {
             let key = key(rows, i);
             if !to.has_row(&key)? {
@@ -187,11 +164,11 @@ impl Ship for SetTarget {
                 return Ok(Applied::User);
             }
             let set = rows.value(i).as_blob().ok().and_then(set_elements).unwrap_or_default();
-            let difference = writer.difference(conn, &key, set)?;
-            let mut right = difference.only_lacks();
+            let difference = store.difference(conn, &key, set)?;
+            let mut right = difference.surplus.is_empty();
             for (element, dot) in &difference.missing {
                 // What others have written or deleted stays theirs.
-                right &= is_clocked(conn, &writer.sql, &key, (element.as_ref(), *dot))?;
+                right &= store.is_clocked(conn, &key, (element.as_ref(), *dot))?;
             }
             Ok(if right { Applied::Right } else { Applied::Wrong })
         }))

@@ -30,7 +30,6 @@ pub(crate) mod sql;
 pub(crate) mod tables;
 pub(crate) mod verify;
 pub(crate) mod view;
-pub(crate) mod visible;
 pub(crate) mod write;
 
 use self::tables::SetTables;
@@ -38,7 +37,6 @@ use super::{Kind, Subject};
 use crate::crdt::Layout;
 use crate::db::Table;
 use crate::db::keys::{side_declarations, side_keys};
-use crate::db::quote::ident;
 use crate::digest::dot::DotDeriver;
 use crate::migration::SetFormat;
 use crate::state::ClosedObjects;
@@ -106,12 +104,12 @@ pub struct SetTarget {
 impl SetTarget {
     /// The quoted key columns, which table and adds share.
     pub fn keys(&self) -> Vec<String> {
-        self.table.key.iter().map(|key| ident(&key.name)).collect()
+        self.table.keys()
     }
 
     /// The key columns after `prefix` and a dot.
     pub fn keys_of(&self, prefix: &str) -> Vec<String> {
-        self.keys().into_iter().map(|key| format!("{prefix}.{key}")).collect()
+        self.table.keys_of(prefix)
     }
 
     /// The columns of our side tables that hold a key: `k1, k2, ..`.

@@ -3,16 +3,15 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::deltas::{shipped_one, shipped_range};
 use super::notes::set_note_schema;
-use super::sql::SetSql;
+use super::sql::SetStore;
 use super::tables::{adds_schema, removes_schema};
 use super::view::{ViewStage, view_schema, view_schema_drop};
-use super::visible::{objects_sql, removes_sql};
 use super::*;
 use crate::crdt::crsqlite::{self, CrTable};
 use crate::db::{Datum, Pick, Position, Range, Table};
 use crate::digest::dot::DotDeriver;
+use crate::kind::Read;
 use crate::kind::orphans::{OrphanSql, adds_without_object};
 use crate::migration::SetFormat;
 use crate::state;
@@ -175,7 +174,7 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
 #[test]
 fn statements_seek() {
     for place in places() {
-        let sql = SetSql::new(&place.target);
+        let sql = SetStore::new(&place.target);
         for of_one in [
             &sql.insert,
             &sql.insert_unless_clocked,
@@ -205,8 +204,8 @@ fn statements_seek() {
         let all = Range { after: Some(position.clone()), through: position.clone(), rows: 1 };
         let first = Range { after: None, ..all.clone() };
         for noted in [true, false] {
-            let ranges = [true, false].map(|b| shipped_range(&place.target, b, noted, true));
-            for sql in ranges.iter().chain([&shipped_one(&place.target, noted, true)]) {
+            for pick in [Pick::Range(&all), Pick::Range(&first), Pick::One(&[])] {
+                let sql = &super::deltas::shipped(&place.target, pick, noted, true);
                 place.assert_seeks(sql);
                 place.assert_is_not_sorted(sql);
             }
@@ -214,10 +213,12 @@ fn statements_seek() {
         let rest = Range::beyond(Some(position.clone()));
         let ranges = [Pick::Range(&all), Pick::Range(&first), Pick::Range(&rest)];
         for pick in ranges.into_iter().chain([Pick::One(&position.0)]) {
-            place.assert_seeks(sql.sources(pick));
-            place.assert_seeks(sql.adds(pick));
-            place.assert_seeks(sql.counts(pick));
-            place.assert_seeks(sql.note_all(pick));
+            place.assert_seeks(&place.target.sources_sql(pick));
+            place.assert_seeks(&place.target.adds_sql(pick));
+        }
+        for range in [&all, &first, &rest] {
+            place.assert_seeks(&place.target.count_sql(range));
+            place.assert_seeks(&place.target.note_sql(range));
         }
     }
 }
@@ -237,7 +238,7 @@ fn the_view_of_one_object_seeks() {
 #[test]
 fn the_whole_new_form_is_walked_in_order() {
     for place in places() {
-        for sql in [objects_sql(&place.target), removes_sql(&place.target)] {
+        for sql in [place.target.visible_sql(), place.target.removes_sql()] {
             for line in place.plan(&sql).expect("a plan") {
                 // The removes and the objects alone are walked; what is sorted is the adds of one object.
                 let walked = ["SCAN t", "SCAN removes"].iter().any(|one| line.starts_with(one));

@@ -5,7 +5,7 @@ use rusqlite::{Connection, Row, params_from_iter};
 use serde_json::json;
 
 use super::elements::{Elements, Flaw};
-use super::sql::SetSql;
+use super::sql::SetStore;
 use super::verify::see_objects;
 use super::{OldForm, SetTarget};
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, encode};
@@ -32,7 +32,7 @@ impl SetTarget {
     pub fn derive_adds(&self, conn: &Connection, range: &Range) -> Result<Derived> {
         let mut derived = Derived::default();
         let mut dots = self.dots.clone();
-        each_object(conn, self, &SetSql::new(self), Pick::Range(range), &mut |key, old| {
+        SetStore::new(self).each_object(conn, Pick::Range(range), &mut |key, old| {
             let elements = old.elements();
             derived.flaws.note(key, &elements.flaws);
             if let (Some(flaw), false) = (elements.flaws.first(), self.skip_malformed) {
@@ -84,59 +84,116 @@ impl Source<'_> {
 /// Takes an object: its key and its old form.
 pub type Visit<'v, E> = dyn FnMut(&[Datum], &Source<'_>) -> Result<(), E> + 'v;
 
-/// Visits objects with their old form, in order.
-pub fn each_object<E: From<DbError>>(
-    conn: &Connection,
-    target: &SetTarget,
-    sql: &SetSql,
-    pick: Pick<'_>,
-    visit: &mut Visit<'_, E>,
-) -> Result<(), E> {
-    let what = "read the old form";
-    let mut statement = conn.prepare_cached(sql.sources(pick)).doing(what)?;
-    let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
-    let keys = sql.keys();
-    // The rows of one object of a child table.
-    let mut group: Option<(Vec<Datum>, Vec<Datum>)> = None;
-    let mut key = vec![Datum::Null; keys];
-    while let Some(row) = rows.next().doing(what)? {
-        for (i, value) in key.iter_mut().enumerate() {
-            *value = row.get(i).doing(what)?;
-        }
-        if let OldForm::Column { format, .. } = &target.old {
-            visit(&key, &Source::Text(row.get_ref(keys).doing(what)?, *format))?;
-            continue;
-        }
-        let has_member: bool = row.get(keys).doing(what)?;
-        let member = has_member.then(|| row.get(keys + 1)).transpose().doing(what)?;
-        match &mut group {
-            Some((same, values)) if *same == key => values.extend(member),
-            _ => {
-                if let Some((key, values)) = group.replace((key.clone(), Vec::from_iter(member))) {
-                    visit(&key, &Source::Rows(&values))?;
+impl SetStore<'_> {
+    /// Visits objects with their old form, in order.
+    pub fn each_object<E: From<DbError>>(
+        &self,
+        conn: &Connection,
+        pick: Pick<'_>,
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
+        let what = "read the old form";
+        let sql =
+            if let Pick::One(_) = pick { &self.source } else { &self.target.sources_sql(pick) };
+        let mut statement = conn.prepare_cached(sql).doing(what)?;
+        let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
+        let keys = self.target.table.key.len();
+        // The rows of one object of a child table.
+        let mut group: Option<(Vec<Datum>, Vec<Datum>)> = None;
+        let mut key = vec![Datum::Null; keys];
+        while let Some(row) = rows.next().doing(what)? {
+            for (i, value) in key.iter_mut().enumerate() {
+                *value = row.get(i).doing(what)?;
+            }
+            if let OldForm::Column { format, .. } = &self.target.old {
+                visit(&key, &Source::Text(row.get_ref(keys).doing(what)?, *format))?;
+                continue;
+            }
+            let has_member: bool = row.get(keys).doing(what)?;
+            let member = has_member.then(|| row.get(keys + 1)).transpose().doing(what)?;
+            match &mut group {
+                Some((same, values)) if *same == key => values.extend(member),
+                _ => {
+                    if let Some((key, values)) =
+                        group.replace((key.clone(), Vec::from_iter(member)))
+                    {
+                        visit(&key, &Source::Rows(&values))?;
+                    }
                 }
             }
         }
+        group.map_or(Ok(()), |(key, values)| visit(&key, &Source::Rows(&values)))
     }
-    group.map_or(Ok(()), |(key, values)| visit(&key, &Source::Rows(&values)))
-}
 
-/// What `read` makes of the old form of the object with this key; `None` if there is none.
-pub fn one_object<T, E: From<DbError>>(
-    conn: &Connection,
-    target: &SetTarget,
-    sql: &SetSql,
-    key: &[Datum],
-    read: impl FnOnce(&Elements<'_>) -> Result<T, E>,
-) -> Result<Option<T>, E> {
-    let (mut found, mut read) = (None, Some(read));
-    each_object::<E>(conn, target, sql, Pick::One(key), &mut |_, old| {
-        if let Some(read) = read.take() {
-            found = Some(read(&old.elements())?);
+    /// What `read` makes of the old form of the object with this key; `None` if there is none.
+    pub fn one_object<T, E: From<DbError>>(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        read: impl FnOnce(&Elements<'_>) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let (mut found, mut read) = (None, Some(read));
+        self.each_object::<E>(conn, Pick::One(key), &mut |_, old| {
+            if let Some(read) = read.take() {
+                found = Some(read(&old.elements())?);
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// The adds of one object, whosever they are: each element with what stands for its dot.
+    pub fn adds(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<(Datum, Datum)>, DbError> {
+        let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
+        conn.all("read the adds", &self.adds, params_from_iter(key), add)
+    }
+
+    /// Whether cr-sqlite has a clock row for an add: it is a user's, was published, or was deleted.
+    pub fn is_clocked(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        (element, dot): Add<'_>,
+    ) -> Result<bool, DbError> {
+        let Some(sql) = &self.is_clocked else { return Ok(false) };
+        let add = [element.into(), dot.into()];
+        let add = params_from_iter(key.iter().chain(&add));
+        conn.has("look at the clock row of an add", sql, add)
+    }
+
+    /// The adds of ours, object by object: those with the dot of their fact and without a clock row.
+    pub fn own_adds(
+        &self,
+        conn: &Connection,
+        dots: &mut DotDeriver,
+        pick: Pick<'_>,
+    ) -> Result<Vec<OwnAdds>, DbError> {
+        let mut objects = Vec::new();
+        for (key, adds) in StoredAdds::read(conn, self, pick)?.objects() {
+            let key = Position::decode(key).map(|key| key.0).unwrap_or_default();
+            dots.object(key.iter().map(Datum::as_ref));
+            let mut ours = Vec::new();
+            for (element, dot) in encoded_adds(adds) {
+                if dots.element(element) == dot && !self.is_clocked(conn, &key, (element, dot))? {
+                    ours.push((element.into(), dot));
+                }
+            }
+            objects.push((key, ours));
         }
-        Ok(())
-    })?;
-    Ok(found)
+        Ok(objects)
+    }
+
+    /// The adds of ours of the object with this key, to which `dots` turns.
+    pub fn ours_of(
+        &self,
+        conn: &Connection,
+        dots: &mut DotDeriver,
+        key: &[Datum],
+    ) -> Result<Vec<(Datum, Dot)>, DbError> {
+        let ours = self.own_adds(conn, dots, Pick::One(key))?;
+        dots.object(key.iter().map(Datum::as_ref));
+        Ok(ours.into_iter().flat_map(|(_, adds)| adds).collect())
+    }
 }
 
 /// An element and its dot.
@@ -144,16 +201,6 @@ pub type Add<'a> = (ValueRef<'a>, Dot);
 
 /// A key with the adds of ours that its object has.
 pub type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
-
-/// The adds of one object, whosever they are: each element with what stands for its dot.
-pub fn adds(
-    conn: &Connection,
-    sql: &SetSql,
-    key: &[Datum],
-) -> Result<Vec<(Datum, Datum)>, DbError> {
-    let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
-    conn.all("read the adds", sql.adds(Pick::One(key)), params_from_iter(key), add)
-}
 
 /// The adds that may be migrated ones, by the length of their dots. All are in one buffer.
 #[derive(Default)]
@@ -164,10 +211,12 @@ pub struct StoredAdds {
 }
 
 impl StoredAdds {
-    pub fn read(conn: &Connection, sql: &SetSql, pick: Pick<'_>) -> Result<Self, DbError> {
-        let (what, keys, mut stored) = ("read the adds", sql.keys(), Self::default());
+    pub fn read(conn: &Connection, store: &SetStore<'_>, pick: Pick<'_>) -> Result<Self, DbError> {
+        let (what, keys, mut stored) =
+            ("read the adds", store.target.table.key.len(), Self::default());
         let Self { bytes, objects } = &mut stored;
-        conn.all(what, sql.adds(pick), params_from_iter(pick.parameters()), |row| {
+        let sql = if let Pick::One(_) = pick { &store.adds } else { &store.target.adds_sql(pick) };
+        conn.all(what, sql, params_from_iter(pick.parameters()), |row| {
             let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(()) };
             let start = bytes.len();
             bytes.reserve(256);
@@ -190,53 +239,6 @@ impl StoredAdds {
             .iter()
             .map(|&[key, adds, end]| (&self.bytes[key..adds], &self.bytes[adds..end]))
     }
-}
-
-/// Whether cr-sqlite has a clock row for an add: it is a user's, was published, or was deleted.
-pub fn is_clocked(
-    conn: &Connection,
-    sql: &SetSql,
-    key: &[Datum],
-    (element, dot): Add<'_>,
-) -> Result<bool, DbError> {
-    let Some(sql) = &sql.is_clocked else { return Ok(false) };
-    let add = [element.into(), dot.into()];
-    let add = params_from_iter(key.iter().chain(&add));
-    conn.has("look at the clock row of an add", sql, add)
-}
-
-/// The adds of ours, object by object: those with the dot of their fact and without a clock row.
-pub fn own_adds(
-    conn: &Connection,
-    sql: &SetSql,
-    dots: &mut DotDeriver,
-    pick: Pick<'_>,
-) -> Result<Vec<OwnAdds>, DbError> {
-    let mut objects = Vec::new();
-    for (key, adds) in StoredAdds::read(conn, sql, pick)?.objects() {
-        let key = Position::decode(key).map(|key| key.0).unwrap_or_default();
-        dots.object(key.iter().map(Datum::as_ref));
-        let mut ours = Vec::new();
-        for (element, dot) in encoded_adds(adds) {
-            if dots.element(element) == dot && !is_clocked(conn, sql, &key, (element, dot))? {
-                ours.push((element.into(), dot));
-            }
-        }
-        objects.push((key, ours));
-    }
-    Ok(objects)
-}
-
-/// The adds of ours of the object with this key, to which `dots` turns.
-pub fn ours_of(
-    conn: &Connection,
-    sql: &SetSql,
-    dots: &mut DotDeriver,
-    key: &[Datum],
-) -> Result<Vec<(Datum, Dot)>, DbError> {
-    let ours = own_adds(conn, sql, dots, Pick::One(key))?;
-    dots.object(key.iter().map(Datum::as_ref));
-    Ok(ours.into_iter().flat_map(|(_, adds)| adds).collect())
 }
 
 /// Appends the adds of the object that `dots` has turned to: each element, encoded, and its dot.
@@ -283,7 +285,8 @@ impl Read for SetTarget {
     }
 
     fn count_sql(&self, range: &Range) -> String {
-        SetSql::new(self).counts(Pick::Range(range)).to_owned()
+        let [rows, adds] = self.rows_and_adds(range);
+        format!("SELECT (SELECT count(*) FROM {rows}), (SELECT count(*) FROM {adds})")
     }
 
     /// Its old form, if that is a column, and its adds, whosever they are.
@@ -292,7 +295,7 @@ impl Read for SetTarget {
             OldForm::Column { column, .. } if self.compares => std::slice::from_ref(column),
             OldForm::Column { .. } | OldForm::Rows { .. } => &[],
         };
-        let adds = adds(conn, &SetSql::new(self), key)?.into_iter();
+        let adds = SetStore::new(self).adds(conn, key)?.into_iter();
         let add = |(element, dot)| json!({ "element": contents::shown(element), "dot": contents::shown(dot) });
         let cell = adds.take(ADDS_SHOWN).map(add).collect();
         Ok(contents::contents(conn, &self.table, (sources, None), key)?

@@ -1,14 +1,15 @@
 //! A change of kind `or_set`, resolved against one database: every refusal that can be known before
 //! anything is written is found here.
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::Connection;
 
 use super::tables::{SetTables, check_adds, check_removes};
 use super::{OldForm, SetTarget};
 use crate::crdt::Layout;
 use crate::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, Doing, Table};
+use crate::db::relation;
+use crate::db::{Doing, Table};
 use crate::digest::dot::DotDeriver;
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin, known_environment};
@@ -39,7 +40,7 @@ pub fn resolve_set(
         old => old?,
     };
     let (tables, layout) = case.tables(&table, CrTable::find(conn, &table)?.is_some())?;
-    if let Some(kind) = case.kind_of(&change.view)?.filter(|kind| kind != "view") {
+    if let Some([kind, ..]) = relation(conn, &change.view)?.filter(|[kind, ..]| kind != "view") {
         let problem = format!("{} is a {kind} here, not a view", ident(&change.view));
         return Err(at.refused("view", problem, "give the view a name of its own"));
     }
@@ -73,19 +74,6 @@ fn as_named(change: &OrSetChange, objects: &Table) -> OldForm {
 impl Case<'_> {
     fn table(&self, key: &str, name: &str) -> Result<Table> {
         self.at.table(key, Table::read(self.conn, name))
-    }
-
-    /// `table`, `view` or another type of what has that name; `None` where nothing has.
-    fn kind_of(&self, name: &str) -> Result<Option<String>, DbError> {
-        self.conn
-            .query_row(
-                "SELECT type FROM pragma_table_list WHERE schema = 'main' \
-                 AND name = ?1 COLLATE NOCASE",
-                [name],
-                |row| row.get(0),
-            )
-            .optional()
-            .doing("look for the objects of a set")
     }
 
     fn check_key(&self, table: &Table) -> Result<()> {
@@ -233,7 +221,7 @@ impl Case<'_> {
         let mut layout = Layout::Plain;
         let mut tables = SetTables::default();
         for (key, name) in [("adds", &change.adds), ("removes", &change.removes)] {
-            let Some(kind) = self.kind_of(name)? else { continue };
+            let Some([kind, ..]) = relation(self.conn, name)? else { continue };
             if kind != "table" {
                 return Err(self.at.refused(
                     key,

@@ -1,22 +1,24 @@
 //! The statements over objects and their adds. The query plan of each is tested: none scans.
 
 use super::{OldForm, SetTarget};
-use crate::crdt::Layout;
-use crate::db::Pick;
-use crate::db::keys::{RangeSql, given, parameters};
-use crate::db::quote::{all, ident, list};
+use crate::crdt::crsqlite::CrTable;
+use crate::db::keys::{given, parameters, same};
+use crate::db::quote::{ident, list};
+use crate::db::{Pick, Range};
+use crate::kind::set::mode::{add_columns, is_visible};
 
 /// Parameters of a statement that inserts many adds, about.
 const PARAMETERS: usize = 192;
 
-/// The statements of one target.
+/// The objects of one set and their adds, with the statements about single ones. They are read in
+/// [`super::read`] and written in [`super::write`], inside the caller's transaction.
 #[derive(Clone, Debug)]
-pub struct SetSql {
-    keys: usize,
-    sources: [String; 5],
-    adds: [String; 5],
-    counts: [String; 5],
-    note_all: [String; 5],
+pub struct SetStore<'t> {
+    pub target: &'t SetTarget,
+    /// [`SetTarget::sources_sql`] of one object.
+    pub source: String,
+    /// [`SetTarget::adds_sql`] of one object.
+    pub adds: String,
     /// Adds a row: key, element, dot. Does nothing if it is there.
     pub insert: String,
     /// How many adds are inserted at once, and the statement: `SQLite` keeps its place in the table between them.
@@ -41,53 +43,29 @@ pub struct SetSql {
     pub set_frontier: String,
 }
 
-impl SetSql {
-    /// Builds them.
-    pub fn new(target: &SetTarget) -> Self {
-        let range = RangeSql::new(&target.table.scan);
-        let (keys, names, sides) = (target.table.key.len(), target.keys(), target.side_keys());
-        let within = [
-            range.after(false).to_owned(),
-            range.after(true).to_owned(),
-            range.within(false),
-            range.within(true),
-            given(names.clone()),
-        ];
-        let (table, adds, dirty) = (target.table.sql(), ident(&target.adds), target.dirty_table());
-        let columns = list(names.iter().cloned().chain(["element".into(), "dot".into()]));
-        let of_add = given(names.iter().cloned().chain(["element".into(), "dot".into()]));
-        let (is_clocked, any_key) = clock(target, &of_add);
+impl<'t> SetStore<'t> {
+    pub fn new(target: &'t SetTarget) -> Self {
+        let (keys, sides) = (target.table.key.len(), target.side_keys());
+        let (adds, dirty) = (ident(&target.adds), target.dirty_table());
+        let (columns, of_add) = (list(add_columns(target)), given(add_columns(target)));
+        let cr = target.layout.crsqlite();
+        let is_clocked = cr.map(|CrTable { clock, pks, .. }| {
+            let key = format!("(SELECT __crsql_key FROM {pks} WHERE {of_add})");
+            format!("SELECT 1 FROM {clock} WHERE key = {key}")
+        });
         let values = parameters(keys + 2);
         let guard = is_clocked.as_ref().map_or("1".into(), |sql| format!("NOT EXISTS ({sql})"));
-        let (side, key_values, names) = (list(sides.clone()), parameters(keys), list(names));
+        let (side, key_values) = (list(sides.clone()), parameters(keys));
         let (row, many) =
             (format!("({})", vec!["?"; keys + 2].join(", ")), PARAMETERS.div_ceil(keys + 2));
         let insert = |rows| {
             let rows = vec![row.as_str(); rows].join(", ");
             format!("INSERT INTO {adds} ({columns}) VALUES {rows} ON CONFLICT DO NOTHING")
         };
-        let each = |sql: &dyn Fn(&String) -> String| within.each_ref().map(sql);
         Self {
-            keys,
-            sources: each(&|within| sources(target, &range, within)),
-            adds: each(&|within| {
-                let order = &range.order;
-                format!(
-                    "SELECT {columns} FROM {adds} WHERE {within} ORDER BY {order}, element, dot"
-                )
-            }),
-            counts: each(&|within| {
-                format!(
-                    "SELECT (SELECT count(*) FROM {table} WHERE {within}), \
-                     (SELECT count(*) FROM {adds} WHERE {within})"
-                )
-            }),
-            note_all: each(&|within| {
-                format!(
-                    "INSERT INTO {dirty} ({side}) SELECT {names} FROM {table} WHERE {within} \
-                     UNION SELECT {names} FROM {adds} WHERE {within}"
-                )
-            }),
+            target,
+            source: target.sources_sql(Pick::One(&[])),
+            adds: target.adds_sql(Pick::One(&[])),
             insert: insert(1),
             insert_many: (many, insert(many)),
             insert_unless_clocked: format!(
@@ -103,93 +81,70 @@ impl SetSql {
                 target.frontier_table()
             ),
             is_clocked,
-            any_key,
+            any_key: cr.map(|cr| format!("SELECT 1 FROM {} LIMIT 1", cr.pks)),
         }
     }
+}
 
-    /// The columns of a key.
-    pub fn keys(&self) -> usize {
-        self.keys
-    }
-
-    /// The old form of objects, in order: the key, then the text; or the key, whether
-    /// there is a row, and its element, for each row of a child table.
-    pub fn sources(&self, pick: Pick<'_>) -> &str {
-        &self.sources[pick.place()]
+impl SetTarget {
+    /// The old form of objects, in order: the key, then the text; or the key, whether there is a row, and its
+    /// element, for each row of a child table.
+    pub fn sources_sql(&self, pick: Pick<'_>) -> String {
+        let select =
+            |rest: &str| self.table.select(&format!("{}, {rest}", list(self.keys())), pick);
+        match &self.old {
+            // It may be absent.
+            _ if !self.compares => select("0, NULL"),
+            OldForm::Column { column, .. } => select(&ident(column)),
+            OldForm::Rows { table, element, key } => {
+                let key: Vec<_> = key.iter().map(|name| format!("c.{}", ident(name))).collect();
+                // The plus takes the object's affinity off, so that an index of the rows can be used.
+                let rows = format!("{} AS c ON {}", ident(table), same(&key, &self.keys_of("+o")));
+                self.joined(&format!("{} IS NOT NULL, c.{}", key[0], ident(element)), &rows, pick)
+            }
+        }
     }
 
     /// Adds, in the order of their keys: key, element, dot.
-    pub fn adds(&self, pick: Pick<'_>) -> &str {
-        &self.adds[pick.place()]
+    pub fn adds_sql(&self, pick: Pick<'_>) -> String {
+        let (columns, adds) = (list(add_columns(self)), ident(&self.adds));
+        let (which, order) = (self.table.is_picked(pick), self.table.scan.order());
+        format!("SELECT {columns} FROM {adds} WHERE {which} ORDER BY {order}, element, dot")
     }
 
-    /// How many objects there are, and how many adds.
-    pub fn counts(&self, pick: Pick<'_>) -> &str {
-        &self.counts[pick.place()]
+    /// The objects of a range and their adds, as what follows FROM.
+    pub fn rows_and_adds(&self, range: &Range) -> [String; 2] {
+        let adds = format!("{} WHERE {}", ident(&self.adds), self.table.scan.within(range));
+        [self.table.rows(range), adds]
     }
 
-    /// Notes every key, of the table and of the adds.
-    pub fn note_all(&self, pick: Pick<'_>) -> &str {
-        &self.note_all[pick.place()]
+    /// Notes every key of a range, of the table and of the adds.
+    pub fn note_sql(&self, range: &Range) -> String {
+        let (sides, keys) = (list(self.side_keys()), list(self.keys()));
+        let [rows, adds] =
+            self.rows_and_adds(range).map(|from| format!("SELECT {keys} FROM {from}"));
+        format!("INSERT INTO {} ({sides}) {rows} UNION {adds}", self.dirty_table())
     }
-}
 
-fn sources(target: &SetTarget, range: &RangeSql, within: &str) -> String {
-    let (table, keys) = (target.table.sql(), list(target.keys()));
-    match &target.old {
-        // It may be absent.
-        _ if !target.compares => {
-            format!("SELECT {keys}, 0, NULL FROM {table} WHERE {within} ORDER BY {}", range.order)
-        }
-        OldForm::Column { column, .. } => {
-            let column = ident(column);
-            format!("SELECT {keys}, {column} FROM {table} WHERE {within} ORDER BY {}", range.order)
-        }
-        OldForm::Rows { table: rows, element, key } => {
-            let sides = target.side_keys();
-            // The plus takes the object's affinity off, so that an index of the rows can be used.
-            let on = key.iter().zip(&sides).map(|(k, s)| format!("c.{} = +o.{s}", ident(k)));
-            format!(
-                "SELECT {}, c.{} IS NOT NULL, c.{} FROM ({}) AS o LEFT JOIN {} AS c ON {} ORDER BY {}",
-                list(sides.iter().map(|side| format!("o.{side}"))),
-                ident(&key[0]),
-                ident(element),
-                objects(target, within),
-                ident(rows),
-                all(on),
-                order_of_objects(target)
-            )
-        }
+    /// Selects the key of objects `o` and `columns`, in order: once for each of the rows that `other` joins, or
+    /// once if there is none.
+    pub fn joined(&self, columns: &str, other: &str, pick: Pick<'_>) -> String {
+        let (keys, which) = (list(self.keys()), self.table.is_picked(pick));
+        let objects = format!("SELECT {keys} FROM {} WHERE {which}", self.table.sql());
+        let (keys, order) = (list(self.keys_of("o")), self.table.scan.sorted("o.", false));
+        format!("SELECT {keys}, {columns} FROM ({objects}) AS o LEFT JOIN {other} ORDER BY {order}")
     }
-}
 
-/// The keys of objects as [`SetTarget::side_keys`] names them.
-pub(crate) fn objects(target: &SetTarget, within: &str) -> String {
-    let named = target.keys().into_iter().zip(target.side_keys());
-    let named = list(named.map(|(key, side)| format!("{key} AS {side}")));
-    format!("SELECT {named} FROM {} WHERE {within}", target.table.sql())
-}
+    /// The visible adds of all objects, in order; one row without an add if an object has none.
+    pub fn visible_sql(&self) -> String {
+        let of_object = same(&self.keys_of("a"), &self.keys_of("o"));
+        let adds = format!("{} AS a ON {of_object} AND {}", ident(&self.adds), is_visible(self));
+        let all = self.joined("a.element, a.dot", &adds, Pick::Range(&Range::beyond(None)));
+        all + ", a.element, a.dot"
+    }
 
-/// The order of the walk, over [`objects`] called `o`.
-pub(crate) fn order_of_objects(target: &SetTarget) -> String {
-    let (keys, sides) = (target.keys(), target.side_keys());
-    list(target.table.scan.terms.iter().map(|term| {
-        let at = keys.iter().position(|key| *key == term.sql).unwrap_or(0);
-        format!("o.{}{}", sides[at], if term.descending { " DESC" } else { "" })
-    }))
-}
-
-/// The look at the clock row of an add, and at whether there are any.
-fn clock(target: &SetTarget, of_add: &str) -> (Option<String>, Option<String>) {
-    match &target.layout {
-        Layout::Plain => (None, None),
-        Layout::CrSqlite(adds) => {
-            let (clock, pks) = (&adds.clock, &adds.pks);
-            let key = format!("(SELECT __crsql_key FROM {pks} WHERE {of_add})");
-            (
-                Some(format!("SELECT 1 FROM {clock} WHERE key = {key}")),
-                Some(format!("SELECT 1 FROM {pks} LIMIT 1")),
-            )
-        }
+    /// All removes, in order.
+    pub fn removes_sql(&self) -> String {
+        format!("SELECT dot FROM {} ORDER BY dot", ident(&self.removes))
     }
 }

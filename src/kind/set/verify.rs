@@ -6,8 +6,8 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
 use super::elements::Elements;
-use super::read::{StoredAdds, each_object, encode_add, encode_adds, encoded_adds, is_clocked};
-use super::sql::SetSql;
+use super::read::{StoredAdds, encode_add, encode_adds, encoded_adds};
+use super::sql::SetStore;
 use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, has_table};
 use crate::digest::dot::{Dot, DotDeriver};
 use crate::kind::Kind;
@@ -21,13 +21,13 @@ pub(crate) fn see_objects(
     evaluate: Evaluate,
     see: &mut See<'_>,
 ) -> Result<SetFound, DbError> {
-    let (sql, mut found) = (SetSql::new(target), SetFound::default());
+    let (store, mut found) = (SetStore::new(target), SetFound::default());
     let is_noted = target.is_followed() && has_table(conn, &target.dirty_table())?;
-    let mut judge = Judge { conn, target, sql: &sql, dots: target.dots.clone(), is_noted };
-    let stored = StoredAdds::read(conn, &sql, Pick::Range(range))?;
+    let mut judge = Judge { conn, store: &store, dots: target.dots.clone(), is_noted };
+    let stored = StoredAdds::read(conn, &store, Pick::Range(range))?;
     let mut there: HashMap<&[u8], &[u8]> = stored.objects().collect();
     let (mut cell, mut sources) = (Vec::new(), Vec::new());
-    each_object(conn, target, &sql, Pick::Range(range), &mut |key, old| {
+    store.each_object(conn, Pick::Range(range), &mut |key, old| {
         cell.clear();
         for value in key {
             encode(value.as_ref(), &mut cell);
@@ -64,8 +64,7 @@ pub(crate) fn see_objects(
 /// Compares single objects.
 struct Judge<'j> {
     conn: &'j Connection,
-    target: &'j SetTarget,
-    sql: &'j SetSql,
+    store: &'j SetStore<'j>,
     dots: DotDeriver,
     /// Whether others' changes are noted.
     is_noted: bool,
@@ -90,7 +89,7 @@ impl Judge<'_> {
         let migrated =
             encoded_adds(there).filter(|(element, dot)| self.dots.element(*element) == *dot);
         migrated.for_each(|add| encode_add(add, cell));
-        if !self.target.compares {
+        if !self.store.target.compares {
             return Ok(Holds::Right);
         }
         let only = |these, others| {
@@ -100,7 +99,8 @@ impl Judge<'_> {
         let mut held = Holds::Right;
         for add in only(&cell[start..], &wanted).chain(only(&wanted, &cell[start..])) {
             // In a closed epoch the old form does not say what is right.
-            let is_wrong = self.target.is_followed() && !is_clocked(self.conn, self.sql, key, add)?;
+            let is_wrong =
+                self.store.target.is_followed() && !self.store.is_clocked(self.conn, key, add)?;
             if is_wrong && !self.is_dirty(key)? {
                 return Ok(Holds::Wrong);
             }
@@ -110,7 +110,7 @@ impl Judge<'_> {
     }
 
     fn is_dirty(&self, key: &[Datum]) -> Result<bool, DbError> {
-        let sql = &self.sql.is_noted;
+        let sql = &self.store.is_noted;
         Ok(self.is_noted && self.conn.has("look for a dirty object", sql, params_from_iter(key))?)
     }
 }

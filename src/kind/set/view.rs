@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use super::resolve::resolve_set;
 use super::{OldForm, SetTarget};
 use crate::db::keys::same;
-use crate::db::quote::{ident, list};
+use crate::db::quote::{all, ident, list};
 use crate::db::{Doing, ScanKey, definition};
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin};
@@ -145,18 +145,13 @@ fn beyond(target: &SetTarget) -> String {
 
 /// The condition that row `t` is not after the key in `f`, in the order of the walk.
 fn passed(scan: &ScanKey, sides: &[String]) -> String {
-    let mut alternatives = Vec::new();
-    let pair =
-        |i: usize, operator: &str| format!("t.{} {operator} f.{}", scan.terms[i].sql, sides[i]);
-    for i in 0..scan.terms.len() {
-        let operator = if scan.terms[i].descending { ">" } else { "<" };
-        let equal = (0..i).map(|j| pair(j, "="));
-        let all: Vec<String> = equal.chain([pair(i, operator)]).collect();
-        alternatives.push(all.join(" AND "));
-    }
-    let equal: Vec<String> = (0..scan.terms.len()).map(|i| pair(i, "=")).collect();
-    alternatives.push(equal.join(" AND "));
-    alternatives.iter().map(|one| format!("({one})")).collect::<Vec<_>>().join(" OR ")
+    let pair = |i: usize, how: &str| format!("t.{} {how} f.{}", scan.terms[i].sql, sides[i]);
+    let equal = |terms: usize| (0..terms).map(|i| pair(i, "="));
+    let before =
+        scan.terms.iter().enumerate().map(|(i, term)| {
+            all(equal(i).chain([pair(i, if term.descending { ">" } else { "<" })]))
+        });
+    format!("({})", Vec::from_iter(before.chain([all(equal(sides.len()))])).join(") OR ("))
 }
 
 /// Has a view that reads our side tables show the new form alone; drops it if that is gone too.

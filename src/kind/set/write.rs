@@ -12,8 +12,8 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
 use super::elements::Element;
-use super::read::{Add, encoded_adds, one_object, ours_of, own_adds};
-use super::sql::SetSql;
+use super::read::{Add, encoded_adds};
+use super::sql::SetStore;
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
 use crate::digest::dot::Dot;
 use crate::error::Result;
@@ -23,42 +23,13 @@ use crate::kind::{Drain, Kind, Write};
 use crate::state::{ChangeRow, Counters};
 
 /// How the adds of ours of an object differ from those that it should have.
-#[derive(Debug)]
+#[derive(Debug, Default, PartialEq)]
 pub struct Difference {
-    surplus: Vec<(Datum, Dot)>,
-    /// Adds that are not there.
+    pub surplus: Vec<(Datum, Dot)>,
     pub missing: Vec<(Datum, Dot)>,
 }
 
-impl Difference {
-    /// Whether there is nothing to delete.
-    pub fn only_lacks(&self) -> bool {
-        self.surplus.is_empty()
-    }
-
-    /// Whether there is none.
-    pub fn is_empty(&self) -> bool {
-        self.surplus.is_empty() && self.missing.is_empty()
-    }
-}
-
-/// Writes the adds of one target.
-#[derive(Debug)]
-pub struct SetWriter<'t> {
-    target: &'t SetTarget,
-    /// Its statements.
-    pub sql: SetSql,
-    /// The objects that a chain of deltas has to have again.
-    reship: Reship,
-}
-
-impl<'t> SetWriter<'t> {
-    /// Writes the adds of `target`.
-    pub fn new(target: &'t SetTarget) -> Self {
-        let reship = Reship::new(target.n, &target.table);
-        Self { target, sql: SetSql::new(target), reship }
-    }
-
+impl SetStore<'_> {
     /// Appends what was derived for a range of objects. What is there already stays; a change of the old form since then
     /// is noted, and drained later.
     pub(crate) fn append(
@@ -82,7 +53,7 @@ impl<'t> SetWriter<'t> {
             adds.extend(encoded_adds(value).map(|add| (&row.key.0[..], add)));
         }
         let rows_written = self.insert(conn, &adds).doing(what)?;
-        conn.run(what, &self.sql.set_frontier, params_from_iter(&input.range().through.0))?;
+        conn.run(what, &self.set_frontier, params_from_iter(&input.range().through.0))?;
         Ok(Counters { rows_written, rows_skipped, ..Counters::default() })
     }
 
@@ -110,12 +81,12 @@ impl<'t> SetWriter<'t> {
             }
             Ok(written)
         };
-        let SetSql { any_key, insert, insert_many: (many, insert_many), .. } = &self.sql;
+        let Self { any_key, insert, insert_many: (many, insert_many), .. } = self;
         if let Some(any) = any_key
             && !adds.is_empty()
             && conn.prepare_cached(any)?.exists([])?
         {
-            return run(&self.sql.insert_unless_clocked, 1, adds);
+            return run(&self.insert_unless_clocked, 1, adds);
         }
         let (most, rest) = adds.split_at(adds.len() - adds.len() % many);
         Ok(run(insert_many, *many, most)? + run(insert, 1, rest)?)
@@ -123,11 +94,9 @@ impl<'t> SetWriter<'t> {
 
     /// What the old form of an object says; nothing if there is no such object.
     fn wanted(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<Datum>> {
-        let want = one_object(conn, self.target, &self.sql, key, |elements| {
-            match elements.flaws.first() {
-                Some(flaw) if !self.target.skip_malformed => Err(self.target.malformed(key, *flaw)),
-                _ => Ok(elements.sound.iter().map(Element::to_datum).collect()),
-            }
+        let want = self.one_object(conn, key, |elements| match elements.flaws.first() {
+            Some(flaw) if !self.target.skip_malformed => Err(self.target.malformed(key, *flaw)),
+            _ => Ok(elements.sound.iter().map(Element::to_datum).collect()),
         })?;
         Ok(want.unwrap_or_default())
     }
@@ -140,7 +109,7 @@ impl<'t> SetWriter<'t> {
         want: Vec<Datum>,
     ) -> Result<Difference, DbError> {
         let mut dots = self.target.dots.clone();
-        let ours = ours_of(conn, &self.sql, &mut dots, key)?;
+        let ours = self.ours_of(conn, &mut dots, key)?;
         let want = want.into_iter().map(|element| {
             let dot = dots.element(element.as_ref());
             (element, dot)
@@ -157,6 +126,18 @@ impl<'t> SetWriter<'t> {
         Ok(Difference { surplus: surplus.collect(), missing: missing.collect() })
     }
 
+    pub fn delete(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        element: &Datum,
+        dot: Dot,
+    ) -> Result<(), DbError> {
+        let dot = dot.into();
+        conn.run("delete an add", &self.delete, params_from_iter(key.iter().chain([element, &dot])))
+            .map(drop)
+    }
+
     /// Makes the adds of ours of an object what they should be; how many were written.
     pub fn set(
         &self,
@@ -165,12 +146,7 @@ impl<'t> SetWriter<'t> {
         difference: &Difference,
     ) -> Result<u64, DbError> {
         for (element, dot) in &difference.surplus {
-            let dot = Datum::from(*dot);
-            conn.run(
-                "delete an add",
-                &self.sql.delete,
-                params_from_iter(key.iter().chain([element, &dot])),
-            )?;
+            self.delete(conn, key, element, *dot)?;
         }
         let missing =
             difference.missing.iter().map(|(element, dot)| (key, (element.as_ref(), *dot)));
@@ -178,23 +154,25 @@ impl<'t> SetWriter<'t> {
     }
 }
 
-impl Drain for SetWriter<'_> {
+impl Drain for SetStore<'_> {
     fn drain(&self, conn: &Connection, limit: u64) -> Result<Drained> {
         let what = "read the dirty rows";
-        let noted = conn.all(what, &self.sql.take, [limit], |row| {
-            let key =
-                (1..=self.sql.keys()).map(|i| row.get(i)).collect::<Result<Vec<Datum>, _>>()?;
+        let noted = conn.all(what, &self.take, [limit], |row| {
+            let key = (1..=self.target.table.key.len())
+                .map(|i| row.get(i))
+                .collect::<Result<Vec<Datum>, _>>()?;
             Ok((row.get::<_, i64>(0)?, key))
         })?;
         let mut drained = Drained { notes: noted.len() as u64, ..Drained::default() };
-        let (mut seen, reships) = (HashSet::new(), Reship::is_kept(conn, self.target.n)?);
+        let mut seen = HashSet::new();
+        let reship = Reship::kept(conn, self.target.n, &self.target.table)?;
         for (_, key) in &noted {
             if key.contains(&Datum::Null) || !seen.insert(encoded(key)) {
                 continue;
             }
-            if reships {
+            if let Some(reship) = &reship {
                 // Even if nothing changes: while it was noted, it was not shipped.
-                self.reship.add(conn, key)?;
+                reship.add(conn, key)?;
             }
             if self.target.is_followed() {
                 let want = self.wanted(conn, key)?;
@@ -204,7 +182,7 @@ impl Drain for SetWriter<'_> {
         }
         drained.keys = seen.into_iter().collect();
         if let Some((last, _)) = noted.last() {
-            conn.run("remove the marks of derived rows", &self.sql.forget, [last])?;
+            conn.run("remove the marks of derived rows", &self.forget, [last])?;
         }
         Ok(drained)
     }
@@ -218,16 +196,16 @@ impl Write for SetTarget {
         input: &Input,
         drained: &DrainedKeys,
     ) -> Result<Counters> {
-        SetWriter::new(self).append(conn, input, drained)
+        SetStore::new(self).append(conn, input, drained)
     }
 
     fn drainer(&self, _: &str, then: Then) -> Option<Box<dyn Drain + '_>> {
-        (then == Then::Derive && self.is_followed()).then(|| Box::new(SetWriter::new(self)) as _)
+        (then == Then::Derive && self.is_followed()).then(|| Box::new(SetStore::new(self)) as _)
     }
 
     fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
         let what = "note rows that verification found missing";
-        range.run(conn, what, SetSql::new(self).note_all(Pick::Range(range)))
+        range.run(conn, what, &self.note_sql(range))
     }
 
     fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
@@ -235,10 +213,10 @@ impl Write for SetTarget {
         let object = |add: &Position| Position(add.0[..self.table.key.len()].to_vec());
         let (after, through) = (range.after.as_ref().map(object), object(&range.through));
         let objects = Pick::Range(&Range { after, through, rows: range.rows });
-        let (writer, mut removed) = (SetWriter::new(self), 0);
-        for (key, surplus) in own_adds(conn, &writer.sql, &mut self.dots.clone(), objects)? {
+        let (store, mut removed) = (SetStore::new(self), 0);
+        for (key, surplus) in store.own_adds(conn, &mut self.dots.clone(), objects)? {
             removed += surplus.len() as u64;
-            writer.set(conn, &key, &Difference { surplus, missing: Vec::new() })?;
+            store.set(conn, &key, &Difference { surplus, missing: Vec::new() })?;
         }
         Ok(removed)
     }

@@ -4,13 +4,12 @@
 
 use rusqlite::{Connection, Row, params_from_iter};
 
-use crate::crdt::reader;
-use crate::db::keys::RangeSql;
 use crate::db::{DbError, Doing, Position, Range, Splitter, Sql, cells, is_row_error};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::index::IndexTarget;
 use crate::monitor::Stage;
 use crate::pipeline::job::Job;
+use crate::pipeline::progress::interruptible;
 
 /// Rows that are evaluated in one statement.
 const RANGE_ROWS: u64 = 10_000;
@@ -23,18 +22,14 @@ const EXAMPLES: u32 = 3;
 /// # Errors
 /// [`RunError::Index`] naming rows that stand in the way.
 pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64> {
-    let conn = reader(&job.db)?;
-    let rows = evaluate(job, &conn, target)?;
+    let rows = evaluate(job, target)?;
     if target.unique {
-        let mut conn = conn;
-        let cancel = std::sync::Arc::clone(&job.options.cancel);
-        let hear = move || cancel.load(std::sync::atomic::Ordering::Relaxed);
-        conn.progress_handler(10_000, Some(hear)).doing("listen for signals")?;
-        match equal_rows(&conn, target) {
-            Err(error) if is_interrupted(&error) => {
+        let find = |conn: &Connection| Ok(equal_rows(conn, target)?);
+        match job.pace.readers.read_long(|conn| interruptible(conn, &job.options.cancel, find)) {
+            Err(RunError::Db(error)) if is_interrupted(&error) => {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
-            Err(error) => return Err(error.into()),
+            Err(error) => return Err(error),
             Ok(found) if found.is_empty() => {}
             Ok(found) => return Err(problem(target, &not_unique(target, &found))),
         }
@@ -58,20 +53,19 @@ pub(crate) fn problem(target: &IndexTarget, problem: &str) -> RunError {
 }
 
 /// Walks the table, and evaluates what the index evaluates; returns the table's rows.
-fn evaluate(job: &mut Job<'_>, conn: &Connection, target: &IndexTarget) -> Result<u64> {
-    let range_sql = RangeSql::new(&target.table.scan);
+fn evaluate(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64> {
     job.pace.stage(Stage::Preparing, 0, 0);
     // The build itself looks at what is inserted behind it.
-    let mut splitter = Splitter::new(conn, &target.table, RANGE_ROWS, None).until_now()?;
+    let mut splitter = Splitter::new(&target.table, RANGE_ROWS, None);
     let mut seen = 0;
     loop {
         job.turn()?;
-        let Some(range) = splitter.next_range()? else { break };
+        let conn = job.conn();
+        let Some(range) = splitter.next_range(conn)? else { break };
         if target.evaluates {
-            let sql = target.evaluate(&range_sql, range.bounded());
-            match count(conn, &sql, &range) {
+            match count(conn, target, &range) {
                 Err(error) if is_row_error(&error) => {
-                    return Err(failing_row(conn, target, &range_sql, &range, &error)?);
+                    return Err(failing_row(conn, target, &range, &error)?);
                 }
                 other => other.doing("evaluate what is to be indexed")?,
             }
@@ -83,21 +77,22 @@ fn evaluate(job: &mut Job<'_>, conn: &Connection, target: &IndexTarget) -> Resul
     Ok(seen)
 }
 
-fn count(conn: &Connection, sql: &str, range: &Range) -> rusqlite::Result<()> {
-    conn.prepare_cached(sql)?.query_row(params_from_iter(range.parameters()), |_| Ok(()))
+fn count(conn: &Connection, target: &IndexTarget, range: &Range) -> rusqlite::Result<()> {
+    let mut statement = conn.prepare_cached(&target.evaluate(range))?;
+    statement.query_row(params_from_iter(range.parameters()), |_| Ok(()))
 }
 
 /// The row of `range` that fails, with what `SQLite` says.
 fn failing_row(
     conn: &Connection,
     target: &IndexTarget,
-    sql: &RangeSql,
+
     range: &Range,
     error: &rusqlite::Error,
 ) -> Result<RunError, DbError> {
     let (mut which, mut says) = (String::new(), crate::db::expr::plain(error));
     for one in range.one_by_one(conn, &target.table)? {
-        if let Err(error) = count(conn, &target.evaluate(sql, one.bounded()), &one) {
+        if let Err(error) = count(conn, target, &one) {
             which = format!("row ({}): ", one.through.key(conn, &target.table)?);
             says = crate::db::expr::plain(&error);
             break;

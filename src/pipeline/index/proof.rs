@@ -7,13 +7,10 @@
 //! an index true from the moment in which it was built, so they find an index that somebody has cut
 //! off from its table, and `verify --integrity` finds the rest.
 
-use std::path::Path;
-
 use rusqlite::Connection;
 
 use super::PreparedIndex;
-use super::look::{is_interrupted, problem};
-use crate::crdt::reader;
+use super::look::problem;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Position};
 use crate::error::{Result, RunError, Stop};
@@ -21,7 +18,8 @@ use crate::kind::index::IndexTarget;
 use crate::kind::index::resolve::Found;
 use crate::monitor::Stage;
 use crate::pipeline::job::Job;
-use crate::pipeline::progress::Watch;
+use crate::pipeline::progress::{Watch, interruptible};
+use crate::pipeline::readers::Readers;
 
 /// Rows without an entry that are named.
 const EXAMPLES: usize = 5;
@@ -80,7 +78,7 @@ pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexPr
     job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
     job.turn()?;
     let watch = Watch::new(Stage::Verifying, "counting entries", &job.options.cancel, job.monitor);
-    match verify_on(&job.db, &ready.target, false, &watch) {
+    match verify_on(&job.pace.readers, &ready.target, false, &watch) {
         Err(RunError::Interrupted { .. }) => Err(RunError::Stopped(Stop::Interrupted)),
         Err(error) => Err(error),
         Ok(proof) => {
@@ -102,19 +100,17 @@ pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexPr
 
 /// Verifies an index, in one snapshot; `integrity` looks every row up in it.
 pub(crate) fn verify_on(
-    db: &Path,
+    readers: &Readers,
     target: &IndexTarget,
     integrity: bool,
     watch: &Watch<'_>,
 ) -> Result<IndexProof> {
-    let mut conn = reader(db)?;
-    watch.guard(&mut conn)?;
-    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    let found = look(&snapshot, target, integrity, watch);
-    match found {
-        Err(error) if is_interrupted(&error) => watch.unless_cancelled(Err(error.into())),
-        other => Ok(other?),
-    }
+    let look = |conn: &Connection| {
+        let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+        Ok(look(&snapshot, target, integrity, watch)?)
+    };
+    let found = readers.read_long(|conn| interruptible(conn, &watch.cancel, look));
+    found.or_else(|error| watch.unless_cancelled(Err(error)))
 }
 
 fn look(

@@ -19,8 +19,9 @@ use crate::db::{Datum, Position, Range, Splitter, make_durable};
 use crate::error::{Result, RunError};
 use crate::kind::deltas::{Exported, Ownership, TooLarge};
 use crate::monitor::Monitor;
-use crate::pipeline::ordered::ordered;
+use crate::pipeline::ordered::{Cut, ordered};
 use crate::pipeline::progress::Watch;
+use crate::pipeline::readers::Readers;
 use crate::segment::{
     ChainHeader, ChainWriter, DeltaError, EncodedBlock, SegmentSize, encode_block,
 };
@@ -141,29 +142,21 @@ impl<'c> Chain<'c> {
             },
         };
         watch.passed(self.writer.stats().rows[change]);
-        let (db, header, rows) = (self.db.clone(), self.writer.header(), self.size.block_rows);
-        let open = || Ok(reader(&db)?);
-        let read = |conn: &Connection, range: Range| {
-            let (found, rest) = source.reader(conn).read(&range)?;
+        let (header, rows) = (self.writer.header(), self.size.block_rows);
+        let readers = Readers::new(&self.db);
+        let read = |range: Range| {
+            let (found, rest) = readers.read(|conn| Ok(source.reader(conn).read(&range)?))?;
             Ok((encode(&header, change, found)?, range, rest))
         };
         let begun = at.end.take().map(|through| Range { after: at.through.clone(), through, rows });
         let after = begun.as_ref().map(|range| range.through.clone()).or(at.through.clone());
-        let cut = |hand_out: &mut dyn FnMut(Range) -> bool| {
-            let conn = reader(&db)?;
-            // Rows that are inserted meanwhile are dirty: they would have no end.
-            let mut ranges =
-                Splitter::new(&conn, source.subject.table(), rows, after.clone()).until_now()?;
-            while ranges.next_range()?.is_some_and(&mut *hand_out) {}
-            Ok(())
-        };
+        let splitter = || Splitter::new(source.subject.table(), rows, after.clone());
+        let cut: Cut<'_, Range> = &|to| readers.split(splitter(), to).map(drop);
         std::thread::scope(|scope| {
-            let mut parts = ordered(scope, (threads, threads * 4), &cut, &open, &read)?;
-            let (own, mut rest) = (open()?, begun);
+            let mut parts = ordered(scope, (threads, threads * 4), cut, &read)?;
+            let mut rest = begun;
             // Large rows of one range are several parts: the later ones are read here.
-            while let Some(part) =
-                rest.take().map(|range| read(&own, range)).or_else(|| parts.next())
-            {
+            while let Some(part) = rest.take().map(read).or_else(|| parts.next()) {
                 let ((blocks, found), range, left) = part?;
                 at.left_out.add(found.user, found.noted);
                 at.end = left.as_ref().map(|left| left.through.clone());

@@ -19,7 +19,7 @@ use serde_json::Value;
 
 use super::{Chain, EXPORTED, Source};
 use crate::crdt::reader;
-use crate::db::keys::{given, row_keys};
+use crate::db::keys::row_keys;
 use crate::db::quote::list;
 use crate::db::{Datum, DbError, Position, Sql, Table, cells, from_json};
 use crate::error::{Result, RunError};
@@ -156,7 +156,7 @@ impl Source {
 
 /// The key as its row stores it; `None` if there is no such row.
 fn stored(conn: &Connection, table: &Table, key: &[Datum]) -> Result<Option<Vec<Datum>>, DbError> {
-    let (names, is_key) = (list(row_keys(table)), given(row_keys(table)));
+    let (names, is_key) = (list(row_keys(table)), table.has_key());
     let sql = format!("SELECT {names} FROM {} WHERE {is_key} LIMIT 1", table.sql());
     conn.first("look for a row that is to be exported", &sql, params_from_iter(key), cells)
 }

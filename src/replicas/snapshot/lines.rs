@@ -46,7 +46,6 @@ use crate::epoch::site;
 use crate::kind::Kind;
 use crate::kind::set::SetTarget;
 use crate::kind::set::mode::EpochSet;
-use crate::kind::set::visible::{objects_sql, removes_sql};
 use crate::migration::Migration;
 use crate::pipeline::progress::Watch;
 use crate::state::ModeRow;
@@ -152,7 +151,7 @@ impl<W: Write> Lines<W> {
         let what = "read the new form";
         let target = &set.target;
         let keys = target.table.key.len();
-        let mut statement = conn.prepare(&objects_sql(target)).doing(what)?;
+        let mut statement = conn.prepare(&target.visible_sql()).doing(what)?;
         let mut rows = statement.query([]).doing(what)?;
         let mut object: Option<Object> = None;
         while let Some(row) = rows.next().doing(what)? {
@@ -198,7 +197,7 @@ impl<W: Write> Lines<W> {
     pub(crate) fn removes(&mut self, conn: &Connection, set: &EpochSet) -> Result<(), Failed> {
         let what = "read the removes";
         let name = &set.target.removes;
-        let mut statement = conn.prepare(&removes_sql(&set.target)).doing(what)?;
+        let mut statement = conn.prepare(&set.target.removes_sql()).doing(what)?;
         let mut rows = statement.query([]).doing(what)?;
         let mut dots = Vec::new();
         while let Some(row) = rows.next().doing(what)? {

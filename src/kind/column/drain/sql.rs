@@ -1,7 +1,6 @@
 //! The statements of a drain of cells: each finds what it touches by key. Their query plans are tested.
 
-use crate::db::keys::RangeSql;
-use crate::db::keys::{given, row_keys, side_keys};
+use crate::db::keys::{given, side_keys};
 use crate::db::quote::list;
 use crate::kind::column::Target;
 use crate::kind::column::notes::add_key;
@@ -29,17 +28,17 @@ impl DrainSql {
         let (dirty, user) = (target.dirty_table(), target.user_table());
         let (refused, column) = (target.refused_table(), target.column_sql());
         let (table, keys) = (target.table.sql(), side_keys(&target.table));
-        let (side_is, row_is) = (given(keys.clone()), given(row_keys(&target.table)));
+        let (side_is, row_is) = (given(keys.clone()), target.table.has_key());
         let olds = list((1..=keys.len()).map(|i| format!("o{i}")));
         let (last, keys) = (format!("?{}", keys.len() + 1), list(keys));
         // Keys that hold a NULL may be shared: one row is found again by its place.
-        let scan = RangeSql::new(&target.table.scan).terms;
-        let (at, value) = (given(scan.clone()), format!("?{}", scan.len() + 1));
+        let scan = &target.table.scan;
+        let (at, value) = (scan.is_at(), format!("?{}", scan.terms.len() + 1));
         Self {
             take: format!("SELECT id, kind, {keys}, {olds} FROM {dirty} ORDER BY id LIMIT ?1"),
             remove: format!("DELETE FROM {dirty} WHERE id <= ?1"),
             waiting: format!("SELECT 1 FROM {dirty} WHERE {side_is} AND id > {last}"),
-            rows: format!("SELECT {column}, {} FROM {table} WHERE {row_is}", list(scan)),
+            rows: format!("SELECT {column}, {} FROM {table} WHERE {row_is}", scan.columns()),
             held: format!("SELECT 1 FROM {table} WHERE {row_is} AND {}", target.is_users()),
             value: format!("SELECT {} FROM {table} WHERE {at}", target.derived()),
             emptied: format!(

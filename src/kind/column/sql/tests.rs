@@ -13,29 +13,29 @@ const FILTERS: [Filter; 4] = [
 #[test]
 fn statements_over_a_range_seek() {
     for place in places() {
-        let sql = FillSql::new(&place.target);
-        for bounded in [false, true] {
+        for range in &place.target.table.example_ranges() {
+            let sql = FillSql::new(&place.target, range);
             for evaluate in [Evaluate::All, Evaluate::Empty, Evaluate::Nothing, Evaluate::Failing] {
-                place.assert_seeks(&sql.select_proof(bounded, evaluate, (true, false)));
+                place.assert_seeks(&sql.select_proof(evaluate, (true, false)));
             }
-            place.assert_seeks(&sql.select_derived(bounded));
-            place.assert_seeks(&sql.count(bounded));
-            place.assert_seeks(&sql.note_unverified(bounded));
-            place.assert_seeks(&sql.note_unclaimed(bounded));
-            place.assert_seeks(&sql.clear(bounded));
+            place.assert_seeks(&sql.select_derived());
+            place.assert_seeks(&sql.count());
+            place.assert_seeks(&sql.note_unverified());
+            place.assert_seeks(&sql.note_unclaimed());
+            place.assert_seeks(&sql.clear());
             for filter in FILTERS {
-                place.assert_seeks(&sql.update(bounded, filter));
+                place.assert_seeks(&sql.update(filter));
                 if let Some(cr) = place.crsqlite() {
                     for alter_stamps in [false, true] {
                         let cr = CrTable { alter_stamps, ..cr.clone() };
-                        place.assert_seeks(&sql.keep_managed(&cr, bounded, filter));
+                        place.assert_seeks(&sql.keep_managed(&cr, filter));
                     }
-                    for give_back in sql.give_back(cr, bounded) {
+                    for give_back in sql.give_back(cr) {
                         place.assert_seeks(&give_back);
                     }
-                    place.assert_seeks(&sql.publish(cr, bounded, filter));
-                    let within = sql.range.within(bounded);
-                    place.assert_seeks(&cr.create_keys(&place.target.table, &within));
+                    place.assert_seeks(&sql.publish(cr, filter));
+
+                    place.assert_seeks(&cr.create_keys(&place.target.table, range));
                 }
             }
         }
@@ -45,11 +45,11 @@ fn statements_over_a_range_seek() {
 #[test]
 fn statements_over_a_range_sort_nothing() {
     for place in places() {
-        let sql = FillSql::new(&place.target);
-        for bounded in [false, true] {
-            let proof = sql.select_proof(bounded, Evaluate::All, (true, false));
+        for range in &place.target.table.example_ranges() {
+            let sql = FillSql::new(&place.target, range);
+            let proof = sql.select_proof(Evaluate::All, (true, false));
             place.assert_takes_the_first(&proof);
-            place.assert_takes_the_first(&sql.select_derived(bounded));
+            place.assert_takes_the_first(&sql.select_derived());
         }
     }
 }
@@ -57,7 +57,8 @@ fn statements_over_a_range_sort_nothing() {
 #[test]
 fn writing_one_derived_value_seeks() {
     for place in places() {
-        let sql = FillSql::new(&place.target);
+        let all = Range::beyond(None);
+        let sql = FillSql::new(&place.target, &all);
         for filter in FILTERS {
             place.assert_seeks(&sql.update_one(filter));
         }

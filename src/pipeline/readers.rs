@@ -1,0 +1,65 @@
+//! The connections by which threads read a database. Each piece of work takes one that is idle, so that no more
+//! are opened than are used at once.
+
+use std::path::{Path, PathBuf};
+
+use parking_lot::{Mutex, RwLock};
+use rusqlite::Connection;
+
+use crate::crdt::reader;
+use crate::db::{Position, Range, Splitter};
+use crate::error::Result;
+use crate::pipeline::ordered::HandOut;
+
+pub(crate) struct Readers {
+    db: PathBuf,
+    idle: Mutex<Vec<Connection>>,
+    /// Held by each reader while it holds a short snapshot.
+    gate: RwLock<()>,
+}
+
+impl Readers {
+    pub fn new(db: &Path) -> Self {
+        Self { db: db.to_owned(), idle: Mutex::default(), gate: RwLock::default() }
+    }
+
+    /// Does a short piece of work, which the writer may wait for.
+    pub fn read<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        self.read_long(|conn| {
+            let _reading = self.gate.read();
+            work(conn)
+        })
+    }
+
+    /// Does work of any length. If that fails, its connection is not used again.
+    pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let idle = self.idle.lock().pop();
+        let mut conn = idle.map_or_else(|| reader(&self.db), Ok)?;
+        let done = work(&mut conn)?;
+        self.idle.lock().push(conn);
+        Ok(done)
+    }
+
+    /// Hands out the ranges of a table; returns the end of the last one.
+    pub fn split(
+        &self,
+        mut splitter: Splitter<'_>,
+        hand_out: HandOut<'_, Range>,
+    ) -> Result<Option<Position>> {
+        let mut end = None;
+        while !splitter.is_done()
+            && let Some(range) = self.read(|conn| Ok(splitter.next_range(conn)?))?
+        {
+            end = Some(range.through.clone());
+            if !hand_out(range) {
+                break;
+            }
+        }
+        Ok(end)
+    }
+
+    /// Waits until the short snapshots that are open now have ended.
+    pub fn wait(&self) {
+        drop(self.gate.write());
+    }
+}
