@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 
 use super::expr::plain;
-use super::quote::ident;
+use super::quote::{ident, list};
 use super::sql_tokens::{Token, items, spelling, tokens};
 use super::{DbError, Doing, Sql};
 use crate::migration::one_spelling;
@@ -246,6 +246,20 @@ impl Table {
         }
         let declared = self.columns.iter().map(|column| &column.name);
         declared.filter(|name| all.contains(name)).cloned().collect()
+    }
+
+    /// The event of a trigger that hears every UPDATE of these columns, by whatever name it sets them.
+    pub(crate) fn update_of(&self, columns: &[String]) -> String {
+        let mut names = self.with_bases(columns);
+        if self.key_kind == KeyKind::Integer && names.contains(&self.key[0].name) {
+            names.extend(self.rowid_names());
+        }
+        format!("UPDATE OF {}", list(names.iter().map(|name| ident(name))))
+    }
+
+    /// The same of its key.
+    pub(crate) fn update_of_key(&self) -> String {
+        self.update_of(&Vec::from_iter(self.key.iter().map(|key| key.name.clone())))
     }
 
     /// Whether a key column of that name may hold NULL: rows may share such a key.

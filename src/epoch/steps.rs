@@ -18,6 +18,7 @@ use crate::crdt::environment;
 use crate::db::rows_of;
 use crate::error::{Result, RunError, apart};
 use crate::kind::Kind;
+use crate::kind::set::OldForm;
 use crate::kind::set::epoch::triggers;
 use crate::kind::set::mode::EpochSet;
 use crate::migration::Migration;
@@ -120,15 +121,8 @@ pub fn advance(
 ) -> Result<AdvanceReport> {
     check_options(migration, advance)?;
     let (report, _) = walk(db, migration, advance.to, options, monitor, |walk| {
-        let publishes = advance.to.is_after(Mode::ReadNewWriteBoth)
-            && walk.sets.iter().any(|set| set.target.is_replicated() || set.old_replicated);
-        if publishes && !environment(walk.job.conn())?.site_versions {
-            let problem = format!("closing an epoch {CANNOT_PUBLISH}");
-            return Err(RunError::refused(
-                walk.job.id(),
-                problem,
-                "upgrade cr-sqlite on every replica first",
-            ));
+        if advance.to.is_after(Mode::ReadNewWriteBoth) {
+            walk.check_may_close()?;
         }
         walk.forward(advance)
     })?;
@@ -255,6 +249,31 @@ impl<'r, 'a> Walk<'r, 'a> {
 
     fn refused<T>(&self, problem: String, remedy: String) -> Result<T> {
         Err(RunError::refused(self.job.id(), problem, remedy))
+    }
+
+    /// Refuses an epoch that could not be kept closed, or never be ended.
+    fn check_may_close(&self) -> Result<()> {
+        for EpochSet { target, old_replicated, migration, .. } in &self.sets {
+            let publishes = target.is_replicated() || *old_replicated;
+            if publishes && !environment(self.job.conn())?.site_versions {
+                let remedy = "upgrade cr-sqlite on every replica first".to_owned();
+                return self.refused(format!("closing an epoch {CANNOT_PUBLISH}"), remedy);
+            }
+            if let OldForm::Column { column, .. } = &target.old
+                && target.table.column(column).is_some_and(|column| column.generated)
+            {
+                return self.refused(
+                    format!(
+                        "the old form is the generated column {column}, which cannot be emptied"
+                    ),
+                    format!(
+                        "stay in this mode; or, once nobody changes what it is computed from, go \
+                         back to read-new-write-old and `dotfill close {migration} --db FILE`"
+                    ),
+                );
+            }
+        }
+        Ok(())
     }
 
     fn check_not_over(&self) -> Result<()> {

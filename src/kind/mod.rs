@@ -14,6 +14,7 @@ pub(crate) mod reship;
 pub(crate) mod resolve;
 pub(crate) mod rows;
 pub(crate) mod set;
+mod trigger;
 
 use std::fmt::Debug;
 use std::time::Duration;

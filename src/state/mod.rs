@@ -113,7 +113,7 @@ pub use schema::{
 };
 pub(crate) use sides::{
     all_sides_drop, any_dirty, is_followed, is_noted, note_schema_drop, orphans, rows_dirty,
-    side_drop, side_table, trigger_names,
+    side_drop, side_table,
 };
 
 /// Events of one kind that a migration keeps.

@@ -52,7 +52,7 @@ pub fn side_drop(what: &str, n: i64) -> String {
 }
 
 /// The names of the triggers that change `n` may have: five of a column, the others of a set.
-pub fn trigger_names(n: i64) -> [String; 9] {
+fn trigger_names(n: i64) -> [String; 9] {
     [
         "insert",
         "source",

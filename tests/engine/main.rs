@@ -27,6 +27,7 @@ mod a_rollback_finds_changes_that_began_out_of_order;
 mod a_schema_change_by_others_is_met_at_every_commit;
 mod a_table_that_is_built_anew_is_followed_again;
 mod a_value_is_compared_as_it_is_stored;
+mod a_write_is_noticed_by_whatever_name_it_is_made;
 mod an_expression_that_fails_names_the_row;
 mod apply_follows_a_chain_that_grows;
 mod claims_follow_the_rows;

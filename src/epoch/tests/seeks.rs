@@ -54,11 +54,7 @@ impl Case {
             is_in_fleet: true,
         };
         // They stand since the place was made.
-        let drop = "DROP TABLE _dotfill_dirty_1; DROP TABLE _dotfill_frontier_1;";
-        let drop = drop.to_owned()
-            + &crate::state::trigger_names(1)
-                .map(|name| format!("DROP TRIGGER IF EXISTS {name};"))
-                .concat();
+        let drop = crate::state::note_schema_drop(1);
         place.conn.execute_batch(&(drop + &schema(&set))).expect("triggers");
         let keys = place.target.keys().join(", ");
         let fill = format!(

@@ -13,6 +13,7 @@ use crate::crdt::Layout;
 use crate::crdt::crsqlite::CrTable;
 use crate::db::keys::row_keys;
 use crate::db::quote::list;
+use crate::db::standing::put_back;
 use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
 use crate::error::Result;
 use crate::kind::Ship;
@@ -131,12 +132,12 @@ impl Ship for Target {
 
     fn start_deriving(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
         let schema = if is_noted(conn, self.n)? {
-            source_trigger(self).unwrap_or_default()
+            source_trigger(self)
         } else {
             change.seeded = false;
             note_schema(self) + &note_indexes(self)
         };
-        Ok(conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?)
+        Ok(put_back(conn, &schema)?)
     }
 }
 

@@ -13,10 +13,13 @@
 use super::Target;
 use crate::crdt::Layout;
 use crate::crdt::crsqlite::CrTable;
-use crate::db::keys::{given, has_row_key, key_index, parameters, side_declarations, side_keys};
+use crate::db::keys::{
+    given, has_row_key, key_index, parameters, same, side_declarations, side_keys,
+};
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{KeyKind, Table};
-use crate::state::{Strategy, trigger_names};
+use crate::kind::trigger::{NOT_OURS, Triggers, of};
+use crate::state::Strategy;
 
 /// Why a key was noted. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,15 +72,32 @@ impl NoteKind {
 pub fn note_schema(target: &Target) -> String {
     let (dirty, table) = (target.dirty_table(), &target.table);
     let keys = ['k', 'o'].map(|prefix| side_declarations(table, prefix)).join(", ");
-    let mut sql = format!("CREATE TABLE {dirty} (id INTEGER PRIMARY KEY, kind INTEGER, {keys});\n")
+    let sql = format!("CREATE TABLE {dirty} (id INTEGER PRIMARY KEY, kind INTEGER, {keys});\n")
         + &key_table(table, &target.user_table());
-    for (name, event, kind) in triggers(target) {
-        sql.push_str(&trigger(target, &name, &event, kind));
+    let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
+    let (column, new) = (target.column_sql(), list(table.keys_of("NEW")));
+    // The code of a cell that nobody wrote is three more.
+    let unwritten = target.is_unwritten(&format!("NEW.{column}"));
+    let inserted = format!("{} + 3 * ({unwritten})", NoteKind::Insert { unwritten: false }.code());
+    let same = format!("{unwritten} AND NEW.{column} COLLATE BINARY IS OLD.{column}");
+    let written = format!("{} + 3 * ({same})", NoteKind::Target { same: false }.code());
+    let moved = format!(
+        "  INSERT INTO {dirty} VALUES (NULL, {}, {new}, {});\n",
+        NoteKind::Key.code(),
+        list(table.keys_of("OLD"))
+    );
+    for (what, event, body) in [
+        ("insert", "INSERT".to_owned(), note(target, &inserted)),
+        ("target", format!("UPDATE OF {column}"), note(target, &written)),
+        ("key", table.update_of_key(), moved),
+    ] {
+        triggers.add(what, &format!("AFTER {event}"), &table.sql(), &[NOT_OURS], &body);
     }
+    triggers.sql += &source_trigger(target);
     if let (Layout::CrSqlite(cr), Strategy::Derive) = (&target.layout, target.strategy) {
-        sql.push_str(&move_trigger(target, cr));
+        move_trigger(&mut triggers, target, cr);
     }
-    sql
+    sql + &triggers.sql
 }
 
 /// The statements that create the indexes of the side tables: whoever looks for single keys needs them,
@@ -137,82 +157,37 @@ pub fn correct_notes(target: &Target) -> String {
     )
 }
 
-/// The statement that creates the trigger that notes writes of source columns, if it is absent
-/// and any source is outside the key.
-pub fn source_trigger(target: &Target) -> Option<String> {
-    triggers(target)
-        .into_iter()
-        .find(|(_, _, kind)| *kind == NoteKind::Source)
-        .map(|(name, event, kind)| trigger(target, &name, &event, kind))
-        .map(|sql| sql.replacen("CREATE TRIGGER", "CREATE TRIGGER IF NOT EXISTS", 1))
-}
-
-/// Name, event and kind of the triggers that this target needs.
-fn triggers(target: &Target) -> Vec<(String, String, NoteKind)> {
-    let [insert, source, written, key, ..] = trigger_names(target.n);
-    let is_key = |name: &&String| target.table.key.iter().any(|k| k.name == **name);
-    let of = |names: &[&String]| format!("UPDATE OF {}", list(names.iter().map(|n| ident(n))));
-    let sources: Vec<&String> = target.sources.iter().filter(|name| !is_key(name)).collect();
-    let keys: Vec<&String> = target.table.key.iter().map(|k| &k.name).collect();
-    let mut all = vec![
-        (insert, "INSERT".to_owned(), NoteKind::Insert { unwritten: false }),
-        (written, of(&[&target.column]), NoteKind::Target { same: false }),
-        (key, of(&keys), NoteKind::Key),
-    ];
+/// The statement that creates the trigger that notes writes of source columns; none if all are in the key.
+pub fn source_trigger(target: &Target) -> String {
+    let is_key = |name: &&String| target.table.key.iter().any(|key| key.name == **name);
+    let sources = list(target.sources.iter().filter(|name| !is_key(name)).map(|name| ident(name)));
+    let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
     if !sources.is_empty() {
-        all.push((source, of(&sources), NoteKind::Source));
+        let (event, body) = (
+            format!("AFTER UPDATE OF {sources}"),
+            note(target, &NoteKind::Source.code().to_string()),
+        );
+        triggers.add("source", &event, &target.table.sql(), &["1"], &body);
     }
-    all
+    triggers.sql
 }
 
-fn trigger(target: &Target, name: &str, event: &str, kind: NoteKind) -> String {
-    let table = &target.table;
-    let values =
-        |row: &str| list(table.key.iter().map(|key| format!("{row}.{}", ident(&key.name))));
-    let (mut columns, mut keys) = (list(side_keys(table)), values("NEW"));
-    let (code, column) = (kind.code(), target.column_sql());
-    let unwritten = target.is_unwritten(&format!("NEW.{column}"));
-    // The code of a cell that nobody wrote is three more.
-    let code = match kind {
-        NoteKind::Insert { .. } => format!("{code} + 3 * ({unwritten})"),
-        NoteKind::Target { .. } => {
-            format!("{code} + 3 * ({unwritten} AND NEW.{column} COLLATE BINARY IS OLD.{column})")
-        }
-        NoteKind::Source => code.to_string(),
-        NoteKind::Key => {
-            columns = format!("{columns}, {}", columns.replace('k', "o"));
-            keys = format!("{keys}, {}", values("OLD"));
-            code.to_string()
-        }
-    };
-    let when = match kind {
-        NoteKind::Source => "",
-        _ => "WHEN NOT EXISTS (SELECT 1 FROM _dotfill_self) ",
-    };
-    format!(
-        "CREATE TRIGGER {name} AFTER {event} ON {} {when}BEGIN\n  \
-         INSERT INTO {} (kind, {columns}) VALUES ({code}, {keys});\nEND;\n",
-        table.sql(),
-        target.dirty_table(),
-    )
+/// Notes the row that was written; `kind` is SQL.
+fn note(target: &Target, kind: &str) -> String {
+    let (sides, keys) = (list(side_keys(&target.table)), list(target.table.keys_of("NEW")));
+    format!("  INSERT INTO {} (kind, {sides}) VALUES ({kind}, {keys});\n", target.dirty_table())
 }
 
-fn move_trigger(target: &Target, cr: &CrTable) -> String {
-    let [_, _, _, _, name, ..] = trigger_names(target.n);
-    let keys = || target.table.key.iter().map(|key| ident(&key.name));
-    let moves = keys().map(|key| format!("OLD.{key} COLLATE BINARY IS NOT NEW.{key}"));
+fn move_trigger(triggers: &mut Triggers, target: &Target, CrTable { clock, pks, .. }: &CrTable) {
+    let (table, keys) = (&target.table, target.table.keys());
+    let stays = all(keys.iter().map(|key| format!("OLD.{key} COLLATE BINARY IS NEW.{key}")));
     // Without the plus the column's affinity would keep the index of keys from being used.
-    let same = keys().map(|key| format!("{key} = +OLD.{key}"));
-    format!(
-        "CREATE TRIGGER {name} BEFORE UPDATE OF {} ON {} WHEN {} BEGIN\n  \
-         DELETE FROM {} WHERE key = (SELECT __crsql_key FROM {} WHERE {}) \
-         AND col_name = {} AND col_version = 0;\nEND;\n",
-        list(keys()),
-        target.table.sql(),
-        moves.collect::<Vec<_>>().join(" OR "),
-        cr.clock,
-        cr.pks,
-        all(same),
-        text(&target.column),
-    )
+    let delete = format!(
+        "  DELETE FROM {clock} WHERE key = (SELECT __crsql_key FROM {pks} WHERE {}) \
+         AND col_name = {} AND col_version = 0;\n",
+        same(&keys, &of("+OLD", &keys)),
+        text(&target.column)
+    );
+    let event = format!("BEFORE {}", table.update_of_key());
+    triggers.add("move", &event, &table.sql(), &[&format!("NOT ({stays})")], &delete);
 }

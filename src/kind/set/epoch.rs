@@ -49,8 +49,10 @@ use crate::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::standing::put_back;
-use crate::db::{Affinity, Datum, DbError, Doing, Sql, default_value};
+use crate::db::{DbError, Doing, Sql};
 use crate::error::Result;
+use crate::kind::column::default_of;
+use crate::kind::trigger::{NOT_OURS, Triggers, of};
 use crate::kind::{Kind, Schema};
 use crate::migration::{OldWrites, SetFormat};
 use crate::state::{self, ClosedObjects, ModeRow, side_table};
@@ -80,33 +82,10 @@ const MERGE: Writer = [
     "crsql_internal_sync_bit() = 1",
     "NOT EXISTS (SELECT 1 FROM _dotfill_self) AND EXISTS (SELECT 1 FROM _dotfill_merging)",
 ];
-const OTHERS: Writer =
-    ["crsql_internal_sync_bit() <> 2", "NOT EXISTS (SELECT 1 FROM _dotfill_self)"];
+const OTHERS: Writer = ["crsql_internal_sync_bit() <> 2", NOT_OURS];
 
 fn by(writer: Writer, is_replicated: bool) -> &'static str {
     writer[usize::from(!is_replicated)]
-}
-
-/// Triggers in the making.
-struct Triggers {
-    /// How their names begin.
-    prefix: String,
-    sql: String,
-}
-
-impl Triggers {
-    fn new(prefix: String) -> Self {
-        Self { prefix, sql: String::new() }
-    }
-
-    /// Adds one that runs `body` if every condition holds; an empty one does.
-    fn add(&mut self, what: &str, event: &str, table: &str, when: &[&str], body: &str) {
-        let when: Vec<&str> = when.iter().copied().filter(|part| !part.is_empty()).collect();
-        let (name, when) = (ident(&format!("{}{what}", self.prefix)), when.join("\n  AND "));
-        let sql =
-            ["CREATE TRIGGER ", &name, " ", event, " ON ", table, " WHEN ", &when, " BEGIN\n"];
-        self.sql.extend(sql.into_iter().chain([body, "END;\n"]));
-    }
 }
 
 /// The table of the old form; names are quoted.
@@ -125,10 +104,6 @@ struct Source {
 /// Ends a statement with a reason, which `RAISE` takes as a literal.
 fn refuse(reason: &str) -> String {
     format!("  SELECT RAISE(ABORT, {});\n", text(reason))
-}
-
-fn of(row: &str, columns: &[String]) -> Vec<String> {
-    columns.iter().map(|column| format!("{row}.{column}")).collect()
 }
 
 /// The condition that one of the columns has changed.
@@ -209,14 +184,11 @@ impl EpochSet {
             }
         };
         let changed = format!("NEW.{value} COLLATE BINARY IS NOT OLD.{value}");
-        let (columns, changed) = match &self.target.old {
-            OldForm::Column { .. } => (value.clone(), changed),
-            OldForm::Rows { .. } => (
-                list(keys.iter().chain([&value]).cloned()),
-                format!("({} OR {changed})", moved(&keys)),
-            ),
+        let changed = match &self.target.old {
+            OldForm::Column { .. } => changed,
+            OldForm::Rows { .. } => format!("({} OR {changed})", moved(&keys)),
         };
-        let update = format!("UPDATE OF {columns}");
+        let update = self.target.old_update.clone();
         Source { table: ident(self.old_table()), keys, value, update, changed }
     }
 
@@ -233,10 +205,7 @@ impl EpochSet {
     /// that is NULL or there is no such column.
     fn default(&self) -> Option<String> {
         let OldForm::Column { column, .. } = &self.target.old else { return None };
-        let column = self.target.table.column(column)?;
-        let affinity = Affinity::of(&column.type_name, false);
-        let value = default_value(affinity, column.default.as_deref());
-        value.filter(|value| *value != Datum::Null).map(|value| value.to_string())
+        default_of(&self.target.table, column).map(|value| value.to_string())
     }
 
     /// The texts of the empty set.
@@ -298,7 +267,7 @@ impl EpochSet {
         }
         let local = by(LOCAL, target.is_replicated());
         let when = [local, &moved(&keys), &self.closed("OLD", &keys), &has_set];
-        let event = format!("BEFORE UPDATE OF {}", list(keys));
+        let event = format!("BEFORE {}", target.table.update_of_key());
         let reason = format!(
             "new key rejected: {table} keeps its {} by key; insert a new row, write its set, delete \
              the old row",
@@ -368,7 +337,7 @@ impl EpochSet {
             if self.mode.is_closing { String::new() } else { end }
         };
         let gone = end("OLD") + &self.note("OLD", &keys, GONE, "NULL");
-        let update = format!("AFTER UPDATE OF {}", list(keys.iter().cloned()));
+        let update = format!("AFTER {}", target.table.update_of_key());
         triggers.add("made", "AFTER INSERT", &objects, &[came], &made);
         let body = gone.clone() + &rekeyed;
         triggers.add("rekeyed", &update, &objects, &[others, &moved(&keys)], &body);

@@ -81,6 +81,8 @@ pub struct SetTarget {
     pub table: Table,
     /// The old form.
     pub old: OldForm,
+    /// The UPDATE that may change it, as the event of a trigger; empty if it is not here.
+    pub old_update: String,
     /// The table of adds, unquoted.
     pub adds: String,
     /// The table of removes, unquoted.

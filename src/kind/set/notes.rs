@@ -7,6 +7,7 @@
 
 use super::{OldForm, SetTarget};
 use crate::db::quote::{ident, list};
+use crate::kind::trigger::{NOT_OURS, Triggers, of};
 
 /// The statements that create side tables and triggers.
 pub fn set_note_schema(target: &SetTarget) -> String {
@@ -25,54 +26,28 @@ pub fn set_note_tables(target: &SetTarget) -> String {
     )
 }
 
-/// The statements that create the triggers.
-pub fn set_note_triggers(target: &SetTarget) -> String {
-    let mut sql = String::new();
-    let table = &target.table.name;
-    let keys = target.keys();
-    sql.push_str(&trigger(target, "insert", "INSERT", table, &["NEW"], &keys));
-    sql.push_str(&trigger(target, "delete", "DELETE", table, &["OLD"], &keys));
-    let of_key = format!("UPDATE OF {}", list(keys.iter().cloned()));
-    sql.push_str(&trigger(target, "key", &of_key, table, &["OLD", "NEW"], &keys));
+fn set_note_triggers(target: &SetTarget) -> String {
+    let (dirty, sides) = (target.dirty_table(), list(target.side_keys()));
+    let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
+    let mut add = |what, event: &str, (table, keys): &(String, Vec<String>), rows: &[&str]| {
+        let note = |row: &&str| {
+            format!("  INSERT INTO {dirty} ({sides}) VALUES ({});\n", list(of(row, keys)))
+        };
+        let notes: String = rows.iter().map(note).collect();
+        triggers.add(what, &format!("AFTER {event}"), table, &[NOT_OURS], &notes);
+    };
+    let objects = (target.table.sql(), target.keys());
+    add("insert", "INSERT", &objects, &["NEW"]);
+    add("delete", "DELETE", &objects, &["OLD"]);
+    add("key", &target.table.update_of_key(), &objects, &["OLD", "NEW"]);
     match &target.old {
-        OldForm::Column { column, .. } => {
-            let of_source = format!("UPDATE OF {}", ident(column));
-            sql.push_str(&trigger(target, "source", &of_source, table, &["NEW"], &keys));
-        }
-        OldForm::Rows { table, element, key } => {
-            let keys: Vec<String> = key.iter().map(|name| ident(name)).collect();
-            let of = keys.iter().cloned().chain([ident(element)]);
-            let of = format!("UPDATE OF {}", list(of));
-            sql.push_str(&trigger(target, "rows_insert", "INSERT", table, &["NEW"], &keys));
-            sql.push_str(&trigger(target, "rows_update", &of, table, &["OLD", "NEW"], &keys));
-            sql.push_str(&trigger(target, "rows_delete", "DELETE", table, &["OLD"], &keys));
+        OldForm::Column { .. } => add("source", &target.old_update, &objects, &["NEW"]),
+        OldForm::Rows { table, key, .. } => {
+            let rows = (ident(table), key.iter().map(|name| ident(name)).collect());
+            add("rows_insert", "INSERT", &rows, &["NEW"]);
+            add("rows_update", &target.old_update, &rows, &["OLD", "NEW"]);
+            add("rows_delete", "DELETE", &rows, &["OLD"]);
         }
     }
-    sql
-}
-
-fn trigger(
-    target: &SetTarget,
-    what: &str,
-    event: &str,
-    table: &str,
-    rows: &[&str],
-    keys: &[String],
-) -> String {
-    let notes = rows.iter().map(|row| {
-        let values: Vec<String> = keys.iter().map(|key| format!("{row}.{key}")).collect();
-        format!(
-            "  INSERT INTO {} ({}) VALUES ({});\n",
-            target.dirty_table(),
-            list(target.side_keys()),
-            list(values)
-        )
-    });
-    format!(
-        "CREATE TRIGGER _dotfill_{}_{what} AFTER {event} ON {} \
-         WHEN NOT EXISTS (SELECT 1 FROM _dotfill_self) BEGIN\n{}END;\n",
-        target.n,
-        ident(table),
-        notes.collect::<String>()
-    )
+    triggers.sql
 }

@@ -156,6 +156,10 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
         n: 1,
         table,
         old,
+        old_update: format!(
+            "UPDATE OF {}",
+            format.map_or(format!("{key}, tag"), |_| "old".to_owned())
+        ),
         adds: "adds".to_owned(),
         removes: "removes".to_owned(),
         view: "shown".to_owned(),

@@ -35,8 +35,10 @@ pub fn resolve_set(
     let mut table = case.table("table", &change.table)?;
     table.walk_by_key();
     case.check_key(&table)?;
-    let old = match case.old_form(&table) {
-        Err(RunError::Unfit { .. }) if origin == Origin::Deltas => as_named(change, &table),
+    let (old, old_update) = match case.old_form(&table) {
+        Err(RunError::Unfit { .. }) if origin == Origin::Deltas => {
+            (as_named(change, &table), String::new())
+        }
         old => old?,
     };
     let (tables, layout) = case.tables(&table, CrTable::find(conn, &table)?.is_some())?;
@@ -47,6 +49,7 @@ pub fn resolve_set(
     Ok(SetTarget {
         n: 0,
         old,
+        old_update,
         adds: change.adds.clone(),
         removes: change.removes.clone(),
         view: change.view.clone(),
@@ -125,7 +128,8 @@ impl Case<'_> {
         Ok(())
     }
 
-    fn old_form(&self, table: &Table) -> Result<OldForm> {
+    /// The old form, and the UPDATE that may change it.
+    fn old_form(&self, table: &Table) -> Result<(OldForm, String)> {
         match &self.change.source {
             SetSource::Column { column, format } => {
                 let Some(found) = table.column(column) else {
@@ -143,7 +147,8 @@ impl Case<'_> {
                         "name the column that holds the old form",
                     ));
                 }
-                Ok(OldForm::Column { column: found.name.clone(), format: *format })
+                let update = table.update_of(std::slice::from_ref(&found.name));
+                Ok((OldForm::Column { column: found.name.clone(), format: *format }, update))
             }
             SetSource::Table { table: rows, element, key } => {
                 let rows = self.table("source_table", rows)?;
@@ -158,7 +163,7 @@ impl Case<'_> {
         rows: &Table,
         element: &str,
         key: Option<&[String]>,
-    ) -> Result<OldForm> {
+    ) -> Result<(OldForm, String)> {
         let find = |toml_key: &str, name: &str| match rows.column(name) {
             Some(column) => Ok(column.name.clone()),
             None => Err(self.at.refused(
@@ -183,7 +188,8 @@ impl Case<'_> {
         let key: Vec<String> =
             names.iter().map(|name| find("source_key", name)).collect::<Result<_, _>>()?;
         self.check_index(rows, &key)?;
-        Ok(OldForm::Rows { table: rows.name.clone(), element, key })
+        let update = rows.update_of(&[&key, std::slice::from_ref(&element)].concat());
+        Ok((OldForm::Rows { table: rows.name.clone(), element, key }, update))
     }
 
     /// Without an index every look at one object's elements reads the whole table.

@@ -1,0 +1,33 @@
+//! The text of our triggers.
+
+use crate::db::quote::ident;
+
+/// The condition that dotfill is not the one who writes.
+pub const NOT_OURS: &str = "NOT EXISTS (SELECT 1 FROM _dotfill_self)";
+
+/// Triggers in the making.
+pub struct Triggers {
+    /// How their names begin.
+    prefix: String,
+    pub sql: String,
+}
+
+impl Triggers {
+    pub fn new(prefix: String) -> Self {
+        Self { prefix, sql: String::new() }
+    }
+
+    /// Adds one that runs `body` if every condition holds; an empty one does.
+    pub fn add(&mut self, what: &str, event: &str, table: &str, when: &[&str], body: &str) {
+        let when: Vec<&str> = when.iter().copied().filter(|part| !part.is_empty()).collect();
+        let (name, when) = (ident(&format!("{}{what}", self.prefix)), when.join("\n  AND "));
+        let sql =
+            ["CREATE TRIGGER ", &name, " ", event, " ON ", table, " WHEN ", &when, " BEGIN\n"];
+        self.sql.extend(sql.into_iter().chain([body, "END;\n"]));
+    }
+}
+
+/// Quoted columns of `NEW`, `OLD` or another row.
+pub fn of(row: &str, columns: &[String]) -> Vec<String> {
+    columns.iter().map(|column| format!("{row}.{column}")).collect()
+}
