@@ -267,6 +267,17 @@ impl Table {
         self.key_kind == KeyKind::Rowid && self.column(key).is_some_and(|c| !c.not_null)
     }
 
+    /// A key column, quoted, that holds a NULL in some row.
+    pub(crate) fn null_key(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        for key in self.key.iter().filter(|key| self.may_be_null(&key.name)) {
+            let sql = format!("SELECT 1 FROM {} WHERE {} IS NULL", self.sql(), ident(&key.name));
+            if conn.has("look for rows without a key", &sql, [])? {
+                return Ok(Some(ident(&key.name)));
+            }
+        }
+        Ok(None)
+    }
+
     /// Has the table walked by what identifies a row, which means the same on every replica,
     /// instead of by a rowid that does not.
     pub fn walk_by_key(&mut self) {

@@ -83,8 +83,8 @@ impl Order {
         let mut changes = walk.done;
         changes.retain(|index| *index < resolved.len());
         for (index, node) in nodes.iter().enumerate() {
-            let reader = nodes.iter().enumerate().find(|(_, reader)| reader.reads(node));
-            let Some((at, reader)) = reader.filter(|(_, reader)| reader.is_set) else { continue };
+            let set = nodes.iter().enumerate().find(|(_, set)| set.is_set && set.reads(node));
+            let Some((at, reader)) = set else { continue };
             if index.min(at) < resolved.len() {
                 return Err(set_of_derived(migration, index.min(at), node, reader));
             }

@@ -67,3 +67,22 @@ fn by_forget_which_keeps_what_was_written() {
         assert!(objects(&db, "%dotfill%").is_empty());
     }
 }
+
+#[test]
+fn a_set_whose_table_has_got_a_row_without_a_key() {
+    use crate::kinds::{Case, Kind};
+    for rolls_back in [true, false] {
+        let db = crate::common::plain_db(
+            "CREATE TABLE t (id TEXT PRIMARY KEY, src); INSERT INTO t VALUES ('a', '[7]')",
+        );
+        let job = Case::new(Kind::Set, false).job(db.db().as_ref());
+        job.run();
+        db.execute_batch("INSERT INTO t VALUES (NULL, '[8]')").unwrap();
+        if rolls_back {
+            assert_eq!(job.rollback().rows_cleared, 1);
+        } else {
+            dotfill::engine::forget(&job.db, "m").unwrap();
+            assert_eq!(db.texts("SELECT id || element FROM t_visible"), [Some("a7".to_owned())]);
+        }
+    }
+}

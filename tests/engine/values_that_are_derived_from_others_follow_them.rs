@@ -90,3 +90,13 @@ fn a_circle_is_refused_by_name() {
     let second = migration(&format!("id = \"second\"\n{}", d("g || a")));
     Job::new(db.db(), second).expect_error(&["\"d\" reads \"c\" (migration first) reads \"d\""]);
 }
+
+#[test]
+fn the_old_form_of_a_set_is_not_filled_whoever_else_reads_it() {
+    use crate::kinds::{Case, Kind};
+    let db = plain_db("CREATE TABLE t (id INTEGER PRIMARY KEY, a, src TEXT)");
+    Case::new(Kind::Set, false).job(db.db().as_ref()).run();
+    let changes = column("t", "src", "TEXT", "a", "") + &column("t", "b", "TEXT", "src", "");
+    Job::new(db.db(), migration(&format!("id = 'n'\n{changes}")))
+        .expect_error(&["reads a set from it", "dotfill close m"]);
+}

@@ -35,6 +35,9 @@ pub fn resolve_set(
     let mut table = case.table("table", &change.table)?;
     table.walk_by_key();
     case.check_key(&table)?;
+    if origin == Origin::Rows {
+        case.refuse_null_keys(&table)?;
+    }
     let (old, old_update) = match case.old_form(&table) {
         Err(RunError::Unfit { .. }) if origin == Origin::Deltas => {
             (as_named(change, &table), String::new())
@@ -106,26 +109,17 @@ impl Case<'_> {
                 ));
             }
         }
-        self.refuse_null_keys(table)
+        Ok(())
     }
 
     /// An object without a key cannot have adds.
     fn refuse_null_keys(&self, table: &Table) -> Result<()> {
-        let nullable: Vec<_> =
-            table.key.iter().filter(|key| table.may_be_null(&key.name)).collect();
-        for key in nullable {
-            let name = ident(&key.name);
-            let sql = format!("SELECT 1 FROM {} WHERE {name} IS NULL LIMIT 1", table.sql());
-            let found = self.conn.prepare(&sql).and_then(|mut s| s.exists([]));
-            if found.doing("look for rows without a key")? {
-                return Err(self.at.refused(
-                    "table",
-                    format!("a row of table {} has a NULL in its key column {name}", table.sql()),
-                    "give every row a key; two rows without one cannot be told apart",
-                ));
-            }
-        }
-        Ok(())
+        let Some(name) = table.null_key(self.conn)? else { return Ok(()) };
+        Err(self.at.refused(
+            "table",
+            format!("a row of table {} has a NULL in its key column {name}", table.sql()),
+            "give every row a key; two rows without one cannot be told apart",
+        ))
     }
 
     /// The old form, and the UPDATE that may change it.

@@ -2,8 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::db::keys::row_keys;
-use crate::db::{Sql, Table};
+use crate::db::Table;
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::deltas::Ownership;
@@ -76,8 +75,7 @@ fn source(
 
 /// Refuses rows that cannot be named elsewhere.
 pub(crate) fn check_keys(conn: &Connection, migration: &Migration, table: &Table) -> Result<()> {
-    let Some(sql) = any_null_key(table) else { return Ok(()) };
-    if !conn.has("look at the keys", &sql, [])? {
+    if table.null_key(conn)?.is_none() {
         return Ok(());
     }
     Err(RunError::refused(
@@ -95,13 +93,4 @@ impl Source {
     pub(crate) fn shape(&self) -> Shape {
         shapes::shape_of(&self.subject, self.ownership.is_some())
     }
-}
-
-/// Selects a row whose key holds a NULL, which names no row elsewhere; `None` if none can.
-fn any_null_key(table: &Table) -> Option<String> {
-    let keys = table.key.iter().zip(row_keys(table));
-    let open = keys.filter(|(key, _)| table.may_be_null(&key.name));
-    let open: Vec<String> = open.map(|(_, sql)| format!("{sql} IS NULL")).collect();
-    (!open.is_empty())
-        .then(|| format!("SELECT 1 FROM {} WHERE {} LIMIT 1", table.sql(), open.join(" OR ")))
 }
