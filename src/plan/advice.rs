@@ -5,7 +5,6 @@ use super::Way;
 use crate::crdt::Layout;
 use crate::db::quote::ident;
 use crate::kind::column::resolve::Resolved;
-use crate::kind::column::strategy::{default_is, fits_schema};
 use crate::migration::ColumnChange;
 use crate::state::Strategy;
 
@@ -20,25 +19,10 @@ pub(super) fn why_not(way: Way, change: &ColumnChange, resolved: &Resolved) -> O
     let why = match way {
         _ if way.strategy() == Some(target.strategy) => return None,
         Way::Generated if change.writable => "applications may write the column (writable = true)",
-        Way::Generated if column.is_some() && !generated => {
-            "the column exists and is stored, so it cannot become a generated one"
+        _ if generated && way != Way::Generated => {
+            "the column is a generated one: nobody can write it"
         }
-        Way::Generated => return None,
-        _ if generated => "the column is a generated one: nobody can write it",
-        Way::Default => match &target.constant {
-            None => "the value is not the same for every row",
-            Some(value) if !fits_schema(value) => "the value is too long for a column's default",
-            Some(value) if default_is(&target.table, change, value) => return None,
-            Some(_) => "the value is not the column's declared default",
-        },
-        Way::Replicate if matches!(target.layout, Layout::Plain) => {
-            "this table is not replicated by cr-sqlite: there are no change records"
-        }
-        Way::Replicate if !resolved.environment.site_versions => "it needs cr-sqlite 0.17",
-        Way::Replicate if resolved.environment.corrosion => {
-            "a Corrosion agent sends only its own site's records, not these"
-        }
-        Way::Replicate | Way::Update | Way::UpdateEverywhere | Way::Derive => return None,
+        _ => &resolved.refused.iter().find(|(one, _)| Some(*one) == way.strategy())?.1,
     };
     Some(why.to_owned())
 }

@@ -137,3 +137,13 @@ fn a_generated_column_of_ours_goes_with_a_rollback() {
     assert_none(&db, "SELECT count(*) FROM pragma_table_xinfo('t') WHERE name = 'target'");
     assert_sound(&db);
 }
+
+#[test]
+fn the_estimate_offers_no_strategy_that_a_run_would_refuse() {
+    use dotfill::plan::{PlanOptions, Way, plan};
+    let db = plain_db("CREATE TABLE t (id INTEGER PRIMARY KEY, src)");
+    let migration = one_column("t", "c", "TEXT", "json(src)", "writable = false");
+    let plan = plan(db.db().as_ref(), &migration, &PlanOptions::default()).unwrap();
+    let cost = plan.changes[0].costs.iter().find(|cost| cost.way == Way::Generated).unwrap();
+    assert!(cost.why_not.as_ref().unwrap().contains("json() may fail"));
+}

@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::added::{add_planned, read_planned};
-use super::strategy::{Choice, Question, choose};
+use super::strategy::Question;
 use super::triggers::{UserTrigger, refusal, user_triggers};
 use super::{Target, default_of};
 use crate::crdt::{Environment, Layout, crsqlite};
@@ -26,6 +26,8 @@ pub struct Resolved {
     pub column_exists: bool,
     /// Why this strategy was chosen, for people.
     pub why: String,
+    /// The strategies that cannot be had here, and why.
+    pub refused: Vec<(Strategy, String)>,
 
     /// Changes that add columns from which it is derived.
     pub planned: Vec<ColumnChange>,
@@ -69,6 +71,7 @@ pub fn resolve_column(
         target,
         column_exists: exists,
         why: String::new(),
+        refused: Vec::new(),
         planned: Vec::new(),
         environment,
     };
@@ -90,7 +93,7 @@ impl Resolved {
         let added = add_planned(&mut whole, at.0, at.1);
         let Expressions { sources, constant, fallible } = Expressions::judge(&whole, change, at)?;
         self.planned = read_planned(&whole, &sources, &added);
-        Choice { strategy: target.strategy, why: self.why } = choose(&Question {
+        let question = Question {
             change,
             table: &target.table,
             layout: &target.layout,
@@ -98,7 +101,9 @@ impl Resolved {
             constant: constant.as_ref(),
             fallible: fallible.as_deref(),
             at,
-        })?;
+        };
+        self.refused = question.refused();
+        (target.strategy, self.why) = question.choose()?;
         (target.sources, target.constant) = (sources, constant);
         target.filter = change.filter.as_deref().map(clock::guarded);
         match &change.value {

@@ -22,57 +22,50 @@ pub(crate) struct Question<'a> {
     pub at: At<'a>,
 }
 
-/// A strategy, and why.
-pub(crate) struct Choice {
-    pub strategy: Strategy,
-    pub why: String,
-}
-
-/// Chooses.
-pub(crate) fn choose(question: &Question<'_>) -> Result<Choice> {
-    let change = question.change;
-    let chosen = |strategy, why: &str| Ok(Choice { strategy, why: why.to_owned() });
-    match change.strategy {
-        Wish::Auto if question.elidable() && question.leaves_no_null() && change.writable => {
-            chosen(Strategy::Default, "the value is the column's default: no row is written")
-        }
-        Wish::Auto if !change.writable => {
-            if let Some(harm) = question.harm() {
-                return Ok(Choice { strategy: Strategy::Derive, why: harm });
-            }
-            question.check_generated()?;
-            chosen(
-                Strategy::Generated,
-                "nobody writes the column, so it is computed when it is read",
-            )
-        }
-        Wish::Auto => {
-            chosen(Strategy::Derive, "each replica derives the value from rows that it already has")
-        }
-        Wish::Generated => {
-            question.check_generated()?;
-            if let Some(harm) = question.harm() {
-                return Err(question.at.refused(
-                    "strategy",
-                    harm,
-                    format!("use strategy = \"derive\", or only {}", NEVER_FAIL.join(", ")),
-                ));
-            }
-            chosen(Strategy::Generated, "the migration file asks for it")
-        }
-        Wish::Default if question.elidable() => {
-            chosen(Strategy::Default, "the migration file asks for it")
-        }
-        Wish::Default => Err(question.not_elidable()),
-        Wish::Replicate => {
-            question.check_replicate()?;
-            chosen(Strategy::Replicate, "the migration file asks for it")
-        }
-        Wish::Derive => chosen(Strategy::Derive, "the migration file asks for it"),
-    }
-}
-
 impl Question<'_> {
+    /// The strategy, and why.
+    pub fn choose(&self) -> Result<(Strategy, String)> {
+        let asked = "the migration file asks for it";
+        let (strategy, why) = match self.change.strategy {
+            Wish::Auto if !self.change.writable => match self.harm() {
+                Some(harm) => return Ok((Strategy::Derive, harm)),
+                None => (
+                    Strategy::Generated,
+                    "nobody writes the column, so it is computed when it is read",
+                ),
+            },
+            Wish::Auto if self.elidable() && self.leaves_no_null() => {
+                (Strategy::Default, "the value is the column's default: no row is written")
+            }
+            Wish::Auto => {
+                (Strategy::Derive, "each replica derives the value from rows that it already has")
+            }
+            Wish::Generated => (Strategy::Generated, asked),
+            Wish::Default => (Strategy::Default, asked),
+            Wish::Replicate => (Strategy::Replicate, asked),
+            Wish::Derive => (Strategy::Derive, asked),
+        };
+        self.check(strategy).map(|()| (strategy, why.to_owned()))
+    }
+
+    /// The strategies that would be refused, and why.
+    pub fn refused(&self) -> Vec<(Strategy, String)> {
+        let why = |strategy| match self.check(strategy) {
+            Err(RunError::Unfit { problem, .. }) => Some((strategy, problem)),
+            _ => None,
+        };
+        Strategy::ALL.into_iter().filter_map(why).collect()
+    }
+
+    fn check(&self, strategy: Strategy) -> Result<()> {
+        match strategy {
+            Strategy::Generated => self.check_generated(),
+            Strategy::Default if !self.elidable() => Err(self.not_elidable()),
+            Strategy::Replicate => self.check_replicate(),
+            Strategy::Default | Strategy::Derive => Ok(()),
+        }
+    }
+
     /// Bytes of the migration file that a generated column puts into the schema.
     fn schema_text(&self) -> usize {
         let texts = [&self.change.value, &self.change.filter];
@@ -147,7 +140,11 @@ impl Question<'_> {
                 "a stored column cannot become a generated one: use strategy = \"derive\" with \
                  writable = true, or another column name",
             )),
-            _ => Ok(()),
+            _ => self.harm().map_or(Ok(()), |harm| {
+                let remedy =
+                    format!("use strategy = \"derive\", or only {}", NEVER_FAIL.join(", "));
+                Err(self.at.refused("strategy", harm, remedy))
+            }),
         }
     }
 
@@ -180,7 +177,7 @@ impl Question<'_> {
 }
 
 /// Whether a value is short enough to be written into the schema.
-pub(crate) fn fits_schema(value: &Datum) -> bool {
+fn fits_schema(value: &Datum) -> bool {
     match value {
         Datum::Null | Datum::Integer(_) | Datum::Real(_) => true,
         Datum::Text(bytes) => bytes.len() <= SCHEMA_TEXT_MAX,
@@ -191,7 +188,7 @@ pub(crate) fn fits_schema(value: &Datum) -> bool {
 
 /// Whether the column stores `value` as its default, or could: it is not there yet. A change
 /// without a value leaves the default that is there.
-pub(crate) fn default_is(table: &Table, change: &ColumnChange, value: &Datum) -> bool {
+fn default_is(table: &Table, change: &ColumnChange, value: &Datum) -> bool {
     let affinity = Affinity::of(&change.type_name, table.strict);
     let value = default_value(affinity, Some(&value.to_string()));
     let is_value = |default| default_value(affinity, default) == value;
