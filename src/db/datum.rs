@@ -4,6 +4,7 @@
 //! point or an exponent; `{"blob": HEX}` is a BLOB, `{"text": HEX}` a text that is not UTF-8,
 //! `{"real": "inf"}` and `{"real": "-inf"}` what JSON has no number for.
 
+use std::cmp::Ordering;
 use std::fmt;
 
 use rusqlite::ToSql;
@@ -86,6 +87,28 @@ pub fn encoded(values: &[Datum]) -> Vec<u8> {
         encode(value.as_ref(), &mut bytes);
     }
     bytes
+}
+
+/// The order of `SQLite`'s BINARY collation; of equal numbers an INTEGER comes first, and -0.0 before 0.0.
+#[inline]
+pub fn order(a: ValueRef<'_>, b: ValueRef<'_>) -> Ordering {
+    use ValueRef::{Blob, Integer, Real, Text};
+    match (a, b) {
+        (Integer(a), Integer(b)) => a.cmp(&b),
+        (Real(a), Real(b)) => a.total_cmp(&b),
+        (Integer(a), Real(b)) => mixed(a, b),
+        (Real(a), Integer(b)) => mixed(b, a).reverse(),
+        (Text(a), Text(b)) | (Blob(a), Blob(b)) => a.cmp(b),
+        _ => (a.data_type() as u8).cmp(&(b.data_type() as u8)),
+    }
+}
+
+/// An integer against a double, exactly; an equal integer comes first.
+#[expect(clippy::cast_precision_loss, reason = "doubles that are equal then are compared exactly")]
+#[expect(clippy::cast_possible_truncation, reason = "the double is a whole number of 64 bits")]
+fn mixed(integer: i64, real: f64) -> Ordering {
+    let rounded = (integer as f64).partial_cmp(&real).unwrap_or(Ordering::Less);
+    rounded.then(i128::from(integer).cmp(&(real as i128))).then(Ordering::Less)
 }
 
 impl From<ValueRef<'_>> for Datum {

@@ -16,7 +16,7 @@ use std::cmp::Ordering;
 
 use rusqlite::types::ValueRef;
 
-use crate::db::{Datum, decode, encoded};
+use crate::db::{Datum, decode, encoded, order};
 
 /// The set value of these elements, in any order, each once.
 pub fn set_value(mut elements: Vec<Datum>) -> Vec<u8> {
@@ -49,27 +49,6 @@ pub(super) fn each_element<'v>(
         (count, last, value) = (count + 1, element, rest);
     }
     Some(count)
-}
-
-/// The order of elements.
-fn order(a: ValueRef<'_>, b: ValueRef<'_>) -> Ordering {
-    use ValueRef::{Blob, Integer, Real, Text};
-    match (a, b) {
-        (Integer(a), Integer(b)) => a.cmp(&b),
-        (Real(a), Real(b)) => a.total_cmp(&b),
-        (Integer(a), Real(b)) => mixed(a, b),
-        (Real(a), Integer(b)) => mixed(b, a).reverse(),
-        (Text(a), Text(b)) | (Blob(a), Blob(b)) => a.cmp(b),
-        _ => (a.data_type() as u8).cmp(&(b.data_type() as u8)),
-    }
-}
-
-/// An integer against a double, exactly; an equal integer comes first.
-#[expect(clippy::cast_precision_loss, reason = "doubles that are equal then are compared exactly")]
-#[expect(clippy::cast_possible_truncation, reason = "the double is a whole number of 64 bits")]
-fn mixed(integer: i64, real: f64) -> Ordering {
-    let rounded = (integer as f64).partial_cmp(&real).unwrap_or(Ordering::Less);
-    rounded.then(i128::from(integer).cmp(&(real as i128))).then(Ordering::Less)
 }
 
 #[cfg(test)]

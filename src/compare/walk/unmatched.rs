@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use rusqlite::{Connection, params};
 
 use crate::compare::difference::RowVerdict;
-use crate::db::{Datum, DbError, Doing, Position};
+use crate::db::{Datum, DbError, Doing, Position, order};
 use crate::digest::tree::RowFacts;
 
 /// Bytes that a row takes besides its key, about.
@@ -199,20 +199,11 @@ fn tell_apart(here: Vec<Hashes>, mut there: Vec<Hashes>) -> (u64, u64) {
 
 /// The order of keys for people: NULLs, numbers, texts, blobs.
 fn in_order(a: &[Datum], b: &[Datum]) -> std::cmp::Ordering {
-    let class = |datum: &Datum| match datum {
-        Datum::Null => 0,
-        Datum::Integer(_) => 1,
-        Datum::Real(_) => 2,
-        Datum::Text(_) => 3,
-        Datum::Blob(_) => 4,
-    };
-    let one = |a: &Datum, b: &Datum| match (a, b) {
-        (Datum::Integer(a), Datum::Integer(b)) => a.cmp(b),
-        (Datum::Real(a), Datum::Real(b)) => a.total_cmp(b),
-        (Datum::Text(a), Datum::Text(b)) | (Datum::Blob(a), Datum::Blob(b)) => a.cmp(b),
-        _ => class(a).cmp(&class(b)),
-    };
-    a.iter().zip(b).map(|(a, b)| one(a, b)).find(|o| o.is_ne()).unwrap_or(a.len().cmp(&b.len()))
+    a.iter()
+        .zip(b)
+        .map(|(a, b)| order(a.as_ref(), b.as_ref()))
+        .find(|o| o.is_ne())
+        .unwrap_or(a.len().cmp(&b.len()))
 }
 
 #[cfg(test)]

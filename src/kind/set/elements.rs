@@ -26,13 +26,12 @@
 //! Test vectors for other implementations are in `tests/vectors/sets.json`.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::fmt;
 
 use rusqlite::types::ValueRef;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-use crate::db::Datum;
+use crate::db::{Datum, order};
 use crate::migration::SetFormat;
 
 /// White space at the ends of elements of `csv` and `lines`.
@@ -64,95 +63,44 @@ impl Element<'_> {
         self.as_ref().into()
     }
 
-    /// A number as the element that it is; `None` for NaN.
-    fn number(real: f64) -> Option<Self> {
+    /// A number as the element that it is. Neither JSON nor `SQLite` has a NaN.
+    #[expect(clippy::cast_possible_truncation, reason = "checked to be whole and in range")]
+    fn number(real: f64) -> Self {
         // Both bounds are exact doubles; what is below the upper one fits.
         const BOUND: f64 = 9_223_372_036_854_775_808.0;
-        if real.is_nan() {
-            return None;
-        }
-        #[expect(clippy::cast_possible_truncation, reason = "checked to be whole and in range")]
-        let whole = (real.fract() == 0.0 && (-BOUND..BOUND).contains(&real)).then_some(real as i64);
-        Some(whole.map_or(Self::Real(real), Self::Integer))
-    }
-
-    /// The order of `SQLite`'s BINARY collation. Exact: the two kinds of numbers are never equal.
-    fn order(&self, other: &Self) -> Ordering {
-        match (self, other) {
-            (Self::Integer(a), Self::Integer(b)) => a.cmp(b),
-            (Self::Real(a), Self::Real(b)) => a.total_cmp(b),
-            (Self::Text(a), Self::Text(b)) => a.as_bytes().cmp(b.as_bytes()),
-            (Self::Integer(a), Self::Real(b)) => mixed(*a, *b),
-            (Self::Real(a), Self::Integer(b)) => mixed(*b, *a).reverse(),
-            (Self::Integer(_) | Self::Real(_), Self::Text(_)) => Ordering::Less,
-            (Self::Text(_), Self::Integer(_) | Self::Real(_)) => Ordering::Greater,
-        }
+        let is_whole = real.fract() == 0.0 && (-BOUND..BOUND).contains(&real);
+        if is_whole { Self::Integer(real as i64) } else { Self::Real(real) }
     }
 }
 
-/// An integer against a double that is none: rounding the integer can at most reach a double that
-/// lies beyond all integers.
-#[expect(clippy::cast_precision_loss, reason = "see above")]
-fn mixed(integer: i64, real: f64) -> Ordering {
-    (integer as f64).partial_cmp(&real).unwrap_or(Ordering::Less).then(Ordering::Less)
-}
-
-/// Why something in a source is no element.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Flaw {
-    /// The whole source: a number or a blob where a text was expected.
-    NotText,
-    /// The whole source, or one value of a child table: bytes that are no UTF-8.
-    NotUtf8,
-    /// The whole source: no JSON.
-    NotJson,
-    /// The whole source: JSON, but no array.
-    NotArray,
-    /// A NULL, of JSON or of a child table.
-    Null,
-    /// `true` or `false`.
-    Boolean,
-    /// An array or an object inside the array.
-    Nested,
-    /// A blob of a child table.
-    Blob,
-    /// A text that holds a NUL character, where many programs end a text.
-    Nul,
-    /// An element that the set holds already.
-    Duplicate,
+words! {
+    /// Why something in a source is no element.
+    #[derive(PartialOrd, Ord)]
+    pub enum Flaw {
+        /// The whole source: a number or a blob where a text was expected.
+        NotText = "not-text",
+        /// The whole source, or one value of a child table: bytes that are no UTF-8.
+        NotUtf8 = "not-utf-8",
+        /// The whole source: no JSON.
+        NotJson = "not-json",
+        /// The whole source: JSON, but no array.
+        NotArray = "not-array",
+        /// A NULL, of JSON or of a child table.
+        Null = "null",
+        /// `true` or `false`.
+        Boolean = "boolean",
+        /// An array or an object inside the array.
+        Nested = "nested",
+        /// A blob of a child table.
+        Blob = "blob",
+        /// A text that holds a NUL character, where many programs end a text.
+        Nul = "nul",
+        /// An element that the set holds already.
+        Duplicate = "duplicate",
+    }
 }
 
 impl Flaw {
-    /// Every flaw, in the order in which they are listed.
-    pub const ALL: [Self; 10] = [
-        Self::NotText,
-        Self::NotUtf8,
-        Self::NotJson,
-        Self::NotArray,
-        Self::Null,
-        Self::Boolean,
-        Self::Nested,
-        Self::Blob,
-        Self::Nul,
-        Self::Duplicate,
-    ];
-
-    /// Its name in JSON and in test vectors.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::NotText => "not-text",
-            Self::NotUtf8 => "not-utf-8",
-            Self::NotJson => "not-json",
-            Self::NotArray => "not-array",
-            Self::Null => "null",
-            Self::Boolean => "boolean",
-            Self::Nested => "nested",
-            Self::Blob => "blob",
-            Self::Nul => "nul",
-            Self::Duplicate => "duplicate",
-        }
-    }
-
     /// What is wrong, in words.
     pub const fn reason(self) -> &'static str {
         match self {
@@ -170,12 +118,6 @@ impl Flaw {
     }
 }
 
-impl fmt::Display for Flaw {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(self.as_str())
-    }
-}
-
 /// What one source holds.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Elements<'s> {
@@ -188,204 +130,130 @@ pub struct Elements<'s> {
 impl<'s> Elements<'s> {
     /// Reads a source column.
     pub fn of_text(source: ValueRef<'s>, format: SetFormat) -> Self {
-        let mut found = Self::default();
+        let flawed = |flaw| Self { sound: Vec::new(), flaws: vec![flaw] };
         let text = match source {
-            ValueRef::Null => return found,
-            ValueRef::Text(bytes) => std::str::from_utf8(bytes).map_err(|_| Flaw::NotUtf8),
-            ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => Err(Flaw::NotText),
+            ValueRef::Null | ValueRef::Text([]) => return Self::default(),
+            ValueRef::Text(bytes) => std::str::from_utf8(bytes),
+            ValueRef::Integer(_) | ValueRef::Real(_) | ValueRef::Blob(_) => {
+                return flawed(Flaw::NotText);
+            }
         };
-        match text {
-            Err(flaw) => found.flaws.push(flaw),
-            Ok("") => {}
-            Ok(text) => match format {
-                SetFormat::Json => found.read_json(text),
-                SetFormat::Csv => found.read_parts(text, ','),
-                SetFormat::Lines => found.read_parts(text, '\n'),
+        let Ok(text) = text else { return flawed(Flaw::NotUtf8) };
+        let parts = |between| {
+            let parts = text.split(between).map(|part| part.trim_matches(WHITE));
+            Self::of(parts.filter(|part| !part.is_empty()).map(|part| Member::text(part.into())))
+        };
+        match format {
+            SetFormat::Csv => parts(','),
+            SetFormat::Lines => parts('\n'),
+            SetFormat::Json => match serde_json::from_str::<Vec<Member<'s>>>(text) {
+                Ok(members) => Self::of(members.into_iter()),
+                Err(_) if text.trim_start().starts_with('[') => flawed(Flaw::NotJson),
+                Err(_) => flawed(
+                    serde_json::from_str::<Member<'_>>(text)
+                        .map_or(Flaw::NotJson, |_| Flaw::NotArray),
+                ),
             },
         }
-        found.normalise();
-        found
     }
 
     /// Reads the values of a child table's rows, in whatever order.
     pub fn of_values(values: impl IntoIterator<Item = ValueRef<'s>>) -> Self {
-        let mut found = Self::default();
-        for value in values {
+        Self::of(values.into_iter().map(|value| {
             match value {
-                ValueRef::Null => found.flaws.push(Flaw::Null),
-                ValueRef::Blob(_) => found.flaws.push(Flaw::Blob),
-                ValueRef::Integer(i) => found.sound.push(Element::Integer(i)),
-                ValueRef::Real(r) => found.sound.extend(Element::number(r)),
-                ValueRef::Text(bytes) => match std::str::from_utf8(bytes) {
-                    Ok(text) => found.push_text(Cow::Borrowed(text)),
-                    Err(_) => found.flaws.push(Flaw::NotUtf8),
-                },
+                ValueRef::Null => Member::Flawed(Flaw::Null),
+                ValueRef::Blob(_) => Member::Flawed(Flaw::Blob),
+                ValueRef::Integer(integer) => Member::Sound(Element::Integer(integer)),
+                ValueRef::Real(real) => Member::Sound(Element::number(real)),
+                ValueRef::Text(bytes) => std::str::from_utf8(bytes)
+                    .map_or(Member::Flawed(Flaw::NotUtf8), |text| Member::text(text.into())),
             }
-        }
-        found.normalise();
-        found
+        }))
     }
 
-    fn read_parts(&mut self, text: &'s str, between: char) {
-        let parts = text.split(between).map(|part| part.trim_matches(WHITE));
-        parts.filter(|part| !part.is_empty()).for_each(|part| self.push_text(Cow::Borrowed(part)));
-    }
-
-    fn read_json(&mut self, text: &'s str) {
-        let mut reader = serde_json::Deserializer::from_str(text);
-        let read = Members(self).deserialize(&mut reader);
-        let flaw = match read.and_then(|is_array| reader.end().map(|()| is_array)) {
-            Ok(true) => return,
-            Ok(false) => Flaw::NotArray,
-            Err(_) => Flaw::NotJson,
-        };
-        self.sound.clear();
-        self.flaws.clear();
-        self.flaws.push(flaw);
-    }
-
-    fn push_text(&mut self, text: Cow<'s, str>) {
-        if text.contains('\0') {
-            self.flaws.push(Flaw::Nul);
-        } else {
-            self.sound.push(Element::Text(text));
-        }
-    }
-
-    fn normalise(&mut self) {
-        self.sound.sort_unstable_by(Element::order);
-        let before = self.sound.len();
-        self.sound.dedup_by(|a, b| a.order(b).is_eq());
-        self.flaws.extend(std::iter::repeat_n(Flaw::Duplicate, before - self.sound.len()));
+    fn of(members: impl Iterator<Item = Member<'s>>) -> Self {
+        let mut flaws = Vec::new();
+        let sound = members.filter_map(|member| match member {
+            Member::Sound(element) => Some(element),
+            Member::Flawed(flaw) => {
+                flaws.push(flaw);
+                None
+            }
+        });
+        let mut sound: Vec<Element<'s>> = sound.collect();
+        let before = sound.len();
+        sound.sort_unstable_by(|a, b| order(a.as_ref(), b.as_ref()));
+        sound.dedup();
+        flaws.extend(std::iter::repeat_n(Flaw::Duplicate, before - sound.len()));
+        Self { sound, flaws }
     }
 }
 
-/// Reads a JSON value: true for an array, whose members are taken.
-struct Members<'e, 's>(&'e mut Elements<'s>);
+/// One member of a source.
+enum Member<'s> {
+    Sound(Element<'s>),
+    Flawed(Flaw),
+}
 
-impl<'s> DeserializeSeed<'s> for Members<'_, 's> {
-    type Value = bool;
-
-    fn deserialize<D: Deserializer<'s>>(self, reader: D) -> Result<bool, D::Error> {
-        reader.deserialize_any(self)
+impl<'s> Member<'s> {
+    fn text(text: Cow<'s, str>) -> Self {
+        if text.contains('\0') { Self::Flawed(Flaw::Nul) } else { Self::Sound(Element::Text(text)) }
     }
 }
 
-impl<'s> Visitor<'s> for Members<'_, 's> {
-    type Value = bool;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array")
-    }
-
-    fn visit_seq<A: SeqAccess<'s>>(self, mut members: A) -> Result<bool, A::Error> {
-        while members.next_element_seed(Member(&mut *self.0))?.is_some() {}
-        Ok(true)
-    }
-
-    fn visit_map<A: MapAccess<'s>>(self, members: A) -> Result<bool, A::Error> {
-        ignore_map(members).map(|()| false)
-    }
-
-    fn visit_unit<E>(self) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_bool<E>(self, _: bool) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_i64<E>(self, _: i64) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_u64<E>(self, _: u64) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_f64<E>(self, _: f64) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_str<E>(self, _: &str) -> Result<bool, E> {
-        Ok(false)
+impl<'s> Deserialize<'s> for Member<'s> {
+    fn deserialize<D: Deserializer<'s>>(reader: D) -> Result<Self, D::Error> {
+        reader.deserialize_any(MemberVisitor)
     }
 }
 
-fn ignore_map<'s, A: MapAccess<'s>>(mut members: A) -> Result<(), A::Error> {
-    while members.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-    Ok(())
-}
+/// Takes any JSON value; copies a text only if it has escapes.
+struct MemberVisitor;
 
-/// Takes one member of the array.
-struct Member<'e, 's>(&'e mut Elements<'s>);
-
-impl Member<'_, '_> {
-    #[expect(clippy::unnecessary_wraps, reason = "what every visit returns")]
-    fn flaw<E>(self, flaw: Flaw) -> Result<(), E> {
-        self.0.flaws.push(flaw);
-        Ok(())
-    }
-}
-
-impl<'s> DeserializeSeed<'s> for Member<'_, 's> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'s>>(self, reader: D) -> Result<(), D::Error> {
-        reader.deserialize_any(self)
-    }
-}
-
-impl<'s> Visitor<'s> for Member<'_, 's> {
-    type Value = ();
+impl<'s> Visitor<'s> for MemberVisitor {
+    type Value = Member<'s>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a string or a number")
     }
 
-    fn visit_seq<A: SeqAccess<'s>>(self, mut members: A) -> Result<(), A::Error> {
-        while members.next_element::<IgnoredAny>()?.is_some() {}
-        self.flaw(Flaw::Nested)
+    fn visit_seq<A: SeqAccess<'s>>(self, inner: A) -> Result<Member<'s>, A::Error> {
+        IgnoredAny.visit_seq(inner).map(|_| Member::Flawed(Flaw::Nested))
     }
 
-    fn visit_map<A: MapAccess<'s>>(self, members: A) -> Result<(), A::Error> {
-        ignore_map(members)?;
-        self.flaw(Flaw::Nested)
+    fn visit_map<A: MapAccess<'s>>(self, inner: A) -> Result<Member<'s>, A::Error> {
+        IgnoredAny.visit_map(inner).map(|_| Member::Flawed(Flaw::Nested))
     }
 
-    fn visit_unit<E>(self) -> Result<(), E> {
-        self.flaw(Flaw::Null)
+    fn visit_unit<E>(self) -> Result<Member<'s>, E> {
+        Ok(Member::Flawed(Flaw::Null))
     }
 
-    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
-        self.flaw(Flaw::Boolean)
+    fn visit_bool<E>(self, _: bool) -> Result<Member<'s>, E> {
+        Ok(Member::Flawed(Flaw::Boolean))
     }
 
-    fn visit_i64<E>(self, integer: i64) -> Result<(), E> {
-        self.0.sound.push(Element::Integer(integer));
-        Ok(())
+    fn visit_i64<E>(self, integer: i64) -> Result<Member<'s>, E> {
+        Ok(Member::Sound(Element::Integer(integer)))
     }
 
     #[expect(clippy::cast_precision_loss, reason = "the nearest double, as specified")]
-    fn visit_u64<E>(self, integer: u64) -> Result<(), E> {
-        let element = i64::try_from(integer).ok().map(Element::Integer);
-        self.0.sound.extend(element.or_else(|| Element::number(integer as f64)));
-        Ok(())
+    fn visit_u64<E>(self, integer: u64) -> Result<Member<'s>, E> {
+        Ok(Member::Sound(
+            integer.try_into().map_or(Element::Real(integer as f64), Element::Integer),
+        ))
     }
 
-    fn visit_f64<E>(self, real: f64) -> Result<(), E> {
-        self.0.sound.extend(Element::number(real));
-        Ok(())
+    fn visit_f64<E>(self, real: f64) -> Result<Member<'s>, E> {
+        Ok(Member::Sound(Element::number(real)))
     }
 
-    fn visit_borrowed_str<E>(self, text: &'s str) -> Result<(), E> {
-        self.0.push_text(Cow::Borrowed(text));
-        Ok(())
+    fn visit_borrowed_str<E>(self, text: &'s str) -> Result<Member<'s>, E> {
+        Ok(Member::text(text.into()))
     }
 
-    fn visit_str<E>(self, text: &str) -> Result<(), E> {
-        self.0.push_text(Cow::Owned(text.to_owned()));
-        Ok(())
+    fn visit_str<E>(self, text: &str) -> Result<Member<'s>, E> {
+        Ok(Member::text(text.to_owned().into()))
     }
 }
 
