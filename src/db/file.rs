@@ -86,6 +86,10 @@ pub fn make_closed_durable(db: &Path) -> Result<(), DbError> {
     if beside(db, "-wal").exists() {
         return make_durable(db);
     }
+    if super::is_in_wal_mode(db) {
+        // A WAL that came back would say what the file says.
+        return Ok(());
+    }
     sync_name(&beside(db, "")).map_err(DbError::io(db, "sync it"))
 }
 

@@ -34,7 +34,7 @@ pub(crate) use memory::PagesWritten;
 pub use memory::without_memory_statistics;
 pub(crate) use names::{NamedFile, check_single};
 pub use open::{Access, open};
-pub(crate) use open::{begins_as_database, is_database, is_in_wal_mode};
+pub(crate) use open::{begins_as_database, fire_triggers, is_database, is_in_wal_mode};
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};
 pub(crate) use sql::{Sql, cells, json_column};

@@ -117,6 +117,14 @@ fn is_cut_short(path: &Path) -> bool {
     }
 }
 
+/// Whether triggers fire. Those of the application may have text in double quotes, which no statement of ours has.
+pub fn fire_triggers(conn: &Connection, fire: bool) -> Result<(), DbError> {
+    for config in [DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, DbConfig::SQLITE_DBCONFIG_DQS_DML] {
+        conn.set_db_config(config, fire).doing("configure triggers")?;
+    }
+    Ok(())
+}
+
 fn opening(path: &Path) -> String {
     format!("open {}", path.display())
 }

@@ -28,6 +28,11 @@ pub(crate) trait Sql {
         value.ok_or(rusqlite::Error::QueryReturnedNoRows).doing(what)
     }
 
+    /// What a pragma says.
+    fn setting<T: FromSql>(&self, name: &str) -> Result<T, DbError> {
+        self.value(&format!("read {name}"), &format!("PRAGMA {name}"), [])
+    }
+
     /// The first row, if there is one.
     fn first<T>(
         &self,

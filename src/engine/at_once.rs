@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use rusqlite::config::DbConfig;
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use crate::db::locks::LockWatch;
@@ -56,9 +55,9 @@ pub(crate) fn run(
         return Ok(None);
     }
     let began = Instant::now();
-    let mut conn = connect(db, None)?;
+    let mut conn = connect(db)?;
     let known = MigrationRow::read(&conn, migration.id.as_str())?.is_some();
-    let schema = version(&conn)?;
+    let schema: i64 = conn.setting("schema_version")?;
     let fit = fit(&mut conn, db, migration, options)?;
     let (resolved, order) = &*fit;
     let resolved = &resolved.iter().filter_map(ResolvedChange::values).collect::<Vec<_>>();
@@ -80,15 +79,12 @@ pub(crate) fn run(
     if order.fires_triggers {
         return Ok(None);
     }
-    // Our own triggers are not to note what we write.
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
-        .doing("configure triggers")?;
     conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
     let _ = db::absent::has_compared();
     let (done, _) = watch(&mut conn, share, |conn| {
         let tx = Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
             .doing("begin a migration")?;
-        if version(&tx)? != schema {
+        if tx.setting::<i64>("schema_version")? != schema {
             return Ok(None);
         }
         let done = fill(&tx, migration, &order.changes, resolved)?;
@@ -172,10 +168,6 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
         && options.crsqlite.is_none()
         && migration.changes.iter().all(is_column)
         && !LockWatch::new(db).is_in_use()
-}
-
-fn version(conn: &Connection) -> Result<i64, DbError> {
-    conn.value("read the schema's version", "PRAGMA schema_version", [])
 }
 
 /// Fills and verifies every change inside the caller's transaction; `None` if a row does not hold what it

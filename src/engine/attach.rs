@@ -30,6 +30,7 @@ use crate::pipeline::job::Planned;
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::progress::LookOptions;
 use crate::pipeline::report::{Outcome, RunReport};
+use crate::pipeline::session;
 use crate::state::lease::{Holder, SILENT, Seen, Watch};
 use crate::state::proof::recorded;
 use crate::state::{self, ChangeRow, MigrationRow, Phase, percent};
@@ -58,14 +59,25 @@ pub fn run(
     if let Some(report) = at_once::run(db, migration, options, monitor)? {
         return Ok(report);
     }
-    if let Some(report) = settled(db, migration, options, monitor)? {
+    // What is settled is told also of a file that cannot be written.
+    let mut conn = match session::open(db) {
+        Err(DbError::Unusable { .. }) => None,
+        conn => Some(conn?),
+    };
+    let settled = |conn: &Connection| settled(conn, db, migration, options, monitor);
+    if let Some(report) =
+        conn.as_ref().map_or_else(|| settled(&db::open(db, Access::Read)?), settled)?
+    {
         return Ok(report.timed(began));
     }
     let mut options = options.clone();
     let mut claiming = Claiming::Now(None);
     let (mut first, mut altered, mut missed) = (None, 0, 0);
     loop {
-        let planned = Planned::new(Purpose::Derive, db, migration, &options);
+        let planned = match conn.take() {
+            Some(conn) => Planned::on(conn, Purpose::Derive, db, migration, &options),
+            None => Planned::new(Purpose::Derive, db, migration, &options),
+        };
         match planned.and_then(|planned| run_job(planned.claim(claiming, monitor)?, None)) {
             // The table is looked at again, and triggers that went with an old one are put back.
             Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
@@ -103,22 +115,22 @@ pub fn run(
 /// What is known without a lease: that the migration has failed for good, or is closed already where
 /// that was asked for. Writes nothing.
 fn settled(
+    conn: &Connection,
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<Option<RunReport>> {
-    let conn = db::open(db, Access::Read)?;
     let id = migration.id.as_str();
-    let row = MigrationRow::read(&conn, id)?;
+    let row = MigrationRow::read(conn, id)?;
     let Some(row) = row else { return Ok(None) };
     check_same(&row, migration)?;
-    if Holder::read(&conn, id)?.is_some_and(|holder| !holder.is_free()) {
+    if Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()) {
         return Ok(None);
     }
-    let is_over = row.proof.is_none() && outstanding(&conn, migration)?.is_empty();
+    let is_over = row.proof.is_none() && outstanding(conn, migration)?.is_empty();
     match row.phase {
-        Phase::Failed if is_over && !options.retry => Err(failed(&conn, id)?),
+        Phase::Failed if is_over && !options.retry => Err(failed(conn, id)?),
         Phase::Closed if options.close => {
             Ok(Some(told(attest(db, migration, &looking(options), monitor)?)))
         }

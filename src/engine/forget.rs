@@ -55,7 +55,7 @@ pub struct ForgetReport {
 /// [`RunError::Held`] while another process is at work, [`RunError::Refused`] while the migration is
 /// open or unfinished; nothing was changed then.
 pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
-    let mut conn = connect(db, None)?;
+    let mut conn = connect(db)?;
     if !state::exists(&conn)? {
         return Err(RunError::never_run(id, db));
     }

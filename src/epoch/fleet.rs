@@ -362,7 +362,8 @@ pub fn acknowledge(
     cancel: &AtomicBool,
 ) -> Result<AckReport> {
     check_has_sets(migration)?;
-    check_known(db, migration)?;
+    let conn = reader(db)?;
+    check_known(&conn, db, migration)?;
     let id = migration.id.as_str();
     if let Some(oldest) = &asked.oldest_client {
         version(oldest)
@@ -371,7 +372,6 @@ pub fn acknowledge(
     let place = absolute(&asked.fleet);
     let meeting = Meeting::at(db, &place)?;
     let required = meeting.required(id)?;
-    let conn = reader(db)?;
     let sets = sets_in(&conn, migration)?;
     let own = Facts::read(&conn, db, migration, &sets, false, cancel)?.own;
     let replica = asked.replica.clone().unwrap_or_else(|| own.replica.clone());
@@ -395,7 +395,7 @@ pub fn acknowledge(
     let is_named = site(&conn, id)?.0.is_none_or(|site| site != ack.replica);
     if is_named && FleetRow::read(&conn, id)?.as_ref() != Some(&fleet) {
         let what = "remember the name of the replica";
-        let mut conn = connect(db, None)?;
+        let mut conn = connect(db)?;
         let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
         fleet.save(&tx, id)?;
         tx.commit().doing(what)?;

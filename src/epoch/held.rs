@@ -12,7 +12,6 @@
 
 use std::path::Path;
 
-use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, TransactionBehavior};
 use serde_json::Value;
@@ -56,8 +55,7 @@ pub enum HeldSettled {
 /// [`RunError`]; nothing was changed then.
 pub fn settle_held(db: &Path, id: i64, verdict: HeldVerdict) -> Result<HeldSettled> {
     let what = "decide a write in quarantine";
-    let mut conn = connect(db, None)?;
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(what)?;
+    let mut conn = connect(db)?;
     if !state::exists(&conn)? {
         return Ok(HeldSettled::NotAWrite);
     }

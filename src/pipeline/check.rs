@@ -7,7 +7,6 @@ use rusqlite::Connection;
 use super::gone;
 use super::options::RunOptions;
 use super::order::Order;
-use crate::crdt::reader;
 use crate::db::quote::ident;
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin, ResolvedChange};
@@ -166,9 +165,9 @@ fn resolve_all(
 }
 
 /// Refuses a migration that this database has never run; writes nothing.
-pub fn check_known(db: &Path, migration: &Migration) -> Result<()> {
+pub fn check_known(conn: &Connection, db: &Path, migration: &Migration) -> Result<()> {
     let id = migration.id.as_str();
-    Phase::of(&reader(db)?, id)?.map(drop).ok_or_else(|| RunError::never_run(id, db))
+    Phase::of(conn, id)?.map(drop).ok_or_else(|| RunError::never_run(id, db))
 }
 
 /// Refuses deltas for a replica whose own work on the migration they could spoil, and some rows for

@@ -7,7 +7,7 @@ use super::check::check_same;
 use super::options::RunOptions;
 use crate::db::DbError;
 use crate::error::{Result, RunError};
-use crate::migration::{Change, Migration};
+use crate::migration::Migration;
 use crate::state::lease::{Attempt, Claim, Holder, Lease, acquire, take};
 use crate::state::{self, ChangeRow, MigrationRow, Part, Phase, percent};
 use crate::throttle::Clock;
@@ -33,7 +33,8 @@ pub(crate) fn lease(
     let id = migration.id.as_str();
     // Whoever holds the lease has the newest tables, and its migration recorded.
     let begin = |conn: &Connection| {
-        state::create_parts(conn, &parts(migration))?;
+        let sets = migration.has_sets().then_some(Part::Sets);
+        state::create_parts(conn, &[&[Part::Job, Part::Deltas], sets.as_slice()].concat())?;
         match MigrationRow::read(conn, id)? {
             Some(known) => check_same(&known, migration),
             None => Ok(MigrationRow::insert(conn, id, &migration.digest, &migration.text, begins)?),
@@ -62,16 +63,6 @@ pub(crate) fn lease(
         Attempt::Taken(lease) => Ok(lease),
         Attempt::Held(holder) => Err(held(conn, id, &holder)?),
     }
-}
-
-/// The tables that working on a migration needs.
-fn parts(migration: &Migration) -> Vec<Part> {
-    let of = |change: &Change| match change {
-        Change::Column(_) => None,
-        Change::OrSet(_) => Some(Part::Sets),
-        Change::Index(_) => Some(Part::Indexes),
-    };
-    [Part::Job, Part::Deltas].into_iter().chain(migration.changes.iter().filter_map(of)).collect()
 }
 
 /// Who has the lease and may live.

@@ -14,7 +14,7 @@ use super::options::RunOptions;
 use super::order::Order;
 use super::pace::Pace;
 use super::reverify::Touched;
-use super::session::{Session, connect, give_up_soon};
+use super::session::{self, Session, give_up_soon};
 use super::wal::Wal;
 use super::{marks, settings};
 use crate::cluster::wake_agent;
@@ -75,12 +75,23 @@ impl<'a> Planned<'a> {
         migration: &'a Migration,
         options: &'a RunOptions,
     ) -> Result<Self> {
+        Self::on(session::open(db)?, purpose, db, migration, options)
+    }
+
+    /// The same on a connection of [`session::open`].
+    pub fn on(
+        conn: Connection,
+        purpose: Purpose<'_>,
+        db: &'a Path,
+        migration: &'a Migration,
+        options: &'a RunOptions,
+    ) -> Result<Self> {
         let started = Instant::now();
         options.check()?;
         if matches!(purpose, Purpose::Tend | Purpose::TakeBack) {
-            check_known(db, migration)?;
+            check_known(&conn, db, migration)?;
         }
-        let mut conn = connect(db, options.crsqlite.as_deref())?;
+        let mut conn = session::equip(conn, options.crsqlite.as_deref())?;
         let (resolved, order) = check(&mut conn, db, migration, purpose, options)?;
         let begins = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
         Ok(Self { conn, resolved, db, migration, options, order, begins, started })
@@ -114,8 +125,7 @@ impl<'a> Planned<'a> {
         pace.locks = LockWatch::new(db);
         pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
         let pulse = Pulse::start(&pace.file, db, &lease, options.lease);
-        let mut session = Session::new(conn, lease, monitor)?;
-        session.set_cancel(&options.cancel);
+        let mut session = Session::new(conn, lease, monitor, &options.cancel)?;
         session.set_fire_triggers(order.fires_triggers)?;
         if let Some(estimate) = &options.estimate {
             let id = migration.id.as_str();

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use rusqlite::config::DbConfig;
 use rusqlite::hooks::Wal;
 use rusqlite::{Connection, TransactionBehavior};
 
@@ -81,8 +80,20 @@ pub struct Committed<T> {
 }
 
 /// Opens a connection that can write the tables of this database.
-pub fn connect(path: &Path, extension: Option<&Path>) -> Result<Connection, DbError> {
-    let mut conn = db::open(path, Access::Write)?;
+pub fn connect(path: &Path) -> Result<Connection, DbError> {
+    equip(open(path)?, None)
+}
+
+/// The first half of [`connect`], which writes nothing. No trigger fires on it.
+pub fn open(path: &Path) -> Result<Connection, DbError> {
+    let conn = db::open(path, Access::Write)?;
+    // Before any statement is compiled: each would be compiled again.
+    db::fire_triggers(&conn, false)?;
+    Ok(conn)
+}
+
+/// The second half: the functions of cr-sqlite, from its extension or as stand-ins.
+pub fn equip(mut conn: Connection, extension: Option<&Path>) -> Result<Connection, DbError> {
     match extension {
         Some(library) => crsqlite::load_extension(&conn, library)?,
         None => crsqlite::register(&conn)?,
@@ -137,30 +148,30 @@ fn taken_back(error: Option<RunError>) -> RunError {
 }
 
 impl<'a> Session<'a> {
-    /// A session over `conn`, which [`connect`] made, for the holder of `lease`.
-    pub fn new(conn: Connection, lease: Lease, monitor: &'a dyn Monitor) -> Result<Self, DbError> {
+    /// A session over `conn`, which [`connect`] made, for the holder of `lease`. It waits for no lock once
+    /// `cancel` is set.
+    pub fn new(
+        conn: Connection,
+        lease: Lease,
+        monitor: &'a dyn Monitor,
+        cancel: &Arc<AtomicBool>,
+    ) -> Result<Self, DbError> {
         let mut session = Self {
             conn,
             lease,
             monitor,
             schema_version: 0,
             data_version: 0,
-            fire_triggers: true,
+            fire_triggers: false,
             throttle: None,
             began: Instant::now(),
             sampled: None,
             within: None,
-            cancel: Arc::default(),
+            cancel: Arc::clone(cancel),
         };
-        session.schema_version = session.pragma("schema_version")?;
-        session.data_version = session.pragma("data_version")?;
-        session.set_fire_triggers(false)?;
+        session.schema_version = session.conn.setting("schema_version")?;
+        session.data_version = session.conn.setting("data_version")?;
         Ok(session)
-    }
-
-    /// Has a transaction that waits for somebody's lock end as soon as `cancel` is set.
-    pub fn set_cancel(&mut self, cancel: &Arc<AtomicBool>) {
-        self.cancel = Arc::clone(cancel);
     }
 
     /// The fencing token of our lease.
@@ -171,11 +182,7 @@ impl<'a> Session<'a> {
     /// Whether triggers of the application fire for what we write. Our own triggers and
     /// cr-sqlite's never do.
     pub fn set_fire_triggers(&mut self, fire: bool) -> Result<(), DbError> {
-        // Triggers of the application may have text in double quotes.
-        for config in [DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, DbConfig::SQLITE_DBCONFIG_DQS_DML]
-        {
-            self.conn.set_db_config(config, fire).doing("configure triggers")?;
-        }
+        db::fire_triggers(&self.conn, fire)?;
         self.fire_triggers = fire;
         Ok(())
     }
@@ -202,13 +209,13 @@ impl<'a> Session<'a> {
 
     /// Accepts the present schema, after the caller has looked at it. What our own transactions change is accepted.
     pub fn accept_schema(&mut self) -> Result<(), DbError> {
-        self.schema_version = self.pragma("schema_version")?;
+        self.schema_version = self.conn.setting("schema_version")?;
         Ok(())
     }
 
     /// Whether somebody has changed the schema since this session accepted it.
     pub fn schema_changed(&self) -> Result<bool, DbError> {
-        Ok(self.pragma("schema_version")? != self.schema_version)
+        Ok(self.conn.setting::<i64>("schema_version")? != self.schema_version)
     }
 
     /// As [`Self::transact`], for a `body` that holds for any schema: it runs again if the
@@ -245,11 +252,7 @@ impl<'a> Session<'a> {
 
     /// A number that is another one once another connection has committed anything.
     pub fn data_version(&self) -> Result<i64, DbError> {
-        self.pragma("data_version")
-    }
-
-    fn pragma(&self, name: &str) -> Result<i64, DbError> {
-        self.conn.value(&format!("read {name}"), &format!("PRAGMA {name}"), [])
+        self.conn.setting("data_version")
     }
 
     /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `share` allows.
@@ -284,17 +287,14 @@ impl<'a> Session<'a> {
         let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
         let began = Instant::now();
         let conn: &Connection = &tx;
-        let read = |name: &str| -> Result<i64, DbError> {
-            conn.value(&format!("read {name}"), &format!("PRAGMA {name}"), [])
-        };
         let fence = self.lease.check(conn, self.throttle.as_deref())?;
         if fence == Fence::Replaced {
             return Err(RunError::Replaced);
         }
-        if read("schema_version")? != self.schema_version {
+        if conn.setting::<i64>("schema_version")? != self.schema_version {
             return Err(RunError::SchemaChanged);
         }
-        let data_version = read("data_version")?;
+        let data_version = conn.setting("data_version")?;
         let pauses = self.throttle.is_some();
         let every = SAMPLE_EVERY.max(self.began.elapsed() / SAMPLE_SHARE);
         if self.sampled.is_none_or(|(at, paused)| paused != pauses || at.elapsed() >= every) {
@@ -319,7 +319,7 @@ impl<'a> Session<'a> {
             marked("DELETE FROM _dotfill_migrations WHERE id = ''")
                 .doing("unmark our transaction")?;
         }
-        let schema_version = read("schema_version")?;
+        let schema_version = conn.setting("schema_version")?;
         self.monitor.commit(false);
         tx.commit().map_err(|source| {
             let error = DbError::Sql { doing: "commit a batch".to_owned(), source };

@@ -80,7 +80,7 @@ pub fn ask(
     change: impl FnOnce(&mut Settings, &str),
 ) -> Result<Settings> {
     let what = "ask for other limits";
-    let mut conn = connect(db, None)?;
+    let mut conn = connect(db)?;
     let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
     if !state::exists(&tx)? || MigrationRow::read(&tx, migration)?.is_none() {
         let remedy = format!("`dotfill status --db {}` lists those that it knows", db.display());

@@ -57,7 +57,10 @@ impl Sample {
                       (SELECT coalesce(sum(rows_passed), 0) AS rows FROM _dotfill_changes WHERE migration = ?1) AS now \
                       WHERE (now.rows, ?2) IS NOT (SELECT rows, paused FROM _dotfill_samples \
                       WHERE migration = ?1 ORDER BY at DESC LIMIT 1)";
-        if conn.run(what, insert, (migration, paused))? == 0 {
+        let count = "SELECT count(*) FROM _dotfill_samples WHERE migration = ?1";
+        if conn.run(what, insert, (migration, paused))? == 0
+            || conn.value::<u32>(what, count, [migration])? <= KEPT
+        {
             return Ok(());
         }
         // The last one of each hundredth of the time, and of the pauses in it.
@@ -65,9 +68,8 @@ impl Sample {
                     (at - min(at) OVER ()) * 100 / (max(at) OVER () - min(at) OVER ()) AS part \
                     FROM _dotfill_samples WHERE migration = ?1) \
                     DELETE FROM _dotfill_samples WHERE migration = ?1 \
-                    AND (SELECT count(*) FROM kept) > ?2 \
                     AND at NOT IN (SELECT max(at) FROM kept GROUP BY CAST(part AS INTEGER), works)";
-        conn.run(what, thin, (migration, KEPT)).map(drop)
+        conn.run(what, thin, [migration]).map(drop)
     }
 }
 

@@ -247,9 +247,17 @@ pub fn create(conn: &Connection) -> Result<(), DbError> {
 /// Creates the tables that every migration has, and those of `parts`, if they are absent. The caller
 /// holds a write transaction.
 pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
-    let base = if exists(conn)? { "" } else { BASE };
-    for part in std::iter::once(base).chain(parts.iter().map(|part| part.schema())) {
-        conn.execute_batch(part).doing("create dotfill's tables")?;
+    let what = "create dotfill's tables";
+    if !exists(conn)? {
+        conn.execute_batch(BASE).doing(what)?;
+    }
+    let names = "SELECT name FROM sqlite_schema";
+    let names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
+    for statement in parts.iter().flat_map(|part| part.schema().split(';')) {
+        let name = statement.split_whitespace().find(|word| word.starts_with("_dotfill_"));
+        if name.is_some_and(|name| !names.iter().any(|known| known == name)) {
+            conn.execute_batch(statement).doing(what)?;
+        }
     }
     Ok(())
 }

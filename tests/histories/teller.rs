@@ -74,8 +74,6 @@ fn from_environment(name: &str, default: u64) -> u64 {
 
 /// Tells so many histories, and fails with the first one that fails.
 pub fn tell_all<T: Teller>(kind: &str, count: u64, shape: Shape) {
-    // As the program does: else every allocation of SQLite waits for one lock.
-    dotfill::db::without_memory_statistics();
     let count = from_environment("DOTFILL_TEST_HISTORIES", count);
     let first = from_environment("DOTFILL_TEST_SEED", 1);
     let (next, failed) = (AtomicU64::new(first), AtomicBool::new(false));
@@ -123,7 +121,6 @@ pub fn tell_all<T: Teller>(kind: &str, count: u64, shape: Shape) {
 
 /// Tells one history that failed once.
 pub fn tell_again<T: Teller>(history: &History) {
-    dotfill::db::without_memory_statistics();
     let failure = caught(&mut T::default(), history, &mut Premises::default());
     if let Some(Failure { property, what }) = failure {
         panic!("breaks \"{property}\": {what}");

@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::{Connection, OptionalExtension};
 use serde::Serialize;
 
 use crate::crdt::crsqlite::CrTable;
 use crate::db::expr::plain;
+use crate::db::fire_triggers;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table, absent, is_row_error};
 
@@ -43,10 +43,9 @@ pub fn user_triggers(
         Authorization::Allow
     }))
     .doing(&what)?;
-    // Triggers may have text in double quotes, which no statement of ours has.
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(&what)?;
+    fire_triggers(conn, true)?;
     let firing = firing(conn, table, column, &seen);
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(&what)?;
+    fire_triggers(conn, false)?;
     conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).doing(&what)?;
     let firing = firing?;
     check_indexes(conn, table, column).doing(&what)?;

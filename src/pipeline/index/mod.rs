@@ -38,6 +38,7 @@ pub fn prepare(job: &mut Job<'_>, target: IndexTarget, position: usize) -> Resul
     let (id, name) = (job.id(), &target.name);
     let unbuilt = |n| IndexRow { n, name: name.clone(), made: false };
     let change = known_or(job, position, &|conn| {
+        state::create_parts(conn, &[state::Part::Indexes])?;
         let n = state::next_change_number(conn)?;
         let change = ChangeRow::new(n, id, position, &target.table.name, name);
         change.insert(conn)?;

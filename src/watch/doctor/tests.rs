@@ -174,7 +174,7 @@ fn triggers_that_lost_their_table_are_wrong_and_the_advice_heals_writes() {
     assert!(case.connect().execute(write, []).is_err(), "premise: the application's write fails");
     let finding = case.only(Severity::Wrong, &["_dotfill_1_target", "FAILS"]);
     // The last one stands on tables of cr-sqlite only.
-    for name in &crate::state::trigger_names(1)[..4] {
+    for name in &["insert", "source", "target", "key"].map(|it| format!("_dotfill_1_{it}")) {
         assert!(next(&finding).contains(&format!("DROP TRIGGER \"{name}\";")), "{finding:?}");
     }
     case.follow_advice(&finding);
@@ -244,7 +244,8 @@ fn a_failed_migration_says_why() {
 #[test]
 fn a_lost_column_is_wrong_while_open_and_owed_once_closed() {
     let case = Case::plain(OWNER).filled();
-    let [insert, source, target, key, ..] = crate::state::trigger_names(1);
+    let [insert, source, target, key] =
+        ["insert", "source", "target", "key"].map(|it| format!("_dotfill_1_{it}"));
     case.sql(&format!(
         "DROP TRIGGER {insert}; DROP TRIGGER {source}; DROP TRIGGER {target}; DROP TRIGGER {key}; \
          ALTER TABLE machines DROP COLUMN owner"
