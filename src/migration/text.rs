@@ -64,7 +64,8 @@ pub(super) fn plain_type(text: &str) -> Option<String> {
     conn.execute_batch(&format!("CREATE TABLE t (a, b {spelled})")).ok()?;
     let sql = "SELECT type FROM pragma_table_xinfo('t') WHERE name = 'b'";
     let kept: String = conn.query_row(sql, [], |row| row.get(0)).ok()?;
-    (one_spelling(&kept) == spelled).then_some(spelled)
+    // Its own types it keeps in upper case.
+    Some(one_spelling(&kept)).filter(|kept| kept.eq_ignore_ascii_case(&spelled))
 }
 
 /// Reads a size such as `64MiB`, `10 kB` or `123`: a whole number and an optional unit. Case does not

@@ -135,6 +135,7 @@ fn names_kept_by_others_are_refused() {
 fn a_type_is_words_and_numbers() {
     for (text, want) in [
         ("INTEGER", "INTEGER"),
+        ("text", "TEXT"),
         (" unsigned   BIG int ", "unsigned BIG int"),
         ("varchar ( 255 )", "varchar(255)"),
         ("DECIMAL(10, 2)", "DECIMAL(10,2)"),
