@@ -17,6 +17,9 @@ pub(super) const NAME_BYTES_MAX: usize = 256;
 pub(super) const KEY_BYTES_MAX: usize = 4096;
 /// How many operations one may need, how many fields it may mark, how many fields it may have.
 pub(super) const FIELDS_MAX: usize = 64;
+/// How deep the value of a field may be nested. An operation is stored inside of other JSON, of which no more than 127
+/// levels can be read back.
+const DEPTH_MAX: usize = 100;
 /// The largest [`Operation::weight`]: 4 MiB.
 const WEIGHT_MAX: usize = 4 << 20;
 
@@ -151,6 +154,8 @@ impl Operation {
             format!("more than {FIELDS_MAX} fields")
         } else if fields.any(|field| !is_name(field)) {
             format!("a field's name is not 1 to {NAME_BYTES_MAX} bytes")
+        } else if effect.values().chain(extra.values()).any(|value| depth(value) > DEPTH_MAX) {
+            format!("a field is nested deeper than {DEPTH_MAX} levels")
         } else if let Some(twice) = effect.keys().find(|field| extra.contains_key(*field)) {
             format!("{twice:?} is given in \"effect\" and beside it")
         } else if let Some(both) = optional.intersection(semantic).next() {
@@ -223,6 +228,14 @@ fn given_twice(json: &[u8]) -> Option<String> {
         at += 1;
     }
     None
+}
+
+fn depth(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => 1 + items.iter().map(depth).max().unwrap_or(0),
+        Value::Object(members) => 1 + members.values().map(depth).max().unwrap_or(0),
+        _ => 0,
+    }
 }
 
 fn take(members: &mut Map<String, Value>, key: &str) -> Parsed<Value> {

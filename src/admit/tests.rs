@@ -405,6 +405,7 @@ fn lines_of_another_shape_are_named() {
         ("effect", json!([]), "\"effect\""),
         ("effect", json!({"": 1}), "field's name"),
         ("effect", Value::Object(wide), "64 fields"),
+        ("effect", (0..63).fold(json!(1), |inner, _| json!({"a": [inner]})), "nested deeper"),
         ("object", json!("P7"), "\"object\""),
         ("object", json!({"table": "t"}), "\"key\" is missing"),
         ("object", json!({"table": "t", "key": []}), "\"key\" is empty"),
