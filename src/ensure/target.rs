@@ -67,7 +67,7 @@ impl Target {
                 format!("its scheme is {protocol:?}; write postgres://USER@HOST:PORT/DATABASE");
             return Err(Fault::of_url(problem));
         }
-        let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let (place, query) = split_query(rest);
         let is_ours =
             |pair: &&str| OURS.split(' ').any(|name| pair.split('=').next() == Some(name));
         let (ours, others): (Vec<&str>, Vec<&str>) = query.split('&').partition(is_ours);
@@ -93,7 +93,7 @@ impl Target {
             config.password(password);
         }
         let (who, host) = place.rsplit_once('@').unwrap_or(("", place));
-        let user = who.split(':').next().filter(|user| !user.is_empty());
+        let user = who.split([':', '?']).next().filter(|user| !user.is_empty());
         let user = user.map(|user| format!("{user}@")).unwrap_or_default();
         let schema = given("schema").filter(|name| !name.is_empty());
         Ok(Self { config, trust, schema, shown: format!("postgres://{user}{host}") })
@@ -123,6 +123,14 @@ impl Target {
         old.get_password().map(|password| new.password(password));
         self
     }
+}
+
+/// A URL before its parameters, and these. A `?` in a password does not begin them: as for `libpq`, a password ends at an
+/// `@` before the first `/`; or at a later one, if no `=` is before it.
+fn split_query(url: &str) -> (&str, &str) {
+    let user = url.find('@').filter(|at| !(url[..*at].contains('/') && url[..*at].contains('=')));
+    let mark = url.match_indices('?').find(|(at, _)| Some(*at) > user);
+    mark.map_or((url, ""), |(at, _)| (&url[..at], &url[at + 1..]))
 }
 
 /// What the parameters say of encryption.
@@ -193,6 +201,17 @@ mod tests {
         ] {
             assert!(!problem(text).contains("hunter2"), "{}", problem(text));
         }
+    }
+
+    #[test]
+    fn a_question_mark_in_a_password_hides_no_parameter() {
+        for password in ["a?b", "a?b=c", "a/b?c"] {
+            let target = parse(&format!("postgres://app:{password}@h/d?sslmode=require"));
+            assert_eq!(target.to_string(), "postgres://app@h/d");
+            assert_eq!(target.config.get_password(), Some(password.as_bytes()));
+            assert_eq!(target.config.get_ssl_mode(), SslMode::Require);
+        }
+        assert_eq!(parse("postgres://h/d?schema=a@b").schema.as_deref(), Some("a@b"));
     }
 
     #[test]
