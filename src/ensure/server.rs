@@ -158,10 +158,10 @@ impl<'a> Server<'a> {
         while let Some(step) = self.tree()?.next(work) {
             self.run(&step, watch)?;
             if work == Work::Build {
-                break;
+                return Ok(());
             }
         }
-        Ok(())
+        if work == Work::Build { self.tree()?.check_whole() } else { Ok(()) }
     }
 
     /// Runs a statement, while a second session watches how far it is and who is in the way. One that

@@ -146,6 +146,20 @@ impl Tree<'_> {
         Some(self.step(n, format!("ALTER INDEX {whole} ATTACH PARTITION {part}"), true))
     }
 
+    /// Refuses an index that is not valid although nothing is left to build. The server judges that of a partitioned table
+    /// only when a part is attached, not when the last partition without one goes.
+    pub fn check_whole(&self) -> Result<(), Fault> {
+        let last = self.found()?.filter(|_| self.next(Work::Build).is_none());
+        let Some(Found { whole: false, drop, .. }) = last else { return Ok(()) };
+        Err(Fault::new(
+            Nature::Refused,
+            format!(
+                "it is INVALID although every partition has a part of it; remove it, then repeat the \
+             command: {drop}"
+            ),
+        ))
+    }
+
     /// The number of the table that is built on next.
     pub fn next_table(&self) -> String {
         self.next(Work::Build).map_or_else(|| self.table.oid.clone(), |step| step.table)

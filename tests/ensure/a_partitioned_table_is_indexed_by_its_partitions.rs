@@ -131,6 +131,18 @@ fn what_somebody_has_begun_from_above_is_completed() {
 }
 
 #[test]
+fn an_index_that_no_build_can_make_valid_is_refused() {
+    let scene = scene(EVENTS);
+    scene
+        .sql
+        .run("CREATE INDEX events_email ON ONLY events (lower(email)); DROP TABLE e1, e2, old.e3");
+    let drop = "DROP INDEX \"public\".\"events_email\"";
+    scene.ensure(&["--timeout", "30s"]).expect_code(2).expect_words(&["INVALID", drop]);
+    scene.sql.run(drop);
+    scene.ensure(&[]).expect_complete();
+}
+
+#[test]
 fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
     let unique = EVENTS.replace("['lower(events.email)']", "['id', 'email']\nunique = true");
     let scene = scene(&unique);
