@@ -129,12 +129,9 @@ fn server(version: &str) -> Result<String, Fault> {
     match kind {
         "PostgreSQL" if major >= 12 && !is_other => Ok(format!("{kind} {word}")),
         "CockroachDB" if major >= 22 => Ok(format!("{kind} {word}")),
-        _ => Err(Fault::new(
-            Nature::Refused,
-            format!(
-                "the server is {version:?}; PostgreSQL 12 or CockroachDB 22, or a later one, is wanted"
-            ),
-        )),
+        _ => Err(Fault::refused(format!(
+            "the server is {version:?}; PostgreSQL 12 or CockroachDB 22, or a later one, is wanted"
+        ))),
     }
 }
 

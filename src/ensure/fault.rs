@@ -48,13 +48,17 @@ impl Fault {
         Self { nature, text: text.into(), code: String::new(), details: Value::Null }
     }
 
+    pub(super) fn refused(text: impl Into<String>) -> Self {
+        Self::new(Nature::Refused, text)
+    }
+
     /// No answer, or not one to what was asked.
     pub(super) fn lost(doing: &str, problem: impl fmt::Display) -> Self {
         Self::new(Nature::Lost, format!("{doing}: {problem}"))
     }
 
     pub(super) fn of_url(problem: impl fmt::Display) -> Self {
-        Self::new(Nature::Refused, format!("--url cannot be used: {problem}"))
+        Self::refused(format!("--url cannot be used: {problem}"))
     }
 
     /// Says which index it is about, or other change; `at` is its `FILE:LINE`.

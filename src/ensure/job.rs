@@ -122,7 +122,7 @@ impl Job<'_> {
             State::Verified => {}
             State::Different | State::Refused => {
                 let details = json!(self.seen.index);
-                return Err(Fault { details, ..Fault::new(Nature::Refused, reason) });
+                return Err(Fault { details, ..Fault::refused(reason) });
             }
             State::Failed => {
                 // What could not be taken back at the time slows every write, and may refuse some.
@@ -173,7 +173,7 @@ impl Job<'_> {
         let waited = known.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed());
         let is_late = call.timeout.is_none() && waited >= TABLE_MAX;
         if self.seen.no_table && (call.no_wait || is_late) {
-            return Err(Fault::new(Nature::Refused, why));
+            return Err(Fault::refused(why));
         } else if call.no_wait {
             let state = self.seen.to_string();
             let fault = Fault::new(Nature::Building, format!("it is not verified: {state}"));

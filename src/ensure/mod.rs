@@ -34,7 +34,7 @@ use serde::Serialize;
 use server::Server;
 use verdict::Example;
 
-use crate::migration::{Change, ColumnChange, IndexChange, Migration, OrSetChange};
+use crate::migration::{IndexChange, Migration};
 use crate::monitor::IndexProgress;
 
 pub use fault::Fault;
@@ -119,22 +119,17 @@ pub(crate) fn ensure(
 ) -> Result<Report, Fault> {
     let mut wanted = Vec::new();
     for (n, change) in migration.changes.iter().enumerate() {
-        let (key, name, problem) = match change {
-            Change::Index(index) => {
-                wanted.push((migration.at(n, "name"), index));
-                ("name", &index.name, index.problem())
-            }
-            Change::Column(ColumnChange { table, .. })
-            | Change::OrSet(OrSetChange { table, .. }) => {
-                let problem = "its kind is not \"index\": only indexes are built on a server; \
-                               columns and sets are backfilled in the SQLite files of replicas, by \
-                               `dotfill run MIGRATION --db FILE`";
-                ("kind", table, Some(problem.to_owned()))
-            }
+        let Some(index) = change.index() else {
+            let problem = "its kind is not \"index\": only indexes are built on a server; columns \
+                           and sets are backfilled in the SQLite files of replicas, by \
+                           `dotfill run MIGRATION --db FILE`";
+            return Err(Fault::refused(problem).about(&migration.at(n, "kind"), change.table()));
         };
-        if let Some(problem) = problem {
-            return Err(Fault::new(Nature::Refused, problem).about(&migration.at(n, key), name));
+        let at = migration.at(n, "name");
+        if let Some(problem) = index.problem() {
+            return Err(Fault::refused(problem).about(&at, &index.name));
         }
+        wanted.push((at, index));
     }
     let (link, server) = call.reach(migration.id.as_str(), target)?;
     let one = |(at, wanted): &(String, &IndexChange)| {

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use serde::Deserialize;
 
-use super::{Fault, Link, Nature, Session};
+use super::{Fault, Link, Session};
 
 /// A parameter that nobody but the server keeps: a pooler refuses it or drops it.
 const OWN: &str = "-c dotfill.session=own";
@@ -49,8 +49,7 @@ pub(super) fn direct(link: &Link, session: &Session) -> Result<Link, Fault> {
     let (other, first) = (link.open()?, pid(session)?);
     for _ in 0..COMPARISONS {
         if pid(&other)? == first || pid(session)? != first {
-            return Err(Fault::new(
-                Nature::Refused,
+            return Err(Fault::refused(
                 "it leads to a pooler that lends a session to other clients after each transaction \
                  (PgBouncer's pool_mode = transaction), and the server behind it cannot be reached from \
                  here; give the address of the server itself, or of a pool with pool_mode = session; \

@@ -102,7 +102,7 @@ impl<'a> Server<'a> {
             return Ok(Seen { no_table: true, problem, ..Seen::default() });
         };
         if let Some(problem) = table.problem {
-            return Err(Fault::new(Nature::Refused, problem));
+            return Err(Fault::refused(problem));
         }
         if afresh || self.table.as_ref().is_none_or(|known| known.oid != table.oid) {
             (self.definition, self.next) = (None, table.oid.clone());
@@ -132,8 +132,7 @@ impl<'a> Server<'a> {
         (seen.index, self.next) = (tree.found()?, tree.next_table());
         let stuck = |job: &&IndexProgress| job.phase == "revert-failed" && seen.index.is_none();
         if let Some(job) = seen.progress.as_ref().filter(stuck) {
-            let problem = format!("{} failed and could not be taken back", job.by);
-            return Err(Fault::new(Nature::Refused, problem));
+            return Err(Fault::refused(format!("{} failed and could not be taken back", job.by)));
         }
         Ok(seen)
     }
@@ -142,8 +141,7 @@ impl<'a> Server<'a> {
     pub fn lock(&mut self) -> Result<bool, Fault> {
         let (session, table) = self.at()?;
         if let Some(problem) = &table.forbidden {
-            let problem = format!("build the index: {problem} (42501)");
-            return Err(Fault::new(Nature::Refused, problem));
+            return Err(Fault::refused(format!("build the index: {problem} (42501)")));
         }
         self.has_lock = match &self.lease {
             Some(lease) => lease.take(session)?,
@@ -227,7 +225,7 @@ impl<'a> Server<'a> {
             let index = index.ok_or_else(|| Fault::lost("read the copy's index", "it has gone"))?;
             if index.terms.is_some_and(|terms| terms != self.wanted.terms.parts().len()) {
                 let problem = format!("an expression is more than one: {}", index.statement);
-                return Err(Fault::new(Nature::Refused, problem));
+                return Err(Fault::refused(problem));
             }
             if self.is_cockroach { Ok(index) } else { postgres::of_table(session, table, index) }
         });
@@ -306,7 +304,7 @@ fn missing(session: &Session, table: &str) -> Result<String, Fault> {
     let missing = session.ask(postgres::MISSING, &[table])?.pop();
     let Missing { problem, found } = missing.unwrap_or_default();
     if found {
-        return Err(Fault::new(Nature::Refused, format!("{problem}; names count with their case")));
+        return Err(Fault::refused(format!("{problem}; names count with their case")));
     }
     Ok(format!("{problem}; a table of another schema is written \"schema.table\""))
 }

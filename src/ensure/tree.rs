@@ -6,10 +6,10 @@
 
 use serde::Deserialize;
 
+use super::Fault;
 use super::seen::Found;
 use super::server::Table;
 use super::wanted::NAME_BYTES_MAX;
-use super::{Fault, Nature};
 use crate::db::quote;
 use crate::migration::IndexChange;
 
@@ -151,13 +151,10 @@ impl Tree<'_> {
     pub fn check_whole(&self) -> Result<(), Fault> {
         let last = self.found()?.filter(|_| self.next(Work::Build).is_none());
         let Some(Found { whole: false, drop, .. }) = last else { return Ok(()) };
-        Err(Fault::new(
-            Nature::Refused,
-            format!(
-                "it is INVALID although every partition has a part of it; remove it, then repeat the \
+        Err(Fault::refused(format!(
+            "it is INVALID although every partition has a part of it; remove it, then repeat the \
              command: {drop}"
-            ),
-        ))
+        )))
     }
 
     /// The number of the table that is built on next.
@@ -209,7 +206,7 @@ impl Tree<'_> {
                  index of a partitioned table only when each partition has one",
                 part.path(&part.name)
             );
-            return Err(Fault::new(Nature::Refused, problem));
+            return Err(Fault::refused(problem));
         }
         Ok(Some(begun).filter(|_| leaves().any(|n| self.equal(n).next().is_some())))
     }

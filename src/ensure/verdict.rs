@@ -98,13 +98,8 @@ impl Verdict {
         };
         // Two made the table at once, or somebody has removed it.
         let is_race = |fault: &Fault| fault.is("42P01") || fault.nature == Nature::Passing;
-        let mut written = write();
-        for _ in 1..TRIES {
-            if written.as_ref().is_err_and(is_race) {
-                written = write();
-            }
-        }
-        written
+        let mut tries = std::iter::repeat_with(write).take(TRIES - 1);
+        tries.find(|written| !written.as_ref().is_err_and(is_race)).unwrap_or_else(write)
     }
 
     /// Removes the verdict on an index, and with the last one the table.

@@ -17,6 +17,20 @@ pub enum Change {
 }
 
 impl Change {
+    /// The table that it is about, as the file names it.
+    pub(crate) fn table(&self) -> &str {
+        match self {
+            Self::Column(column) => &column.table,
+            Self::OrSet(set) => &set.table,
+            Self::Index(index) => &index.table,
+        }
+    }
+
+    /// The index, if it is one.
+    pub(crate) fn index(&self) -> Option<&IndexChange> {
+        if let Self::Index(index) = self { Some(index) } else { None }
+    }
+
     /// What happens to it when it fails for good.
     pub fn on_failure(&self) -> OnFailure {
         match self {
