@@ -2,30 +2,6 @@
 
 use super::Leaf;
 
-/// What two leaves say together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeafVerdict {
-    /// The same rows, sources and values.
-    Equal,
-    /// Rows or sources differ: something is on its way.
-    InFlight,
-    /// The same rows and sources, and other values.
-    Diverged,
-}
-
-impl LeafVerdict {
-    /// The verdict on a leaf of each replica.
-    pub fn of(here: &Leaf, there: &Leaf) -> Self {
-        if (here.rows, here.sources) != (there.rows, there.sources) {
-            Self::InFlight
-        } else if here.values != there.values {
-            Self::Diverged
-        } else {
-            Self::Equal
-        }
-    }
-}
-
 /// What two trees say together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Compared {
@@ -56,10 +32,14 @@ impl std::ops::AddAssign<&Self> for Compared {
 pub fn compare_leaves(here: &[Leaf], there: &[Leaf]) -> Compared {
     let mut compared = Compared::default();
     for (i, (a, b)) in here.iter().zip(there).enumerate() {
-        match LeafVerdict::of(a, b) {
-            LeafVerdict::Equal => continue,
-            LeafVerdict::InFlight => compared.in_flight += a.rows.abs_diff(b.rows).max(1),
-            LeafVerdict::Diverged => compared.diverged += 1,
+        if a == b {
+            continue;
+        }
+        if (a.rows, a.sources) == (b.rows, b.sources) {
+            compared.diverged += 1;
+        } else {
+            // Rows or sources differ: something is on its way.
+            compared.in_flight += a.rows.abs_diff(b.rows).max(1);
         }
         compared.differing.push(i);
     }

@@ -19,8 +19,6 @@
 //!
 //! Readers ignore members that they do not know, and refuse another format.
 
-use std::fmt::Write;
-
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Leaf;
@@ -84,26 +82,10 @@ pub struct ChangeDigest {
     pub leaves: Vec<Leaf>,
 }
 
-/// Why a text is no digest that can be used here.
+/// Why a text is not a digest that can be used here.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum DigestProblem {
-    /// It is something else, or was cut off.
-    #[error("it is not what `dotfill digest` prints: {problem}")]
-    Malformed {
-        /// What is wrong.
-        problem: String,
-    },
-    /// A later dotfill wrote it.
-    #[error(
-        "it is a digest of format {found}, and this dotfill reads format {FORMAT}: use the same \
-         release on both replicas"
-    )]
-    Format {
-        /// The format it says.
-        found: String,
-    },
-}
+#[error("{0}")]
+pub struct DigestProblem(String);
 
 impl DigestReport {
     /// The format of what this build makes.
@@ -113,13 +95,18 @@ impl DigestReport {
 
     /// Reads what `dotfill digest` has printed.
     pub fn parse(text: &[u8]) -> Result<Self, DigestProblem> {
-        let malformed = |problem: String| DigestProblem::Malformed { problem };
+        let malformed = |problem: String| {
+            DigestProblem(format!("it is not what `dotfill digest` prints: {problem}"))
+        };
         let value: serde_json::Value =
             serde_json::from_slice(text).map_err(|e| malformed(e.to_string()))?;
         match value.get("format") {
             None => return Err(malformed("it has no member \"format\"".to_owned())),
             Some(format) if format.as_u64() != Some(FORMAT) => {
-                return Err(DigestProblem::Format { found: format.to_string() });
+                return Err(DigestProblem(format!(
+                    "it is a digest of format {format}, and this dotfill reads format {FORMAT}: \
+                     use the same release on both replicas"
+                )));
             }
             Some(_) => {}
         }
@@ -192,22 +179,15 @@ fn write_high<S: Serializer>(high: &(u64, u64), serializer: S) -> Result<S::Ok, 
 
 fn read_high<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(u64, u64), D::Error> {
     let text = String::deserialize(deserializer)?;
-    let number = |digits: &str| {
-        let plain = digits.len() == 16 && digits.bytes().all(|b| b.is_ascii_hexdigit());
-        plain.then(|| u64::from_str_radix(digits, 16).ok()).flatten()
-    };
+    let half = |digits: &str| number(digits).filter(|_| digits.len() == 16);
     text.split_once('.')
-        .and_then(|(values, sources)| Some((number(values)?, number(sources)?)))
+        .and_then(|(values, sources)| Some((half(values)?, half(sources)?)))
         .ok_or_else(|| serde::de::Error::custom(format!("{text:?} are not halves of sums")))
 }
 
 fn write_leaves<S: Serializer>(leaves: &[Leaf], serializer: S) -> Result<S::Ok, S::Error> {
-    let mut text = String::with_capacity(leaves.len() * 40);
-    for leaf in leaves {
-        let space = if text.is_empty() { "" } else { " " };
-        let _ = write!(text, "{space}{:x}.{:016x}.{:016x}", leaf.rows, leaf.sources, leaf.values);
-    }
-    serializer.serialize_str(&text)
+    let one = |leaf: &Leaf| format!("{:x}.{:016x}.{:016x}", leaf.rows, leaf.sources, leaf.values);
+    serializer.serialize_str(&leaves.iter().map(one).collect::<Vec<_>>().join(" "))
 }
 
 fn read_leaves<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Leaf>, D::Error> {
@@ -216,11 +196,12 @@ fn read_leaves<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Leaf>, 
     text.split(' ').map(|leaf| read_leaf(leaf).ok_or_else(|| wrong(leaf))).collect()
 }
 
+/// Hexadecimal digits, without a sign.
+fn number(digits: &str) -> Option<u64> {
+    u64::from_str_radix(digits, 16).ok().filter(|_| !digits.starts_with('+'))
+}
+
 fn read_leaf(text: &str) -> Option<Leaf> {
-    let number = |digits: &str| {
-        let plain = digits.bytes().all(|b| b.is_ascii_hexdigit());
-        plain.then(|| u64::from_str_radix(digits, 16).ok()).flatten()
-    };
     let mut parts = text.split('.').map(number);
     let leaf = Leaf { rows: parts.next()??, sources: parts.next()??, values: parts.next()?? };
     parts.next().is_none().then_some(leaf)
