@@ -68,11 +68,7 @@ impl Default for Tuning {
 impl Tuning {
     /// Checks every bound.
     pub fn validate(&self) -> Result<(), TuningError> {
-        self.problem().map_or(Ok(()), |(flag, problem)| Err(TuningError::Flag { flag, problem }))
-    }
-
-    /// The first flag that is out of bounds.
-    fn problem(&self) -> Option<(&'static str, String)> {
+        let refuse = |flag, problem| Err(TuningError::Flag { flag, problem });
         let least = |value: Option<u64>| value.unwrap_or(1);
         let bounds = [
             ("threads", self.threads as u64, 0..=1024, "0 to 1024"),
@@ -87,16 +83,17 @@ impl Tuning {
         ];
         let out = bounds.into_iter().find(|(_, got, range, _)| !range.contains(got));
         if let Some((flag, got, _, want)) = out {
-            return Some((flag, format!("is {got}; write {want}")));
+            return refuse(flag, format!("is {got}; write {want}"));
         }
         if self.pause_when.as_ref().is_some_and(|sql| sql.trim().is_empty()) {
             let problem = "is not a query; write one that gives one value, such as \"SELECT \
                            count(*) > 100 FROM jobs\"";
-            return Some(("pause-when", problem.to_owned()));
+            return refuse("pause-when", problem.to_owned());
         }
-        let percent =
-            self.stage_percent.filter(|percent| !(*percent > 0.0 && *percent <= 100.0))?;
-        Some(("stage", format!("is {percent}; write a number above 0, at most 100")))
+        match self.stage_percent.filter(|percent| !(*percent > 0.0 && *percent <= 100.0)) {
+            Some(got) => refuse("stage", format!("is {got}; write a number above 0, at most 100")),
+            None => Ok(()),
+        }
     }
 }
 
