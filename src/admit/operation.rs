@@ -115,6 +115,7 @@ impl Operation {
             return wrong("\"schema_version\" is not a whole number from 1 to 4294967295");
         };
         let needs_object = needs.remove("object").unwrap_or(Value::Bool(false));
+        let epoch = all.remove("epoch").filter(|epoch| !epoch.is_null());
         let operation = Self {
             op_id: name("op_id", take(&mut all, "op_id")?)?,
             object: Object {
@@ -123,15 +124,10 @@ impl Operation {
             },
             kind: name("kind", take(&mut all, "kind")?)?,
             schema_version,
-            epoch: match all.remove("epoch") {
-                None | Some(Value::Null) => None,
-                Some(value) => Some(name("epoch", value)?),
-            },
+            epoch: epoch.map(|epoch| name("epoch", epoch)).transpose()?,
             effect: members(&mut all, "effect")?,
             needs: Needs {
-                object: needs_object
-                    .as_bool()
-                    .map_or_else(|| wrong("\"needs.object\" is not true or false"), Ok)?,
+                object: needs_object.as_bool().ok_or("\"needs.object\" is not true or false")?,
                 operations: names(&mut needs, "operations")?,
             },
             optional: names(&mut all, "optional")?,
@@ -193,9 +189,7 @@ impl Operation {
     /// White space, the order of keys and members that say nothing make no difference.
     pub fn fingerprint(&self) -> [u8; 16] {
         let hash = blake3::hash(self.to_json().to_string().as_bytes());
-        let mut out = [0; 16];
-        out.copy_from_slice(&hash.as_bytes()[..16]);
-        out
+        std::array::from_fn(|i| hash.as_bytes()[i])
     }
 }
 
