@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser, ValueParser};
-use clap::{Arg, ArgGroup, ArgMatches, Command, CommandFactory, arg, value_parser};
+use clap::{Arg, ArgGroup, ArgMatches, Command, arg, value_parser};
 use clap_complete::Shell;
 
 use super::time;
@@ -29,7 +29,12 @@ pub struct Cli {
 impl Cli {
     /// Reads the arguments of a process.
     pub fn read(args: impl IntoIterator<Item = OsString>) -> clap::error::Result<Self> {
-        let mut args = Self::command().try_get_matches_from(args)?;
+        let args: Vec<OsString> = args.into_iter().collect();
+        // Describing all commands takes longer than most of them need for a small file.
+        let mut all = GROUPS.iter().flat_map(|(_, commands)| commands());
+        let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
+        let program = named.map_or_else(Self::command, |one| program().subcommand(typed(one)));
+        let mut args = program.try_get_matches_from(args)?;
         let mut words = Vec::new();
         while let Some((word, rest)) = args.remove_subcommand() {
             words.push(word);
@@ -67,51 +72,56 @@ impl Cli {
         let to = [self.text("deltas"), self.text("snapshot")];
         always.contains(&self.verb.as_str()) || to.contains(&Some("-"))
     }
-}
 
-impl CommandFactory for Cli {
-    fn command() -> Command {
-        let voice = [
-            arg!(--json "Print the result as one JSON object on one line, errors too"),
-            arg!(-q --quiet "Show no progress"),
-            arg!(-v --verbose ... "Log more; twice for everything (`RUST_LOG` overrides)")
-                .conflicts_with("quiet"),
-        ];
-        let mut program = Command::new("dotfill")
-            .version(env!("CARGO_PKG_VERSION"))
-            .max_term_width(100)
-            .about("Fills columns, builds indexes and changes sets in SQLite databases that are in use")
-            .after_help(EXIT_CODES)
-            .disable_help_subcommand(true)
-            .subcommand_required(true)
-            .arg_required_else_help(true)
-            // After those of the command.
-            .args(voice.map(|arg| arg.global(true).display_order(990)));
-        let headings = [
-            ("Every day", [begin(), steer(), end()].concat()),
-            ("Replicas", [replicas(), vec![fleet()]].concat()),
-            ("Sets that learn to remove", sets()),
-            ("Servers", vec![ensure()]),
-            ("Help", help()),
-        ];
-        let mut list = String::new();
-        for (heading, commands) in headings {
-            let _ = write!(list, "\n{heading}:\n");
-            for command in commands {
-                let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+    /// The program with all of its commands: under headings, which clap has none for.
+    pub fn command() -> Command {
+        let (mut program, mut list) = (program(), String::new());
+        for (heading, commands) in GROUPS {
+            list.extend(heading.map(|heading| format!("\n{heading}:\n")));
+            for command in commands() {
+                let about = command.get_about().unwrap_or_default().ansi().to_string();
                 let _ = writeln!(list, "  {:<11}  {about}", command.get_name());
                 program = program.subcommand(typed(command));
             }
         }
-        // Commands under headings, which clap has none for.
         program.help_template(format!(
             "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
         ))
     }
+}
 
-    fn command_for_update() -> Command {
-        Self::command()
-    }
+/// Some commands, and the heading that begins with them.
+type Group = (Option<&'static str>, fn() -> Vec<Command>);
+
+const GROUPS: [Group; 8] = [
+    (Some("Every day"), begin),
+    (None, steer),
+    (None, end),
+    (Some("Replicas"), replicas),
+    (None, || vec![fleet()]),
+    (Some("Sets that learn to remove"), sets),
+    (Some("Servers"), || vec![ensure()]),
+    (Some("Help"), help),
+];
+
+/// The program without its commands.
+fn program() -> Command {
+    let voice = [
+        arg!(--json "Print the result as one JSON object on one line, errors too"),
+        arg!(-q --quiet "Show no progress"),
+        arg!(-v --verbose ... "Log more; twice for everything (`RUST_LOG` overrides)")
+            .conflicts_with("quiet"),
+    ];
+    Command::new("dotfill")
+        .version(env!("CARGO_PKG_VERSION"))
+        .max_term_width(100)
+        .about("Fills columns, builds indexes and changes sets in SQLite databases that are in use")
+        .after_help(EXIT_CODES)
+        .disable_help_subcommand(true)
+        .subcommand_required(true)
+        .arg_required_else_help(true)
+        // After those of the command.
+        .args(voice.map(|arg| arg.global(true).display_order(990)))
 }
 
 const EXIT_CODES: &str = "\
@@ -581,8 +591,7 @@ fn ensure() -> Command {
         arg!(migration: <MIGRATION> "The migration file (TOML), with changes of the kind \"index\""),
         arg!(--url <URL> "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")
             .required(true),
-        arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a build goes on")
-            .value_parser(super::time::parse),
+        arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a build goes on"),
         arg!(--"no-wait" "End at once, with exit code 5, if another process is at work"),
         arg!(--retry "Try again what has failed for good"),
     ])

@@ -6,7 +6,6 @@ use std::io::{IsTerminal, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 use serde_json::json;
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 
-use clap::CommandFactory;
 use dotfill::cli::args::Cli;
 
 use crate::tool::{Folder, call};
