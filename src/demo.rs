@@ -69,13 +69,8 @@ pub fn make(
 ) -> Result<[Replica; 2]> {
     let [a, b] = ["a.db", "b.db"]
         .map(|name| Replica { path: folder.join(name), extension: extension.map(Path::to_owned) });
-    let occupied = |path: &Path| DbError::Unusable {
-        path: path.to_owned(),
-        problem: "is there already".to_owned(),
-        remedy: "give --folder an empty or a new folder".to_owned(),
-    };
-    let failed =
-        |path: &Path, source| DbError::Io { path: path.to_owned(), doing: "write it", source };
+    let remedy = "give --folder an empty or a new folder";
+    let occupied = |path: &Path| DbError::unusable(path, "is there already", remedy);
     if let Some(replica) = [&a, &b].into_iter().find(|replica| replica.path.exists()) {
         return Err(occupied(&replica.path).into());
     }
@@ -83,7 +78,7 @@ pub fn make(
     let written = File::create_new(&file).and_then(|mut out| out.write_all(MIGRATION.as_bytes()));
     written.map_err(|source| match source.kind() {
         ErrorKind::AlreadyExists => occupied(&file),
-        _ => failed(&file, source),
+        _ => DbError::io(&file, "write it")(source),
     })?;
     a.with(|conn| {
         let table = "CREATE TABLE machines (id INTEGER NOT NULL PRIMARY KEY, app TEXT, region TEXT, \
@@ -92,7 +87,7 @@ pub fn make(
         if extension.is_some() { call(conn, "crsql_as_crr('machines')") } else { Ok(()) }
     })?;
     a.fill(rows, cancel)?;
-    std::fs::copy(&a.path, &b.path).map_err(|source| failed(&b.path, source))?;
+    std::fs::copy(&a.path, &b.path).map_err(DbError::io(&b.path, "write it"))?;
     if extension.is_some() {
         b.bulk(
             "DELETE FROM crsql_db_versions WHERE site_id = \

@@ -1,7 +1,9 @@
 //! Starting threads. Where the system allows no more of them, that is an error with its remedy and not
 //! a panic.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
+use std::time::{Duration, Instant};
 
 use crate::db::DbError;
 
@@ -27,4 +29,12 @@ pub(crate) fn detached<T: Send + 'static>(
 ) -> Result<JoinHandle<T>, DbError> {
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     Builder::new().spawn(work).map_err(|source| DbError::Thread { source })
+}
+
+/// Sleeps so long, or until the flag is set.
+pub(crate) fn rest(time: Duration, flag: &AtomicBool) {
+    let began = Instant::now();
+    while began.elapsed() < time && !flag.load(Ordering::Relaxed) {
+        std::thread::sleep(time.saturating_sub(began.elapsed()).min(Duration::from_millis(50)));
+    }
 }

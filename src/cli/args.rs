@@ -48,20 +48,19 @@ impl Cli {
         self.args.get_flag(name)
     }
 
-    /// An argument that some commands have.
-    fn text(&self, name: &str) -> Option<&str> {
-        self.args.try_get_one::<String>(name).ok().flatten().map(String::as_str)
+    /// The value of an argument, if the command has it and it was given or has a default.
+    pub fn get<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Option<&T> {
+        self.args.try_contains_id(name).ok().and_then(|_| self.args.get_one(name))
     }
 
     /// The migration that the command is about: a file, or an id that the database knows.
     pub fn migration(&self) -> Option<&str> {
-        self.text("migration")
+        self.get("migration").map(String::as_str)
     }
 
     /// The database that the command works on, and another one or its digest to compare it with.
     pub fn databases(&self) -> Vec<PathBuf> {
-        let path = |name| self.args.try_get_one::<PathBuf>(name).ok().flatten().cloned();
-        ["db", "against"].into_iter().filter_map(path).collect()
+        ["db", "against"].into_iter().filter_map(|name| self.get(name).cloned()).collect()
     }
 
     /// Whether standard output carries deltas, a script, or JSON lines, one for each operation: then results go to
@@ -69,7 +68,7 @@ impl Cli {
     pub fn streams(&self) -> bool {
         let always =
             ["admit", "completions", "quarantine export", "quarantine replay", "quarantine drop"];
-        let to = [self.text("deltas"), self.text("snapshot")];
+        let to = ["deltas", "snapshot"].map(|name| self.get(name).map(String::as_str));
         always.contains(&self.verb.as_str()) || to.contains(&Some("-"))
     }
 

@@ -15,11 +15,12 @@ use super::args::Cli;
 use super::many::Answer;
 use crate::db::{self, Access, DbError};
 use crate::epoch::Readiness;
+use crate::error::RunError;
 use crate::migration::{Migration, MigrationId};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::progress::LookOptions;
 use crate::state::MigrationRow;
-use crate::throttle::{Tuning, Window};
+use crate::throttle::{Limits, Tuning, Window};
 use crate::watch::doctor::shell::{dotfill, word};
 
 /// What every command may use.
@@ -40,17 +41,6 @@ pub struct Context {
 }
 
 impl Context {
-    /// For a command line.
-    pub fn new(
-        cli: Cli,
-        bars: MultiProgress,
-        cancel: Arc<AtomicBool>,
-        terminate: Arc<AtomicBool>,
-    ) -> Self {
-        let db = cli.databases().into_iter().next().unwrap_or_default();
-        Self { cli, db, bars, cancel, terminate, answer: None }
-    }
-
     /// Whether a flag was given.
     pub fn flag(&self, name: &str) -> bool {
         self.cli.flag(name)
@@ -58,7 +48,7 @@ impl Context {
 
     /// The value of an argument, if it was given or has a default.
     pub fn get<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Option<T> {
-        self.cli.args.get_one(name).cloned()
+        self.cli.get(name).cloned()
     }
 
     /// The migration as it was named: by a file, or by an id that the database knows.
@@ -118,8 +108,8 @@ impl Context {
 
     /// Refuses to write a file that has other names, unless that is allowed.
     pub fn check_names(&self, db: &Path) -> Result<(), DbError> {
-        match self.cli.args.try_get_one("linked") {
-            Ok(Some(false)) => db::check_single(db, "--linked"),
+        match self.get("linked") {
+            Some(false) => db::check_single(db, "--linked"),
             _ => Ok(()),
         }
     }
@@ -141,29 +131,14 @@ impl Context {
         all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
 
-    /// The options of a job, which checks their bounds.
-    pub fn options(&self) -> RunOptions {
+    /// The options of a job.
+    pub fn options(&self) -> Result<RunOptions, RunError> {
         // Of many databases several are worked on side by side.
         let threads = if self.answer.is_some() { Some(1) } else { self.get("threads") };
-        let usual = Tuning::default();
-        let number = |name, usual| self.get(name).unwrap_or(usual);
-        RunOptions {
-            tuning: Tuning {
-                threads: threads.unwrap_or(usual.threads),
-                hold_ms: number("hold-ms", usual.hold_ms),
-                batch_rows_max: number("batch-rows-max", usual.batch_rows_max),
-                records_per_transaction: number(
-                    "records-per-transaction",
-                    usual.records_per_transaction,
-                ),
-                rows_per_second: self.get("rows-per-second"),
-                bytes_per_second: self.get("bytes-per-second"),
-                wal_bytes_max: number("wal-bytes-max", usual.wal_bytes_max),
-                pause_when: self.get("pause-when"),
-                window: self.get("window"),
-                stage_percent: self.get("stage"),
-                ..usual
-            },
+        let limits = Limits(self.limits()).over(&Tuning::default())?;
+        let (threads, stage_percent) = (threads.unwrap_or_default(), self.get("stage"));
+        Ok(RunOptions {
+            tuning: Tuning { threads, stage_percent, ..limits },
             crsqlite: self.get("crsqlite"),
             agent: self.get("agent"),
             user_triggers_allowed: self.get::<String>("user-triggers").is_some(),
@@ -171,7 +146,7 @@ impl Context {
             no_wait: self.flag("no-wait"),
             cancel: Arc::clone(&self.cancel),
             ..RunOptions::default()
-        }
+        })
     }
 
     /// The options of a command that looks at rows.

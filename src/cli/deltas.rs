@@ -102,7 +102,7 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
 
 /// Runs `apply`.
 pub fn apply(context: &Context) -> Result<Outcome, Failure> {
-    let options = RunOptions { follow: context.flag("follow"), ..context.options() };
+    let options = RunOptions { follow: context.flag("follow"), ..context.options()? };
     if let Some(reason) = ramp::outside(context)? {
         return ramp::skip(None, &reason, context);
     }

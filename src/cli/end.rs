@@ -11,7 +11,7 @@ use crate::pipeline::options::RunOptions;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {
-    let (migration, options) = (context.migration()?, context.options());
+    let (migration, options) = (context.migration()?, context.options()?);
     let report = context.watch(|show| engine::close(&context.db, &migration, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     context.tell(&ending, &report, || closed(&report, context))
@@ -43,7 +43,7 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
     if let Some(to) = context.get("to") {
         return modes::back(to, context);
     }
-    let (migration, options) = (context.migration()?, context.options());
+    let (migration, options) = (context.migration()?, context.options()?);
     let report = context.watch(|show| engine::rollback(&context.db, &migration, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     context.tell(&ending, &report, || rolled_back(&report, &migration, context))

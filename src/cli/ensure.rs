@@ -25,7 +25,7 @@ time is over and nobody builds; 5 somebody builds, or the server still does afte
 
 /// Runs `ensure`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    let migration = Migration::load(Path::new(context.cli.migration().unwrap_or_default()))?;
+    let migration = Migration::load(Path::new(context.name()))?;
     let target = Target::parse(&context.get::<String>("url").unwrap_or_default())?;
     let began = Instant::now();
     let report = context.watch(|show| {
@@ -44,8 +44,8 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 }
 
 /// Runs `status --url`: 0 when all is verified, 5 if somebody builds, else 4.
-pub fn status(migration: Option<&str>, url: &str, context: &Context) -> Result<Outcome, Failure> {
-    let migration = Migration::load(Path::new(migration.unwrap_or_default()))?;
+pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
+    let migration = Migration::load(Path::new(context.name()))?;
     let target = Target::parse(url)?;
     let report =
         context.watch(|show| ensure::ensure(&migration, &target, &call(context, show), true))?;

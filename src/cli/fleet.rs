@@ -1,14 +1,14 @@
 //! `fleet`: what operators want of a migration on every node of a cluster, and how far the nodes are.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
-use crate::cluster::Report;
+use crate::cluster::{Cluster, Report};
 use crate::error::{Result, RunError};
 use crate::fleet::{self, End, Fleet, Wanted};
 use crate::migration::Migration;
@@ -39,12 +39,10 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         }
     }
     let (agent, library) = (context.get::<PathBuf>("agent"), context.get::<PathBuf>("crsqlite"));
-    fleet::order((db, agent.as_deref(), library.as_deref()), &id, |wanted| match &file {
+    let cluster = Cluster::of(db, agent.as_deref(), library.as_deref())?;
+    fleet::order(&cluster, &id, |wanted| match &file {
         Some(file) => start(wanted, file, context),
-        None if wanted.file.is_empty() => {
-            let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` starts it";
-            Err(RunError::refused(&id, "nobody has started it in this cluster", remedy))
-        }
+        None if wanted.file.is_empty() => Err(fleet::not_started(&id)),
         None => {
             change(wanted, order, context);
             Ok(())
@@ -177,22 +175,18 @@ fn table(id: &str, fleet: &Fleet, db: &Path) -> String {
     let limits = if limits.is_empty() { limits } else { format!("; {limits}") };
     let digest =
         fleet.reports.iter().map(|report| &report.digest).find(|digest| !digest.is_empty());
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs());
     let mut rows =
         vec![["node", "phase", "done", "mode", "digest", "heard", ""].map(str::to_owned)];
     rows.extend(fleet.reports.iter().map(|report| {
-        let heard = Duration::from_secs(now.saturating_sub(report.updated_at.unsigned_abs()));
-        let (percent, heard) = match report.updated_at {
-            0 => (String::new(), "never".to_owned()),
-            _ => (format!("{} %", report.percent), format!("{} ago", units::duration(heard))),
-        };
+        let percent =
+            if report.updated_at == 0 { String::new() } else { format!("{} %", report.percent) };
         let equal = match &report.digest {
             none if none.is_empty() => "",
             one if Some(one) == digest => "equal",
             _ => "differs",
         };
         let Report { node, phase, mode, says, .. } = report.clone();
-        [node, phase, percent, mode, equal.to_owned(), heard, says]
+        [node, phase, percent, mode, equal.to_owned(), heard(report), says]
     }));
     let rows = output::table("  ", &rows, 0..0);
     let text = format!("{id}: wanted {what}{limits} (by {})\n{rows}", wanted.by);
@@ -211,4 +205,13 @@ fn table(id: &str, fleet: &Fleet, db: &Path) -> String {
         ),
     };
     text + &output::aligned(&output::next(next, what))
+}
+
+/// How long ago a node has reported.
+pub(super) fn heard(report: &Report) -> String {
+    let seconds = jiff::Timestamp::now().as_second().saturating_sub(report.updated_at).max(0);
+    match report.updated_at {
+        0 => "never".to_owned(),
+        _ => format!("{} ago", units::duration(Duration::from_secs(seconds.unsigned_abs()))),
+    }
 }

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +21,8 @@ use crate::files::{File, Files, Journal, Listed, Portion, share_out, workers};
 use crate::migration::Migration;
 use crate::monitor::Quiet;
 use crate::pipeline::options::RunOptions;
-use crate::{db, engine};
+use crate::throttle::Tuning;
+use crate::{db, engine, threads};
 
 /// How the command ends if files end in several ways: the first of these that occurs.
 const WORST_FIRST: [Outcome; 7] = [
@@ -80,10 +80,7 @@ pub fn files(context: &Context) -> Result<Option<Files>, Failure> {
 pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let verb = context.cli.verb.as_str();
     let is_run = verb == "run";
-    if is_run
-        && (context.get::<SocketAddr>("listen").is_some()
-            || context.get::<PathBuf>("on-event").is_some())
-    {
+    if is_run && ["listen", "on-event"].iter().any(|flag| context.cli.args.contains_id(flag)) {
         let message = "--listen and --on-event are about one database; give its path with --db";
         return Err(Failure::refused(message));
     }
@@ -99,7 +96,12 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     }
     let all = listed.files.len();
     let sample = (verb == "plan").then(|| listed.sample(SAMPLE));
-    let limits = if is_run { Limits::of(context) } else { Limits::default() };
+    let tuning = if is_run { context.options()?.tuning } else { Tuning::default() };
+    let workers = match tuning.threads {
+        _ if tuning.rows_per_second.or(tuning.bytes_per_second).is_some() => 1,
+        0 => workers(),
+        threads => threads,
+    };
     let at_once = if is_run { AtOnce::of(context)? } else { None };
     let journal = match &at_once {
         Some(at_once) if !context.flag("recheck") => Some(at_once.journal()?),
@@ -107,7 +109,8 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     };
     let work = Work {
         context,
-        limits,
+        tuning,
+        workers,
         at_once,
         journal,
         began: Instant::now(),
@@ -139,38 +142,13 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     })
 }
 
-/// What holds for all files together.
-#[derive(Default)]
-struct Limits {
-    /// These first; the others only if all of them are right.
-    first: Option<Portion>,
-    /// Failures after which no further file is begun.
-    failures_max: Option<Portion>,
-    rows_per_second: Option<u64>,
-    /// Files that are worked on at once; 0 is as many as the system allows.
-    workers: usize,
-    /// A file that is left because of the time of day ends the work on all.
-    has_window: bool,
-}
-
-impl Limits {
-    fn of(context: &Context) -> Self {
-        let tuning = context.options().tuning;
-        let is_limited = tuning.rows_per_second.or(tuning.bytes_per_second).is_some();
-        Self {
-            first: context.get("first"),
-            failures_max: context.get("max-failures"),
-            rows_per_second: tuning.rows_per_second,
-            workers: if is_limited { 1 } else { tuning.threads },
-            has_window: tuning.window.is_some(),
-        }
-    }
-}
-
 /// What is done with each of the files.
 struct Work<'w> {
     context: &'w Context,
-    limits: Limits,
+    /// Its rates and its window hold for all files together.
+    tuning: Tuning,
+    /// Files that are worked on at once.
+    workers: usize,
     at_once: Option<AtOnce>,
     /// Files that are done already.
     journal: Option<Journal>,
@@ -196,7 +174,7 @@ impl Work<'_> {
                 let mut tally = self.tally.lock();
                 (tally.files, tally.empty) = (tally.files + found.len(), empty);
             }
-            if let Some(first) = self.limits.first.filter(|_| round == 0) {
+            if let Some(first) = self.context.get::<Portion>("first").filter(|_| round == 0) {
                 found.sort_by_cached_key(File::place);
                 let rest = found.split_off(first.of(found.len()).min(found.len()));
                 self.share_out(&std::mem::replace(&mut found, rest))?;
@@ -215,16 +193,15 @@ impl Work<'_> {
 
     /// Works on some files. Those that others use get their turn after the others, and are then waited for.
     fn share_out(&self, files: &[File]) -> Result<(), Failure> {
-        let workers = if self.limits.workers == 0 { workers() } else { self.limits.workers };
-        let later = share_out(files, workers, &|file| self.do_one(file, false))?;
-        share_out(&later, workers, &|file| self.do_one(file, true))?;
+        let later = share_out(files, self.workers, &|file| self.do_one(file, false))?;
+        share_out(&later, self.workers, &|file| self.do_one(file, true))?;
         Ok(())
     }
 
     /// Whether no further file is to be begun.
     fn is_over(&self) -> bool {
         let tally = self.tally.lock();
-        let most = self.limits.failures_max;
+        let most = self.context.get::<Portion>("max-failures");
         self.context.is_cancelled() || most.is_some_and(|most| tally.wrong() > most.of(tally.files))
     }
 
@@ -247,24 +224,17 @@ impl Work<'_> {
             return false;
         }
         let rows = self.count(&answer, &file.path);
-        if let Some(rate) = self.limits.rows_per_second {
-            self.rest(Duration::from_millis(rows.saturating_mul(1000) / rate.max(1)), began);
+        if let Some(rate) = self.tuning.rows_per_second {
+            let due = Duration::from_millis(rows.saturating_mul(1000) / rate.max(1));
+            threads::rest(due.saturating_sub(began.elapsed()), &self.context.cancel);
         }
-        if answer.outcome == Outcome::Stopped && self.limits.has_window {
+        if answer.outcome == Outcome::Stopped && self.tuning.window.is_some() {
             self.context.cancel.store(true, Ordering::Relaxed);
         }
         if let (Outcome::Done, Some(journal)) = (answer.outcome, &self.journal) {
             journal.add(&file.path);
         }
         false
-    }
-
-    /// Waits until so much time has passed since `began`.
-    fn rest(&self, time: Duration, began: Instant) {
-        const SLICE: Duration = Duration::from_millis(50);
-        while began.elapsed() < time && !self.context.is_cancelled() {
-            std::thread::sleep(SLICE.min(time.saturating_sub(began.elapsed())));
-        }
     }
 
     /// Runs the command on one file as if it had been named alone; `None` if others use the file, unless they
@@ -340,7 +310,7 @@ impl AtOnce {
         if !file.is_file() || is_long {
             return Ok(None);
         }
-        let options = RunOptions { close: context.flag("close"), ..context.options() };
+        let options = RunOptions { close: context.flag("close"), ..context.options()? };
         Ok(Some(Self { migration: Migration::load(file)?, options }))
     }
 
@@ -562,10 +532,7 @@ impl Tally {
 fn cause(message: &str, path: &Path) -> (String, Option<String>) {
     let path = format!("{}: ", path.display());
     let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);
-    let says = match says.split_once(" has failed: ") {
-        Some((_, why)) => why,
-        None => says,
-    };
+    let says = says.split_once(" has failed: ").map_or(says, |(_, why)| why);
     let says = says.strip_prefix("table ").unwrap_or(says);
     let says = says.split_once("; ").map_or(says, |(says, _)| says);
     let Some((table, rest)) = says.split_once(", row (") else { return (says.to_owned(), None) };
@@ -578,17 +545,11 @@ fn cause(message: &str, path: &Path) -> (String, Option<String>) {
 /// `6,991  machines: malformed JSON  tenants/17.db, row (1)`.
 fn table(causes: &[&Cause]) -> String {
     let shown = &causes[..causes.len().min(CAUSES)];
-    let counts: Vec<String> = shown.iter().map(|cause| units::count(cause.files as u64)).collect();
-    let widest = |texts: &mut dyn Iterator<Item = usize>| texts.max().unwrap_or(0);
-    let files = widest(&mut counts.iter().map(String::len));
-    let width = widest(&mut shown.iter().map(|cause| cause.says.chars().count())).min(60);
-    let text: String = shown
-        .iter()
-        .zip(&counts)
-        .map(|(Cause { says, example, .. }, count)| {
-            format!("  {count:>files$}  {says:width$}  {example}\n")
-        })
-        .collect();
+    let count = |cause: &&Cause| units::count(cause.files as u64);
+    let files = shown.first().map_or(0, |most| count(most).len());
+    let width = shown.iter().map(|cause| cause.says.chars().count()).max().unwrap_or(0).min(60);
+    let line = |one| format!("  {:>files$}  {:width$}  {}\n", count(one), one.says, one.example);
+    let text: String = shown.iter().map(line).collect();
     match causes.len().saturating_sub(CAUSES) {
         0 => text,
         more => format!("{text}  and {more} further causes, which --json lists\n"),

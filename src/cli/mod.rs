@@ -77,7 +77,8 @@ pub fn run(cli: &Cli) -> u8 {
     log::start(cli, &bars);
     let result = signals::flags().and_then(|(cancel, terminate)| {
         db::end_waits_with(&cancel);
-        let context = Context::new(cli.clone(), bars, cancel, terminate);
+        let db = cli.get("db").cloned().unwrap_or_default();
+        let context = Context { cli: cli.clone(), db, bars, cancel, terminate, answer: None };
         if let Some(files) = many::files(&context)? {
             return many::run(&files, &context);
         }

@@ -12,7 +12,7 @@ use crate::state::Mode;
 
 /// Runs `advance`: one mode forward, if every condition of the gate holds.
 pub fn advance(context: &Context) -> Result<Outcome, Failure> {
-    let (migration, options) = (context.migration()?, context.options());
+    let (migration, options) = (context.migration()?, context.options()?);
     let asked = AdvanceOptions {
         // Clap asks for it.
         to: context.get("to").unwrap_or(Mode::ReadNewWriteOld),
@@ -32,7 +32,7 @@ pub fn advance(context: &Context) -> Result<Outcome, Failure> {
 
 /// Runs `rollback --to`.
 pub fn back(to: Mode, context: &Context) -> Result<Outcome, Failure> {
-    let (migration, options) = (context.migration()?, context.options());
+    let (migration, options) = (context.migration()?, context.options()?);
     let report =
         context.watch(|show| engine::roll_back_to(&context.db, &migration, to, &options, show))?;
     let (id, reason) = (&report.migration, report.reason.as_deref());

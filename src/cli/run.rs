@@ -11,7 +11,7 @@ use crate::{engine, fleet};
 
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
-    let (db, mut options) = (&context.db, context.options());
+    let (db, mut options) = (&context.db, context.options()?);
     if let Some(node) = context.get::<String>("node") {
         watch::beside(None, context, |show| fleet::serve(db, &node, &options, show))?;
         let reason = "interrupted by a signal";

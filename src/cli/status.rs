@@ -17,7 +17,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Runs `status`; with `--watch` again and again until nothing runs.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     if let Some(url) = context.get::<String>("url") {
-        return ensure::status(context.cli.migration(), &url, context);
+        return ensure::status(&url, context);
     }
     let (id, watch) = (context.id_if_any()?, context.flag("watch"));
     let reader = StatusReader::open(&context.db)?;

@@ -1,12 +1,10 @@
 //! `wait`: until a migration is verified, whoever runs it. Takes no lease and writes nothing.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::engine;
-use crate::pipeline::progress::LookOptions;
 use crate::state::Phase;
 use crate::watch::status::{MigrationStatus, StatusReader};
 
@@ -66,9 +64,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 
 /// Says that it is verified, once that has been looked at.
 fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
-    let cancel = Arc::clone(&context.cancel);
-    let (migration, options) =
-        (context.migration()?, LookOptions { cancel, ..LookOptions::default() });
+    let (migration, options) = (context.migration()?, context.look());
     let proof = context.watch(|show| engine::attest(&context.db, &migration, &options, show))?;
     context.tell(&Ending::done(&seen.id), &proof, || {
         let how = if proof.counted { "counted again now" } else { "as recorded" };

@@ -63,7 +63,7 @@ impl Files {
             (Some(these), _) => these.clone(),
             (None, Some(list)) => {
                 let list = Path::new(list);
-                paths(crate::input::open_stream(list).map_err(io(list, "read it"))?, list)?
+                paths(crate::input::open_stream(list).map_err(DbError::io(list, "read it"))?, list)?
             }
             (None, None) if self.name.is_dir() => walk(&self.name)?,
             (None, None) => self.matching(&name)?,
@@ -87,11 +87,9 @@ impl Files {
     }
 
     fn matching(&self, pattern: &str) -> Result<Vec<PathBuf>, DbError> {
-        let found = glob::glob(pattern).map_err(|error| DbError::Unusable {
-            path: self.name.clone(),
-            problem: format!("not a pattern: {error}"),
-            remedy: "write it as tenants/*.db, or tenants/**/*.db with all folders below"
-                .to_owned(),
+        let found = glob::glob(pattern).map_err(|error| {
+            let remedy = "write it as tenants/*.db, or tenants/**/*.db with all folders below";
+            DbError::unusable(&self.name, format!("not a pattern: {error}"), remedy)
         })?;
         // What cannot be looked into is the caller's affair, as in a shell.
         Ok(found.filter_map(Result::ok).filter(|path| !is_beside(path)).collect())
@@ -129,10 +127,6 @@ impl File {
     }
 }
 
-fn io(path: &Path, doing: &'static str) -> impl Fn(std::io::Error) -> DbError {
-    move |source| DbError::Io { path: path.to_owned(), doing, source }
-}
-
 /// Whether it is one of the files that `SQLite` keeps beside a database.
 fn is_beside(path: &Path) -> bool {
     let name = path.as_os_str().as_encoded_bytes();
@@ -141,7 +135,7 @@ fn is_beside(path: &Path) -> bool {
 
 /// Every database in a folder and in those below it.
 fn walk(folder: &Path) -> Result<Vec<PathBuf>, DbError> {
-    let failed = io(folder, "list it");
+    let failed = DbError::io(folder, "list it");
     let mut found = Vec::new();
     for entry in std::fs::read_dir(folder).map_err(&failed)? {
         let entry = entry.map_err(&failed)?;
@@ -158,7 +152,7 @@ fn walk(folder: &Path) -> Result<Vec<PathBuf>, DbError> {
 /// Reads paths that are separated by NUL if there is any, else by line breaks.
 fn paths(mut from: impl Read, name: &Path) -> Result<Vec<PathBuf>, DbError> {
     let mut bytes = Vec::new();
-    from.read_to_end(&mut bytes).map_err(io(name, "read it"))?;
+    from.read_to_end(&mut bytes).map_err(DbError::io(name, "read it"))?;
     let end = if bytes.contains(&0) { 0 } else { b'\n' };
     let path = |part: &[u8]| PathBuf::from(OsString::from_vec(part.to_vec()));
     Ok(bytes.split(|byte| *byte == end).filter(|part| !part.is_empty()).map(path).collect())

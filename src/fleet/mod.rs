@@ -10,4 +10,4 @@ mod node;
 mod orders;
 
 pub use node::serve;
-pub use orders::{End, Fleet, Wanted, look, order};
+pub use orders::{End, Fleet, Wanted, look, not_started, order};

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::orders::{REMOVED, order_in};
+use super::orders::{REMOVED, order};
 use super::{End, Wanted};
 use crate::cluster::{Cluster, Report};
 use crate::db::{Datum, DbError};
@@ -20,7 +20,7 @@ use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::report::Outcome;
-use crate::state::{FleetRow, Mode, Phase, Sample};
+use crate::state::{FleetRow, Mode, Phase};
 use crate::watch::status::{MigrationStatus, StatusReader};
 use crate::{engine, threads};
 
@@ -36,8 +36,6 @@ const AGAIN_AFTER: Duration = Duration::from_secs(30);
 /// taken.
 const GATE_AFTER: Duration = Duration::from_secs(1);
 const GATE_SHARE: u32 = 10;
-/// The longest sleep between two looks at a flag.
-const SLICE: Duration = Duration::from_millis(50);
 
 /// Carries out on this node what operators want of its fleet, under the name `node`, until it is
 /// cancelled.
@@ -58,21 +56,13 @@ pub fn serve(db: &Path, node: &str, options: &RunOptions, monitor: &dyn Monitor)
                 monitor.warn(&problem);
             }
             told = problem;
-            rest(LOOK_EVERY, &options.cancel);
+            threads::rest(LOOK_EVERY, &options.cancel);
         }
         for job in jobs.values() {
             job.end();
         }
     });
     Ok(())
-}
-
-/// Sleeps so long, or until the flag is set.
-fn rest(time: Duration, flag: &AtomicBool) {
-    let began = Instant::now();
-    while began.elapsed() < time && !flag.load(Ordering::Relaxed) {
-        std::thread::sleep(SLICE.min(time));
-    }
 }
 
 struct Node<'n> {
@@ -137,7 +127,7 @@ impl Node<'_> {
             let wanted = Wanted::parse(&id, &text)?;
             if wanted.dropped.iter().any(|name| name == self.name) {
                 // It has returned: from now on it counts again.
-                order_in(&self.cluster, &id, |wanted| {
+                order(&self.cluster, &id, |wanted| {
                     wanted.dropped.retain(|name| name != self.name);
                     wanted.nodes.push(self.name.to_owned());
                     Ok(())
@@ -226,7 +216,7 @@ impl Node<'_> {
                     job.say(error.to_string());
                 }
             }
-            rest(AGAIN_AFTER, &job.wake);
+            threads::rest(AGAIN_AFTER, &job.wake);
         }
     }
 
@@ -399,10 +389,8 @@ impl Node<'_> {
         {
             return Ok(());
         }
-        let says = match now.says.as_str() {
-            "" => progress(conn, status)?,
-            says => says.to_owned(),
-        };
+        let filling = status.filter(|status| status.phase == Phase::Filling && now.says.is_empty());
+        let says = filling.map_or_else(|| now.says.clone(), progress);
         let text = |text: &str| Datum::Text(text.into());
         let cells = [
             ("node_site", text(&now.site)),
@@ -418,12 +406,8 @@ impl Node<'_> {
     }
 }
 
-/// How many rows are filled, and how fast; nothing once all are verified.
-fn progress(conn: &Connection, status: Option<&MigrationStatus>) -> Result<String, DbError> {
-    let Some(status) = status.filter(|status| status.phase == Phase::Filling) else {
-        return Ok(String::new());
-    };
-    let rate = Sample::rate(&Sample::all(conn, &status.id)?);
-    let rate = rate.map(|rate| format!(", {rate:.0} rows/s")).unwrap_or_default();
-    Ok(format!("{} of {} rows{rate}", status.rows_passed, status.rows_total))
+/// How many rows are filled, and how fast.
+fn progress(status: &MigrationStatus) -> String {
+    let rate = status.rows_per_second.map(|rate| format!(", {rate:.0} rows/s"));
+    format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
 }

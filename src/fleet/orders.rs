@@ -88,6 +88,12 @@ impl Wanted {
     }
 }
 
+/// Says that the cluster has no order for a migration.
+pub fn not_started(id: &str) -> RunError {
+    let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` starts it on the nodes that it names";
+    RunError::refused(id, "nobody has started it in this cluster", remedy)
+}
+
 fn unreadable(id: &str, problem: String) -> RunError {
     RunError::refused(id, problem, "use the same release on every node")
 }
@@ -115,10 +121,7 @@ pub fn look(db: &Path, id: &str) -> Result<Fleet> {
     let conn = db::open(db, Access::Read)?;
     let known =
         if db::has_table(&conn, "dotfill_migrations")? { Wanted::read(&conn, id)? } else { None };
-    let Some(wanted) = known else {
-        let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` starts it on the nodes that it names";
-        return Err(RunError::refused(id, "nobody has started it in this cluster", remedy));
-    };
+    let wanted = known.ok_or_else(|| not_started(id))?;
     let known = Cluster::reports(&conn, id)?;
     let report = |node: &String| {
         let silent = || Report {
@@ -132,13 +135,13 @@ pub fn look(db: &Path, id: &str) -> Result<Fleet> {
     Ok(Fleet { wanted, reports })
 }
 
-/// Changes what is wanted of a migration on every node. Returns it as it stands then. It is an error if
+/// Changes what is wanted of a migration on every node. It is an error if
 /// another operator has ordered something else at the same moment.
-pub(crate) fn order_in(
+pub fn order(
     cluster: &Cluster,
     id: &str,
     change: impl FnOnce(&mut Wanted) -> Result<()>,
-) -> Result<Wanted> {
+) -> Result<()> {
     let conn = cluster.reader()?;
     let mut wanted = Wanted::read(&conn, id)?.unwrap_or_default();
     change(&mut wanted)?;
@@ -153,14 +156,5 @@ pub(crate) fn order_in(
         let remedy = "look at it with `dotfill fleet status`, then repeat the command";
         return Err(RunError::refused(id, problem, remedy));
     }
-    Ok(now)
-}
-
-/// As [`order_in`], for an operator: through the agent of `db` or cr-sqlite's extension.
-pub fn order(
-    (db, agent, extension): (&Path, Option<&Path>, Option<&Path>),
-    id: &str,
-    change: impl FnOnce(&mut Wanted) -> Result<()>,
-) -> Result<Wanted> {
-    order_in(&Cluster::of(db, agent, extension)?, id, change)
+    Ok(())
 }

@@ -1,12 +1,12 @@
 //! What a column could hold: guesses from its name, the other columns, and the values that it has.
 //! The best comes first; whether the table takes it, a sample decides.
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::Connection;
 
 use super::draft::name;
 use crate::cli::Failure;
 use crate::db::quote::{ident, text};
-use crate::db::{Affinity, Column, Datum, Doing, Table};
+use crate::db::{Affinity, Column, Datum, Sql, Table};
 use crate::kind::column::default_of;
 
 /// Rows that are looked at for the values of a column.
@@ -110,8 +110,7 @@ fn repeated(conn: &Connection, table: &Table, column: &Column) -> Result<Option<
         table.sql(),
         default_of(table, &column.name).unwrap_or(Datum::Null)
     );
-    let value: Option<Datum> =
-        conn.query_row(&sql, [], |row| row.get(0)).optional().doing("look at the values")?;
+    let value: Option<Datum> = conn.first("look at the values", &sql, [], |row| row.get(0))?;
     Ok(value.map(|value| value.to_string()).filter(|value| value.len() <= 50))
 }
 

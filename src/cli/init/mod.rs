@@ -15,7 +15,7 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, units};
 use crate::db::quote::{ident, list};
-use crate::db::{self, Access, Affinity, Doing, Table};
+use crate::db::{self, Access, Affinity, Sql, Table};
 use crate::migration::nearest;
 use crate::state::MigrationRow;
 use crate::watch::doctor::shell::{dotfill, word};
@@ -106,8 +106,7 @@ fn tables(conn: &Connection) -> Result<Vec<String>, Failure> {
                AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT LIKE '\\_dotfill\\_%' ESCAPE '\\' \
                AND name NOT LIKE '%crsql\\_%' ESCAPE '\\' AND name NOT LIKE '\\_\\_corro\\_%' ESCAPE '\\' \
                ORDER BY name COLLATE NOCASE";
-    let names = conn.prepare(sql).and_then(|mut s| s.query_map([], |row| row.get(0))?.collect());
-    Ok(names.doing("list the tables")?)
+    Ok(conn.all("list the tables", sql, [], |row| row.get(0))?)
 }
 
 /// The table that `TABLE` or `TABLE.COLUMN` means, as the schema spells it, and the column. A name may have
@@ -173,7 +172,7 @@ fn list_tables(
             table.sql(),
             ROWS_COUNTED + 1
         );
-        let rows: u64 = conn.query_row(&sql, [], |row| row.get(0)).doing("count rows")?;
+        let rows: u64 = conn.value("count rows", &sql, [])?;
         let shown = match rows {
             1 => "1 row".to_owned(),
             rows if rows > ROWS_COUNTED => format!("over {} rows", units::count(ROWS_COUNTED)),

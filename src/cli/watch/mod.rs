@@ -102,29 +102,23 @@ struct Watcher<'w> {
 
 impl Watcher<'_> {
     fn answer(&self, request: Request) {
-        let (text, status, kind) = match (request.method(), request.url()) {
+        let read = || match (request.method(), request.url()) {
             (Method::Get, "/") => {
-                let page = page::read(self.db, self.id).map(|stories| page::draw(&stories, true));
-                answer(page.map_err(Failure::from), "text/html; charset=utf-8")
+                let page = page::draw(&page::read(self.db, self.id)?, true);
+                Ok((page, 200, "text/html; charset=utf-8"))
             }
             (Method::Get, "/metrics") => {
-                let numbers = metrics::read(self.db, self.id, &self.jobs.lock());
-                answer(numbers, metrics::CONTENT_TYPE)
+                let jobs = self.jobs.lock().clone();
+                Ok((metrics::read(self.db, self.id, &jobs)?, 200, metrics::CONTENT_TYPE))
             }
-            _ => ("there are / and /metrics\n".to_owned(), 404, "text/plain; charset=UTF-8"),
+            _ => Ok(("there are / and /metrics\n".to_owned(), 404, "text/plain; charset=UTF-8")),
         };
+        let (text, status, kind) =
+            read().unwrap_or_else(|failure: Failure| (failure.message, 503, "text/plain"));
         let response = Response::from_string(text).with_status_code(status);
         let header = Header::from_bytes("Content-Type", kind);
         // Who asks may have gone away.
         let _ = request.respond(header.into_iter().fold(response, Response::with_header));
-    }
-}
-
-/// The text, status code and content type of an answer.
-fn answer(text: Result<String, Failure>, kind: &'static str) -> (String, u16, &'static str) {
-    match text {
-        Ok(text) => (text, 200, kind),
-        Err(failure) => (failure.message, 503, "text/plain"),
     }
 }
 

@@ -9,6 +9,7 @@ use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::cli::fleet::heard;
 use crate::cli::units;
 use crate::cluster::Report;
 use crate::db::{self, Access, DbError};
@@ -94,17 +95,13 @@ pub fn draw(stories: &[Story], live: bool) -> String {
                 @if stories.is_empty() { p.why { "Nothing has been started yet." } }
                 @for story in stories { section { (story.draw()) } }
                 p.note {
-                    "As of " (time(Timestamp::now(), "%Y-%m-%d %H:%M:%S")) " UTC, by dotfill "
+                    "As of " (Timestamp::now().strftime("%Y-%m-%d %H:%M:%S")) " UTC, by dotfill "
                     (env!("CARGO_PKG_VERSION"))
                 }
             }
         }
     };
     page.into_string()
-}
-
-fn time(at: Timestamp, format: &str) -> String {
-    at.strftime(format).to_string()
 }
 
 impl Story {
@@ -225,7 +222,7 @@ impl Story {
                 }
                 figcaption {
                     "Rows per second, up to " (units::rate(most, "rows")) ", over " (units::seconds(end - first.at))
-                    " from " (time(began, "%H:%M:%S")) " UTC"
+                    " from " (began.strftime("%H:%M:%S")) " UTC"
                     @for (why, time) in pauses { br; "Paused for " (units::seconds(time)) ": " (without_word(why)) }
                 }
             }
@@ -278,7 +275,6 @@ impl Story {
     }
 
     fn fleet(&self) -> Markup {
-        let now = Timestamp::now().as_second();
         html! {
             @if !self.nodes.is_empty() {
                 h2 { "Nodes" }
@@ -289,11 +285,8 @@ impl Story {
                         td { (node.phase) }
                         td.number { (node.percent) " %" }
                         td { (node.mode) }
-                        td {
-                            @let heard = (now - node.updated_at).max(0).unsigned_abs();
-                            @if node.updated_at > 0 { (units::seconds(units::float(heard))) " ago" } @else { "never" }
-                        }
-                        td { (node.says) }
+                        td { (heard(node)) }
+                            td { (node.says) }
                     } }
                 } }
             }

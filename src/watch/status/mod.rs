@@ -143,14 +143,13 @@ impl StatusReader {
 
     /// The migration `id`, or all of them by id; none that the database does not know.
     pub fn read(&self, id: Option<&str>) -> Result<Vec<MigrationStatus>, DbError> {
-        self.in_snapshot(|conn| {
-            let rows = match id {
-                _ if !state::exists(conn)? => Vec::new(),
-                Some(id) => MigrationRow::read(conn, id)?.into_iter().collect(),
-                None => MigrationRow::all(conn)?,
-            };
-            rows.into_iter().map(|row| status(conn, row)).collect()
-        })
+        let conn = &self.conn.unchecked_transaction().doing("begin a snapshot")?;
+        let rows = match id {
+            _ if !state::exists(conn)? => Vec::new(),
+            Some(id) => MigrationRow::read(conn, id)?.into_iter().collect(),
+            None => MigrationRow::all(conn)?,
+        };
+        rows.into_iter().map(|row| status(conn, row)).collect()
     }
 
     /// All migrations, by id; none if dotfill was never here.
@@ -165,30 +164,19 @@ impl StatusReader {
 
     /// What others have noted of a migration and nobody has derived again.
     pub fn notes(&self, id: &str) -> Result<Notes, DbError> {
-        self.in_snapshot(|conn| {
-            let mut notes = Vec::new();
-            for change in ChangeRow::of(conn, id)? {
-                if rows_dirty(conn, change.n)? > 0 {
-                    let dirty = format!("FROM _dotfill_dirty_{}", change.n);
-                    let sql = format!("SELECT (SELECT min(id) {dirty}), (SELECT max(id) {dirty})");
-                    let ids = conn.query_row(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
-                    if let (Some(first), Some(last)) = ids.doing("read the dirty rows")? {
-                        notes.push((change.n, first, last));
-                    }
+        let conn = &self.conn.unchecked_transaction().doing("begin a snapshot")?;
+        let mut notes = Vec::new();
+        for change in ChangeRow::of(conn, id)? {
+            if rows_dirty(conn, change.n)? > 0 {
+                let dirty = format!("FROM _dotfill_dirty_{}", change.n);
+                let sql = format!("SELECT (SELECT min(id) {dirty}), (SELECT max(id) {dirty})");
+                let ids = conn.query_row(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
+                if let (Some(first), Some(last)) = ids.doing("read the dirty rows")? {
+                    notes.push((change.n, first, last));
                 }
             }
-            Ok(Notes(notes))
-        })
-    }
-
-    fn in_snapshot<T>(
-        &self,
-        body: impl FnOnce(&Connection) -> Result<T, DbError>,
-    ) -> Result<T, DbError> {
-        let snapshot = self.conn.unchecked_transaction().doing("begin a snapshot")?;
-        let result = body(&snapshot);
-        snapshot.commit().doing("end a snapshot")?;
-        result
+        }
+        Ok(Notes(notes))
     }
 }
 
@@ -214,8 +202,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
     let token = last.as_ref().map(|holder| holder.token);
     let holder = last.filter(|holder| !holder.is_free());
     let owner = holder.as_ref().and_then(Holder::owner);
-    let pause_reason =
-        owner.as_ref().and(holder.as_ref().and_then(|holder| holder.throttle.clone()));
+    let pause_reason = holder.as_ref().and_then(|holder| holder.throttle.clone());
     let rest = rows_total.saturating_sub(rows_passed);
     let works = owner.is_some() && pause_reason.is_none() && rest > 0;
     let rate = if works { Sample::rate(&Sample::all(conn, id)?) } else { None };
