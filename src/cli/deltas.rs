@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, output, ramp, units};
+use super::{Context, Failure, output, units};
 use crate::db::quote::ident;
 use crate::engine;
 use crate::monitor::{Monitor, Progress, Stage};
@@ -103,9 +103,6 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
 /// Runs `apply`.
 pub fn apply(context: &Context) -> Result<Outcome, Failure> {
     let options = RunOptions { follow: context.flag("follow"), ..context.options()? };
-    if let Some(reason) = ramp::outside(context)? {
-        return ramp::skip(None, &reason, context);
-    }
     let from: String = context.get("from").unwrap_or_default();
     let deltas = match from.as_str() {
         "-" => Deltas::Stream(Box::new(std::io::stdin())),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::units::{self, float};
-use super::{Context, Failure, dispatch, filled_in, output};
+use super::{Context, Failure, dispatch, filled_in, output, ramp};
 use crate::error::RunError;
 use crate::files::{File, Files, Journal, Listed, Portion, share_out, workers};
 use crate::migration::Migration;
@@ -331,6 +331,9 @@ impl AtOnce {
 
     /// `None` if the file needs the long way.
     fn run(&self, context: &Context) -> Result<Option<Outcome>, Failure> {
+        if let Some(skipped) = ramp::skip(context)? {
+            return Ok(Some(skipped));
+        }
         match engine::run_at_once(&context.db, &self.migration, &self.options, &Quiet) {
             Ok(report) => report.map(|report| crate::cli::run::tell(&report, context)).transpose(),
             Err(RunError::Db(error)) if error.is_busy() => Ok(None),

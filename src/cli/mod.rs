@@ -95,6 +95,9 @@ pub fn run(cli: &Cli) -> u8 {
 }
 
 fn dispatch(context: &Context) -> Result<Outcome, Failure> {
+    if let Some(skipped) = ramp::skip(context)? {
+        return Ok(skipped);
+    }
     match context.cli.verb.as_str() {
         "init" => init::run(context),
         "plan" => plan::run(context),

@@ -3,47 +3,37 @@
 
 use std::path::Path;
 
-use rusqlite::{Connection, OptionalExtension};
+use rusqlite::Connection;
 use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure};
 use crate::crdt::environment;
-use crate::db::{self, Access, Doing};
+use crate::db::{self, Access, Sql};
 use crate::state::lease::this_host;
 
-/// Why the replica is outside the ramp; `None` if it is inside, or if there is none.
-pub fn outside(context: &Context) -> Result<Option<String>, Failure> {
-    let Some(percent) = context.get::<f64>("nodes-percent") else {
-        return Ok(None);
-    };
-    let conn = db::open(&context.db, Access::Read)?;
-    let place = place(&name(&conn, &context.db)?);
+/// Says that nothing is done, if there is a ramp and it has not reached this replica.
+pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
+    let Some(percent) = context.get::<f64>("nodes-percent") else { return Ok(None) };
+    let place = place(&name(&db::open(&context.db, Access::Read)?, &context.db)?);
     if place < percent {
         return Ok(None);
     }
-    Ok(Some(format!(
-        "this replica comes at {place:.2} % of the ramp, and --nodes-percent is {percent}"
-    )))
-}
-
-/// Says that a replica is not in the ramp yet, and that nothing was done.
-pub fn skip(id: Option<&str>, reason: &str, context: &Context) -> Result<Outcome, Failure> {
-    let ending = Ending { id, outcome: Outcome::Stopped, reason: Some(reason) };
-    let name = id.map(|id| format!("{id}: ")).unwrap_or_default();
-    context.tell(&ending, &json!({}), || format!("{name}nothing done: {reason}\n"))
+    let id = context.id_if_any()?;
+    let reason =
+        format!("this replica comes at {place:.2} % of the ramp, and --nodes-percent is {percent}");
+    let ending = Ending { id: id.as_deref(), outcome: Outcome::Stopped, reason: Some(&reason) };
+    let name = ending.id.map(|id| format!("{id}: ")).unwrap_or_default();
+    context.tell(&ending, &json!({}), || format!("{name}nothing done: {reason}\n")).map(Some)
 }
 
 /// What names a replica: its site id, or host and path where it has none.
 fn name(conn: &Connection, path: &Path) -> Result<Vec<u8>, Failure> {
-    if environment(conn)?.crsqlite {
-        let site: Option<Vec<u8>> = conn
-            .query_row("SELECT site_id FROM crsql_site_id WHERE ordinal = 0", [], |row| row.get(0))
-            .optional()
-            .doing("read the site id")?;
-        if let Some(site) = site {
-            return Ok(site);
-        }
+    let sql = "SELECT site_id FROM crsql_site_id WHERE ordinal = 0";
+    if environment(conn)?.crsqlite
+        && let Some(site) = conn.first("read the site id", sql, [], |row| row.get(0))?
+    {
+        return Ok(site);
     }
     let path = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
     Ok(format!("{}:{}", this_host(), path.display()).into_bytes())

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
-use super::{Context, Failure, deltas, output, ramp, units, watch};
+use super::{Context, Failure, deltas, output, units, watch};
 use crate::db::quote::ident;
 use crate::pipeline::report::{ChangeReport, RunReport};
 use crate::watch::doctor::shell::ship;
@@ -23,9 +23,6 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     options.follow = context.flag("follow");
     options.close = context.flag("close");
     options.retry = context.flag("retry");
-    if let Some(reason) = ramp::outside(context)? {
-        return ramp::skip(id, &reason, context);
-    }
     options.estimate = watch::estimate(&migration, context);
     let deltas = context.get::<String>("deltas");
     let report = watch::beside(id, context, |show| match &deltas {

@@ -88,7 +88,11 @@ fn a_node_outside_the_ramp_does_nothing() {
     let output = folder.run("run", &["--nodes-percent", "0", "--json"]).expect(4);
     assert_eq!(output.json()["outcome"], "stopped");
     assert_eq!(folder.number("SELECT count(*) FROM sqlite_schema"), 1);
+    folder.shell("dotfill run m.toml --db . --nodes-percent 0").expect(4);
     folder.run("run", &["--nodes-percent", "100"]).expect(0);
+    for verb in ["rollback", "close"] {
+        folder.run(verb, &["--nodes-percent", "0"]).expect(4);
+    }
     assert_eq!(folder.number("SELECT count(label) FROM t"), 10);
 }
 
