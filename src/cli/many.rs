@@ -80,17 +80,16 @@ pub fn files(context: &Context) -> Result<Option<Files>, Failure> {
 pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let verb = context.cli.verb.as_str();
     let is_run = verb == "run";
-    if is_run && ["listen", "on-event"].iter().any(|flag| context.cli.args.contains_id(flag)) {
-        let message = "--listen and --on-event are about one database; give its path with --db";
-        return Err(Failure::refused(message));
-    }
     let id = context.id_if_any()?;
     let mut listed = files.list()?;
-    if listed.files.is_empty() && listed.empty == 0 {
+    // What a list names and is not there has no size.
+    if listed.files.iter().all(|file| file.size == 0) && listed.empty == 0 {
         let (what, remedy) = if files.name.is_dir() {
             ("not a file, but a folder without databases", "give the path of one with --db")
-        } else {
+        } else if listed.files.is_empty() {
             ("no database is there", "quote a pattern, so that it reaches dotfill")
+        } else {
+            ("none of its files is there", "list them as they are found from this folder")
         };
         return Err(Failure::refused(format!("{}: {what}; {remedy}", files.name.display())));
     }
@@ -102,6 +101,9 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
         0 => workers(),
         threads => threads,
     };
+    if is_run {
+        check_flags(context, all, workers)?;
+    }
     let at_once = if is_run { AtOnce::of(context)? } else { None };
     let journal = match &at_once {
         Some(at_once) if !context.flag("recheck") => Some(at_once.journal()?),
@@ -140,6 +142,22 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
         let causes = table(&tally.causes());
         format!("{name}{headline}\n{causes}{}", output::aligned(&lines))
     })
+}
+
+/// Refuses the flags of `run` that cannot be kept to for so many files.
+fn check_flags(context: &Context, files: usize, workers: usize) -> Result<(), Failure> {
+    let has = |flag| context.cli.args.contains_id(flag);
+    let message = if has("listen") || has("on-event") {
+        "--listen and --on-event are about one database; give its path with --db"
+    } else if has("deltas") && files > 1 {
+        "--deltas is about one database; give its path with --db"
+    } else if context.flag("follow") && files > workers {
+        "--follow stays with the first databases, and the others would never be filled; repeat \
+         `run` without it from time to time, or give as many --threads as databases and no rate"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::refused(message))
 }
 
 /// What is done with each of the files.
@@ -356,8 +374,8 @@ struct Tally {
     outcomes: BTreeMap<u8, usize>,
     rows: u64,
     causes: BTreeMap<String, Cause>,
-    /// What `plan` has estimated for each change of some of the files.
-    plans: Vec<Value>,
+    /// What `plan` has estimated for some of the files: rows, bytes of disk, seconds.
+    planned: Vec<[f64; 3]>,
 }
 
 /// Why files are not in order.
@@ -381,8 +399,7 @@ impl Tally {
         *self.outcomes.entry(outcome.code()).or_default() += 1;
         let rows = ["rows_total", "rows_compared", "rows_verified"];
         self.rows += rows.into_iter().find_map(|key| about[key].as_u64()).unwrap_or(0);
-        let changes = about["changes"].as_array().into_iter().flatten();
-        self.plans.extend(changes.filter(|change| change["costs"].is_array()).cloned());
+        self.planned.extend(planned(about));
         let Some(reason) = &answer.reason else { return };
         let (says, row) = cause(reason, path);
         let key: String = says.chars().filter(|c| !c.is_ascii_digit()).collect();
@@ -503,16 +520,8 @@ impl Tally {
     fn estimate(&self, all: usize) -> (Value, Lines) {
         let some = self.of(&[Outcome::Done]);
         let scale = float(all as u64) / float(some.max(1) as u64);
-        let sum = |of: &dyn Fn(&Value) -> Option<f64>| -> f64 {
-            scale * self.plans.iter().filter_map(of).sum::<f64>()
-        };
-        let chosen = |change: &Value, key: &str| {
-            let mut costs = change["costs"].as_array()?.iter();
-            costs.find(|cost| cost["chosen"] == true)?[key].as_f64()
-        };
-        let rows = sum(&|change| change["rows"].as_f64());
-        let file_bytes = sum(&|change| chosen(change, "file_bytes"));
-        let seconds = sum(&|change| chosen(change, "seconds")) / float(workers() as u64);
+        let sum = |at: usize| self.planned.iter().fold(0.0, |sum, one| sum + one[at]) * scale;
+        let (rows, file_bytes, seconds) = (sum(0), sum(1), sum(2) / float(workers() as u64));
         let about = json!({
             "files": all,
             "files_sampled": some,
@@ -529,6 +538,18 @@ impl Tally {
         ];
         (about, lines)
     }
+}
+
+/// The rows, bytes of disk and seconds of each change and index in the JSON of a plan.
+fn planned(about: &Value) -> impl Iterator<Item = [f64; 3]> {
+    let each = |key| about[key].as_array().into_iter().flatten();
+    let changes = each("changes").filter_map(|change| {
+        let cost = change["costs"].as_array()?.iter().find(|cost| cost["chosen"] == true)?;
+        Some([&change["rows"], &cost["file_bytes"], &cost["seconds"]])
+    });
+    let indexes =
+        each("indexes").map(|one| [&one["rows"], &one["file_bytes"], &one["lock_seconds"]]);
+    changes.chain(indexes).map(|numbers| numbers.map(|number| number.as_f64().unwrap_or(0.0)))
 }
 
 /// What a message says of the cause, without what differs from file to file; and the row, if it names one.

@@ -49,6 +49,10 @@ impl Files {
             "-" => Some(paths(std::io::stdin().lock(), argument)?),
             _ if argument.is_dir() => None,
             _ if argument.exists() => return Ok(None),
+            // A pipe can be read only once.
+            text if text.starts_with('@') && !Path::new(&text[1..]).is_file() => {
+                Some(read_list(Path::new(&text[1..]))?)
+            }
             text if text.starts_with('@') || text.contains(['*', '?', '[']) => None,
             _ => return Ok(None),
         };
@@ -61,10 +65,7 @@ impl Files {
         let list = name.strip_prefix('@').filter(|_| !self.name.is_dir());
         let paths = match (&self.these, list) {
             (Some(these), _) => these.clone(),
-            (None, Some(list)) => {
-                let list = Path::new(list);
-                paths(crate::input::open_stream(list).map_err(DbError::io(list, "read it"))?, list)?
-            }
+            (None, Some(list)) => read_list(Path::new(list))?,
             (None, None) if self.name.is_dir() => walk(&self.name)?,
             (None, None) => self.matching(&name)?,
         };
@@ -147,6 +148,10 @@ fn walk(folder: &Path) -> Result<Vec<PathBuf>, DbError> {
         }
     }
     Ok(found)
+}
+
+fn read_list(list: &Path) -> Result<Vec<PathBuf>, DbError> {
+    paths(crate::input::open_stream(list).map_err(DbError::io(list, "read it"))?, list)
 }
 
 /// Reads paths that are separated by NUL if there is any, else by line breaks.

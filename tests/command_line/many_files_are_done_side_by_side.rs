@@ -92,6 +92,8 @@ fn an_estimate_for_all_looks_at_some() {
     assert_eq!((&summary["files"], &summary["files_sampled"]), (&30.into(), &20.into()));
     assert_eq!(summary["rows"], 1500.0);
     tells(&tenants.call("plan m.toml --db tenants").expect(0), &["30 in all", "1,500"]);
+    tenants.call("init t.a --kind index --db t.db").expect(0);
+    tells(&tenants.call("plan t-a-index.toml --db tenants").expect(0), &["1,500"]);
 }
 
 #[test]
@@ -145,6 +147,15 @@ fn files_are_named_by_lists_too() {
     none.says(&["nowhere/*.db", "no database is there"]);
     let one = tenants.call("run m.toml --db t.db --first 3").expect(2);
     one.says(&["--first", "several databases"]);
+    tenants.0.shell("mkfifo pipe; cat list >pipe & dotfill status --db @pipe").expect(0);
+    tenants.0.shell("echo gone.db | dotfill run m.toml --db -").expect(2).says(&["none of its"]);
+}
+
+#[test]
+fn what_would_reach_only_some_files_is_refused() {
+    let tenants = Tenants::new(2, 1);
+    tenants.run("--follow --threads 1").expect(2).says(&["--follow", "--threads"]);
+    tenants.run("--deltas out").expect(2).says(&["--deltas", "one database"]);
 }
 
 #[test]
