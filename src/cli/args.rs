@@ -232,17 +232,14 @@ fn tuning() -> impl Iterator<Item = Arg> {
 
 /// A number of rows: `20000`, `20k`, `1.5M`.
 fn count(text: &str) -> Result<u64, String> {
-    let (number, times) = match text.strip_suffix(['k', 'K']) {
-        Some(number) => (number, 1e3),
-        None => text.strip_suffix('M').map_or((text, 1.0), |number| (number, 1e6)),
-    };
-    match number.parse::<f64>() {
+    // As an exponent it is exact: 4.1 * 1e6 is not a whole number.
+    match text.replace(['k', 'K'], "e3").replace('M', "e6").parse::<f64>() {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "a whole number"
         )]
-        Ok(n) if n >= 0.0 && (n * times).fract() == 0.0 => Ok((n * times) as u64),
+        Ok(n) if n >= 0.0 && n.fract() == 0.0 => Ok(n as u64),
         _ => Err(format!("{text:?} is no number of rows; write one such as 20000 or 20k")),
     }
 }

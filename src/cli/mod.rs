@@ -60,7 +60,7 @@ pub fn parse() -> Result<Cli, u8> {
             return Outcome::Refused.code();
         }
         let refused = error.use_stderr();
-        if refused && std::env::args().any(|argument| argument == "--json") {
+        if refused && std::env::args_os().any(|argument| argument == "--json") {
             let text = error.to_string();
             let failure = Failure::refused(text.trim_start_matches("error: ").trim_end());
             // Nothing is left to say where this fails.

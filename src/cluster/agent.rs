@@ -31,7 +31,7 @@ impl Agent {
     /// The agent that has this configuration file.
     pub fn configured(config: &Path) -> Result<Self, DbError> {
         let io = DbError::io(config, "read the agent's configuration");
-        let text = std::fs::read_to_string(config).map_err(io)?;
+        let text = crate::input::open_stream(config).and_then(io::read_to_string).map_err(io)?;
         let unusable = |problem: &str| {
             let remedy =
                 "give the configuration file of this machine's Corrosion agent with --agent";

@@ -21,6 +21,7 @@ fn as_an_argument_and_in_a_shared_folder() {
     for (args, problem) in cases {
         call(args).expect(2).says(&[&pipe, problem]);
     }
+    call(&["fleet", "pause", &m, "--db", &db, "--agent", &pipe]).says(&["no program writes"]);
     fs::rename(&pipe, folder.path("fleet.toml")).unwrap();
     let fleet = folder.arg("");
     let said = call(&["ack", &m, "--db", &db, "--fleet", &fleet, "--replica", "r1"]);

@@ -160,3 +160,13 @@ fn another_file_under_a_known_id() {
         output.says(&["labels", "another file under that id"]);
     }
 }
+
+#[test]
+fn unusual_arguments_are_understood_or_refused() {
+    let folder = Folder::with_rows(1);
+    folder.shell(r"dotfill $(printf '\377')").expect(2);
+    folder.shell(r"dotfill man $(printf '\377')").expect(0);
+    folder.run("run", &["--rows-per-second", "4.1M"]).expect(0);
+    let said = folder.shell("dotfill init t.CREDIT --db t.db").expect(0).stdout;
+    assert!(said.contains("\n  value = "), "{said}");
+}

@@ -90,7 +90,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         _ => Failure::failed(format!("cannot write {file}: {error}")),
     })?;
     let notes: String = notes.iter().map(|note| lines("", note)).collect();
-    let mut rest = body.lines().skip_while(|line| !line.contains("EDIT"));
+    let mut rest = body.lines().skip_while(|line| !line.starts_with("# EDIT"));
     let edit = rest.find(|line| !line.starts_with('#')).unwrap_or_default();
     let told = format!(
         "{}{notes}\nEdit this line of the file if you want something else:\n  {edit}\n\n\
