@@ -158,9 +158,8 @@ pub(super) fn decode(
 /// Appends `column(c)`.
 fn put_column(column: &Column, mut out: Vec<u8>) -> Result<Vec<u8>, DeltaError> {
     let (mut numbers, mut texts) = ([Vec::new(), Vec::new()], [Vec::new(), Vec::new()]);
-    let mut classes = Vec::new();
+    let classes: Vec<u8> = column.iter().map(|value| value.data_type() as u8).collect();
     for value in column.iter() {
-        classes.push(value.data_type() as u8);
         match value {
             ValueRef::Null => {}
             ValueRef::Integer(integer) => numbers[0].push(integer.cast_unsigned()),
@@ -321,26 +320,15 @@ impl Texts {
 
 fn put_texts(texts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), DeltaError> {
     put_shortest(NUMBERS_APART, texts, out, |form, texts, out| {
-        let size = texts[0].len();
-        if form == BY_BYTE {
-            let fits = texts.iter().all(|text| text.len() == size);
-            return if fits {
-                put_stream(&by_byte(texts, size), OF_BYTES, out).map(|()| true)
-            } else {
-                Ok(false)
-            };
-        }
         let mut numbers = [const { Vec::new() }; NUMBERS_MAX];
-        let (mut sizes, mut bytes) = (Vec::with_capacity(texts.len()), Vec::new());
-        for text in texts {
-            let start = bytes.len();
-            if form == PLAIN {
-                bytes.extend_from_slice(text);
-            } else if !put_apart(text, &mut bytes, &mut numbers) {
-                return Ok(false);
-            }
-            sizes.push((bytes.len() - start) as u64);
-        }
+        let size = texts[0].len();
+        let rest = match form {
+            PLAIN => Some((texts.iter().map(|text| text.len() as u64).collect(), texts.concat())),
+            BY_BYTE if texts.iter().any(|text| text.len() != size) => None,
+            BY_BYTE => return put_stream(&by_byte(texts, size), OF_BYTES, out).map(|()| true),
+            _ => take_apart(texts, &mut numbers),
+        };
+        let Some((sizes, bytes)) = rest else { return Ok(false) };
         put_numbers(&sizes, out)?;
         put_stream(&bytes, OF_TEXTS, out)?;
         let mut numbers = numbers.iter().take_while(|numbers| !numbers.is_empty());
@@ -349,33 +337,41 @@ fn put_texts(texts: &[&[u8]], out: &mut Vec<u8>) -> Result<(), DeltaError> {
     })
 }
 
-/// Appends what is left of a text without its numbers, and these to the first, second.. ones; false if it
-/// cannot be told from them, or has too many.
-fn put_apart(mut text: &[u8], rest: &mut Vec<u8>, numbers: &mut [Vec<u64>]) -> bool {
-    let mut numbers = numbers.iter_mut();
-    while let Some((byte, after)) = text.split_first() {
-        // Zeros before a number belong to the text.
-        if !byte.is_ascii_digit() || *byte == b'0' && after.first().is_some_and(u8::is_ascii_digit)
-        {
-            rest.push(*byte);
-            text = after;
-            if *byte == 0 {
-                return false;
+/// The sizes and bytes of what is left of texts without their numbers, which are appended to the first, second.. ones;
+/// `None` if a text cannot be told from them, or has too many.
+fn take_apart(texts: &[&[u8]], numbers: &mut [Vec<u64>]) -> Option<(Vec<u64>, Vec<u8>)> {
+    // No text grows, and the zero that stands for a number is there already.
+    let mut rest = vec![0; texts.iter().map(|text| text.len()).sum()];
+    let (mut sizes, mut end) = (Vec::with_capacity(texts.len()), 0);
+    for mut text in texts.iter().copied() {
+        let (start, mut numbers) = (end, numbers.iter_mut());
+        loop {
+            match text {
+                [] => break,
+                [0, ..] => return None,
+                // Zeros before a number belong to the text.
+                [b':'.. | ..b'0', ..] | [b'0', b'0'..=b'9', ..] => {
+                    (rest[end], text) = (text[0], &text[1..]);
+                }
+                _ => numbers.next()?.push(take_number(&mut text)),
             }
-            continue;
+            end += 1;
         }
-        let Some(numbers) = numbers.next() else { return false };
-        let (mut number, mut digits) = (0, 0);
-        while digits < DIGITS_MAX
-            && let Some(digit @ b'0'..=b'9') = text.get(digits)
-        {
-            (number, digits) = (number * 10 + u64::from(digit - b'0'), digits + 1);
-        }
-        numbers.push(number);
-        rest.push(0);
-        text = &text[digits..];
+        sizes.push((end - start) as u64);
     }
-    true
+    rest.truncate(end);
+    Some((sizes, rest))
+}
+
+/// Takes the number that a text begins with off it.
+fn take_number(text: &mut &[u8]) -> u64 {
+    let (mut number, mut count) = (0, 0);
+    for byte in &text[..text.len().min(DIGITS_MAX)] {
+        let digit @ 0..10 = u64::from(*byte).wrapping_sub(b'0'.into()) else { break };
+        (number, count) = (number * 10 + digit, count + 1);
+    }
+    *text = &text[count..];
+    number
 }
 
 fn get_texts(cursor: &mut Cursor<'_>, n: usize) -> Result<Texts, DeltaError> {

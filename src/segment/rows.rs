@@ -44,12 +44,12 @@ impl Column {
 
     /// The values in order.
     pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = ValueRef<'_>> {
-        (0..self.cells.len()).map(|i| self.get(i))
+        self.cells.iter().map(|cell| self.value(*cell))
     }
 
     #[inline]
-    pub(super) fn get(&self, i: usize) -> ValueRef<'_> {
-        match self.cells[i] {
+    fn value(&self, cell: Cell) -> ValueRef<'_> {
+        match cell {
             Cell::Null => ValueRef::Null,
             Cell::Integer(integer) => ValueRef::Integer(integer),
             Cell::Real(bits) => ValueRef::Real(f64::from_bits(bits)),
@@ -112,7 +112,7 @@ impl Rows {
     /// # Panics
     /// If there is no such row, as a slice does.
     pub fn key(&self, i: usize) -> impl Iterator<Item = ValueRef<'_>> + Clone {
-        self.keys.iter().map(move |column| column.get(i))
+        self.keys.iter().map(move |column| column.value(column.cells[i]))
     }
 
     /// The key of row `i` as [`encode`] writes its values.
@@ -128,6 +128,6 @@ impl Rows {
     /// If there is no such row, as a slice does.
     #[inline]
     pub fn value(&self, i: usize) -> ValueRef<'_> {
-        self.values.get(i)
+        self.values.value(self.values.cells[i])
     }
 }
