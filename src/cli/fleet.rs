@@ -9,10 +9,12 @@ use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::cluster::{Cluster, Report};
+use crate::db::{self, Access};
 use crate::error::{Result, RunError};
 use crate::fleet::{self, End, Fleet, Wanted};
 use crate::migration::Migration;
 use crate::state::Mode;
+use crate::throttle::Tuning;
 use crate::watch::doctor::shell::dotfill;
 
 /// Time between two looks at the reports.
@@ -43,10 +45,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     fleet::order(&cluster, &id, |wanted| match &file {
         Some(file) => start(wanted, file, context),
         None if wanted.file.is_empty() => Err(fleet::not_started(&id)),
-        None => {
-            change(wanted, order, context);
-            Ok(())
-        }
+        None => change(&id, wanted, order, context),
     })?;
     // The others are done once they are given.
     let waits = ["start", "mode", "close", "remove"].contains(&order) && !context.flag("no-wait");
@@ -75,7 +74,11 @@ fn start(wanted: &mut Wanted, file: &Migration, context: &Context) -> Result<()>
 }
 
 /// Changes what is wanted of a migration that was started.
-fn change(wanted: &mut Wanted, order: &str, context: &Context) {
+fn change(id: &str, wanted: &mut Wanted, order: &str, context: &Context) -> Result<()> {
+    if order == "mode" && !wanted.migration(id)?.has_sets() {
+        let remedy = "`dotfill fleet close MIGRATION --db FILE` ends it";
+        return Err(RunError::refused(id, "it has no set, and only sets have modes", remedy));
+    }
     let limits = &mut wanted.limits.0;
     match order {
         "mode" => {
@@ -91,16 +94,24 @@ fn change(wanted: &mut Wanted, order: &str, context: &Context) {
                 limits.clear();
             }
             limits.extend(settings::asked(context));
+            if let Some(sql) = wanted.limits.over(&Tuning::default())?.pause_when {
+                crate::pipeline::ask::check(&db::open(&context.db, Access::Read)?, &sql)?;
+            }
         }
         "close" => wanted.end = Some(End::Close),
         "remove" => wanted.end = Some(End::Remove),
         _ => {
             let node: String = context.get("node").unwrap_or_default();
+            if !wanted.nodes.contains(&node) && !wanted.dropped.contains(&node) {
+                let remedy = format!("there are {}", wanted.nodes.join(", "));
+                return Err(RunError::refused(id, format!("it has no node {node}"), remedy));
+            }
             wanted.nodes.retain(|one| *one != node);
             wanted.dropped.retain(|one| *one != node);
             wanted.dropped.push(node);
         }
     }
+    Ok(())
 }
 
 /// Waits until every node has done what is wanted, one has failed, or a signal comes.

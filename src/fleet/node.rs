@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::orders::{REMOVED, order};
+use super::orders::{REMOVED, order, refusing};
 use super::{End, Wanted};
 use crate::cluster::{Cluster, Report};
 use crate::db::{Datum, DbError};
@@ -273,9 +273,7 @@ impl Node<'_> {
         options: &RunOptions,
     ) -> Result<Option<String>> {
         let (Some(now), Some(to)) = (status.mode, wanted.mode) else { return Ok(None) };
-        let is_share = |percent: &u8| to == Mode::ReadNewWriteNew && (1..100).contains(percent);
-        let share = wanted.percent.filter(is_share);
-        if now == to || (now.next() == Some(to) && share == Some(status.cohort_percent)) {
+        if now == to || share_reached(wanted, status).is_some() {
             return Ok(None);
         }
         let began = Instant::now();
@@ -288,7 +286,7 @@ impl Node<'_> {
                 to,
                 fleet: Some(PathBuf::from(self.cluster.place())),
                 alone: false,
-                percent: share.filter(|_| to == Mode::ReadNewWriteNew),
+                percent: wanted.share().filter(|_| to == Mode::ReadNewWriteNew),
                 export: wanted.export.clone().filter(|_| to == Mode::CompactOld),
                 no_export: to == Mode::CompactOld && wanted.export.is_none(),
             };
@@ -324,7 +322,11 @@ impl Node<'_> {
         // A copy of another node's database has its name.
         let fleet = FleetRow::read(conn, &job.id)?;
         let is_known = is_known && fleet.is_some_and(|fleet| fleet.replica == self.name);
-        let is_there = wanted.mode.is_none_or(|to| to == mode);
+        // A share is not a mode: until all have reached it, their gates need what is true now.
+        let in_share = share_reached(&wanted, status).is_some();
+        let is_done = |name: &String| of(name).is_some_and(|report| wanted.is_done(report));
+        let is_there = wanted.mode.is_none_or(|to| to == mode)
+            || (in_share && wanted.nodes.iter().all(is_done));
         if (is_there && is_known) || rests || job.acknowledges.swap(true, Ordering::Relaxed) {
             return Ok(());
         }
@@ -333,7 +335,7 @@ impl Node<'_> {
             theirs.is_some_and(|theirs| theirs == mode || theirs.is_after(mode))
         };
         let is_back = wanted.mode.is_some_and(|to| mode.is_after(to));
-        let may_go = !is_there && (is_back || wanted.nodes.iter().all(follows));
+        let may_go = !is_there && !in_share && (is_back || wanted.nodes.iter().all(follows));
         let job = Arc::clone(job);
         threads::spawn(scope, move || {
             let began = Instant::now();
@@ -361,9 +363,10 @@ impl Node<'_> {
 
     /// Reports how far a migration is here, if the others do not know that.
     fn report(&self, job: &Job, status: Option<&MigrationStatus>, conn: &Connection) -> Result<()> {
-        let (says, end, told) = {
+        let (says, end, share, told) = {
             let state = job.state.lock();
-            (state.says.clone(), state.wanted.end, state.told.clone())
+            let share = status.and_then(|status| share_reached(&state.wanted, status));
+            (state.says.clone(), state.wanted.end, share.map(refusing), state.told.clone())
         };
         let pause = status.and_then(|status| status.pause_reason.as_ref());
         let pause = pause.map(|reason| format!("paused: {reason}"));
@@ -378,7 +381,7 @@ impl Node<'_> {
             },
             percent: status.map_or(0, |status| status.percent as u8),
             digest: digest.unwrap_or_default().to_owned(),
-            says: if says.is_empty() { pause.unwrap_or_default() } else { says },
+            says: if says.is_empty() { pause.or(share).unwrap_or_default() } else { says },
             ..Report::default()
         };
         let is_busy = status.is_some_and(|status| !status.is_verified());
@@ -410,4 +413,10 @@ impl Node<'_> {
 fn progress(status: &MigrationStatus) -> String {
     let rate = status.rows_per_second.map(|rate| format!(", {rate:.0} rows/s"));
     format!("{} of {} rows{}", status.rows_passed, status.rows_total, rate.unwrap_or_default())
+}
+
+/// The share of the objects that is wanted, if this node refuses old writes of them.
+fn share_reached(wanted: &Wanted, status: &MigrationStatus) -> Option<u8> {
+    let is_before = status.mode == Some(Mode::ReadNewWriteBoth);
+    wanted.share().filter(|share| is_before && *share == status.cohort_percent)
 }

@@ -68,8 +68,13 @@ impl Wanted {
         serde_json::from_str(text).map_err(refused)
     }
 
-    pub(super) fn migration(&self, id: &str) -> Result<Migration> {
+    pub fn migration(&self, id: &str) -> Result<Migration> {
         Migration::parse(&self.file, Path::new(id)).map_err(|e| unreadable(id, e.to_string()))
+    }
+
+    /// The share of the objects at which the nodes stay, one step before the mode that is wanted.
+    pub(super) fn share(&self) -> Option<u8> {
+        self.percent.filter(|n| self.mode == Some(Mode::ReadNewWriteNew) && (1..100).contains(n))
     }
 
     /// Whether a node has done what is wanted.
@@ -81,8 +86,9 @@ impl Wanted {
             None => {
                 let ack: Option<Ack> = serde_json::from_str(&report.ack).ok();
                 let in_mode = |mode| ack.is_some_and(|ack| ack.mode == mode && !ack.is_closing);
+                let in_share = self.share().is_some_and(|share| report.says == refusing(share));
                 matches!(phase, Some(Phase::Following | Phase::Closed))
-                    && self.mode.is_none_or(in_mode)
+                    && (in_share || self.mode.is_none_or(in_mode))
             }
         }
     }
@@ -92,6 +98,11 @@ impl Wanted {
 pub fn not_started(id: &str) -> RunError {
     let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` starts it on the nodes that it names";
     RunError::refused(id, "nobody has started it in this cluster", remedy)
+}
+
+/// What a node says that has reached a share; the others know it by these words.
+pub(super) fn refusing(share: u8) -> String {
+    format!("{share} % refuse old writes")
 }
 
 fn unreadable(id: &str, problem: String) -> RunError {

@@ -115,6 +115,17 @@ fn a_column_takes_one_order_to_start_and_one_to_end() {
             "o-web,o-db"
         );
     }
+    let library = extension().display().to_string();
+    for (verb, what, why) in [
+        ("tune", "--hold-ms=0", "1 to 1000"),
+        ("tune", "--pause-when=SELECT nonsense", "--pause-when"),
+        ("mode", "read-new-write-old", "no set"),
+        ("drop", "c", "no node c"),
+    ] {
+        let db = scene.nodes[0].db();
+        let said = dotfill(&["fleet", verb, "owner", what, "--db", db, "--crsqlite", &library]);
+        assert!(said.expect_code(2).stderr.contains(why), "{what}");
+    }
     // Whoever takes over goes on, and keeps to what was asked for.
     services[1] = Service::of("b", &scene.nodes[1]);
     scene.order(1, &["tune", "owner", "--rows-per-second", "7"]);
@@ -140,7 +151,11 @@ fn a_set_goes_through_its_modes_with_one_order() {
     let _services = [Service::of("a", &scene.nodes[0]), Service::of("b", &scene.nodes[1])];
     scene.order(0, &["start", &file, "--nodes", "a,b"]);
     scene.until_done("tags");
-    scene.order(1, &["mode", "tags", "read-new-write-new", "--oldest-client", "2.0"]);
+    let mode = ["mode", "tags", "read-new-write-new", "--oldest-client", "2.0"];
+    scene.order(1, &[&mode[..], &["--percent", "50"]].concat());
+    scene.until_done("tags");
+    assert_eq!(scene.status(0, "tags").json["nodes"][1]["says"], "50 % refuse old writes");
+    scene.order(1, &mode);
     scene.until_done("tags");
     for node in &scene.nodes {
         let refused = node.try_run("UPDATE projects SET tags = '[]'", []).unwrap_err().to_string();
