@@ -2,7 +2,7 @@
 //!
 //! # Format 1
 //! An object with `format` (1), `migration` (its id), `migration_digest` (64 hexadecimal digits),
-//! `phase` (`open`, `closed` or `applied`), `rows`, `rows_dirty` (noted, not yet derived again),
+//! `phase` (`following`, `closed` or `applied`), `rows`, `rows_dirty` (noted, not yet derived again),
 //! `rows_different` (cells of ours that are not the derived value), `rows_skipped`, `digest` and
 //! `sources_digest` (64 digits each, over all changes), `dotfill_version`, `sqlite_version` (which
 //! evaluated the expressions now), `verified_sqlite_version` (which did when the migration was verified;
@@ -37,7 +37,7 @@ pub struct DigestReport {
     pub migration: String,
     /// The digest of its file's meaning, as hexadecimal digits.
     pub migration_digest: String,
-    /// Where it stands: `open`, `closed` or `applied`.
+    /// Where it stands: `following`, `closed` or `applied`.
     pub phase: String,
     /// Rows of all tables.
     pub rows: u64,

@@ -119,6 +119,8 @@ impl Target {
         new.options(old.get_options().unwrap_or_default());
         new.application_name(old.get_application_name().unwrap_or_default());
         new.connect_timeout(old.get_connect_timeout().copied().unwrap_or_default());
+        new.channel_binding(old.get_channel_binding()).keepalives_idle(old.get_keepalives_idle());
+        old.get_tcp_user_timeout().map(|time| new.tcp_user_timeout(*time));
         old.get_user().map(|user| new.user(user));
         old.get_password().map(|password| new.password(password));
         self
@@ -184,6 +186,14 @@ mod tests {
 
     fn problem(text: &str) -> String {
         Target::parse(text).expect_err("a URL that is wrong").to_string()
+    }
+
+    #[test]
+    fn the_way_around_a_pooler_is_as_safe_as_the_url_asks() {
+        let target = parse("postgres://app@db.example/shop?channel_binding=require");
+        let direct = target.at([127, 0, 0, 1].into(), 5432, "shop").config;
+        assert_eq!(direct.get_channel_binding(), tokio_postgres::config::ChannelBinding::Require);
+        assert!(direct.get_tcp_user_timeout().is_some());
     }
 
     #[test]
