@@ -125,11 +125,15 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// The verdict with the number that an export selects.
-    pub fn from_code(code: i64) -> Option<Self> {
-        [Self::Ours, Self::User, Self::Noted, Self::Nothing]
-            .into_iter()
-            .nth(usize::try_from(code).ok()?)
+    /// The verdict that an export selects. The usual one is NULL, which is the cheapest to read.
+    #[inline]
+    pub fn from_code(code: ValueRef<'_>) -> Self {
+        match code {
+            ValueRef::Null => Self::Ours,
+            ValueRef::Integer(1) => Self::User,
+            ValueRef::Integer(2) => Self::Noted,
+            _ => Self::Nothing,
+        }
     }
 }
 

@@ -48,6 +48,11 @@ impl Column {
     }
 
     #[inline]
+    pub(crate) fn get(&self, i: usize) -> ValueRef<'_> {
+        self.value(self.cells[i])
+    }
+
+    #[inline]
     fn value(&self, cell: Cell) -> ValueRef<'_> {
         match cell {
             Cell::Null => ValueRef::Null,
@@ -112,7 +117,7 @@ impl Rows {
     /// # Panics
     /// If there is no such row, as a slice does.
     pub fn key(&self, i: usize) -> impl Iterator<Item = ValueRef<'_>> + Clone {
-        self.keys.iter().map(move |column| column.value(column.cells[i]))
+        self.keys.iter().map(move |column| column.get(i))
     }
 
     /// The key of row `i` as [`encode`] writes its values.
@@ -128,6 +133,6 @@ impl Rows {
     /// If there is no such row, as a slice does.
     #[inline]
     pub fn value(&self, i: usize) -> ValueRef<'_> {
-        self.values.value(self.values.cells[i])
+        self.values.get(i)
     }
 }

@@ -39,12 +39,12 @@ impl<'a> ApplySql<'a> {
         target.set(value, &format!("{row_is} AND {open}{}", target.unclaimed(filter)))
     }
 
-    /// What became of one row: 0 if its cell holds what it should, 1 if it is ours and does not, 2 if somebody else
+    /// What became of one row: NULL if its cell holds what it should, 1 if it is ours and does not, 2 if somebody else
     /// claims it. No row if there is none with the key.
     pub fn look(&self) -> String {
         let Self { target, row_is, open, .. } = self;
         format!(
-            "SELECT CASE WHEN NOT ({open}) THEN 0 WHEN 1{} THEN 1 ELSE 2 END FROM {} WHERE {row_is}",
+            "SELECT CASE WHEN NOT ({open}) THEN NULL WHEN 1{} THEN 1 ELSE 2 END FROM {} WHERE {row_is}",
             target.unclaimed(Filter::ALL),
             target.table.sql(),
         )

@@ -56,12 +56,11 @@ impl Ship for Target {
     ) -> rusqlite::Result<Option<Position>> {
         let keys = self.table.key.len();
         while let Some(row) = rows.next()? {
-            let verdict = Verdict::from_code(row.get(keys)?);
-            let value = row.get_ref(keys + 1)?;
-            // Columns before one that there is.
-            let key = (0..keys).map(|i| row.get_ref(i).unwrap_or(ValueRef::Null));
-            let bytes = CELL_BYTES + size(value);
-            found.add(key, verdict.unwrap_or(Verdict::Nothing), value, bytes);
+            let verdict = Verdict::from_code(row.get_ref(keys)?);
+            let (first, value) = (row.get_ref(0)?, row.get_ref(keys + 1)?);
+            // The key is gone through twice, and most have one column. The others are before one that there is.
+            let key = |i| if i == 0 { first } else { row.get_ref(i).unwrap_or(ValueRef::Null) };
+            found.add((0..keys).map(key), verdict, value, CELL_BYTES + size(value));
             if found.is_full() {
                 return Position::from_row(row, keys).map(Some);
             }
@@ -125,8 +124,11 @@ impl Ship for Target {
             bind(&mut look, rows, i)?;
             let mut found = look.raw_query();
             let Some(row) = found.next().doing(what)? else { return Ok(Applied::Absent) };
-            Ok([Applied::Right, Applied::Wrong, Applied::User]
-                [row.get::<_, usize>(0).doing(what)?])
+            Ok(match row.get_ref(0).doing(what)? {
+                ValueRef::Null => Applied::Right,
+                ValueRef::Integer(2) => Applied::User,
+                _ => Applied::Wrong,
+            })
         }))
     }
 
@@ -143,8 +145,8 @@ impl Ship for Target {
 
 /// Binds the key of a row, then its value.
 fn bind(statement: &mut Statement<'_>, rows: &Rows, i: usize) -> Result<(), DbError> {
-    for (at, value) in rows.key(i).chain([rows.value(i)]).enumerate() {
-        let bound = statement.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(value));
+    for (at, column) in rows.keys.iter().chain([&rows.values]).enumerate() {
+        let bound = statement.raw_bind_parameter(at + 1, ToSqlOutput::Borrowed(column.get(i)));
         bound.doing("write a shipped value")?;
     }
     Ok(())

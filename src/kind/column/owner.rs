@@ -182,7 +182,7 @@ impl Target {
             }
         };
         let cases: String = cases.iter().flatten().map(|case| format!(" WHEN {case}")).collect();
-        if cases.is_empty() { "0".to_owned() } else { format!("CASE{cases} ELSE 0 END") }
+        if cases.is_empty() { "NULL".to_owned() } else { format!("CASE{cases} END") }
     }
 }
 

@@ -106,7 +106,6 @@ impl Read for Target {
         (evaluate, with_sources): (Evaluate, bool),
         see: &mut See<'_>,
     ) -> Result<SetFound, DbError> {
-        const HELD: [Holds; 4] = [Holds::Right, Holds::Wrong, Holds::Claimed, Holds::Refused];
         let what = format!("verify rows up to {}", range.through);
         let refused = self.skip_errors
             && evaluate != Evaluate::Nothing
@@ -129,8 +128,13 @@ impl Read for Target {
             }
             let (key, value) = (cell.len(), row.get_ref(cell_at).doing(&what)?);
             encode(value, &mut cell);
-            let held: usize = row.get(cell_at + 1).doing(&what)?;
-            let (cells, held) = (value != ValueRef::Null && Some(value) != default, HELD[held]);
+            let held = match row.get_ref(cell_at + 1).doing(&what)? {
+                ValueRef::Null => Holds::Right,
+                ValueRef::Integer(2) => Holds::Claimed,
+                ValueRef::Integer(3) => Holds::Refused,
+                _ => Holds::Wrong,
+            };
+            let cells = value != ValueRef::Null && Some(value) != default;
             see(&Seen { cell: &cell, key, sources: &sources, cells: u64::from(cells), held });
         }
         Ok(SetFound::default())

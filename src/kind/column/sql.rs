@@ -74,7 +74,7 @@ impl<'a> FillSql<'a> {
         format!("SELECT {} FROM {rows}{empty} ORDER BY {}", list(columns), scan.order())
     }
 
-    /// For each row of a range, in order: key columns, source columns if they are asked for, cell, and what it holds: 0 if
+    /// For each row of a range, in order: key columns, source columns if they are asked for, cell, and what it holds: NULL if
     /// that is the derived value; else 1 if the cell is managed and nobody has noted it, 2 if it is a user's or noted, 3
     /// if the table has refused the value, which is asked only if such values are known (`refused`).
     pub fn select_proof(&self, evaluate: Evaluate, (sources, refused): (bool, bool)) -> String {
@@ -90,7 +90,7 @@ impl<'a> FillSql<'a> {
         let differs = target.differs_from(&target.derived());
         let empty = target.is_empty(&target.column_sql());
         let holds = match evaluate {
-            Evaluate::Nothing => return "0".to_owned(),
+            Evaluate::Nothing => return "NULL".to_owned(),
             Evaluate::Failing => "0".to_owned(),
             Evaluate::All => format!("NOT ({differs})"),
             Evaluate::Empty => format!("CASE WHEN {empty} THEN NOT ({differs}) ELSE 1 END"),
@@ -101,7 +101,7 @@ impl<'a> FillSql<'a> {
         let unclaimed = target.unclaimed(Filter { dirty: noted, user: noted });
         // A published cell is final: its source may have changed since.
         let open = if target.strategy == Strategy::Replicate { &empty } else { "1" };
-        format!("CASE WHEN {holds} THEN 0{refused} WHEN {open}{unclaimed} THEN 1 ELSE 2 END")
+        format!("CASE WHEN {holds} THEN NULL{refused} WHEN {open}{unclaimed} THEN 1 ELSE 2 END")
     }
 
     /// The source columns in the order of their names.
