@@ -37,7 +37,7 @@ pub use open::{Access, open};
 pub(crate) use open::{begins_as_database, fire_triggers, is_database, is_in_wal_mode};
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};
-pub(crate) use sql::{Sql, cells, json_column};
+pub(crate) use sql::{Sql, cells, each_row, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{

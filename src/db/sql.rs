@@ -42,7 +42,7 @@ pub(crate) trait Sql {
         mut read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
     ) -> Result<Option<T>, DbError> {
         let mut first = None;
-        each(self.connection(), (what, sql), values, &mut |row| {
+        each_row(self.connection(), (what, sql), values, &mut |row| {
             first = Some(read(row)?);
             Ok(false)
         })?;
@@ -58,7 +58,7 @@ pub(crate) trait Sql {
         mut read: impl FnMut(&Row<'_>) -> rusqlite::Result<T>,
     ) -> Result<Vec<T>, DbError> {
         let mut all = Vec::new();
-        each(self.connection(), (what, sql), values, &mut |row| {
+        each_row(self.connection(), (what, sql), values, &mut |row| {
             all.push(read(row)?);
             Ok(true)
         })?;
@@ -80,7 +80,7 @@ pub(crate) fn json_column<T: DeserializeOwned>(row: &Row<'_>, at: usize) -> rusq
 
 /// Hands rows to `more` while it wants more. Compiled once for each type of parameters, not for each caller.
 #[inline(never)]
-fn each(
+pub(crate) fn each_row(
     conn: &Connection,
     (what, sql): (&str, &str),
     values: impl Params,

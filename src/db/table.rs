@@ -259,7 +259,7 @@ impl Table {
 
     /// The same of its key.
     pub(crate) fn update_of_key(&self) -> String {
-        self.update_of(&Vec::from_iter(self.key.iter().map(|key| key.name.clone())))
+        self.update_of(&self.key.iter().map(|key| key.name.clone()).collect::<Vec<_>>())
     }
 
     /// Whether a key column of that name may hold NULL: rows may share such a key.

@@ -26,7 +26,7 @@ use self::contents::Held;
 use self::deltas::{Applied, AppliedCount, Exported, ForRow, Ownership, Receiving};
 use self::rows::{Derived, Drained, DrainedKeys, Evaluate, Input, See, SetFound, Then};
 use self::set::view::ViewStage;
-use crate::db::{Datum, DbError, Pick, Position, Range, Splitter, Table};
+use crate::db::{Datum, DbError, Pick, Position, Range, Table};
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::state::{ChangeRow, Counters, Phase, Strategy};
@@ -64,11 +64,6 @@ pub trait Kind: Schema + Read + Write + Ship + Debug + Send + Sync {
     /// a row may have any number of them there, and they may outlive it.
     fn store(&self) -> Option<&str> {
         None
-    }
-
-    /// Cuts its table into ranges that can be read at once. Values from a store are held in memory meanwhile.
-    fn splitter(&self, rows: u64, after: Option<Position>) -> Splitter<'_> {
-        Splitter::new(self.table(), rows, after).light(self.store().is_some())
     }
 }
 

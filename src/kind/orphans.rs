@@ -4,6 +4,7 @@ use crate::crdt::crsqlite::CrTable;
 use crate::db::Table;
 use crate::db::keys::{given, parameters, side_declarations, side_keys};
 use crate::db::quote::{ident, list};
+use crate::kind::trigger::of;
 use crate::state::side_table;
 
 /// The statement that creates the table of values whose row has not arrived, if it is absent.
@@ -41,8 +42,7 @@ impl OrphanSql {
     /// Those of change `n`, for a table that is one of cr-sqlite if `cr` says so.
     pub fn new(n: i64, table: &Table, cr: Option<&CrTable>) -> Self {
         let (pending, rows, sides) = (side_table("pending", n), table.sql(), side_keys(table));
-        let pairs =
-            table.has_key_of("t", &Vec::from_iter(sides.iter().map(|side| format!("p.{side}"))));
+        let pairs = table.has_key_of("t", &of("p", &sides));
         let (side, is_side, is_key) = (list(sides.clone()), given(sides), table.has_key());
         let (values, next) = (parameters(table.key.len()), table.key.len() + 1);
         Self {

@@ -18,7 +18,7 @@ use super::report::ChangeReport;
 use super::verify::{Findings, Look, Task};
 use super::wal::checkpointing;
 use super::writer::{AHEAD, Shared, VERIFY_QUEUE, Verifying, Writer, records_max};
-use crate::db::{Position, Range, Table};
+use crate::db::{Position, Range, Splitter, Table};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::rows::Input;
@@ -140,8 +140,10 @@ fn run(
     } else {
         (0, GRAIN_ROWS.min(records_max(job, subject)))
     };
-    let cut: Cut<'_, Range> =
-        &|to| readers.split(subject.splitter(grain, start.cloned()), to).map(drop);
+    // A row may have any number of values in a store, and they are held in memory.
+    let splitter =
+        || Splitter::new(subject.table(), grain, start.cloned()).light(subject.store().is_some());
+    let cut: Cut<'_, Range> = &|to| readers.split(splitter(), to).map(drop);
     let read = |range| {
         if by_readers { derive(readers, subject, shared, range) } else { Ok(Input::Range(range)) }
     };

@@ -14,7 +14,7 @@ use super::prepare::Prepared;
 use super::progress::Watch;
 use super::reverify::verify_rest;
 use super::verifier::{Detail, RangeProof, Verifier};
-use crate::db::{Position, Range};
+use crate::db::{Position, Range, Splitter};
 use crate::digest::tree::RowFacts;
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
@@ -133,7 +133,8 @@ impl Look<'_> {
         let is_apart = self.subject.store().is_some();
         let rows = if is_apart { RANGE_OBJECTS } else { RANGE_ROWS };
         let hand_out = &mut |range| hand_out((range, Expected::Nothing));
-        let end = self.readers.split(self.subject.splitter(rows, after.clone()), hand_out)?;
+        let splitter = Splitter::new(self.subject.table(), rows, after.clone());
+        let end = self.readers.split(splitter, hand_out)?;
         if is_apart {
             hand_out(Range::beyond(end.or(after)));
         }

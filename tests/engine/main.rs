@@ -39,6 +39,7 @@ mod digests_are_those_of_an_independent_implementation;
 mod dots_are_those_of_an_independent_implementation;
 mod every_key_kind_is_filled_and_followed;
 mod generated_and_default_write_no_row;
+mod heavy_sets_are_verified_in_parts;
 mod limits_hold;
 mod no_name_of_a_user_is_taken_for_a_word_of_ours;
 mod random_histories_agree_with_a_model;

@@ -28,7 +28,7 @@ impl<'a> FillSql<'a> {
     }
 
     /// Rows of the range whose cell is ours and still to be filled.
-    fn to_fill(&self, filter: Filter) -> String {
+    fn unfilled(&self, filter: Filter) -> String {
         let target = self.target;
         let empty = target.is_empty(&target.column_sql());
         let open = match &target.filter {
@@ -44,7 +44,7 @@ impl<'a> FillSql<'a> {
         let target = self.target;
         let value =
             if target.overwrite { target.derived() } else { format!("(\n{}\n)", target.value) };
-        target.set(&value, &self.to_fill(filter))
+        target.set(&value, &self.unfilled(filter))
     }
 
     /// Writes one derived value: parameters are the scan key, then the value.
@@ -206,7 +206,7 @@ impl<'a> FillSql<'a> {
             text(&self.target.column),
             next + 1,
             self.target.table.sql(),
-            self.to_fill(filter),
+            self.unfilled(filter),
             self.target.derived()
         )
     }

@@ -8,7 +8,7 @@ use super::elements::{Elements, Flaw};
 use super::sql::SetStore;
 use super::verify::see_objects;
 use super::{OldForm, SetTarget};
-use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, encode};
+use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, each_row, encode};
 use crate::digest::dot::{Dot, DotDeriver};
 use crate::digest::tree::shape;
 use crate::error::{Result, RunError};
@@ -169,7 +169,7 @@ impl SetStore<'_> {
         pick: Pick<'_>,
     ) -> Result<Vec<OwnAdds>, DbError> {
         let mut objects = Vec::new();
-        for (key, adds) in StoredAdds::read(conn, self, pick)?.objects() {
+        for (key, adds) in StoredAdds::read(conn, self, pick, usize::MAX)?.objects() {
             let key = Position::decode(key).map(|key| key.0).unwrap_or_default();
             dots.object(key.iter().map(Datum::as_ref));
             let mut ours = Vec::new();
@@ -205,19 +205,25 @@ pub type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
 /// The adds that may be migrated ones, by the length of their dots. All are in one buffer.
 #[derive(Default)]
 pub struct StoredAdds {
-    bytes: Vec<u8>,
+    pub bytes: Vec<u8>,
     /// Of each object, where its key begins, where its adds begin, and where they end.
     objects: Vec<[usize; 3]>,
 }
 
 impl StoredAdds {
-    pub fn read(conn: &Connection, store: &SetStore<'_>, pick: Pick<'_>) -> Result<Self, DbError> {
+    /// Reads those of some objects; leaves off once they weigh more than `bytes_max`.
+    pub fn read(
+        conn: &Connection,
+        store: &SetStore<'_>,
+        pick: Pick<'_>,
+        bytes_max: usize,
+    ) -> Result<Self, DbError> {
         let (what, keys, mut stored) =
             ("read the adds", store.target.table.key.len(), Self::default());
         let Self { bytes, objects } = &mut stored;
         let sql = if let Pick::One(_) = pick { &store.adds } else { &store.target.adds_sql(pick) };
-        conn.all(what, sql, params_from_iter(pick.parameters()), |row| {
-            let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(()) };
+        each_row(conn, (what, sql), params_from_iter(pick.parameters()), &mut |row| {
+            let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(true) };
             let start = bytes.len();
             bytes.reserve(256);
             for i in 0..keys {
@@ -228,7 +234,7 @@ impl StoredAdds {
             bytes.truncate(end);
             encode_add((row.get_ref(keys)?, dot), bytes);
             objects.push([key, adds, bytes.len()]);
-            Ok(())
+            Ok(bytes.len() <= bytes_max)
         })?;
         Ok(stored)
     }

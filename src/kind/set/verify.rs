@@ -13,6 +13,9 @@ use crate::digest::dot::{Dot, DotDeriver};
 use crate::kind::Kind;
 use crate::kind::rows::{Evaluate, Holds, See, Seen, SetFound};
 
+/// What the adds in memory may weigh, unless they are those of one object.
+const BYTES_MAX: usize = 4 << 20;
+
 /// Shows the objects of a range, in order, and then keys without an object that have adds of ours.
 pub(crate) fn see_objects(
     conn: &Connection,
@@ -24,7 +27,20 @@ pub(crate) fn see_objects(
     let (store, mut found) = (SetStore::new(target), SetFound::default());
     let is_noted = target.is_followed() && has_table(conn, &target.dirty_table())?;
     let mut judge = Judge { conn, store: &store, dots: target.dots.clone(), is_noted };
-    let stored = StoredAdds::read(conn, &store, Pick::Range(range))?;
+    let bytes_max = if range.rows > 1 { BYTES_MAX } else { usize::MAX };
+    let stored = StoredAdds::read(conn, &store, Pick::Range(range), bytes_max)?;
+    if stored.bytes.len() > bytes_max {
+        // Half of what has fitted, so that most parts will.
+        let rows = (stored.objects().count() as u64).min(range.rows) / 2;
+        drop(stored);
+        let mut rest = Some(range.clone());
+        while let Some(range) = rest {
+            let part;
+            (part, rest) = range.cut(conn, &target.table, rows)?;
+            found.add(see_objects(conn, target, &Range { rows, ..part }, evaluate, see)?);
+        }
+        return Ok(found);
+    }
     let mut there: HashMap<&[u8], &[u8]> = stored.objects().collect();
     let (mut cell, mut sources) = (Vec::new(), Vec::new());
     store.each_object(conn, Pick::Range(range), &mut |key, old| {

@@ -151,7 +151,8 @@ fn passed(scan: &ScanKey, sides: &[String]) -> String {
         scan.terms.iter().enumerate().map(|(i, term)| {
             all(equal(i).chain([pair(i, if term.descending { ">" } else { "<" })]))
         });
-    format!("({})", Vec::from_iter(before.chain([all(equal(sides.len()))])).join(") OR ("))
+    let ways: Vec<String> = before.chain([all(equal(sides.len()))]).collect();
+    format!("({})", ways.join(") OR ("))
 }
 
 /// Has a view that reads our side tables show the new form alone; drops it if that is gone too.

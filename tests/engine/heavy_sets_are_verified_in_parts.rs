@@ -1,0 +1,25 @@
+//! Adds that do not fit into memory together are verified in parts, none twice and none left out.
+
+use dotfill::engine::{RunOptions, verify};
+use dotfill::monitor::Quiet;
+
+use crate::common::plain_db;
+use crate::job::{Job, threads};
+use crate::kinds::{Case, Kind};
+
+#[test]
+fn with_the_digest_that_the_run_has_found() {
+    let db = plain_db(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, src);
+         WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 60)
+         INSERT INTO t SELECT i, json_array(i, hex(zeroblob(iif(i = 50, 2200000, 50000)))) FROM i",
+    );
+    let job =
+        Job { options: RunOptions::default(), ..Case::new(Kind::Set, false).job(db.db().as_ref()) };
+    let look = || verify(&job.db, &job.migration, &threads(1), &Quiet).unwrap();
+    let digest = job.run().digest.unwrap();
+    assert_eq!(look().digest, digest);
+    db.execute_batch("DELETE FROM t_adds WHERE element IN (1, 21, 50, 60)").unwrap();
+    let found = look();
+    assert_eq!((found.rows_compared, found.rows_different), (60, 4));
+}
