@@ -60,7 +60,7 @@ pub(super) fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
 fn next(rest: &str, first: char) -> (Option<String>, usize) {
     const LONG: [&str; 10] = ["->>", "->", "||", "<<", ">>", "<=", ">=", "==", "!=", "<>"];
     let second = rest.chars().nth(1);
-    let until = |end: &str| (None, rest.find(end).map_or(rest.len(), |at| at + end.len()));
+    let until = |end: &str| (None, rest[2..].find(end).map_or(rest.len(), |at| 2 + at + end.len()));
     let length = match first {
         _ if first.is_whitespace() => return (None, first.len_utf8()),
         '-' if second == Some('-') => return until("\n"),

@@ -132,6 +132,9 @@ pub struct Table {
     resolves_conflicts: bool,
 }
 
+/// The names of the rowid, unless a column has them.
+const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
+
 impl Table {
     /// Reads the description of `name`, whatever its case.
     pub fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
@@ -191,24 +194,18 @@ impl Table {
             table.scan = table.by_key(descending);
             return Ok(table);
         }
-        let Some(rowid) = table.rowid_names().next() else {
+        let Some(rowid) = ROWID.into_iter().find(|name| table.column(name).is_none()) else {
             return refused(
                 format!("table {sql} hides all three names of its rowid"),
                 "rename one of its columns rowid, oid or _rowid_",
             );
         };
-        table.scan.terms.push(ScanTerm { sql: rowid.clone(), ..ScanTerm::default() });
+        table.scan.terms.push(ScanTerm { sql: rowid.to_owned(), ..ScanTerm::default() });
         if table.key.is_empty() {
             let (affinity, collation) = (Affinity::Integer, "BINARY".to_owned());
-            table.key.push(KeyColumn { name: rowid, affinity, collation });
+            table.key.push(KeyColumn { name: rowid.to_owned(), affinity, collation });
         }
         Ok(table)
-    }
-
-    /// The names of the rowid that no column has taken.
-    fn rowid_names(&self) -> impl Iterator<Item = String> {
-        let names = ["rowid", "_rowid_", "oid"].into_iter();
-        names.filter(|name| self.column(name).is_none()).map(str::to_owned)
     }
 
     fn by_key(&self, descending: Vec<bool>) -> ScanKey {
@@ -252,7 +249,8 @@ impl Table {
     pub(crate) fn update_of(&self, columns: &[String]) -> String {
         let mut names = self.with_bases(columns);
         if self.key_kind == KeyKind::Integer && names.contains(&self.key[0].name) {
-            names.extend(self.rowid_names());
+            // Also those that a column has taken, so that adding one does not change the text.
+            names.extend(ROWID.map(str::to_owned));
         }
         format!("UPDATE OF {}", list(names.iter().map(|name| ident(name))))
     }
@@ -428,10 +426,9 @@ fn read_columns(
     let name = |column: &Column| spelling(&tokens(&ident(&column.name)));
     let names: Vec<(String, String)> =
         columns.iter().map(|column| (name(column), column.name.clone())).collect();
-    for definition in definitions {
+    for (column, definition) in columns.iter_mut().zip(definitions) {
         let begins = definition.windows(2).position(|pair| pair[0].0 == "as" && pair[1].0 == "(");
-        let column = columns.iter_mut().find(|column| name(column) == definition[0].0);
-        let (Some(at), Some(column)) = (begins, column) else { continue };
+        let Some(at) = begins else { continue };
         let expression = items(&definition[at..]).0.concat();
         let is_read = |(spelling, _): &&(String, String)| {
             expression.iter().enumerate().any(|(at, (token, _))| {

@@ -201,8 +201,8 @@ fn remove(
     done: &mut Compaction,
 ) -> Result<u64> {
     let (what, before) = ("remove the old form", done.rows_removed);
-    let mut table = Table::read(job.conn(), set.old_table())?;
-    table.walk_by_key();
+    // In the order in which it is stored: no range of keys holds a NULL.
+    let table = Table::read(job.conn(), set.old_table())?;
     let (columns, remove, clock) = statements(job.conn(), set, &table)?;
     let mut splitter = Splitter::new(&table, RANGE_ROWS, None).light(true);
     while let Some(range) = splitter.next_range(job.conn())? {

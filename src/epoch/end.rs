@@ -13,6 +13,7 @@ use rusqlite::Connection;
 use super::gate::quarantined;
 use super::settle::settle;
 use super::{is_left, old_writes_of, sets_in};
+use crate::db::quote::ident;
 use crate::db::standing::put_back;
 use crate::error::{Result, RunError};
 use crate::kind::Kind;
@@ -87,7 +88,7 @@ pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
     for set in &sets {
         if is_left(conn, set)? {
             return refused(
-                format!("table {} still has something of the old form", set.target.table.sql()),
+                format!("table {} still has something of the old form", ident(set.old_table())),
                 format!(
                     "`dotfill advance {id} --to compact-old --export FILE --db {db}` removes it"
                 ),

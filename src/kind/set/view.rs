@@ -145,7 +145,9 @@ fn beyond(target: &SetTarget) -> String {
 
 /// The condition that row `t` is not after the key in `f`, in the order of the walk.
 fn passed(scan: &ScanKey, sides: &[String]) -> String {
-    let pair = |i: usize, how: &str| format!("t.{} {how} f.{}", scan.terms[i].sql, sides[i]);
+    let pair = |i: usize, how: &str| {
+        format!("t.{} {how} f.{}{}", scan.terms[i].sql, sides[i], scan.terms[i].collate)
+    };
     let equal = |terms: usize| (0..terms).map(|i| pair(i, "="));
     let before =
         scan.terms.iter().enumerate().map(|(i, term)| {
