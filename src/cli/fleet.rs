@@ -102,6 +102,10 @@ fn change(id: &str, wanted: &mut Wanted, order: &str, context: &Context) -> Resu
         "remove" => wanted.end = Some(End::Remove),
         _ => {
             let node: String = context.get("node").unwrap_or_default();
+            if wanted.nodes == [node.as_str()] {
+                let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` names others";
+                return Err(RunError::refused(id, format!("{node} is its last node"), remedy));
+            }
             if !wanted.nodes.contains(&node) && !wanted.dropped.contains(&node) {
                 let remedy = format!("there are {}", wanted.nodes.join(", "));
                 return Err(RunError::refused(id, format!("it has no node {node}"), remedy));

@@ -6,6 +6,7 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, deltas, output, units, watch};
 use crate::db::quote::ident;
 use crate::pipeline::report::{ChangeReport, RunReport};
+use crate::state::Mode;
 use crate::watch::doctor::shell::ship;
 use crate::{engine, fleet};
 
@@ -140,6 +141,12 @@ fn what_next(report: &RunReport, indexes_only: bool, context: &Context) -> (Stri
         Outcome::Done if report.phase == "closed" => {
             (command("forget"), "removes the tables of dotfill; the values stay")
         }
+        Outcome::Done if report.mode != Mode::ReadOldWriteOld => match report.mode.next() {
+            Some(to) => {
+                (format!("{} --to {to}", command("advance")), "says what the next step needs")
+            }
+            None => (command("close"), "ends it; old writes stay refused"),
+        },
         Outcome::Done if report.changes.iter().any(|change| change.set.is_some()) => (
             format!("{} --to read-new-write-old --alone", command("advance")),
             "lets applications read the new form; with other replicas, --fleet DIR for --alone",

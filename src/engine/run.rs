@@ -26,7 +26,7 @@ use crate::pipeline::{index, seed};
 use crate::replicas::export::Destination;
 use crate::replicas::fed;
 use crate::replicas::ship::{self, Ship};
-use crate::state::{self, ChangeRow, MigrationRow, Phase, ShippedRow, Strategy};
+use crate::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRow, Strategy};
 
 /// As [`crate::engine::run()`] if nobody else has the lease, and exports the values once they are verified: the folder
 /// or stream has every managed cell when the run is complete. A folder is continued where an earlier run was
@@ -214,6 +214,7 @@ impl Run<'_, '_> {
         let conn = self.job.conn();
         self.report.phase = MigrationRow::read(conn, self.job.id())?
             .map_or_else(String::new, |row| row.phase.to_string());
+        self.report.mode = ModeRow::read(conn, self.job.id())?.mode;
         self.report.outcome = match &stop {
             None => Outcome::Complete,
             Some(Stop::Budget(_)) => Outcome::Budget,

@@ -158,7 +158,10 @@ pub fn order(
     change(&mut wanted)?;
     let (by, at) = asker(&conn)?;
     wanted.by = format!("{by} at {at}");
-    cluster.order(id, &serde_json::json!(wanted).to_string())?;
+    let text = serde_json::to_string(&wanted).map_err(|error| {
+        RunError::refused(id, error.to_string(), "name another file with --export")
+    })?;
+    cluster.order(id, &text)?;
     std::thread::sleep(SETTLES);
     let now = Wanted::read(&cluster.reader()?, id)?.unwrap_or_default();
     if now != wanted {

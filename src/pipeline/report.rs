@@ -11,7 +11,7 @@ use crate::db::{DbError, Position};
 use crate::kind::Subject;
 use crate::kind::rows::SetFound;
 use crate::kind::set::elements::Flaw;
-use crate::state::Phase;
+use crate::state::{Mode, Phase};
 
 /// How a job ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -45,6 +45,9 @@ pub struct RunReport {
     pub attached: bool,
     /// The phase of the migration now: `filling`, `following`, `closed` and so on.
     pub phase: String,
+    /// The mode of its sets.
+    #[serde(skip)]
+    pub mode: Mode,
     /// Rows of the tables. For a set: elements of the old form, malformed ones included.
     pub rows_total: u64,
     /// Cells, or adds of a set, that dotfill wrote.

@@ -67,6 +67,7 @@ fn compaction_removes_rows_whose_key_holds_a_null() {
         assert!(
             engine::advance(&job.db, &job.migration, &step, &job.options, &Quiet).unwrap().gate
         );
+        assert_eq!(job.run().mode, to);
     }
     assert_none(&db, "SELECT count(*) FROM c");
     assert_none(&db, "SELECT 2 - count(*) FROM v");

@@ -188,6 +188,9 @@ fn a_node_that_is_gone_for_good_is_waited_for_no_more_and_counts_again_when_it_r
     scene.order(0, &["drop", "tags", "b"]);
     scene.until_done("tags");
     assert_eq!(status().json["nodes"].as_array().unwrap().len(), 1);
+    let (db, library) = (scene.nodes[0].db(), extension().display().to_string());
+    let last = dotfill(&["fleet", "drop", "tags", "a", "--db", db, "--crsqlite", &library]);
+    assert!(last.expect_code(2).stderr.contains("its last node"));
     let _returned = Service::of("b", &scene.nodes[1]);
     scene.until("it returned", || status().json["nodes"].as_array().unwrap().len() == 2);
     scene.until_done("tags");
