@@ -47,6 +47,7 @@ pub fn export(context: &Context) -> Result<Outcome, Failure> {
         threads: context.get("threads").unwrap_or_default(),
         only: context.get("only"),
         cancel: Arc::clone(&context.cancel),
+        ..ExportOptions::default()
     };
     let deltas: String = context.get("deltas").unwrap_or_default();
     let report = context.watch(|show| {

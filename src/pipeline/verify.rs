@@ -95,7 +95,9 @@ impl Look<'_> {
         let work = |task| self.verify(task);
         std::thread::scope(|scope| {
             let mut findings = Findings::default();
-            for verified in ordered(scope, (threads, threads * 2), cut, &work)? {
+            // One reader is the thread that cuts.
+            let workers = if threads > 1 { threads } else { 0 };
+            for verified in ordered(scope, (workers, threads * 2), cut, &work)? {
                 let verified = verified?;
                 facts(&verified.2)?;
                 findings.add(verified);

@@ -37,6 +37,8 @@ pub struct ExportOptions {
     pub threads: usize,
     /// Only the rows that this file names, one JSON object a line, as `verify --diff` writes them.
     pub only: Option<PathBuf>,
+    /// The size of blocks and segments, as for a run.
+    pub segments: SegmentSize,
     /// Set it to true to end the export after its segment; the same call continues a folder.
     pub cancel: Arc<AtomicBool>,
 }
@@ -115,7 +117,7 @@ pub fn export(
     } else {
         None
     };
-    let mut chain = Chain::new(db, writer, EXPORTED, SegmentSize::default(), monitor);
+    let mut chain = Chain::new(db, writer, EXPORTED, options.segments, monitor);
     let watch = Watch::new(Stage::Exporting, "exporting", &options.cancel, monitor);
     let done = match &only {
         Some(only) => only.export(&sources, &mut chain),

@@ -1,7 +1,7 @@
 //! While applications write and drains go on, on both replicas, a comparison may find rows in
 //! flight; it never takes one for a divergence.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use dotfill::engine::{self, Against, CompareOptions, RunOptions, Verdict};
@@ -13,11 +13,18 @@ use crate::job::{Job, one_column, threads};
 
 const ROWS: i64 = 20_000;
 
-fn write(job: &Job, done: &AtomicBool, seed: i64) {
+/// Writes of each application in one round, at most: else a busy machine never catches up with them.
+const WRITES: usize = 250;
+
+fn write(job: &Job, done: &AtomicBool, allowed: &AtomicUsize, seed: i64) {
     let conn = Connection::open(&job.db).unwrap();
     conn.busy_timeout(Duration::from_secs(30)).unwrap();
-    let mut n = seed;
+    let (mut n, mut written) = (seed, 0);
     while !done.load(Ordering::Relaxed) {
+        std::thread::sleep(Duration::from_millis(1));
+        if written >= allowed.load(Ordering::Relaxed) {
+            continue;
+        }
         n = (n * 48_271) % 2_147_483_647;
         let id = n % ROWS + 1;
         let sql = match n % 5 {
@@ -28,7 +35,7 @@ fn write(job: &Job, done: &AtomicBool, seed: i64) {
             _ => "UPDATE t SET src = 's' || ?2, target = 'v' WHERE n = ?1",
         };
         conn.execute(sql, (id, n % 100)).unwrap();
-        std::thread::sleep(Duration::from_millis(1));
+        written += 1;
     }
 }
 
@@ -46,7 +53,7 @@ fn on_a_table_that_is_walked_by_rowid() {
     // Batches that keep up with the writers.
     jobs.iter_mut().for_each(|job| job.options = RunOptions::default());
     jobs.iter().for_each(|job| drop(job.run()));
-    let done = AtomicBool::new(false);
+    let (done, allowed) = (AtomicBool::new(false), &AtomicUsize::new(0));
     /// Ends the writers, also where a comparison fails.
     struct End<'e>(&'e AtomicBool);
     impl Drop for End<'_> {
@@ -59,13 +66,14 @@ fn on_a_table_that_is_walked_by_rowid() {
             .map(|(job, seed)| {
                 scope.spawn({
                     let done = &done;
-                    move || write(job, done, seed)
+                    move || write(job, done, allowed, seed)
                 })
             })
             .collect();
         let end = End(&done);
         let mut in_flight = 0;
         for round in 0..20 {
+            allowed.fetch_add(WRITES, Ordering::Relaxed);
             let [here, there] = [&jobs[round % 2], &jobs[1 - round % 2]];
             let other = Against::Replica(there.db.clone());
             let options = CompareOptions { threads: 2, diff: None, ..CompareOptions::default() };

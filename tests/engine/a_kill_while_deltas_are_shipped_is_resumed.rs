@@ -12,7 +12,7 @@ use dotfill::monitor::Monitor;
 use dotfill::segment::{ChainReader, Coming, Item};
 
 use crate::common::{Client, kill};
-use crate::deltas::{self, assert_holds_what_an_export_does, try_export, try_run};
+use crate::deltas::{self, assert_holds_what_an_export_does, try_run};
 use crate::job::{Job, assert_sound};
 use crate::kinds::{Case, DERIVED, Kind, LEASE, for_kinds};
 use crate::watch::cancel_after;
@@ -170,13 +170,15 @@ fn export() {
             ..case.job(&folder.join("a.db"))
         };
         let prepare = |folder: &Path| {
-            // Several segments.
-            case.table(&job(folder).db, 600_000);
+            case.table(&job(folder).db, 6000);
             job(folder).run();
         };
         let execute = |folder: &Path, monitor: &dyn Monitor| {
             let Job { db, migration, .. } = job(folder);
-            let report = try_export(&db, &migration, &folder.join("deltas"), monitor);
+            let segments = engine::SegmentSize { block_rows: 100, segment_rows: 1500 };
+            let options = engine::ExportOptions { segments, ..Default::default() };
+            let to = engine::Destination::Folder(folder.join("deltas"));
+            let report = engine::export(&db, &migration, to, &options, monitor);
             assert_eq!(report.unwrap().outcome, Outcome::Complete);
         };
         kill::everywhere(8, &prepare, &execute, &files);

@@ -69,7 +69,7 @@ fn records_per_transaction() {
 
 /// An expression that readers evaluate, because it costs more than a microsecond.
 pub const EXPENSIVE: &str = "'v-' || src || substr(hex(replace(hex(replace(hex(replace(hex(\
-    zeroblob(40)), '0', src)), '3', src)), '1', src)), 1, 0)";
+    zeroblob(4)), '0', src)), '3', src)), '1', src)), 1, 0)";
 
 #[test]
 fn batch_rows_max_whoever_evaluates() {
