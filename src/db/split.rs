@@ -125,7 +125,10 @@ impl Range {
         let sql = cut_sql(table, &self);
         let parameters = self.parameters().chain(std::iter::once(&rows as &dyn ToSql));
         let found = conn.first("cut a range of rows", &sql, params_from_iter(parameters), cells)?;
-        let Some(through) = found else { return Ok((self, None)) };
+        let Some(through) = found else {
+            // It has fewer rows than it was said to: who cuts until a range is small must learn that.
+            return Ok((Self { rows: rows.min(self.rows), ..self }, None));
+        };
         let (first, rest) = self.split_at(Position(through), rows);
         Ok((first, Some(rest)))
     }
@@ -257,7 +260,7 @@ impl<'a> Splitter<'a> {
         let mut range = self.first_of(conn, rest.clone())?;
         while self.is_light && range.rows > 1 && range.bytes(conn, self.table)? > LIGHT_BYTES {
             let half = range.rows / 2;
-            range = Range { rows: half, ..range.cut(conn, self.table, half)?.0 };
+            (range, _) = range.cut(conn, self.table, half)?;
         }
         if range.through != rest.through {
             self.rest = Some(Range { after: Some(range.through.clone()), ..rest });

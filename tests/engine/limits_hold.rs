@@ -270,3 +270,16 @@ fn a_cancelled_job_ends_after_its_batch() {
     job.options.cancel = Arc::default();
     resumed(&db, &mut job);
 }
+
+#[test]
+fn a_row_that_is_too_heavy_for_a_batch_is_written_although_a_gap_follows_it() {
+    let db = plain_db(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, src);
+         WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 2000)
+         INSERT INTO t SELECT i, iif(i = 501, zeroblob(20000000), 'a') FROM i
+         WHERE i NOT BETWEEN 530 AND 750",
+    );
+    let mut job = Job::new(db.db(), one_column("t", "target", "INT", "length(src)", ""));
+    (job.options.tuning.batch_rows_max, job.options.tuning.threads) = (250, 1);
+    assert_eq!(job.run().rows_written, 1779);
+}

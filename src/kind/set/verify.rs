@@ -37,7 +37,7 @@ pub(crate) fn see_objects(
         while let Some(range) = rest {
             let part;
             (part, rest) = range.cut(conn, &target.table, rows)?;
-            found.add(see_objects(conn, target, &Range { rows, ..part }, evaluate, see)?);
+            found.add(see_objects(conn, target, &part, evaluate, see)?);
         }
         return Ok(found);
     }
