@@ -100,11 +100,11 @@ fn hash(db: &Path, sql: &str) -> Outcome<String> {
 const ROWS: &str = "SELECT id || '|' || app || '|' || region || '|' || state || '|' || note \
                     FROM machines ORDER BY id";
 /// The cells of the filled column that users have written, in which version and with which value. A
-/// NULL at version 1 is an insert that left the column out: dotfill removes that clock row.
+/// NULL at version 1 is an insert that left the column out: dotfill gives that clock row version 0.
 const CELLS: &str = "SELECT p.id || '|' || c.col_version || '|' || quote(m.owner) \
                      FROM machines__crsql_clock c JOIN machines__crsql_pks p \
                      ON p.__crsql_key = c.key LEFT JOIN machines m ON m.id = p.id \
-                     WHERE c.col_name = 'owner' \
+                     WHERE c.col_name = 'owner' AND c.col_version > 0 \
                      AND NOT (c.col_version = 1 AND m.owner IS NULL) ORDER BY p.id";
 
 /// A hash over what cr-sqlite itself keeps equal.
@@ -125,14 +125,15 @@ pub fn facts(db: &Path) -> Outcome<BTreeSet<String>> {
     Ok(facts)
 }
 
-/// Cells without a clock row that do not hold the derived value.
+/// Cells without a clock row above version 0 that do not hold the derived value.
 pub fn wrong(db: &Path) -> Outcome<u64> {
     count(
         db,
         &format!(
             "SELECT count(*) FROM machines m WHERE owner IS NOT {VALUE} AND NOT EXISTS \
              (SELECT 1 FROM machines__crsql_pks p JOIN machines__crsql_clock c \
-             ON c.key = p.__crsql_key WHERE p.id = m.id AND c.col_name = 'owner')"
+             ON c.key = p.__crsql_key WHERE p.id = m.id AND c.col_name = 'owner' \
+             AND c.col_version > 0)"
         ),
     )
 }

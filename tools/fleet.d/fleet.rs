@@ -90,8 +90,9 @@ impl Fleet {
                 Ok(fleet.nodes[writer].api.execute(&insert).is_ok())
             })?;
             self.wait_for(JOIN_PATIENCE, "the agents to hear each other", |fleet| {
-                let heard = |node: &Node| census::has_beat(&node.db(), beat);
-                fleet.nodes.iter().map(heard).try_fold(true, |all, one| Ok(all && one?))
+                // An agent that has just started may have no database yet.
+                let heard = |node: &Node| census::has_beat(&node.db(), beat).unwrap_or(false);
+                Ok(fleet.nodes.iter().all(heard))
             })?;
         }
         Ok(())
