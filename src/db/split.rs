@@ -228,19 +228,23 @@ pub struct Splitter<'a> {
     rest: Option<Range>,
     /// How many ranges may still be cut without a walk, and how many after the next dense one.
     strides: (u32, u32),
-    is_light: bool,
+    /// One range in so many is weighed while they are light; none if this is 0.
+    weighs: u32,
+    /// Ranges since the last heavy one.
+    light: u32,
 }
 
 impl<'a> Splitter<'a> {
     /// Cuts `table` into ranges of `rows` rows, beginning after `after`.
     pub fn new(table: &'a Table, rows: u64, after: Option<Position>) -> Self {
         let rest = Some(Range { rows: u64::MAX, ..Range::beyond(after) });
-        Self { table, rows, rest, strides: (0, STRIDES), is_light: false }
+        Self { table, rows, rest, strides: (0, STRIDES), weighs: 0, light: 0 }
     }
 
-    /// Whether to cut ranges that fit into memory, whatever their rows weigh. That looks at each row.
-    pub fn light(self, is_light: bool) -> Self {
-        Self { is_light, ..self }
+    /// Cuts ranges that fit into memory, whatever their rows weigh. That reads each row, so after a light range the
+    /// next `every - 1` are taken on trust. With 0 none is weighed.
+    pub fn weighing(self, every: u32) -> Self {
+        Self { weighs: every, ..self }
     }
 
     /// Whether it is known that no range follows.
@@ -258,9 +262,11 @@ impl<'a> Splitter<'a> {
             rest.through = Position(last);
         }
         let mut range = self.first_of(conn, rest.clone())?;
-        while self.is_light && range.rows > 1 && range.bytes(conn, self.table)? > LIGHT_BYTES {
+        let is_weighed = self.light.checked_rem(self.weighs) == Some(0);
+        self.light = self.light.wrapping_add(1);
+        while is_weighed && range.rows > 1 && range.bytes(conn, self.table)? > LIGHT_BYTES {
             let half = range.rows / 2;
-            (range, _) = range.cut(conn, self.table, half)?;
+            (range, self.light) = (range.cut(conn, self.table, half)?.0, 0);
         }
         if range.through != rest.through {
             self.rest = Some(Range { after: Some(range.through.clone()), ..rest });

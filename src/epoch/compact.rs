@@ -204,7 +204,7 @@ fn remove(
     // In the order in which it is stored: no range of keys holds a NULL.
     let table = Table::read(job.conn(), set.old_table())?;
     let (columns, remove, clock) = statements(job.conn(), set, &table)?;
-    let mut splitter = Splitter::new(&table, RANGE_ROWS, None).light(true);
+    let mut splitter = Splitter::new(&table, RANGE_ROWS, None).weighing(1);
     while let Some(range) = splitter.next_range(job.conn())? {
         job.turn()?;
         let select = format!(

@@ -75,7 +75,7 @@ pub fn adds_without_object(objects: &Table, adds: &str, after: bool) -> String {
     let pairs = objects.has_key_of("t", &objects.keys_of("a"));
     let (within, limit) = following(&keys, objects, after);
     format!(
-        "SELECT DISTINCT {keys} FROM {adds} AS a WHERE {within} AND NOT EXISTS \
+        "SELECT {keys} FROM {adds} AS a WHERE {within} GROUP BY {keys} HAVING NOT EXISTS \
          (SELECT 1 FROM {table} AS t WHERE {pairs}) ORDER BY {keys} LIMIT {limit}"
     )
 }

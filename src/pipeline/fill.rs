@@ -140,9 +140,9 @@ fn run(
     } else {
         (0, GRAIN_ROWS.min(records_max(job, subject)))
     };
-    // A row may have any number of values in a store, and they are held in memory.
-    let splitter =
-        || Splitter::new(subject.table(), grain, start.cloned()).light(subject.store().is_some());
+    // A row may have any number of values in a store. A range with too many would be left to the writer.
+    let every = subject.store().map_or(0, |_| 16);
+    let splitter = || Splitter::new(subject.table(), grain, start.cloned()).weighing(every);
     let cut: Cut<'_, Range> = &|to| readers.split(splitter(), to).map(drop);
     let read = |range| {
         if by_readers { derive(readers, subject, shared, range) } else { Ok(Input::Range(range)) }

@@ -70,7 +70,7 @@ fn clear(
         table.walk_by_key();
     }
     let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
-    let mut splitter = Splitter::new(&table, rows, None).light(subject.store().is_some());
+    let mut splitter = Splitter::new(&table, rows, None).weighing(subject.store().map_or(0, |_| 1));
     job.pace.stage(Stage::Clearing, 0, total);
     let mut left = splitter.next_range(job.conn())?;
     while let Some(whole) = left.clone() {

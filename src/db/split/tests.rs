@@ -194,7 +194,7 @@ fn light_ranges_have_as_many_rows_as_fit_into_memory() {
     )
     .expect("a table");
     let table = Table::read(&conn, "t").expect("a table");
-    let mut splitter = Splitter::new(&table, 1000, None).light(true);
+    let mut splitter = Splitter::new(&table, 1000, None).weighing(1);
     let mut ranges = Vec::new();
     while let Some(range) = splitter.next_range(&conn).expect("a range") {
         assert!(range.rows == 1 || range.bytes(&conn, &table).expect("bytes") <= LIGHT_BYTES);
@@ -230,7 +230,7 @@ fn a_heavy_row_before_a_gap_in_the_keys_is_passed() {
         100,
     );
     // The third range is cut by arithmetic, and has one row.
-    let mut splitter = Splitter::new(&table, 100, None).light(true);
+    let mut splitter = Splitter::new(&table, 100, None).weighing(1);
     let last = std::iter::from_fn(|| splitter.next_range(&conn).expect("a range")).last();
     assert_eq!(last.expect("ranges").through.0, [Datum::Integer(1003)]);
 }

@@ -180,7 +180,7 @@ fn statements_seek() {
     for place in places() {
         let sql = SetStore::new(&place.target);
         for of_one in [
-            &sql.insert,
+            &sql.inserts[3].1,
             &sql.insert_unless_clocked,
             &sql.delete,
             &sql.note,

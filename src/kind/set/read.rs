@@ -17,6 +17,9 @@ use crate::kind::rows::{Derived, DerivedRow, Evaluate, See, SetFound};
 use crate::kind::{Kind, Read};
 use crate::migration::SetFormat;
 
+/// What the adds that one thread derives at once may weigh, unless they are those of one object.
+pub const DERIVED_BYTES_MAX: u64 = 8 << 20;
+
 impl SetTarget {
     /// The error that names an object with a malformed element.
     pub fn malformed(&self, key: &[Datum], flaw: Flaw) -> RunError {
@@ -28,8 +31,9 @@ impl SetTarget {
         }
     }
 
-    /// Derives the adds of the objects of a range; those without elements are left out.
-    pub fn derive_adds(&self, conn: &Connection, range: &Range) -> Result<Derived> {
+    /// Derives the adds of the objects of a range; those without elements are left out. Ends with
+    /// [`RunError::TooMuch`] once they weigh more than `bytes_max`.
+    pub fn derive_adds(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Derived> {
         let mut derived = Derived::default();
         let mut dots = self.dots.clone();
         SetStore::new(self).each_object(conn, Pick::Range(range), &mut |key, old| {
@@ -45,6 +49,9 @@ impl SetTarget {
             encode_adds(&mut dots, &elements, checked);
             let value = checked[start..].to_vec();
             derived.bytes += value.len() as u64;
+            if derived.bytes > bytes_max {
+                return Err(RunError::TooMuch);
+            }
             if !value.is_empty() {
                 let (key, writes) = (Position(key.to_vec()), elements.sound.len() as u64);
                 derived.rows.push(DerivedRow { key, value: Datum::Blob(value), writes });
@@ -274,9 +281,9 @@ const ADDS_SHOWN: usize = 32;
 
 impl Read for SetTarget {
     fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
-        match self.derive_adds(conn, range) {
-            Err(RunError::Malformed { .. }) => Ok(None),
-            derived => Ok(Some(derived?).filter(|derived| derived.bytes <= bytes_max)),
+        match self.derive_adds(conn, range, bytes_max.min(DERIVED_BYTES_MAX)) {
+            Err(RunError::Malformed { .. } | RunError::TooMuch) => Ok(None),
+            derived => derived.map(Some),
         }
     }
 

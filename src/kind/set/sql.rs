@@ -19,11 +19,10 @@ pub struct SetStore<'t> {
     pub source: String,
     /// [`SetTarget::adds_sql`] of one object.
     pub adds: String,
-    /// Adds a row: key, element, dot. Does nothing if it is there.
-    pub insert: String,
-    /// How many adds are inserted at once, and the statement: `SQLite` keeps its place in the table between them.
-    pub insert_many: (usize, String),
-    /// As `insert`, and nothing if cr-sqlite has a clock row for it: a user has deleted it.
+    /// Statements that add so many rows at once, if they are absent: key, element, dot. `SQLite` keeps its place in
+    /// the table between the rows of one.
+    pub inserts: [(usize, String); 4],
+    /// Adds one, unless cr-sqlite has a clock row for it: a user has deleted it.
     pub insert_unless_clocked: String,
     /// Deletes a row: key, element, dot.
     pub delete: String,
@@ -66,8 +65,7 @@ impl<'t> SetStore<'t> {
             target,
             source: target.sources_sql(Pick::One(&[])),
             adds: target.adds_sql(Pick::One(&[])),
-            insert: insert(1),
-            insert_many: (many, insert(many)),
+            inserts: [many, 3, 2, 1].map(|rows| (rows, insert(rows))),
             insert_unless_clocked: format!(
                 "INSERT INTO {adds} ({columns}) SELECT {values} WHERE {guard} ON CONFLICT DO NOTHING"
             ),

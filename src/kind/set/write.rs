@@ -12,7 +12,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::SetTarget;
 use super::elements::Element;
-use super::read::{Add, encoded_adds};
+use super::read::{Add, DERIVED_BYTES_MAX, encoded_adds};
 use super::sql::SetStore;
 use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
 use crate::digest::dot::Dot;
@@ -43,7 +43,8 @@ impl SetStore<'_> {
         let (rows, epoch, rows_skipped) = match input {
             Input::Derived(batch) => (&batch.rows, batch.epoch, batch.skipped),
             Input::Range(range) => {
-                now = self.target.derive_adds(conn, range)?;
+                let most = if input.is_divisible() { DERIVED_BYTES_MAX } else { u64::MAX };
+                now = self.target.derive_adds(conn, range, most)?;
                 (&now.rows, u64::MAX, now.flaws.skipped())
             }
         };
@@ -81,15 +82,19 @@ impl SetStore<'_> {
             }
             Ok(written)
         };
-        let Self { any_key, insert, insert_many: (many, insert_many), .. } = self;
-        if let Some(any) = any_key
+        if let Some(any) = &self.any_key
             && !adds.is_empty()
             && conn.prepare_cached(any)?.exists([])?
         {
             return run(&self.insert_unless_clocked, 1, adds);
         }
-        let (most, rest) = adds.split_at(adds.len() - adds.len() % many);
-        Ok(run(insert_many, *many, most)? + run(insert, 1, rest)?)
+        let (mut rest, mut written) = (adds, 0);
+        for (at_once, sql) in &self.inserts {
+            let most;
+            (most, rest) = rest.split_at(rest.len() - rest.len() % at_once);
+            written += run(sql, *at_once, most)?;
+        }
+        Ok(written)
     }
 
     /// What the old form of an object says; nothing if there is no such object.
