@@ -18,7 +18,9 @@ fn and_stay_verified_after_a_write() {
         let db = plain_db(&format!("CREATE TABLE t {table}; INSERT INTO t VALUES (1, 1)"));
         let job = Case::new(DERIVED, false).job(db.db().as_ref());
         job.run();
-        db.execute_batch(then).unwrap();
+        // By an older SQLite: ours refuses a column with a name of the rowid.
+        let older = std::process::Command::new("sqlite3").args([db.db(), then]).status();
+        assert!(older.unwrap().success());
         let found = engine::verify(&job.db, &job.migration, &threads(1), &Quiet).unwrap();
         assert_eq!(found.verdict, Verdict::Equal, "{table}");
     }
