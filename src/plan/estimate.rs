@@ -7,11 +7,10 @@ use serde::Serialize;
 
 use super::column::plan_column;
 use super::index::plan_index;
-use super::scratch::pragma;
 use super::set::plan_set;
 use super::{Cells, Cost, IndexPlan, SetPlan};
 use crate::crdt::reader;
-use crate::db::DbError;
+use crate::db::{DbError, Sql};
 use crate::error::Result;
 use crate::kind::column::resolve::resolve_column;
 use crate::kind::column::triggers::UserTrigger;
@@ -155,5 +154,5 @@ pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result
 }
 
 pub(super) fn free_bytes(conn: &Connection) -> Result<u64, DbError> {
-    Ok(pragma(conn, "freelist_count")? * pragma(conn, "page_size")?)
+    Ok(conn.setting::<u64>("freelist_count")? * conn.setting::<u64>("page_size")?)
 }

@@ -59,8 +59,8 @@ impl Scratch {
         conn.execute_batch(&format!(
             "PRAGMA page_size = {}; PRAGMA auto_vacuum = {}; PRAGMA encoding = {}; \
              PRAGMA journal_mode = OFF; PRAGMA cache_size = -65536;",
-            pragma(original, "page_size")?,
-            pragma(original, "auto_vacuum")?,
+            original.setting::<u64>("page_size")?,
+            original.setting::<u64>("auto_vacuum")?,
             text(&encoding)
         ))
         .doing(what)?;
@@ -208,15 +208,11 @@ fn weight(value: &ToSqlOutput<'_>) -> u64 {
     }
 }
 
-/// A number that a pragma returns.
-pub(super) fn pragma(conn: &Connection, name: &str) -> Result<u64, DbError> {
-    conn.value(&format!("read {name}"), &format!("PRAGMA {name}"), [])
-}
-
 /// Bytes of a database that are in use.
 pub(super) fn used_bytes(conn: &Connection) -> Result<u64, DbError> {
-    let pages = pragma(conn, "page_count")?.saturating_sub(pragma(conn, "freelist_count")?);
-    Ok(pages * pragma(conn, "page_size")?)
+    let pages =
+        conn.setting::<u64>("page_count")?.saturating_sub(conn.setting::<u64>("freelist_count")?);
+    Ok(pages * conn.setting::<u64>("page_size")?)
 }
 
 /// A few stretches of a table, in order and disjoint, with at most `most` of its `rows` together:

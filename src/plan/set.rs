@@ -16,7 +16,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::cells::scaled;
 use super::cost::{Scale, Trial};
 use super::estimate::free_bytes;
-use super::scratch::{Scratch, pragma, stretches, used_bytes};
+use super::scratch::{Scratch, stretches, used_bytes};
 use super::{Cells, ChangePlan, Cost, Estimate, PlanOptions, Way};
 use crate::crdt::crsqlite::record::{FIXED_BYTES, Records, packed_bytes};
 use crate::db::quote::{ident, list};
@@ -88,7 +88,8 @@ pub(super) fn plan_set(
     let counted = if options.exact { Some(look(conn, target, rows, u64::MAX)?) } else { None };
     let known = counted.as_ref().unwrap_or(&sample);
     // No element takes less than a byte of the file.
-    let file_bytes = pragma(conn, "page_count")?.saturating_mul(pragma(conn, "page_size")?);
+    let file_bytes =
+        conn.setting::<u64>("page_count")?.saturating_mul(conn.setting::<u64>("page_size")?);
     let estimate = |count: u64| {
         if known.objects >= rows {
             return Estimate::exactly(count);
@@ -216,7 +217,7 @@ fn prepare(conn: &Connection, target: &SetTarget) -> Result<(Scratch, u64)> {
     scratch.conn.execute_batch(&notes).doing(what)?;
     // cr-sqlite keeps two tables and two indexes for each.
     let pages = if replicated && !tables.adds { 8 } else { 0 };
-    let crdt = pages * pragma(conn, "page_size")?;
+    let crdt = pages * conn.setting::<u64>("page_size")?;
     let made = used_bytes(&scratch.conn)?.saturating_sub(before);
     Ok((scratch, made + crdt))
 }

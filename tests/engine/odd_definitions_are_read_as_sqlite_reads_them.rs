@@ -19,8 +19,7 @@ fn and_stay_verified_after_a_write() {
         let job = Case::new(DERIVED, false).job(db.db().as_ref());
         job.run();
         // By an older SQLite: ours refuses a column with a name of the rowid.
-        let older = std::process::Command::new("sqlite3").args([db.db(), then]).status();
-        assert!(older.unwrap().success());
+        crate::common::sqlite_shell(db.db(), then);
         let found = engine::verify(&job.db, &job.migration, &threads(1), &Quiet).unwrap();
         assert_eq!(found.verdict, Verdict::Equal, "{table}");
     }
