@@ -131,7 +131,7 @@ pub fn named(conn: &Connection, name: &str) -> Result<Named, DbError> {
 }
 
 /// A term without direction and collation, which are told elsewhere, and without outer parentheses.
-fn bare(mut term: &[Token]) -> &[Token] {
+pub(super) fn bare(mut term: &[Token]) -> &[Token] {
     if let [rest @ .., (last, _)] = term
         && matches!(last.as_str(), "asc" | "desc")
     {
@@ -146,7 +146,7 @@ fn bare(mut term: &[Token]) -> &[Token] {
 }
 
 /// `tokens` without the parentheses around all of them.
-fn unwrapped(tokens: &[Token]) -> &[Token] {
+pub(super) fn unwrapped(tokens: &[Token]) -> &[Token] {
     match tokens {
         [(open, _), inner @ .., _] if open == "(" && items(tokens).1.is_empty() => unwrapped(inner),
         _ => tokens,

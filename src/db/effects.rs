@@ -1,0 +1,157 @@
+//! Lists the application's triggers that a statement fires, and what each of them writes.
+//!
+//! The statement is only compiled. `SQLite`'s authorizer names the trigger behind each access, so
+//! triggers that other triggers or foreign keys fire are included. A trigger's WHEN clause is not
+//! evaluated: the list says what can happen.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc;
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+use super::{DbError, Doing, Sql, absent, fire_triggers};
+
+/// What is done to one table.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TableWrites {
+    pub inserts: bool,
+    pub deletes: bool,
+    /// The columns that are updated.
+    pub updates: BTreeSet<String>,
+}
+
+/// Writes by the name of their table.
+pub(crate) type Writes = BTreeMap<String, TableWrites>;
+
+/// What a statement can write.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Effects {
+    /// The writes of the statement itself and of foreign key actions.
+    pub direct: Writes,
+    /// The application's triggers by name. dotfill's and cr-sqlite's are left out.
+    pub triggers: BTreeMap<String, Writes>,
+}
+
+impl Effects {
+    /// Compiles `sql` with triggers enabled, and leaves the connection's settings as they were.
+    /// Fails with `SQLite`'s error if the statement or one of its triggers does not compile.
+    pub(crate) fn of(conn: &mut Connection, sql: &str) -> Result<Self, DbError> {
+        let what = "list the triggers that a statement fires";
+        let names = "SELECT name FROM sqlite_schema WHERE type = 'trigger'";
+        let mut names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
+        names.retain(|name| is_application_trigger(name));
+        let were_enabled = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(what)?;
+        let (sender, accesses) = mpsc::channel();
+        conn.authorizer(Some(move |context: AuthContext<'_>| {
+            let access = (context.accessor.map(str::to_owned), Write::of(&context.action));
+            sender.send(access).map_or(Authorization::Deny, |()| Authorization::Allow)
+        }))
+        .doing(what)?;
+        let compiled = fire_triggers(conn, true).and_then(|()| {
+            let compile = || absent::naming_functions(conn, || conn.prepare(sql).map(drop));
+            // The first pass also connects virtual tables, which compile statements of their own.
+            compile().doing(what)?;
+            accesses.try_iter().for_each(drop);
+            compile().doing(what)
+        });
+        conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).doing(what)?;
+        fire_triggers(conn, were_enabled)?;
+        compiled?;
+        let mut effects = Self::default();
+        for (accessor, write) in accesses.try_iter() {
+            let writes = match accessor {
+                None => &mut effects.direct,
+                Some(name) if names.contains(&name) => effects.triggers.entry(name).or_default(),
+                // A view, a common table expression, or a trigger that is not the application's.
+                Some(_) => continue,
+            };
+            write.into_iter().for_each(|write| write.add_to(writes));
+        }
+        Ok(effects)
+    }
+}
+
+/// Whether a trigger belongs to the application, and not to dotfill or cr-sqlite.
+pub(crate) fn is_application_trigger(name: &str) -> bool {
+    !name.starts_with("_dotfill_") && !name.contains("__crsql_")
+}
+
+/// Describes writes for people: `updates users.updated_at, inserts into log`.
+pub(crate) fn describe_writes(writes: &Writes) -> String {
+    let mut parts = Vec::new();
+    for (table, TableWrites { inserts, deletes, updates }) in writes {
+        parts.extend(updates.iter().map(|column| format!("updates {table}.{column}")));
+        parts.extend(inserts.then(|| format!("inserts into {table}")));
+        parts.extend(deletes.then(|| format!("deletes from {table}")));
+    }
+    if parts.is_empty() { "writes nothing".to_owned() } else { parts.join(", ") }
+}
+
+/// One write that the authorizer reported.
+enum Write {
+    Insert(String),
+    Delete(String),
+    Update { table: String, column: String },
+}
+
+impl Write {
+    fn of(action: &AuthAction<'_>) -> Option<Self> {
+        match *action {
+            AuthAction::Insert { table_name } => Some(Self::Insert(table_name.to_owned())),
+            AuthAction::Delete { table_name } => Some(Self::Delete(table_name.to_owned())),
+            AuthAction::Update { table_name, column_name } => {
+                Some(Self::Update { table: table_name.to_owned(), column: column_name.to_owned() })
+            }
+            _ => None,
+        }
+    }
+
+    fn add_to(self, writes: &mut Writes) {
+        match self {
+            Self::Insert(table) => writes.entry(table).or_default().inserts = true,
+            Self::Delete(table) => writes.entry(table).or_default().deletes = true,
+            Self::Update { table, column } => {
+                writes.entry(table).or_default().updates.insert(column);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn triggers_are_listed_through_other_triggers_and_foreign_keys() {
+        let mut conn = Connection::open_in_memory().expect("memory");
+        conn.execute_batch(
+            "PRAGMA foreign_keys = ON;
+             CREATE TABLE t (id INTEGER PRIMARY KEY, a, at); CREATE TABLE log (what);
+             CREATE TABLE child (t REFERENCES t ON DELETE CASCADE);
+             CREATE VIEW v AS SELECT a FROM t;
+             CREATE TRIGGER touch AFTER UPDATE OF a ON t BEGIN UPDATE t SET at = 1; END;
+             CREATE TRIGGER audit AFTER UPDATE OF at ON t BEGIN INSERT INTO log SELECT a FROM v; END;
+             CREATE TRIGGER guard BEFORE DELETE ON child BEGIN SELECT RAISE(ABORT, 'no'); END;
+             CREATE TRIGGER _dotfill_1_x AFTER UPDATE ON t BEGIN DELETE FROM log; END",
+        )
+        .expect("a schema");
+        fire_triggers(&conn, false).expect("triggers off");
+        let mut listed = |sql| {
+            let Effects { direct, triggers } = Effects::of(&mut conn, sql).expect(sql);
+            let triggers =
+                triggers.iter().map(|(name, w)| format!("{name} {}", describe_writes(w)));
+            [describe_writes(&direct)].into_iter().chain(triggers).collect::<Vec<_>>()
+        };
+        assert_eq!(
+            listed("UPDATE t SET a = 1"),
+            ["updates t.a", "audit inserts into log", "touch updates t.at"]
+        );
+        assert_eq!(
+            listed("DELETE FROM t"),
+            ["deletes from child, deletes from t", "guard writes nothing"]
+        );
+        assert_eq!(conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER), Ok(false));
+    }
+}
