@@ -95,6 +95,6 @@ pub mod stages {
     pub use crate::kind::column::{Target, notes::note_schema, owner::Filter, sql::FillSql};
     pub use crate::kind::resolve::{At, Origin};
     pub use crate::kind::set::elements::Elements;
-    pub use crate::pipeline::verifier::Verifier;
+    pub use crate::pipeline::verify::range::Verifier;
     pub use crate::state::Strategy;
 }

@@ -20,7 +20,7 @@ use crate::pipeline::marks;
 use crate::pipeline::ordered::Cut;
 use crate::pipeline::progress::Watch;
 use crate::pipeline::readers::Readers;
-use crate::pipeline::verifier::{Detail, RangeProof};
+use crate::pipeline::verify::range::{Detail, RangeProof};
 use crate::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
 use crate::state::{ChangeRow, MigrationRow, Phase, is_noted, proof, rows_dirty};
 
@@ -42,8 +42,8 @@ impl Known {
         change: &ChangeRow,
         phase: Phase,
     ) -> Result<Self> {
-        subject.recorded(change);
-        let noted = subject.verify_in(phase, is_noted(conn, change.n)?);
+        subject.load_state(change);
+        let (subject, noted) = subject.for_verification(phase, is_noted(conn, change.n)?);
         Ok(Self { change: change.clone(), subject, rows_total: change.rows_total, noted })
     }
 }
@@ -129,8 +129,8 @@ impl<'w> Replica<'w> {
     pub(crate) fn by_values(mut self, migration: &Migration) -> Result<Self> {
         for before in &mut self.changes {
             let at = At(migration, before.change.position);
-            let mut subject = at.values(&at.resolve(&mut self.conn, Origin::Deltas)?)?;
-            subject.forget_sources();
+            let subject =
+                at.values(&at.resolve(&mut self.conn, Origin::Deltas)?)?.without_sources();
             *before = Known::new(&self.conn, subject, &before.change, self.row.phase)?;
         }
         Ok(Self { values_only: true, ..self })
@@ -230,7 +230,8 @@ impl<'w> Replica<'w> {
         let proof = &mut findings.proof;
         if self.values_only {
             *proof = RangeProof { digest: proof.digest, ..RangeProof::default() };
-        } else if self.closed && !noted && subject.store().is_none() && !subject.is_replicated() {
+        } else if self.closed && !noted && subject.as_column().is_some() && !subject.is_replicated()
+        {
             // Nothing tells any more whose a cell of a plain table is.
             proof.unverified = proof.differing;
         }

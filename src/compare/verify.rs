@@ -199,7 +199,7 @@ impl VerifyReport {
             rows_different: proof.unverified,
             digest: proof.digest.to_hex(),
             examples,
-            set: subject.store().map(|_| SetReport::new(&proof.set)),
+            set: subject.as_set().map(|_| SetReport::new(&proof.set)),
             index: None,
         });
     }

@@ -15,7 +15,7 @@ use crate::error::Result;
 use crate::kind::Subject;
 use crate::pipeline::ordered::{Cut, HandOut};
 use crate::pipeline::readers::Readers;
-use crate::pipeline::verifier::{Detail, LeafSet};
+use crate::pipeline::verify::range::{Detail, LeafSet};
 use crate::pipeline::verify::{Findings, RANGE_ROWS};
 
 /// Differences of each kind that are shown.

@@ -16,6 +16,7 @@ use crate::db::{self, DbError, Doing, Range, Splitter, Sql};
 use crate::digest::RangeDigest;
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
+use crate::kind::column::Target;
 use crate::kind::resolve::ResolvedChange;
 use crate::kind::rows::{DrainedKeys, Input};
 use crate::migration::{Change, Migration};
@@ -30,7 +31,7 @@ use crate::pipeline::report::{ChangeReport, Outcome, RunReport};
 use crate::pipeline::session::connect;
 use crate::pipeline::settings::Settings;
 use crate::pipeline::share::Share;
-use crate::pipeline::verifier::{RangeProof, Verifier};
+use crate::pipeline::verify::range::{RangeProof, Verifier};
 use crate::state::proof::{self, Proof};
 use crate::state::{self, ChangeRow, MigrationRow, Phase, any_dirty, note_schema_drop};
 use crate::throttle::Tuning;
@@ -187,7 +188,11 @@ fn fill(
         let (mut change, _) = create(conn, &mut subject, (id, index), true)?;
         let rows = Splitter::new(subject.table(), ALL_ROWS, None).next_range(conn)?;
         if let Some(rows) = &rows {
-            if let Some(seeder) = subject.seeder(&change).filter(|_| !change.seeded) {
+            if let Some(seeder) = subject
+                .as_column()
+                .map(|column| column.ownership_scan(&change))
+                .filter(|_| !change.seeded)
+            {
                 seeder.note(conn, rows)?;
             }
             if !change.filled {
@@ -224,7 +229,7 @@ fn verify(
     let mut sum = Sum::new(id);
     for change in ChangeRow::of(&conn, id)? {
         let mut subject = resolved[change.position].clone();
-        subject.recorded(&change);
+        subject.load_state(&change);
         let lost = marks::lost(&conn, migration, &change, &subject)?;
         if !lost.is_empty() || subject.is_followed() && any_dirty(&conn, change.n)? {
             return Ok(None);
@@ -274,7 +279,7 @@ impl Sum {
             column: change.column.clone(),
             strategy: change.strategy.to_string(),
             evaluated_by: if writes { "writer" } else { "nobody" }.to_owned(),
-            empty: subject.empty_words(),
+            empty: subject.as_column().and_then(Target::empty_words),
             column_added: writes && change.column_added,
             rows_verified: proof.digest.rows,
             digest: Some(proof.digest.to_hex()),

@@ -1,5 +1,5 @@
-//! `run` beside other runs: the one who has the lease works, everybody else waits for its proof, and
-//! takes over from its checkpoint when it dies.
+//! Waiting beside another `run`: the process that has the lease works; every other one waits for its result, and
+//! takes over from its checkpoint if it dies.
 //!
 //! # Who returns what
 //! All of them return the verdict of the same proof, or the same failure. A proof counts for those who
@@ -12,140 +12,34 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 
 use super::revert::{failed, outstanding};
-use super::run::run_job;
-use super::{Attested, at_once, attest};
+use super::{Attested, attest};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
 use crate::epoch::rows_waiting;
 use crate::error::{Result, RunError, Stop};
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
-use crate::pipeline::check::{Purpose, check_same, rolled_back};
-use crate::pipeline::claim::Claiming;
-use crate::pipeline::job::Planned;
+use crate::pipeline::check::{check_same, rolled_back};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::progress::LookOptions;
 use crate::pipeline::report::{Outcome, RunReport};
-use crate::pipeline::session;
 use crate::state::lease::{Holder, SILENT, Seen, Watch};
 use crate::state::proof::recorded;
 use crate::state::{self, ChangeRow, MigrationRow, Phase, percent};
-use crate::throttle::{Clock, SystemClock};
-
-/// How often a run begins again because others altered a table of it.
-const ALTERED_MAX: u32 = 1000;
-
-/// How often a table that was there is looked for again, 0.1 s apart.
-const MISSED_MAX: u32 = 5;
-
-/// Runs a migration on one replica: fills, verifies, and leaves it open or closed. Where another
-/// process does that already, waits for its proof, and takes over when it dies.
-///
-/// # Errors
-/// [`RunError`]. What was committed stays, and the same call continues from there. An early end
-/// that was asked for is no error: see [`RunReport::outcome`].
-pub fn run(
-    db: &Path,
-    migration: &Migration,
-    options: &RunOptions,
-    monitor: &dyn Monitor,
-) -> Result<RunReport> {
-    let clock = SystemClock::new();
-    let began = Instant::now();
-    if let Some(report) = at_once::run(db, migration, options, monitor)? {
-        return Ok(report);
-    }
-    // What is settled is told also of a file that cannot be written.
-    let mut conn = match session::open(db) {
-        Err(DbError::Unusable { .. }) => None,
-        conn => Some(conn?),
-    };
-    let settled = |conn: &Connection| settled(conn, db, migration, options, monitor);
-    if let Some(report) =
-        conn.as_ref().map_or_else(|| settled(&db::open(db, Access::Read)?), settled)?
-    {
-        return Ok(report.timed(began));
-    }
-    let mut options = options.clone();
-    let mut claiming = Claiming::Now(None);
-    let (mut first, mut altered, mut missed) = (None, 0, 0);
-    loop {
-        let planned = match conn.take() {
-            Some(conn) => Planned::on(conn, Purpose::Derive, db, migration, &options),
-            None => Planned::new(Purpose::Derive, db, migration, &options),
-        };
-        match planned.and_then(|planned| run_job(planned.claim(claiming, monitor)?, None)) {
-            // The table is looked at again, and triggers that went with an old one are put back.
-            Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
-                monitor.warn(&format!("table {table} was altered: looking at it again"));
-                (altered, missed) = (altered + 1, 0);
-                claiming = Claiming::Now(None);
-                continue;
-            }
-            // Who builds a table anew without a transaction has none of that name for a moment.
-            Err(RunError::Unfit { .. }) if altered > 0 && missed < MISSED_MAX => {
-                missed += 1;
-                clock.sleep(Duration::from_millis(100));
-                continue;
-            }
-            Err(RunError::Held { .. }) if !options.no_wait => {}
-            Err(RunError::Replaced) if !options.no_wait => {
-                monitor.warn("another process has taken over; this one writes nothing more");
-            }
-            Err(RunError::Db(DbError::Interrupted { .. })) => {
-                let report = stopped(db, migration, &Stop::Interrupted)?;
-                return Ok(RunReport { attached: false, ..report }.timed(began));
-            }
-            other => return other,
-        }
-        // What fails from now on has failed for everybody.
-        options.retry = false;
-        let waiting = Waiting { db, migration, options: &options, clock: &clock, monitor };
-        match waiting.wait(&mut first)? {
-            Ended::Free(expired) => claiming = Claiming::Now(expired),
-            Ended::Told(report) => return Ok(report.timed(began)),
-        }
-    }
-}
-
-/// What is known without a lease: that the migration has failed for good, or is closed already where
-/// that was asked for. Writes nothing.
-fn settled(
-    conn: &Connection,
-    db: &Path,
-    migration: &Migration,
-    options: &RunOptions,
-    monitor: &dyn Monitor,
-) -> Result<Option<RunReport>> {
-    let id = migration.id.as_str();
-    let row = MigrationRow::read(conn, id)?;
-    let Some(row) = row else { return Ok(None) };
-    check_same(&row, migration)?;
-    if Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()) {
-        return Ok(None);
-    }
-    let is_over = row.proof.is_none() && outstanding(conn, migration)?.is_empty();
-    match row.phase {
-        Phase::Failed if is_over && !options.retry => Err(failed(conn, id)?),
-        Phase::Closed if options.close => {
-            Ok(Some(told(attest(db, migration, &looking(options), monitor)?)))
-        }
-        _ => Ok(None),
-    }
-}
+use crate::throttle::Clock;
 
 /// How rows are counted again.
-fn looking(options: &RunOptions) -> LookOptions {
+pub(super) fn looking(options: &RunOptions) -> LookOptions {
     let cancel = Arc::clone(&options.cancel);
     LookOptions { threads: options.tuning.threads, cancel, ..LookOptions::default() }
 }
 
 /// The report of a process that has waited for the proof of another one.
-fn told(proof: Attested) -> RunReport {
+pub(super) fn told(proof: Attested) -> RunReport {
     RunReport {
         outcome: Outcome::Complete,
         attached: true,
@@ -159,7 +53,7 @@ fn told(proof: Attested) -> RunReport {
 }
 
 /// The report of a process that has waited in vain.
-fn stopped(db: &Path, migration: &Migration, stop: &Stop) -> Result<RunReport> {
+pub(super) fn stopped(db: &Path, migration: &Migration, stop: &Stop) -> Result<RunReport> {
     let conn = db::open(db, Access::Read)?;
     let id = migration.id.as_str();
     let mut report = RunReport {
@@ -180,7 +74,7 @@ fn stopped(db: &Path, migration: &Migration, stop: &Stop) -> Result<RunReport> {
 }
 
 /// How waiting ended.
-enum Ended {
+pub(super) enum Ended {
     /// The lease is to be had: it is free, or its holder, who is named, stands still.
     Free(Option<(i64, i64)>),
     /// There is nothing more to do.
@@ -195,17 +89,17 @@ struct Look {
 }
 
 /// A process beside the runner.
-struct Waiting<'w> {
-    db: &'w Path,
-    migration: &'w Migration,
-    options: &'w RunOptions,
-    clock: &'w dyn Clock,
-    monitor: &'w dyn Monitor,
+pub(super) struct Waiting<'w> {
+    pub db: &'w Path,
+    pub migration: &'w Migration,
+    pub options: &'w RunOptions,
+    pub clock: &'w dyn Clock,
+    pub monitor: &'w dyn Monitor,
 }
 
 impl Waiting<'_> {
     /// Waits for whoever has the lease. `first` is the token of the first runner that was found.
-    fn wait(&self, first: &mut Option<i64>) -> Result<Ended> {
+    pub(super) fn wait(&self, first: &mut Option<i64>) -> Result<Ended> {
         let file = NamedFile::at(self.db);
         let mut watched: Option<(i64, Watch)> = None;
         let mut shown = Shown::default();

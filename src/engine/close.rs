@@ -190,7 +190,7 @@ fn close_change(conn: &Connection, ready: &Ready) -> Result<ChangeRow> {
         && let Some(drainer) = subject.drainer(&change.migration, Then::Derive)
     {
         change.counters += drainer.drain(conn, ready.notes(conn)?)?.counters;
-        subject.show(conn, ViewStage::Alone)?;
+        subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Alone))?;
         let drop = note_schema_drop(change.n) + &side_drop("pending", change.n);
         conn.execute_batch(&drop).doing("drop dotfill's triggers")?;
     }

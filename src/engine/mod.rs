@@ -24,13 +24,12 @@ pub use crate::replicas::export::{Destination, ExportOptions, ExportReport, expo
 pub use crate::replicas::snapshot::Counts as SnapshotCounts;
 pub use crate::replicas::snapshot::{SnapshotReport, SnapshotTo, snapshot};
 pub(crate) use at_once::{may_run_at_once, run as run_at_once};
-pub use attach::run;
 pub use attest::{Attested, attest};
 pub use close::{CloseReport, close};
 pub use forget::{ForgetReport, forget, forget_with};
 pub use revert::failure;
 pub use rollback::{RollbackReport, rollback};
-pub use run::run_with_deltas;
+pub use run::{run, run_with_deltas};
 
 pub use crate::epoch::Compaction;
 pub use crate::epoch::Condition;

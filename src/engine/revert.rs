@@ -102,7 +102,7 @@ pub(super) fn revert(job: &mut Job<'_>) -> Result<()> {
         job.session.transact_again(|conn| {
             let what = match &mut subject {
                 Some(subject) => {
-                    subject.recorded(&change);
+                    subject.load_state(&change);
                     subject.revert(conn, &change, &cleared.kept, is_alone)?
                 }
                 None => cleared.kept.concat(),

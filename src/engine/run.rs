@@ -5,28 +5,138 @@ mod follow;
 mod record;
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use super::{close, revert};
+use rusqlite::Connection;
+
+use super::attach::{Ended, Waiting, looking, stopped, told};
+use super::revert::{failed, outstanding};
+use super::{at_once, attest, close, revert};
 use crate::crdt::crsqlite::Publisher;
 use crate::crdt::crsqlite::record::record_bytes;
-use crate::db::Doing;
+use crate::db::{self, Access, DbError, Doing};
 use crate::epoch::Follower;
 use crate::error::{Result, RunError, Stop, apart};
+use crate::kind::column::Target;
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 use crate::pipeline::change::{Ready, Verified};
-use crate::pipeline::check::{Purpose, check_may_run};
+use crate::pipeline::check::{Purpose, check_may_run, check_same};
+use crate::pipeline::claim::Claiming;
 use crate::pipeline::fill::fill;
 use crate::pipeline::job::{Job, Planned};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::report::{ChangeReport, IndexReport, Outcome, RunReport};
 use crate::pipeline::verify::Findings;
-use crate::pipeline::{index, seed};
+use crate::pipeline::{index, seed, session};
 use crate::replicas::export::Destination;
 use crate::replicas::fed;
 use crate::replicas::ship::{self, Ship};
+use crate::state::lease::Holder;
 use crate::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRow, Strategy};
+use crate::throttle::{Clock, SystemClock};
+
+/// How often a run begins again because others altered a table of it.
+const ALTERED_MAX: u32 = 1000;
+
+/// How often a table that was there is looked for again, 0.1 s apart.
+const MISSED_MAX: u32 = 5;
+
+/// Runs a migration on one replica: fills, verifies, and leaves it open or closed. Where another
+/// process does that already, waits for its proof, and takes over when it dies.
+///
+/// # Errors
+/// [`RunError`]. What was committed stays, and the same call continues from there. An early end
+/// that was asked for is no error: see [`RunReport::outcome`].
+pub fn run(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<RunReport> {
+    let clock = SystemClock::new();
+    let began = Instant::now();
+    if let Some(report) = at_once::run(db, migration, options, monitor)? {
+        return Ok(report);
+    }
+    // What is settled is told also of a file that cannot be written.
+    let mut conn = match session::open(db) {
+        Err(DbError::Unusable { .. }) => None,
+        conn => Some(conn?),
+    };
+    let settled = |conn: &Connection| settled(conn, db, migration, options, monitor);
+    if let Some(report) =
+        conn.as_ref().map_or_else(|| settled(&db::open(db, Access::Read)?), settled)?
+    {
+        return Ok(report.timed(began));
+    }
+    let mut options = options.clone();
+    let mut claiming = Claiming::Now(None);
+    let (mut first, mut altered, mut missed) = (None, 0, 0);
+    loop {
+        let planned = match conn.take() {
+            Some(conn) => Planned::on(conn, Purpose::Derive, db, migration, &options),
+            None => Planned::new(Purpose::Derive, db, migration, &options),
+        };
+        match planned.and_then(|planned| run_job(planned.claim(claiming, monitor)?, None)) {
+            // The table is looked at again, and triggers that went with an old one are put back.
+            Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
+                monitor.warn(&format!("table {table} was altered: looking at it again"));
+                (altered, missed) = (altered + 1, 0);
+                claiming = Claiming::Now(None);
+                continue;
+            }
+            // Who builds a table anew without a transaction has none of that name for a moment.
+            Err(RunError::Unfit { .. }) if altered > 0 && missed < MISSED_MAX => {
+                missed += 1;
+                clock.sleep(Duration::from_millis(100));
+                continue;
+            }
+            Err(RunError::Held { .. }) if !options.no_wait => {}
+            Err(RunError::Replaced) if !options.no_wait => {
+                monitor.warn("another process has taken over; this one writes nothing more");
+            }
+            Err(RunError::Db(DbError::Interrupted { .. })) => {
+                let report = stopped(db, migration, &Stop::Interrupted)?;
+                return Ok(RunReport { attached: false, ..report }.timed(began));
+            }
+            other => return other,
+        }
+        // What fails from now on has failed for everybody.
+        options.retry = false;
+        let waiting = Waiting { db, migration, options: &options, clock: &clock, monitor };
+        match waiting.wait(&mut first)? {
+            Ended::Free(expired) => claiming = Claiming::Now(expired),
+            Ended::Told(report) => return Ok(report.timed(began)),
+        }
+    }
+}
+
+/// What is known without a lease: that the migration has failed for good, or is closed already where
+/// that was asked for. Writes nothing.
+fn settled(
+    conn: &Connection,
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<Option<RunReport>> {
+    let id = migration.id.as_str();
+    let row = MigrationRow::read(conn, id)?;
+    let Some(row) = row else { return Ok(None) };
+    check_same(&row, migration)?;
+    if Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()) {
+        return Ok(None);
+    }
+    let is_over = row.proof.is_none() && outstanding(conn, migration)?.is_empty();
+    match row.phase {
+        Phase::Failed if is_over && !options.retry => Err(failed(conn, id)?),
+        Phase::Closed if options.close => {
+            Ok(Some(told(attest(db, migration, &looking(options), monitor)?)))
+        }
+        _ => Ok(None),
+    }
+}
 
 /// As [`crate::engine::run()`] if nobody else has the lease, and exports the values once they are verified: the folder
 /// or stream has every managed cell when the run is complete. A folder is continued where an earlier run was
@@ -50,7 +160,7 @@ pub fn run_with_deltas(
 }
 
 /// Runs a migration as the one who has its lease: fills, verifies, and leaves it open or closed.
-pub(super) fn run_job<'a>(mut job: Job<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
+fn run_job<'a>(mut job: Job<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
     job.ships = ship.is_some();
     let report = RunReport::new(job.id());
     let result = match (Run { job: &mut job, report, verified: Vec::new(), ship }).run() {
@@ -168,7 +278,7 @@ impl Run<'_, '_> {
             strategy: ready.subject().map_or("index", |_| change.strategy.as_str()).to_owned(),
             evaluated_by: "nobody".to_owned(),
             column_added: change.column_added,
-            empty: ready.subject().and_then(|subject| subject.empty_words()),
+            empty: ready.subject().and_then(|subject| subject.as_column()?.empty_words()),
             prepare_ms: began.elapsed().as_secs_f64() * 1000.0,
             ..ChangeReport::default()
         };
@@ -201,7 +311,12 @@ impl Run<'_, '_> {
         if !ready.change.filled {
             return fill(self.job, ready, report);
         }
-        if let Some(skipping) = ready.subject.skipping().filter(|_| ready.subject.is_followed()) {
+        if let Some(skipping) = ready
+            .subject
+            .as_column()
+            .and_then(Target::skipping)
+            .filter(|_| ready.subject.is_followed())
+        {
             let what = "note rows whose value was refused";
             self.job
                 .session

@@ -1,9 +1,22 @@
-//! The kinds of change. A change gives every row of a table a value that the row derives: the cell of a
-//! column, or the adds of a set. [`Kind`] is all that the pipeline knows of one; the folder of a kind has
-//! a file for each of its four parts. An index is one statement, and not a [`Kind`].
+//! The kinds of change that derive a value for every row of a table: a column, or the adds of a set. [`Kind`] is
+//! what the pipeline needs of both. An index and a SQL statement have their own data paths and do not implement it.
 //!
-//! Nothing here begins a transaction, starts a thread or waits: every method is a part of the caller's
-//! transaction or snapshot.
+//! No method here begins a transaction, starts a thread or waits: each runs inside the caller's transaction or
+//! snapshot.
+//!
+//! # The types of one change
+//! ```text
+//! migration::Change      the text of the file, parsed
+//!   At::resolve
+//! ResolvedChange         checked against one database; holds a Subject (a Target or a SetTarget), or an index
+//!   pipeline::prepare
+//! Prepared (in Ready)    the Subject, and its ChangeRow: kind, dependencies and checkpoint as they are stored
+//! ```
+//!
+//! # Order of calls
+//! [`Schema::check`]; then [`Schema::create`] for a new change, or [`Schema::load_state`] for a recorded one; then
+//! [`Schema::refresh`]. After that a subject does not change: verification and export work on copies that
+//! [`Read::for_verification`] and [`Ship::for_export`] return.
 
 pub(crate) mod column;
 pub(crate) mod contents;
@@ -17,19 +30,18 @@ pub(crate) mod set;
 mod trigger;
 
 use std::fmt::Debug;
-use std::time::Duration;
 
 use rusqlite::Connection;
 
-use self::column::seed::Seeder;
+use self::column::Target;
 use self::contents::Held;
 use self::deltas::{Applied, AppliedCount, Exported, ForRow, Ownership, Receiving};
-use self::rows::{Derived, Drained, DrainedKeys, Evaluate, Input, See, SetFound, Then};
-use self::set::view::ViewStage;
+use self::rows::{Derived, Drained, DrainedKeys, Flaws, Input, ScanOptions, Then, Visit};
+use self::set::SetTarget;
 use crate::db::{Datum, DbError, Pick, Position, Range, Table};
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
-use crate::state::{ChangeRow, Counters, Phase, Strategy};
+use crate::state::{ChangeKind, ChangeRow, Counters, Dependency, Phase, Strategy};
 
 /// A change, resolved against one database.
 pub type Subject = Box<dyn Kind>;
@@ -40,10 +52,12 @@ impl Clone for Subject {
     }
 }
 
-/// What a change is about.
-pub trait Kind: Schema + Read + Write + Ship + Debug + Send + Sync {
-    /// A copy.
+/// The identity of a change, and access to the parts that only some kinds have.
+pub trait Kind: Schema + Read + Write + Debug + Send + Sync {
+    /// Returns a copy.
     fn boxed(&self) -> Subject;
+    /// The kind that is recorded for it.
+    fn kind(&self) -> ChangeKind;
     /// The number of the change in this database; 0 until it is recorded.
     fn n(&self) -> i64;
     /// The table whose rows derive the values.
@@ -52,62 +66,82 @@ pub trait Kind: Schema + Read + Write + Ship + Debug + Send + Sync {
     fn name(&self) -> &str;
     /// The type of the column, or the format of the old form.
     fn form(&self) -> &str;
-    /// Whether cr-sqlite records what users write in place of the values.
+    /// Whether cr-sqlite records the values that users write.
     fn is_replicated(&self) -> bool;
-    /// Whether others' writes are noted, and rows derived again.
+    /// Whether triggers track the application's writes, and dirty rows are derived again.
     fn is_followed(&self) -> bool;
     /// How the values get to each replica.
     fn strategy(&self) -> Strategy {
         Strategy::Derive
     }
-    /// The table that holds the values, if that is another one. Its key begins with the key of their row;
-    /// a row may have any number of them there, and they may outlive it.
+    /// The table that holds the values, if that is not [`Kind::table`]. Its key begins with the key of their row.
+    /// A row may have any number of values there, and they may outlive it.
     fn store(&self) -> Option<&str> {
+        None
+    }
+    /// The part that exports and applies deltas, if the values can travel that way.
+    fn ship(&self) -> Option<&dyn Ship> {
+        None
+    }
+    /// The column, for the steps that only columns have: the ownership scan, skipped rows, cost.
+    fn as_column(&self) -> Option<&Target> {
+        None
+    }
+    /// The set, for the steps that only sets have: the view and epochs.
+    fn as_set(&self) -> Option<&SetTarget> {
         None
     }
 }
 
-/// What a change needs in the schema, from its first transaction to its last.
+impl dyn Kind {
+    /// [`Kind::ship`], or an error for a kind without deltas.
+    pub(crate) fn require_ship(&self, conn: &Connection) -> Result<&dyn Ship, DbError> {
+        self.ship().ok_or_else(|| DbError::Unusable {
+            path: conn.path().unwrap_or_default().into(),
+            problem: format!("a change of kind {} has no deltas", self.kind()),
+            remedy: "run the migration on each replica".to_owned(),
+        })
+    }
+}
+
+/// The schema objects of a change, from its first transaction to its last.
 pub trait Schema {
-    /// Refuses what may not be done, of change number `index`, before anything is written.
+    /// Refuses change number `index` if it is not allowed here. Writes nothing.
     fn check(&self, conn: &Connection, migration: &Migration, index: usize, may: May)
     -> Result<()>;
-    /// What both this change and one of another migration would write, in words.
+    /// Describes the object that both this change and `other`, of another migration, would write.
     fn shared_with(&self, conn: &Connection, other: &ChangeRow) -> Result<Option<String>>;
-    /// The table and the columns that values are derived from.
-    fn reads(&self) -> (&str, Vec<String>);
-    /// Makes what must stand before the first row, and completes `change`. If the replica does not derive,
-    /// its values come from deltas. Says what was done.
+    /// The columns that values are derived from.
+    fn reads(&self) -> Vec<Dependency>;
+    /// Creates the objects that must exist before the first row, and completes `change`. If the replica does not
+    /// derive, its values come from deltas. Returns a description for the event log.
     fn create(
         &mut self,
         conn: &Connection,
         change: &mut ChangeRow,
         derives: bool,
     ) -> Result<String>;
-    /// Takes over what was recorded when the change began.
-    fn recorded(&mut self, change: &ChangeRow);
-    /// Reads the table again. Returns the statements that make what a job of many transactions lacks.
+    /// Adopts the number, and the decisions, that were recorded when the change began.
+    fn load_state(&mut self, change: &ChangeRow);
+    /// Reads the table's definition again. Returns the statements for the objects that only a job of many
+    /// transactions needs.
     fn refresh(&mut self, conn: &Connection, migration: &str) -> Result<String>;
-    /// Stops relying on what values are derived from, which may be absent.
-    fn forget_sources(&mut self);
-    /// The table that is no longer what it was when this was resolved, if there is one.
+    /// Returns a copy that does not use the source columns, which this replica may lack.
+    fn without_sources(&self) -> Subject;
+    /// The name of a table whose definition no longer fits, if there is one.
     fn altered(&self, conn: &Connection) -> Result<Option<String>, DbError>;
-    /// The statements that make the side tables and triggers that note what others write.
+    /// The statements that create the side tables and triggers that track the application's writes.
     fn marks(
         &self,
         conn: &Connection,
         migration: &Migration,
         change: &ChangeRow,
     ) -> Result<String, DbError>;
-    /// Makes up for the time in which they were gone.
-    fn marks_restored(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()>;
-    /// Has readers see the right values while the fill is that far.
-    fn show(&self, _: &Connection, _: ViewStage) -> Result<()> {
-        Ok(())
-    }
-    /// Drops what was made, once the values are gone; says what is kept, and why.
+    /// Accounts for the writes that were not tracked while the triggers were missing.
+    fn after_triggers_restored(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()>;
+    /// Drops the change's objects once its values are cleared. Describes each object that is kept.
     fn remove(&self, conn: &Connection, change: &ChangeRow, may: May) -> Result<Vec<String>>;
-    /// Drops the rest of a change that has failed and was removed; says what became of it.
+    /// Drops the rest of a failed change, after [`Schema::remove`]. Describes the outcome.
     fn revert(
         &self,
         conn: &Connection,
@@ -117,7 +151,7 @@ pub trait Schema {
     ) -> Result<String>;
 }
 
-/// What the operator has made possible.
+/// What the operator has allowed.
 #[derive(Clone, Copy, Debug)]
 pub struct May {
     /// cr-sqlite's extension is loaded.
@@ -126,52 +160,32 @@ pub struct May {
     pub fire_replicating_triggers: bool,
 }
 
-/// How rows are read: what they derive, and what they hold.
+/// Reading rows: the values that they derive, and the values that they hold.
 pub trait Read {
-    /// The time that the writer's own statement takes to derive a row; `None` if it cannot.
-    fn cost(&self, _: &Connection) -> Result<Option<Duration>, DbError> {
-        Ok(None)
-    }
-    /// Derives the values of a range. `None` if they are more than `bytes_max` or a row fails: the writer
-    /// derives them itself then, and finds out which.
+    /// Derives the values of a range. Returns `None` if they exceed `bytes_max` or a row fails: the writer then
+    /// derives them itself, and finds the row.
     fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>>;
-    /// Shows each row of a range, in order, with whether it holds what it should; with its sources if these
-    /// are asked for.
-    fn see(
+    /// Visits each row of a range, in order, and reports whether it holds the right value.
+    fn scan_rows(
         &self,
         conn: &Connection,
         range: &Range,
-        ask: (Evaluate, bool),
-        see: &mut See<'_>,
-    ) -> Result<SetFound, DbError>;
+        options: ScanOptions,
+        visit: &mut Visit<'_>,
+    ) -> Result<Flaws, DbError>;
     /// The statement that counts the rows of a range, and their values.
     fn count_sql(&self, range: &Range) -> String;
-    /// What the row with this key holds, for people.
+    /// The sources and the value of the row with this key, for messages.
     fn contents(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Held>, DbError>;
-    /// What must be alike for the digests of two replicas to be compared, as [`crate::digest::tree`] says.
+    /// The description that two replicas must share for their digests to be comparable ([`crate::digest::tree`]).
     fn shape(&self) -> String;
-    /// Gets ready to be verified in `phase` without a job; returns whether others' writes are noted.
-    fn verify_in(&mut self, _: Phase, is_noted: bool) -> bool {
-        is_noted
-    }
-    /// How many values users own, if so many rows differ from what they derive; and how many of them
-    /// `overwrite = true` would recompute.
-    fn user_owned(&self, _: &Connection, _differing: u64) -> Result<(u64, u64), DbError> {
-        Ok((0, 0))
-    }
-    /// What counts as empty besides NULL, in words.
-    fn empty_words(&self) -> Option<String> {
-        None
-    }
+    /// Returns the copy that verifies the change in `phase` outside a job, and whether writes are still tracked.
+    fn for_verification(&self, phase: Phase, is_noted: bool) -> (Subject, bool);
 }
 
-/// How values are stored. Only managed ones are ever written.
+/// Storing values. Only managed values are ever written.
 pub trait Write {
-    /// Who finds the values that are users' already; nobody if that can be told from a value.
-    fn seeder(&self, _: &ChangeRow) -> Option<Seeder<'_>> {
-        None
-    }
-    /// Stores the values of a batch, but for rows that were `drained` after it was read.
+    /// Stores the values of a batch, except for rows that were `drained` after the batch was read.
     fn fill(
         &self,
         conn: &Connection,
@@ -179,86 +193,60 @@ pub trait Write {
         input: &Input,
         drained: &DrainedKeys,
     ) -> Result<Counters>;
-    /// Who takes the notes of dirty rows and does `then` with them; nobody if there is nothing to do.
+    /// Returns the drain that handles dirty rows as `then` says, or `None` if there is nothing to do.
     fn drainer(&self, migration: &str, then: Then) -> Option<Box<dyn Drain + '_>>;
-    /// Notes the rows of a range that may not hold what they should.
+    /// Marks the rows of a range as dirty that may hold a wrong value. Returns their number.
     fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError>;
-    /// Takes the values of a range back, which is one of [`Kind::store`] if there is that; how many.
+    /// Clears the values in a range, which is a range of [`Kind::store`] if there is one. Returns their number.
     fn clear(&self, conn: &Connection, range: &Range) -> Result<u64>;
-    /// Why no value is taken back, if none is.
-    fn keeps_values(&self) -> Option<String> {
-        None
-    }
-    /// What storing one value weighs, in bytes.
+    /// The estimated bytes that storing one value writes.
     fn value_bytes(&self) -> u64;
-    /// Whether storing one fires triggers of the application.
-    fn fires_triggers(&self) -> bool {
-        false
-    }
-    /// How rows are remembered that cannot be filled, if such rows are skipped.
-    fn skipping(&self) -> Option<Skipping> {
-        None
-    }
 }
 
-/// The statements about rows whose value the table has refused.
+/// The statements for rows whose value the table has refused.
 #[derive(Debug)]
 pub struct Skipping {
-    /// Remembers one, whose scan key is the parameters.
+    /// Records one such row; the parameters are its scan key.
     pub remember: String,
-    /// Notes all of them as dirty: the table may take their values now.
+    /// Marks all of them as dirty, because the table may accept their values now.
     pub retry: String,
 }
 
-/// Takes notes. They are removed in the transaction that acts on them.
+/// Handles dirty rows. Their keys are removed in the transaction that acts on them.
 pub trait Drain {
-    /// Takes the first ones, at most `limit`.
+    /// Handles the oldest dirty rows, at most `limit`.
     fn drain(&self, conn: &Connection, limit: u64) -> Result<Drained>;
-    /// Takes the first one, whose row the database refuses by taking the transaction back; fails unless such
-    /// rows are to be skipped.
+    /// Skips the oldest dirty row after its write rolled the transaction back. Fails unless `on_error` is `skip`.
     fn pass_over(&self, _: &Connection, message: String) -> Result<Drained> {
         Err(RunError::TakenBack { message })
     }
 }
 
-/// How values travel as deltas.
+/// Exporting and applying values as deltas. Optional: see [`Kind::ship`].
 pub trait Ship {
-    /// Gets ready to be exported in `phase`; returns how it is told whose a value is.
-    fn export_in(&mut self, phase: Phase, is_noted: bool, derives: bool) -> Ownership;
-    /// Selects the rows of a range, or those of any one key; holds for this snapshot.
+    /// Returns the copy that exports the change in `phase`, and how it tells managed values from users'.
+    fn for_export(&self, phase: Phase, is_noted: bool, derives: bool) -> (Subject, Ownership);
+    /// The statement that selects the rows of a range, or of one key. Valid for the current snapshot.
     fn export_sql(
         &self,
         conn: &Connection,
         ownership: Ownership,
         pick: Pick<'_>,
     ) -> Result<String, DbError>;
-    /// Adds what that selects until there is enough; returns the position at which that was.
+    /// Adds the selected rows to `found`. If that becomes full, returns the position of the last row added.
     fn export(
         &self,
         rows: rusqlite::Rows<'_>,
         found: &mut Exported,
     ) -> rusqlite::Result<Option<Position>>;
-    /// Writes shipped values; gives `None` for a row that is not here.
+    /// Returns the function that writes a shipped value. It yields `None` for a row that does not exist here.
     fn applier<'c>(
         &'c self,
         to: Receiving<'c>,
         change: &ChangeRow,
     ) -> Result<ForRow<'c, Option<AppliedCount>>>;
-    /// Looks for shipped values.
+    /// Returns the function that checks whether a shipped value is stored.
     fn finder<'c>(&'c self, to: Receiving<'c>) -> Result<ForRow<'c, Applied>>;
-    /// Has a replica that got its values from deltas derive them from now on.
+    /// Makes a replica that got its values from deltas derive them from now on.
     fn start_deriving(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()>;
-    /// The opposite.
-    fn stop_deriving(&self, _: &Connection) -> Result<()> {
-        Ok(())
-    }
-    /// Has a replica refuse old writes whose values came from one where the epoch is closed.
-    fn refuse_old_writes(
-        &self,
-        _: &Connection,
-        _: &Migration,
-        _position: usize,
-    ) -> Result<(), DbError> {
-        Ok(())
-    }
 }

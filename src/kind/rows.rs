@@ -78,7 +78,7 @@ pub struct Derived {
     /// The rows that are to be written.
     pub rows: Vec<DerivedRow>,
     /// What is left out of sets.
-    pub flaws: SetFound,
+    pub flaws: Flaws,
     /// Of all sources and values.
     pub check: RangeCheck,
     /// What the values weigh.
@@ -100,7 +100,7 @@ pub struct Checked {
     /// The hash of all rows.
     pub hash: blake3::Hash,
     /// What was left out of sets.
-    pub flaws: SetFound,
+    pub flaws: Flaws,
 }
 
 /// What is to be written next.
@@ -221,6 +221,15 @@ pub enum Evaluate {
     Failing,
 }
 
+/// What [`super::Read::scan_rows`] reads.
+#[derive(Clone, Copy, Debug)]
+pub struct ScanOptions {
+    /// The rows whose expression is evaluated.
+    pub evaluate: Evaluate,
+    /// Whether the source columns are encoded too.
+    pub with_sources: bool,
+}
+
 /// Keys of unverified rows that are kept.
 pub const EXAMPLES: usize = 5;
 
@@ -250,11 +259,12 @@ pub struct Seen<'s> {
 }
 
 /// Takes the rows of a range, in order.
-pub type See<'s> = dyn FnMut(&Seen<'_>) + 's;
+pub type Visit<'s> = dyn FnMut(&Seen<'_>) + 's;
 
-/// What is counted of the objects of a set.
+/// The parts of rows that a scan leaves out as malformed, and the values that it finds in [`super::Kind::store`].
+/// Empty for a column.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SetFound {
+pub struct Flaws {
     /// Migrated adds that are there.
     pub adds: u64,
     /// Flawed elements, by what is wrong.
@@ -263,7 +273,7 @@ pub struct SetFound {
     pub flawed: Vec<(Position, Flaw)>,
 }
 
-impl SetFound {
+impl Flaws {
     pub fn add(&mut self, other: Self) {
         self.adds += other.adds;
         for (flaw, count) in other.flaws {

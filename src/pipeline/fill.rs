@@ -58,7 +58,7 @@ pub(crate) fn fill(
     change.filled = filled.is_ok();
     job.session.transact_again(|conn| {
         if change.filled {
-            subject.show(conn, ViewStage::Following)?;
+            subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Following))?;
         }
         Ok(change.save(conn)?)
     })?;
@@ -112,7 +112,8 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 
 /// Measures what deriving costs; whether readers are to do it instead of the writer.
 fn choose(job: &Job<'_>, subject: &Subject, report: &mut ChangeReport) -> Result<bool> {
-    let ns = subject.cost(job.conn())?.map(|cost| cost.as_nanos().try_into().unwrap_or(u64::MAX));
+    let ns = subject.as_column().map(|column| column.cost(job.conn())).transpose()?;
+    let ns = ns.map(|cost| cost.as_nanos().try_into().unwrap_or(u64::MAX));
     let is_ranged = subject.strategy() == Strategy::Replicate || job.threads() < 2;
     let by_readers = ns.is_none_or(|ns| ns >= READERS_FROM_NS && !is_ranged);
     report.expression_ns_per_row = ns;

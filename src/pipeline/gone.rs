@@ -15,7 +15,7 @@ use crate::kind::resolve::{At, Origin, ResolvedChange};
 use crate::kind::set::view::leave_view;
 use crate::migration::Migration;
 use crate::state::{
-    ChangeRow, IndexRow, MigrationRow, Phase, SetRow, Strategy, all_sides_drop, proof,
+    ChangeKind, ChangeRow, IndexRow, MigrationRow, Phase, SetRow, Strategy, all_sides_drop, proof,
 };
 
 /// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
@@ -47,9 +47,13 @@ pub(crate) fn or_forget(conn: &Connection, migration: &Migration, error: RunErro
 
 /// Why a change that was begun here has nothing left to work on.
 pub(crate) fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<String>, DbError> {
-    let is_index = IndexRow::read(conn, change.n)?.is_some();
-    // The rows of an index need no key.
-    let read = if is_index { Table::read_to_index } else { Table::read };
+    let read = match change.kind {
+        // A statement may drop or rename its own table, and checks its tables itself.
+        ChangeKind::Statement => return Ok(None),
+        // The rows of an index need no key.
+        ChangeKind::Index => Table::read_to_index,
+        ChangeKind::Column | ChangeKind::Set => Table::read,
+    };
     let missing = |name: &str| match read(conn, name) {
         Ok(table) => Ok((Some(table), None)),
         Err(DbError::Unusable { problem, .. }) => Ok((None, Some(problem))),
@@ -57,10 +61,12 @@ pub(crate) fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<Strin
     };
     let (table, problem) = missing(&change.table)?;
     let Some(table) = table else { return Ok(problem) };
-    if let Some(set) = SetRow::read(conn, change.n)? {
+    if change.kind == ChangeKind::Set
+        && let Some(set) = SetRow::read(conn, change.n)?
+    {
         return Ok(missing(&set.adds)?.1.or(missing(&set.removes)?.1));
     }
-    if is_index {
+    if change.kind != ChangeKind::Column {
         return Ok(None);
     }
     let (sql, name) = (table.sql(), ident(&change.column));
@@ -78,7 +84,7 @@ pub(crate) fn gone(conn: &Connection, change: &ChangeRow) -> Result<Option<Strin
 pub(crate) fn check(conn: &Connection, migration: &Migration) -> Result<()> {
     for change in ChangeRow::of(conn, migration.id.as_str())? {
         let followed = matches!(change.phase, Phase::Filling | Phase::Following);
-        if !followed || SetRow::read(conn, change.n)?.is_some() {
+        if !followed || change.kind == ChangeKind::Set {
             continue;
         }
         if let Some(problem) = gone(conn, &change)? {
@@ -151,7 +157,7 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
         match At(&migration, change.position).resolve(conn, Origin::Rows) {
             Err(RunError::Unfit { problem, .. }) => return Ok(Fit { unfit: Some(problem), ..fit }),
             Ok(ResolvedChange::Values(mut subject)) => {
-                subject.recorded(&change);
+                subject.load_state(&change);
                 fit.lost.extend(marks::lost(conn, &migration, &change, &subject)?);
             }
             other => drop(other?),

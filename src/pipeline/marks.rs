@@ -84,7 +84,7 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let detail = were_lost.then(|| tell(job, &subject.table().sql()));
     job.session.transact_again(|conn| {
         standing::put_back(conn, &schema)?;
-        subject.marks_restored(conn, change)?;
+        subject.after_triggers_restored(conn, change)?;
         if let Some(detail) = &detail {
             state::event(conn, &change.migration, LOST, detail)?;
         }

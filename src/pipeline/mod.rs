@@ -8,6 +8,7 @@
 
 pub(crate) mod alarm;
 pub(crate) mod ask;
+pub(crate) mod cancellable;
 pub(crate) mod change;
 pub(crate) mod check;
 pub(crate) mod claim;
@@ -25,14 +26,12 @@ pub(crate) mod prepare;
 pub(crate) mod progress;
 pub(crate) mod readers;
 pub(crate) mod report;
-pub(crate) mod reverify;
 pub(crate) mod rollback;
 pub(crate) mod seed;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod share;
 pub(crate) mod space;
-pub(crate) mod verifier;
 pub(crate) mod verify;
 pub(crate) mod wal;
 pub(crate) mod writer;

@@ -3,12 +3,13 @@
 
 use rusqlite::Connection;
 
+use crate::db::DbError;
 use crate::db::quote::ident;
-use crate::db::{DbError, Sql};
 use crate::error::{Result, RunError};
+use crate::kind::column::Target;
 use crate::kind::resolve::ResolvedChange;
 use crate::migration::Migration;
-use crate::state::{ChangeRow, MigrationRow, Phase, SetRow};
+use crate::state::{ChangeKind, ChangeRow, Dependency, MigrationRow, Phase, is_noted};
 
 /// How the changes of a migration depend on one another.
 #[derive(Clone, Debug)]
@@ -21,21 +22,26 @@ pub(crate) struct Order {
 }
 
 /// What fills or reads columns of a table.
+#[derive(Default)]
 struct Node {
     /// The migration, if it is another one.
     other: Option<String>,
     table: String,
     /// The column that it fills; none of a set or an index.
     fills: Option<String>,
-    reads: Vec<String>,
+    reads: Vec<Dependency>,
     is_set: bool,
 }
 
 impl Node {
+    fn new(kind: ChangeKind, table: &str, column: &str, reads: Vec<Dependency>) -> Self {
+        let fills = (kind == ChangeKind::Column).then(|| column.to_owned());
+        Self { other: None, table: table.to_owned(), fills, reads, is_set: kind == ChangeKind::Set }
+    }
+
     fn reads(&self, other: &Self) -> bool {
         let Some(column) = &other.fills else { return false };
-        self.table.eq_ignore_ascii_case(&other.table)
-            && self.reads.iter().any(|name| name.eq_ignore_ascii_case(column))
+        self.reads.iter().any(|read| read.is(&other.table, column))
     }
 
     fn name(&self) -> String {
@@ -92,7 +98,11 @@ impl Order {
         let is_read =
             nodes[..resolved.len()].iter().any(|node| nodes.iter().any(|other| other.reads(node)));
         let mut values = resolved.iter().filter_map(ResolvedChange::values);
-        Ok(Self { changes, fires_triggers: is_read || values.any(|one| one.fires_triggers()) })
+        Ok(Self {
+            changes,
+            fires_triggers: is_read
+                || values.any(|one| one.as_column().is_some_and(Target::fires_triggers)),
+        })
     }
 }
 
@@ -145,50 +155,30 @@ impl Walk<'_> {
 }
 
 fn of_change(change: &ResolvedChange) -> Node {
-    let (table, reads) = match change {
-        ResolvedChange::Values(subject) => subject.reads(),
-        ResolvedChange::Index(index) => (index.target.table.name.as_str(), index.reads.clone()),
-        ResolvedChange::Gone => ("", Vec::new()),
-    };
-    let is_set = change.values().is_some_and(|subject| subject.store().is_some());
-    let fills = change.values().filter(|_| !is_set).map(|subject| subject.name().to_owned());
-    Node { other: None, table: table.to_owned(), fills, reads, is_set }
+    match change {
+        ResolvedChange::Values(subject) => {
+            Node::new(subject.kind(), &subject.table().name, subject.name(), subject.reads())
+        }
+        ResolvedChange::Index(index) => {
+            let table = &index.target.table.name;
+            Node::new(ChangeKind::Index, table, "", Dependency::on(table, &index.reads))
+        }
+        ResolvedChange::Gone => Node::default(),
+    }
 }
 
-/// The changes of other migrations that are followed here. Their triggers name what they read.
+/// The changes of other migrations whose triggers track writes here, with their recorded dependencies.
 fn of_others(conn: &Connection, id: &str) -> Result<Vec<Node>, DbError> {
     let mut nodes = Vec::new();
-
-    let what = "look for values that are derived from others";
-    let sql = "SELECT tbl_name, sql FROM sqlite_schema WHERE type = 'trigger' \
-             AND name IN ('_dotfill_' || ?1 || '_source', '_dotfill_' || ?1 || '_rows_update')";
     for other in MigrationRow::all(conn)?.into_iter().filter(|other| other.id != id) {
         for change in ChangeRow::of(conn, &other.id)? {
-            if matches!(change.phase, Phase::Closed | Phase::RolledBack) {
+            let is_over = matches!(change.phase, Phase::Closed | Phase::RolledBack);
+            if is_over || change.reads.is_empty() || !is_noted(conn, change.n)? {
                 continue;
             }
-            let is_set = SetRow::read(conn, change.n)?.is_some();
-            for (table, sql) in
-                conn.all(what, sql, [change.n], |row| <(_, String)>::try_from(row))?
-            {
-                nodes.push(Node {
-                    other: Some(other.id.clone()),
-                    table,
-                    fills: (!is_set).then(|| change.column.clone()),
-                    reads: columns_of(&sql),
-                    is_set,
-                });
-            }
+            let node = Node::new(change.kind, &change.table, &change.column, change.reads);
+            nodes.push(Node { other: Some(other.id.clone()), ..node });
         }
     }
     Ok(nodes)
-}
-
-/// The columns after UPDATE OF in a trigger of ours, where each is quoted.
-fn columns_of(trigger: &str) -> Vec<String> {
-    let list = trigger
-        .split_once(" UPDATE OF \"")
-        .and_then(|(_, rest)| rest.split_once("\" ON "))
-        .map_or("", |(list, _)| list);
-    list.split("\", \"").map(|name| name.replace("\"\"", "\"")).collect()
 }

@@ -29,7 +29,7 @@ pub fn prepare(job: &mut Job<'_>, position: usize, derives: bool) -> Result<Prep
         Ok(change)
     })?;
     let mut subject = resolved;
-    subject.recorded(&change);
+    subject.load_state(&change);
     let schema = subject.refresh(job.conn(), id)?;
     if !standing::lost(job.conn(), &schema)?.is_empty() {
         job.session.transact_again(|conn| Ok(standing::put_back(conn, &schema)?))?;
@@ -58,6 +58,10 @@ pub fn create(
 ) -> Result<(ChangeRow, String)> {
     let n = state::next_change_number(conn)?;
     let mut change = ChangeRow::new(n, id, position, &subject.table().name, subject.name());
+    change.kind = subject.kind();
+    if derives {
+        change.reads = subject.reads();
+    }
     let done = subject.create(conn, &mut change, derives)?;
     change.insert(conn)?;
     Ok((change, done))

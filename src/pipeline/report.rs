@@ -6,10 +6,10 @@ use std::time::Instant;
 use rusqlite::Connection;
 use serde::{Serialize, Serializer};
 
-use super::verifier::RangeProof;
+use super::verify::range::RangeProof;
 use crate::db::{DbError, Position};
 use crate::kind::Subject;
-use crate::kind::rows::SetFound;
+use crate::kind::rows::Flaws;
 use crate::kind::set::elements::Flaw;
 use crate::state::{Mode, Phase};
 
@@ -150,7 +150,7 @@ pub struct SetReport {
 }
 
 impl SetReport {
-    pub(crate) fn new(found: &SetFound) -> Self {
+    pub(crate) fn new(found: &Flaws) -> Self {
         let named = |(flaw, count): (&Flaw, &u64)| (flaw.to_string(), *count);
         let example = |(key, flaw): &(Position, Flaw)| format!("{key}: {}", flaw.reason());
         Self {
@@ -201,7 +201,10 @@ impl RunReport {
         subject: &Subject,
         proof: &RangeProof,
     ) -> Result<(), DbError> {
-        let (users, overwritable) = subject.user_owned(conn, proof.differing)?;
+        let (users, overwritable) = match subject.as_column() {
+            Some(column) => column.user_owned(conn, proof.differing)?,
+            None => (0, 0),
+        };
         self.rows_user_owned += users;
         self.rows_overwritable += overwritable;
         Ok(())

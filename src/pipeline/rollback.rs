@@ -9,6 +9,7 @@ use super::{index, marks};
 use crate::db::{Splitter, Table};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
+use crate::kind::column::Target;
 use crate::kind::rows::Then;
 use crate::kind::set::view::ViewStage;
 use crate::monitor::Stage;
@@ -43,13 +44,16 @@ pub fn take_back(job: &mut Job<'_>, index: usize, cleared: &mut Cleared) -> Resu
         }
     };
     // Whatever a value was derived from, it goes. If it came from deltas, nothing is noted yet.
-    ready.subject.forget_sources();
+    ready.subject = ready.subject.without_sources();
     marks::put_back(job, &mut ready)?;
-    if ready.subject.strategy().writes_cells() && ready.subject.keeps_values().is_none() {
+    let keeps_values = ready.subject.as_column().and_then(Target::keeps_values).is_some();
+    if ready.subject.strategy().writes_cells() && !keeps_values {
         seed(job, &mut ready)?;
         let Prepared { subject, change } = &mut ready;
         if is_noted(job.conn(), change.n)? {
-            job.session.transact_again(|conn| subject.show(conn, ViewStage::Filling))?;
+            job.session.transact_again(|conn| {
+                subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Filling))
+            })?;
         }
         job.steadily(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
     }

@@ -18,7 +18,8 @@ const RANGE_ROWS: u64 = 2000;
 /// noted once. A set needs none: whose an add is can be told from the add.
 pub(crate) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
-    let Some(seeder) = subject.seeder(change).filter(|_| !change.seeded) else { return Ok(()) };
+    let Some(column) = subject.as_column().filter(|_| !change.seeded) else { return Ok(()) };
+    let seeder = column.ownership_scan(change);
     job.steadily(subject, |job| match seeder.clocks() {
         Some(cr) => seed_clock(job, &seeder, cr, change),
         None => seed_rows(job, subject.table(), &seeder, change),

@@ -15,6 +15,7 @@ use super::verify::{Expected, Findings, Task, VerifiedRange};
 use crate::db::{Position, Range, Sql};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::Subject;
+use crate::kind::column::Target;
 use crate::kind::rows::{Checked, DrainedKeys, Input, Then};
 use crate::state::{ChangeRow, Counters, Strategy, any_dirty};
 
@@ -205,7 +206,7 @@ impl<'w> Writer<'w> {
                 rest
             }));
         }
-        let skips = self.subject.skipping();
+        let skips = self.subject.as_column().and_then(Target::skipping);
         if let (Some(row), None) = (rows.first(), &skips) {
             let key = row.through.key(session.conn(), table)?.to_string();
             return Err(RunError::Row { table: table.name.clone(), key, message });

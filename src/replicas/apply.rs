@@ -154,7 +154,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         for (index, shape) in header.shapes.iter().enumerate() {
             let mut ready = prepare(job, index, replica != Replica::Fed)?;
             if replica != Replica::Derives {
-                ready.subject.forget_sources();
+                ready.subject = ready.subject.without_sources();
             }
             let is_shipped = shapes::is_shipped(shape);
             if is_shipped && replica == Replica::Fed && all {
@@ -415,7 +415,7 @@ impl<'r, 'a> Apply<'r, 'a> {
             let at = At(self.job.migration, index);
             ready.subject =
                 at.values(&self.job.pace.readers.read(|conn| at.resolve(conn, Origin::Rows))?)?;
-            ready.subject.recorded(&ready.change);
+            ready.subject.load_state(&ready.change);
             let (before, mut ready) = (ready.change.counters.rows_written, Ready::Values(ready));
             let left = ready.drain_all(self.job);
             change.ready.change = ready.change().clone();
@@ -519,8 +519,8 @@ impl<'r, 'a> Apply<'r, 'a> {
         let is_closed = matches!(epoch, Some(ChainEpoch::Closed | ChainEpoch::Compacted));
         self.job.session.transact_again(|conn| {
             for (position, Change { ready, .. }) in changes.iter().enumerate() {
-                if becomes_fed && is_closed {
-                    ready.subject.refuse_old_writes(conn, migration, position)?;
+                if let Some(set) = ready.subject.as_set().filter(|_| becomes_fed && is_closed) {
+                    set.refuse_old_writes(conn, migration, position)?;
                 }
                 let mut change = ready.change.clone();
                 if becomes_fed {
@@ -549,7 +549,7 @@ impl<'r, 'a> Apply<'r, 'a> {
 /// drops the table of what waits if nothing does.
 fn end_notes(conn: &Connection, replica: Replica, ready: &Prepared) -> Result<()> {
     let n = ready.change.n;
-    if ready.subject.store().is_none() {
+    if ready.subject.as_column().is_some() {
         match replica {
             Replica::Closed => {}
             Replica::Fed if ready.subject.is_replicated() => {}

@@ -30,10 +30,12 @@ pub(crate) fn adopt(job: &mut Job<'_>) -> Result<()> {
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             let Some(mut subject) = resolved[change.position].values().cloned() else { continue };
-            subject.recorded(&change);
+            subject.load_state(&change);
             change.phase = Phase::Filling;
             if change.strategy.writes_cells() {
-                subject.start_deriving(conn, &mut change)?;
+                subject.require_ship(conn)?.start_deriving(conn, &mut change)?;
+                change.reads = subject.reads();
+                change.save_reads(conn)?;
                 drop_orphans(conn, change.n)?;
                 (change.filled, change.checkpoint) = (false, None);
                 change.counters.rows_passed = 0;
@@ -70,8 +72,8 @@ pub(crate) fn stop_deriving(job: &mut Job<'_>) -> Result<()> {
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             if let Some(mut subject) = resolved[change.position].values().cloned() {
-                subject.recorded(&change);
-                subject.stop_deriving(conn)?;
+                subject.load_state(&change);
+                subject.as_set().map_or(Ok(()), |set| set.stop_deriving(conn))?;
             }
             change.phase = Phase::Applying;
             change.save(conn)?;

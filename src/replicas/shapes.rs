@@ -19,7 +19,7 @@ pub(crate) fn shape_of(subject: &Subject, shipped: bool) -> Shape {
         column: subject.name().to_owned(),
         type_name: subject.form().to_owned(),
         strict: table.strict,
-        sets: subject.store().is_some(),
+        sets: subject.as_set().is_some(),
         key: table.key.iter().filter(|_| shipped).map(key).collect(),
     }
 }

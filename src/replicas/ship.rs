@@ -20,12 +20,12 @@ use crate::error::{Result, RunError, Stop, apart};
 use crate::kind::reship::{Reship, reship_schema};
 use crate::kind::resolve::At;
 use crate::monitor::{Monitor, Quiet, Stage};
+use crate::pipeline::cancellable::run_cancellable;
 use crate::pipeline::change::Ready;
 use crate::pipeline::check::check_may_run;
 use crate::pipeline::job::{Job, Planned};
 use crate::pipeline::progress::Watch;
 use crate::pipeline::report::RunReport;
-use crate::pipeline::verify::heard;
 use crate::segment::{ChainHeader, ChainWriter, DeltaError, Scope};
 use crate::state::{self, ChangeRow, Phase, ShippedRow, Strategy, side_drop};
 use crate::threads;
@@ -300,7 +300,7 @@ impl Ship<'_> {
                 let mut followed = followed.iter_mut().filter(|ready| ready.is_followed());
                 followed.try_for_each(|ready| ready.drain_batch(job).map(drop))
             };
-            return heard(job, leave, &mut drain, |watch| work(chain, sources, watch));
+            return run_cancellable(job, leave, &mut drain, |watch| work(chain, sources, watch));
         }
         match work(chain, sources, &Watch::new(Stage::Exporting, "exporting", leave, &Quiet)) {
             Err(RunError::Delta(DeltaError::Stuck { .. } | DeltaError::Latched { .. })) => {

@@ -1,7 +1,8 @@
 //! The rows of `_dotfill_migrations` and `_dotfill_changes`, typed.
 
+use rusqlite::types::Type;
 use rusqlite::{Connection, Row};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::exists;
 use crate::db::{DbError, Doing, Sql};
@@ -134,6 +135,55 @@ impl std::ops::AddAssign for Counters {
     }
 }
 
+words! {
+    /// The kind of a change. It is recorded when the change begins.
+    #[non_exhaustive]
+    pub enum ChangeKind {
+        /// Every row gets a derived value in one column.
+        Column = "column",
+        /// A list or a child table becomes a set that supports removal.
+        Set = "or_set",
+        /// An index is built.
+        Index = "index",
+        /// A statement of a `.sql` file is run once.
+        Statement = "statement",
+    }
+}
+
+/// A column that a change derives its values from.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(String, String)", into = "(String, String)")]
+pub struct Dependency {
+    /// The table, unquoted.
+    pub table: String,
+    /// The column, unquoted.
+    pub column: String,
+}
+
+impl Dependency {
+    /// One dependency for each of the `columns` of `table`.
+    pub fn on(table: &str, columns: &[String]) -> Vec<Self> {
+        columns.iter().map(|column| (table.to_owned(), column.clone()).into()).collect()
+    }
+
+    /// Whether this is the given column. Names are compared as `SQLite` compares them.
+    pub fn is(&self, table: &str, column: &str) -> bool {
+        self.table.eq_ignore_ascii_case(table) && self.column.eq_ignore_ascii_case(column)
+    }
+}
+
+impl From<(String, String)> for Dependency {
+    fn from((table, column): (String, String)) -> Self {
+        Self { table, column }
+    }
+}
+
+impl From<Dependency> for (String, String) {
+    fn from(Dependency { table, column }: Dependency) -> Self {
+        (table, column)
+    }
+}
+
 /// One row of `_dotfill_changes`.
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts, each a column")]
@@ -144,6 +194,10 @@ pub struct ChangeRow {
     pub migration: String,
     /// Its position in the file, from 0.
     pub position: usize,
+    /// Its kind.
+    pub kind: ChangeKind,
+    /// The columns whose writes its triggers track; empty if it derives nothing on this replica.
+    pub reads: Vec<Dependency>,
     /// The table.
     pub table: String,
     /// The target column.
@@ -172,15 +226,17 @@ pub struct ChangeRow {
 
 const CHANGE_COLUMNS: &str = "n, migration, position, table_name, column_name, strategy, phase, \
     column_added, seeded, filled, null_clocks, checkpoint, checkpoint_schema, rows_total, \
-    rows_passed, rows_written, rows_skipped, change_records_written";
+    rows_passed, rows_written, rows_skipped, change_records_written, kind, reads";
 
 impl ChangeRow {
-    /// A change that begins to be filled.
+    /// A new change of kind [`ChangeKind::Column`], without dependencies.
     pub fn new(n: i64, migration: &str, position: usize, table: &str, column: &str) -> Self {
         Self {
             n,
             migration: migration.to_owned(),
             position,
+            kind: ChangeKind::Column,
+            reads: Vec::new(),
             table: table.to_owned(),
             column: column.to_owned(),
             strategy: Strategy::Derive,
@@ -213,8 +269,13 @@ impl ChangeRow {
     }
 
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
+        let reads = serde_json::from_str(&row.get::<_, String>(19)?);
+        let invalid =
+            |why| rusqlite::Error::FromSqlConversionFailure(19, Type::Text, Box::new(why));
         Ok(Self {
             n: row.get(0)?,
+            kind: row.get(18)?,
+            reads: reads.map_err(invalid)?,
             migration: row.get(1)?,
             position: row.get(2)?,
             table: row.get(3)?,
@@ -241,8 +302,8 @@ impl ChangeRow {
     pub fn insert(&self, conn: &Connection) -> Result<(), DbError> {
         conn.execute(
             "INSERT INTO _dotfill_changes (n, migration, position, table_name, column_name, \
-             strategy, phase, column_added, seeded, filled, rows_total) \
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)",
+             strategy, phase, column_added, seeded, filled, rows_total, kind, reads) \
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
             rusqlite::params![
                 self.n,
                 self.migration,
@@ -255,10 +316,22 @@ impl ChangeRow {
                 self.seeded,
                 self.filled,
                 self.rows_total,
+                self.kind,
+                self.reads_json(),
             ],
         )
         .doing("record the change")?;
         Ok(())
+    }
+
+    /// Records new dependencies, when a replica that applied deltas begins to derive.
+    pub(crate) fn save_reads(&self, conn: &Connection) -> Result<(), DbError> {
+        let sql = "UPDATE _dotfill_changes SET reads = ?2 WHERE n = ?1";
+        conn.run("record what the change reads", sql, (self.n, self.reads_json())).map(drop)
+    }
+
+    fn reads_json(&self) -> String {
+        serde_json::to_string(&self.reads).unwrap_or_default()
     }
 
     /// Removes the row of a change of which nothing is left.

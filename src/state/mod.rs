@@ -5,7 +5,8 @@
 //! A database with a migration has the first two tables, and each of the others once something needs it.
 //! - `_dotfill_migrations`: one row per migration: its digest and text, phase, times, proof.
 //! - `_dotfill_changes`: one row per change of a migration, with its checkpoint and counters. `n`
-//!   names the side tables of the change.
+//!   names the side tables of the change. `kind` is a [`ChangeKind`]; `reads` lists its dependencies as
+//!   JSON, `[[table, column], ..]`.
 //! - `_dotfill_lease`: who runs a migration, its fencing token and heartbeat, and a stop request.
 //! - `_dotfill_runner`: of the runner with that token: where and when its process began (see
 //!   `lease::owner`), the lease period that it keeps, and `rows_written` of the migration before it.
@@ -97,7 +98,9 @@ use rusqlite::Connection;
 
 use crate::db::{DbError, Sql};
 
-pub use change::{ChangeRow, Counters, MigrationRow, Phase, Strategy, percent};
+pub use change::{
+    ChangeKind, ChangeRow, Counters, Dependency, MigrationRow, Phase, Strategy, percent,
+};
 pub use fleet::FleetRow;
 
 pub use mode::{ClosedObjects, Mode, ModeRow};

@@ -37,7 +37,9 @@ CREATE TABLE _dotfill_changes (
   rows_passed INTEGER DEFAULT 0,
   rows_written INTEGER DEFAULT 0,
   rows_skipped INTEGER DEFAULT 0,
-  change_records_written INTEGER DEFAULT 0
+  change_records_written INTEGER DEFAULT 0,
+  kind TEXT DEFAULT 'column',
+  reads TEXT DEFAULT '[]'
 );
 DROP TABLE IF EXISTS _dotfill_self;
 CREATE VIEW _dotfill_self AS SELECT 1 FROM _dotfill_migrations WHERE id = '';

@@ -87,7 +87,7 @@ impl Run<'_, '_> {
         self.job.session.transact_again(|conn| Ok(change.save(conn)?))?;
         let conn = self.job.conn();
         if let (Some(subject), Verified::Values(found)) = (ready.subject(), &verified) {
-            report.set = subject.store().map(|_| SetReport::new(&found.proof.set));
+            report.set = subject.as_set().map(|_| SetReport::new(&found.proof.set));
             self.report.add(conn, subject, &found.proof)?;
         }
         self.report.rows_dirty += ready.notes(conn)?;

@@ -16,24 +16,26 @@ use crate::db::quote::list;
 use crate::db::standing::put_back;
 use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
 use crate::error::Result;
-use crate::kind::Ship;
 use crate::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
     refused_value, size,
 };
+use crate::kind::{Ship, Subject};
 use crate::segment::{CELL_BYTES, Rows};
 use crate::state::{ChangeRow, Phase, is_noted};
 
 impl Ship for Target {
-    fn export_in(&mut self, phase: Phase, is_noted: bool, derives: bool) -> Ownership {
-        self.table.walk_by_key();
-        match (&self.layout, is_noted) {
+    fn for_export(&self, phase: Phase, is_noted: bool, derives: bool) -> (Subject, Ownership) {
+        let mut by_key = self.clone();
+        by_key.table.walk_by_key();
+        let ownership = match (&self.layout, is_noted) {
             (_, true) => Ownership::Marks { nulls: phase == Phase::Following },
             (Layout::CrSqlite(_), false) => {
                 Ownership::Clock { derived: derives && phase == Phase::Closed }
             }
             (Layout::Plain, false) => Ownership::Value,
-        }
+        };
+        (Box::new(by_key), ownership)
     }
 
     fn export_sql(

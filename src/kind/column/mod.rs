@@ -19,11 +19,11 @@ pub(crate) mod triggers;
 pub(crate) mod write;
 
 use self::triggers::UserTrigger;
-use super::{Kind, Subject};
+use super::{Kind, Ship, Subject};
 use crate::crdt::Layout;
 use crate::db::quote::ident;
 use crate::db::{Affinity, Datum, Table, default_value};
-use crate::state::Strategy;
+use crate::state::{ChangeKind, Strategy};
 
 /// One column to fill.
 #[derive(Clone, Debug)]
@@ -182,6 +182,15 @@ pub fn default_of(table: &Table, column: &str) -> Option<Datum> {
 impl Kind for Target {
     fn boxed(&self) -> Subject {
         Box::new(self.clone())
+    }
+    fn kind(&self) -> ChangeKind {
+        ChangeKind::Column
+    }
+    fn ship(&self) -> Option<&dyn Ship> {
+        Some(self)
+    }
+    fn as_column(&self) -> Option<&Target> {
+        Some(self)
     }
     fn n(&self) -> i64 {
         self.n

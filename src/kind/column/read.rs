@@ -16,8 +16,8 @@ use crate::db::{
 use crate::digest::tree::shape;
 use crate::error::Result;
 use crate::kind::contents::{Held, contents};
-use crate::kind::rows::{Derived, DerivedRow, Evaluate, Holds, See, Seen, SetFound};
-use crate::kind::{Kind, Read};
+use crate::kind::rows::{Derived, DerivedRow, Evaluate, Flaws, Holds, ScanOptions, Seen, Visit};
+use crate::kind::{Kind, Read, Subject};
 use crate::state::{Phase, Strategy};
 
 /// At most this many rows are evaluated.
@@ -51,9 +51,9 @@ fn pass(conn: &Connection, target: &Target, columns: &str) -> Result<Duration, D
     Ok(began.elapsed().checked_div(seen).unwrap_or_default())
 }
 
-impl Read for Target {
-    /// A pass that evaluates the expression, less one that only loads the columns which it reads.
-    fn cost(&self, conn: &Connection) -> Result<Option<Duration>, DbError> {
+impl Target {
+    /// The time that the expression takes for a row: a pass that evaluates it, less one that only loads its sources.
+    pub fn cost(&self, conn: &Connection) -> Result<Duration, DbError> {
         let sources = if self.sources.is_empty() {
             "0".to_owned()
         } else {
@@ -63,9 +63,33 @@ impl Read for Target {
         pass(conn, self, &sources)?;
         let loading = pass(conn, self, &sources)?;
         let evaluating = pass(conn, self, &format!("{sources}, {}", self.derived()))?;
-        Ok(Some(evaluating.saturating_sub(loading)))
+        Ok(evaluating.saturating_sub(loading))
     }
 
+    /// The number of user-owned cells, given that `differing` rows differ from their derived value; and how many of
+    /// them `overwrite = true` would recompute.
+    pub fn user_owned(&self, conn: &Connection, differing: u64) -> Result<(u64, u64), DbError> {
+        // If nothing is noted, what differs is what others wrote.
+        let count = format!("SELECT count(*) FROM {}", self.user_table());
+        let users = if self.is_followed() {
+            conn.value("count user-owned cells", &count, [])?
+        } else {
+            differing
+        };
+        Ok((users, if self.layout.is_plain() && !self.overwrite { users } else { 0 }))
+    }
+
+    /// Describes the values that count as empty besides NULL.
+    pub fn empty_words(&self) -> Option<String> {
+        let default =
+            self.default.as_ref().filter(|_| self.fill_default && !self.recomputes_all())?;
+        let column = self.table.column(&self.column)?;
+        let null = if self.fill_null && !column.not_null { "NULL or " } else { "" };
+        Some(format!("{null}the default {default}"))
+    }
+}
+
+impl Read for Target {
     fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
         let mut derived = Derived::default();
         let what = format!("read rows up to {}", range.through);
@@ -99,13 +123,13 @@ impl Read for Target {
         }
     }
 
-    fn see(
+    fn scan_rows(
         &self,
         conn: &Connection,
         range: &Range,
-        (evaluate, with_sources): (Evaluate, bool),
-        see: &mut See<'_>,
-    ) -> Result<SetFound, DbError> {
+        ScanOptions { evaluate, with_sources }: ScanOptions,
+        see: &mut Visit<'_>,
+    ) -> Result<Flaws, DbError> {
         let what = format!("verify rows up to {}", range.through);
         let refused = self.skip_errors
             && evaluate != Evaluate::Nothing
@@ -137,7 +161,7 @@ impl Read for Target {
             let cells = value != ValueRef::Null && Some(value) != default;
             see(&Seen { cell: &cell, key, sources: &sources, cells: u64::from(cells), held });
         }
-        Ok(SetFound::default())
+        Ok(Flaws::default())
     }
 
     fn count_sql(&self, range: &Range) -> String {
@@ -152,36 +176,19 @@ impl Read for Target {
         shape(&self.table, &self.column, &self.type_name, Some(&self.sources))
     }
 
-    fn verify_in(&mut self, phase: Phase, is_noted: bool) -> bool {
+    fn for_verification(&self, phase: Phase, is_noted: bool) -> (Subject, bool) {
+        let mut copy = self.clone();
         // A plain table that was fed goes on noting what others write.
         let is_noted = phase != Phase::Closed && (is_noted || phase != Phase::Applied);
         if !is_noted && self.strategy.writes_cells() {
             // The notes are gone: the clock rows tell whose a cell is, if there are any.
-            if let Layout::CrSqlite(cr) = &mut self.layout {
+            if let Layout::CrSqlite(cr) = &mut copy.layout {
                 cr.published = self.strategy == Strategy::Replicate;
             }
-            self.strategy = Strategy::Default;
+            copy.strategy = Strategy::Default;
         }
-        self.strategy.writes_cells()
-    }
-
-    fn user_owned(&self, conn: &Connection, differing: u64) -> Result<(u64, u64), DbError> {
-        // If nothing is noted, what differs is what others wrote.
-        let count = format!("SELECT count(*) FROM {}", self.user_table());
-        let users = if self.is_followed() {
-            conn.value("count user-owned cells", &count, [])?
-        } else {
-            differing
-        };
-        Ok((users, if self.layout.is_plain() && !self.overwrite { users } else { 0 }))
-    }
-
-    fn empty_words(&self) -> Option<String> {
-        let default =
-            self.default.as_ref().filter(|_| self.fill_default && !self.recomputes_all())?;
-        let column = self.table.column(&self.column)?;
-        let null = if self.fill_null && !column.not_null { "NULL or " } else { "" };
-        Some(format!("{null}the default {default}"))
+        let is_tracked = copy.strategy.writes_cells();
+        (Box::new(copy), is_tracked)
     }
 }
 
@@ -208,7 +215,8 @@ mod tests {
         );
         let migration = Migration::parse(&text, Path::new("m.toml")).expect("a migration");
         let resolved = At(&migration, 0).resolve(&mut conn, Origin::Rows).expect("resolved");
-        resolved.values().expect("a column").cost(&conn).expect("rows").expect("a cost")
+        let column = resolved.values().and_then(|subject| subject.as_column());
+        column.expect("a column").cost(&conn).expect("rows")
     }
 
     #[test]

@@ -9,10 +9,10 @@ use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Doing, Sql, Table, has_table};
 use crate::error::{Result, RunError};
 use crate::kind::resolve::At;
-use crate::kind::{Kind, May, Schema, Write};
+use crate::kind::{Kind, May, Schema, Subject};
 use crate::migration::Migration;
 use crate::state::{
-    ChangeRow, Phase, SetRow, Strategy, all_sides_drop, is_noted, note_schema_drop,
+    ChangeKind, ChangeRow, Dependency, Phase, Strategy, all_sides_drop, is_noted, note_schema_drop,
 };
 
 /// Rows of a table whose column is dropped while others have the database open: about a tenth of a
@@ -37,16 +37,16 @@ impl Schema for Target {
         ))
     }
 
-    fn shared_with(&self, conn: &Connection, other: &ChangeRow) -> Result<Option<String>> {
+    fn shared_with(&self, _: &Connection, other: &ChangeRow) -> Result<Option<String>> {
         let ChangeRow { table, column, .. } = other;
         let is_shared = table.eq_ignore_ascii_case(&self.table.name)
             && column.eq_ignore_ascii_case(&self.column)
-            && SetRow::read(conn, other.n)?.is_none();
+            && other.kind == ChangeKind::Column;
         Ok(is_shared.then(|| format!("column {column} of table {table} is filled")))
     }
 
-    fn reads(&self) -> (&str, Vec<String>) {
-        (&self.table.name, self.sources.clone())
+    fn reads(&self) -> Vec<Dependency> {
+        Dependency::on(&self.table.name, &self.sources)
     }
 
     fn create(
@@ -71,7 +71,7 @@ impl Schema for Target {
             self.set_table(Table::read(conn, &self.table.name)?);
         }
         (change.strategy, change.column_added) = (self.strategy, add);
-        self.recorded(change);
+        self.load_state(change);
         if self.is_followed() {
             // A table that was copied from another database may have brought triggers along.
             let schema = note_schema_drop(self.n) + &note_schema(self) + &refused_schema(self);
@@ -87,7 +87,7 @@ impl Schema for Target {
         Ok(format!("{added}prepared, strategy {}", self.strategy))
     }
 
-    fn recorded(&mut self, change: &ChangeRow) {
+    fn load_state(&mut self, change: &ChangeRow) {
         (self.n, self.strategy) = (change.n, change.strategy);
         self.overwrite = !change.column_added && (self.overwrite || !self.layout.is_plain());
     }
@@ -98,8 +98,8 @@ impl Schema for Target {
         Ok(if has_sides { note_indexes(self) } else { String::new() })
     }
 
-    fn forget_sources(&mut self) {
-        self.sources.clear();
+    fn without_sources(&self) -> Subject {
+        Box::new(Self { sources: Vec::new(), ..self.clone() })
     }
 
     fn altered(&self, conn: &Connection) -> Result<Option<String>, DbError> {
@@ -115,7 +115,7 @@ impl Schema for Target {
     }
 
     /// Whose the cells are is read again, as [`super::seed`] says.
-    fn marks_restored(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
+    fn after_triggers_restored(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
         change.seeded = false;
         let correct = if self.layout.is_plain() {
             correct_notes(self)

@@ -17,11 +17,36 @@ use crate::kind::rows::{ChangeBatch, DrainedKeys, Input, Then, is_drained};
 use crate::kind::{Drain, Kind, Skipping, Write};
 use crate::state::{ChangeRow, Counters, Strategy};
 
-impl Write for Target {
-    fn seeder(&self, change: &ChangeRow) -> Option<Seeder<'_>> {
-        Some(Seeder::new(self, change))
+impl Target {
+    /// Returns the scan for cells that users wrote before the migration.
+    pub fn ownership_scan(&self, change: &ChangeRow) -> Seeder<'_> {
+        Seeder::new(self, change)
     }
 
+    /// Explains why a rollback cannot clear the values, if it cannot.
+    pub fn keeps_values(&self) -> Option<String> {
+        let column = format!("column {} of table {}", self.column, self.table.name);
+        let why = format!("{column} keeps its values: what it held before is not known");
+        self.emptied().is_none().then_some(why)
+    }
+
+    /// Whether storing a value fires triggers of the application.
+    pub fn fires_triggers(&self) -> bool {
+        !self.triggers.is_empty()
+    }
+
+    /// The statements for rows that cannot be filled, if such rows are skipped.
+    pub fn skipping(&self) -> Option<Skipping> {
+        let keys = list(side_keys(&self.table));
+        let (dirty, refused) = (self.dirty_table(), self.refused_table());
+        let note = format!("INSERT INTO {dirty} (kind, {keys}) SELECT 0, {keys} FROM {refused}");
+        let retry = format!("{note}; DELETE FROM {refused};");
+        let remember = FillSql::new(self, &Range::beyond(None)).refuse();
+        self.skip_errors.then_some(Skipping { remember, retry })
+    }
+}
+
+impl Write for Target {
     fn fill(
         &self,
         conn: &Connection,
@@ -63,28 +88,9 @@ impl Write for Target {
         Ok(cells)
     }
 
-    fn keeps_values(&self) -> Option<String> {
-        let column = format!("column {} of table {}", self.column, self.table.name);
-        let why = format!("{column} keeps its values: what it held before is not known");
-        self.emptied().is_none().then_some(why)
-    }
-
     fn value_bytes(&self) -> u64 {
         // The whole record is rewritten.
         64 + 16 * self.table.columns.len() as u64
-    }
-
-    fn fires_triggers(&self) -> bool {
-        !self.triggers.is_empty()
-    }
-
-    fn skipping(&self) -> Option<Skipping> {
-        let keys = list(side_keys(&self.table));
-        let (dirty, refused) = (self.dirty_table(), self.refused_table());
-        let note = format!("INSERT INTO {dirty} (kind, {keys}) SELECT 0, {keys} FROM {refused}");
-        let retry = format!("{note}; DELETE FROM {refused};");
-        let remember = FillSql::new(self, &Range::beyond(None)).refuse();
-        self.skip_errors.then_some(Skipping { remember, retry })
     }
 }
 

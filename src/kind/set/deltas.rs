@@ -29,7 +29,7 @@ use crate::kind::deltas::{
 };
 use crate::kind::set::mode::add_columns;
 use crate::kind::set::write::Difference;
-use crate::kind::{Kind, Schema, Ship};
+use crate::kind::{Kind, Ship, Subject};
 use crate::migration::Migration;
 use crate::segment::{CELL_BYTES, ROWS_BYTES_MAX, set_elements, set_value};
 use crate::state::{ChangeRow, Phase, any_dirty, is_noted};
@@ -60,12 +60,13 @@ pub fn shipped(target: &SetTarget, pick: Pick<'_>, noted: bool, clocks: bool) ->
 const ELEMENT_BYTES: usize = 9 + CELL_BYTES;
 
 impl Ship for SetTarget {
-    fn export_in(&mut self, _: Phase, is_noted: bool, _: bool) -> Ownership {
-        if is_noted {
+    fn for_export(&self, _: Phase, is_noted: bool, _: bool) -> (Subject, Ownership) {
+        let ownership = if is_noted {
             Ownership::Marks { nulls: false }
         } else {
             Ownership::Clock { derived: false }
-        }
+        };
+        (self.boxed(), ownership)
     }
 
     fn export_sql(
@@ -179,15 +180,19 @@ impl Ship for SetTarget {
             let what = "create the triggers that mark dirty rows";
             conn.execute_batch(&set_note_schema(self)).doing(what)?;
         }
-        self.show(conn, ViewStage::Filling)
+        self.update_view(conn, ViewStage::Filling)
     }
+}
 
-    fn stop_deriving(&self, conn: &Connection) -> Result<()> {
+impl SetTarget {
+    /// Makes a replica that derives take its adds from deltas from now on.
+    pub fn stop_deriving(&self, conn: &Connection) -> Result<()> {
         forget(conn, self.n)?;
-        self.show(conn, ViewStage::Alone)
+        self.update_view(conn, ViewStage::Alone)
     }
 
-    fn refuse_old_writes(
+    /// Makes a replica refuse old writes, because its adds came from one where the epoch is closed.
+    pub fn refuse_old_writes(
         &self,
         conn: &Connection,
         migration: &Migration,

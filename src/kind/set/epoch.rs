@@ -51,9 +51,9 @@ use crate::db::quote::{ident, list, text};
 use crate::db::standing::put_back;
 use crate::db::{DbError, Doing, Sql};
 use crate::error::Result;
+use crate::kind::Kind;
 use crate::kind::column::default_of;
 use crate::kind::trigger::{NOT_OURS, Triggers, of};
-use crate::kind::{Kind, Schema};
 use crate::migration::{OldWrites, SetFormat};
 use crate::state::{self, ClosedObjects, ModeRow, side_table};
 
@@ -164,8 +164,8 @@ impl EpochSet {
         (after.mode, after.target.closed) = (to, to.closed());
         replace(conn, self.target.n, &after.schema(is_compared))?;
         match (self.target.is_followed(), after.target.is_followed()) {
-            (true, false) => after.target.show(conn, ViewStage::Alone),
-            (false, true) => after.target.show(conn, ViewStage::Following),
+            (true, false) => after.target.update_view(conn, ViewStage::Alone),
+            (false, true) => after.target.update_view(conn, ViewStage::Following),
             _ => Ok(()),
         }
     }

@@ -33,13 +33,13 @@ pub(crate) mod view;
 pub(crate) mod write;
 
 use self::tables::SetTables;
-use super::{Kind, Subject};
+use super::{Kind, Ship, Subject};
 use crate::crdt::Layout;
 use crate::db::Table;
 use crate::db::keys::{side_declarations, side_keys};
 use crate::digest::dot::DotDeriver;
 use crate::migration::SetFormat;
-use crate::state::ClosedObjects;
+use crate::state::{ChangeKind, ClosedObjects};
 
 /// Where the old form is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,6 +143,15 @@ impl SetTarget {
 impl Kind for SetTarget {
     fn boxed(&self) -> Subject {
         Box::new(self.clone())
+    }
+    fn kind(&self) -> ChangeKind {
+        ChangeKind::Set
+    }
+    fn ship(&self) -> Option<&dyn Ship> {
+        Some(self)
+    }
+    fn as_set(&self) -> Option<&SetTarget> {
+        Some(self)
     }
     fn n(&self) -> i64 {
         self.n

@@ -13,9 +13,10 @@ use crate::digest::dot::{Dot, DotDeriver};
 use crate::digest::tree::shape;
 use crate::error::{Result, RunError};
 use crate::kind::contents::{self, Held};
-use crate::kind::rows::{Derived, DerivedRow, Evaluate, See, SetFound};
-use crate::kind::{Kind, Read};
+use crate::kind::rows::{Derived, DerivedRow, Flaws, ScanOptions};
+use crate::kind::{Kind, Read, Subject};
 use crate::migration::SetFormat;
+use crate::state::Phase;
 
 /// What the adds that one thread derives at once may weigh, unless they are those of one object.
 pub const DERIVED_BYTES_MAX: u64 = 8 << 20;
@@ -287,13 +288,13 @@ impl Read for SetTarget {
         }
     }
 
-    fn see(
+    fn scan_rows(
         &self,
         conn: &Connection,
         range: &Range,
-        (evaluate, _): (Evaluate, bool),
-        see: &mut See<'_>,
-    ) -> Result<SetFound, DbError> {
+        ScanOptions { evaluate, .. }: ScanOptions,
+        see: &mut crate::kind::rows::Visit<'_>,
+    ) -> Result<Flaws, DbError> {
         see_objects(conn, self, range, evaluate, see)
     }
 
@@ -313,6 +314,10 @@ impl Read for SetTarget {
         let cell = adds.take(ADDS_SHOWN).map(add).collect();
         Ok(contents::contents(conn, &self.table, (sources, None), key)?
             .map(|held| Held { cell, ..held }))
+    }
+
+    fn for_verification(&self, _: Phase, is_noted: bool) -> (Subject, bool) {
+        (self.boxed(), is_noted)
     }
 
     fn shape(&self) -> String {

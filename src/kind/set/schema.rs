@@ -13,10 +13,11 @@ use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table, definition};
 use crate::error::{Result, RunError};
 use crate::kind::resolve::At;
-use crate::kind::{Kind, May, Schema};
+use crate::kind::{Kind, May, Schema, Subject};
 use crate::migration::Migration;
 use crate::state::{
-    ChangeRow, Mode, ModeRow, Phase, SetRow, all_sides_drop, is_followed, note_schema_drop,
+    ChangeRow, Dependency, Mode, ModeRow, Phase, SetRow, all_sides_drop, is_followed,
+    note_schema_drop,
 };
 
 impl Schema for SetTarget {
@@ -48,15 +49,9 @@ impl Schema for SetTarget {
         Ok(shared.map(|name| format!("{} is made", ident(name))))
     }
 
-    fn reads(&self) -> (&str, Vec<String>) {
-        match &self.old {
-            OldForm::Column { column, .. } => {
-                (&self.table.name, self.table.with_bases(std::slice::from_ref(column)))
-            }
-            OldForm::Rows { table, element, key } => {
-                (table, key.iter().chain([element]).cloned().collect())
-            }
-        }
+    fn reads(&self) -> Vec<Dependency> {
+        let (table, columns) = self.old_columns();
+        Dependency::on(table, &columns)
     }
 
     /// If adds come from deltas nothing is noted, and the view shows the new form alone.
@@ -66,7 +61,7 @@ impl Schema for SetTarget {
         change: &mut ChangeRow,
         derives: bool,
     ) -> Result<String> {
-        self.recorded(change);
+        self.load_state(change);
         let Self { n, adds, removes, view, tables, .. } = self.clone();
         for (name, was_there) in [(&adds, tables.adds), (&removes, tables.removes)] {
             if definition(conn, "table", name)?.is_some() != was_there {
@@ -83,11 +78,11 @@ impl Schema for SetTarget {
             let schema = note_schema_drop(n) + &set_note_schema(self);
             conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?;
         }
-        self.show(conn, if derives { ViewStage::Filling } else { ViewStage::Alone })?;
+        self.update_view(conn, if derives { ViewStage::Filling } else { ViewStage::Alone })?;
         Ok(done)
     }
 
-    fn recorded(&mut self, change: &ChangeRow) {
+    fn load_state(&mut self, change: &ChangeRow) {
         self.n = change.n;
     }
 
@@ -98,8 +93,8 @@ impl Schema for SetTarget {
         Ok(String::new())
     }
 
-    fn forget_sources(&mut self) {
-        self.compares = false;
+    fn without_sources(&self) -> Subject {
+        Box::new(Self { compares: false, ..self.clone() })
     }
 
     fn altered(&self, conn: &Connection) -> Result<Option<String>, DbError> {
@@ -139,20 +134,12 @@ impl Schema for SetTarget {
 
     /// What was written meanwhile to an old form that is followed is found by verification; what a closed
     /// epoch would have refused is decided as if it had arrived by replication.
-    fn marks_restored(&self, conn: &Connection, _: &mut ChangeRow) -> Result<()> {
+    fn after_triggers_restored(&self, conn: &Connection, _: &mut ChangeRow) -> Result<()> {
         if !self.is_followed() {
             let what = "look for old writes that nobody has refused";
             conn.execute_batch(&note_unknown(self)).doing(what)?;
         }
         Ok(())
-    }
-
-    fn show(&self, conn: &Connection, stage: ViewStage) -> Result<()> {
-        let what = format!("create view {}", ident(&self.view));
-        if stage == ViewStage::Filling {
-            conn.execute_batch(&format!("DELETE FROM {}", self.frontier_table())).doing(&what)?;
-        }
-        Ok(conn.execute_batch(&(view_schema_drop(self) + &view_schema(self, stage))).doing(what)?)
     }
 
     fn remove(&self, conn: &Connection, change: &ChangeRow, may: May) -> Result<Vec<String>> {
@@ -179,9 +166,30 @@ impl Schema for SetTarget {
 }
 
 impl SetTarget {
+    /// Redefines the set's view for this stage of the fill.
+    pub fn update_view(&self, conn: &Connection, stage: ViewStage) -> Result<()> {
+        let what = format!("create view {}", ident(&self.view));
+        if stage == ViewStage::Filling {
+            conn.execute_batch(&format!("DELETE FROM {}", self.frontier_table())).doing(&what)?;
+        }
+        Ok(conn.execute_batch(&(view_schema_drop(self) + &view_schema(self, stage))).doing(what)?)
+    }
+
+    /// The table and the columns that hold the old form.
+    pub fn old_columns(&self) -> (&str, Vec<String>) {
+        match &self.old {
+            OldForm::Column { column, .. } => {
+                (&self.table.name, self.table.with_bases(std::slice::from_ref(column)))
+            }
+            OldForm::Rows { table, element, key } => {
+                (table, key.iter().chain([element]).cloned().collect())
+            }
+        }
+    }
+
     /// Whether all columns of the old form are here.
     pub fn has_old_form(&self, conn: &Connection) -> Result<bool, DbError> {
-        let (table, columns) = self.reads();
+        let (table, columns) = self.old_columns();
         match Table::read(conn, table) {
             Ok(table) => Ok(columns.iter().all(|name| table.column(name).is_some())),
             Err(DbError::Unusable { .. }) => Ok(false),

@@ -11,7 +11,7 @@ use super::sql::SetStore;
 use crate::db::{Datum, DbError, Pick, Position, Range, Sql, encode, has_table};
 use crate::digest::dot::{Dot, DotDeriver};
 use crate::kind::Kind;
-use crate::kind::rows::{Evaluate, Holds, See, Seen, SetFound};
+use crate::kind::rows::{Evaluate, Flaws, Holds, Seen, Visit};
 
 /// What the adds in memory may weigh, unless they are those of one object.
 const BYTES_MAX: usize = 4 << 20;
@@ -22,9 +22,9 @@ pub(crate) fn see_objects(
     target: &SetTarget,
     range: &Range,
     evaluate: Evaluate,
-    see: &mut See<'_>,
-) -> Result<SetFound, DbError> {
-    let (store, mut found) = (SetStore::new(target), SetFound::default());
+    see: &mut Visit<'_>,
+) -> Result<Flaws, DbError> {
+    let (store, mut found) = (SetStore::new(target), Flaws::default());
     let is_noted = target.is_followed() && has_table(conn, &target.dirty_table())?;
     let mut judge = Judge { conn, store: &store, dots: target.dots.clone(), is_noted };
     let bytes_max = if range.rows > 1 { BYTES_MAX } else { usize::MAX };

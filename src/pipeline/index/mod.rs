@@ -7,7 +7,6 @@
 
 pub(crate) mod build;
 pub(crate) mod look;
-pub(crate) mod proof;
 
 use super::job::Job;
 use super::prepare::known_or;
@@ -16,11 +15,11 @@ use crate::db::{Doing, Table};
 use crate::error::Result;
 use crate::kind::index::IndexTarget;
 use crate::kind::index::resolve::Found;
-use crate::state::{self, ChangeRow, IndexRow, Phase};
+use crate::state::{self, ChangeKind, ChangeRow, IndexRow, Phase};
 
 pub(crate) use build::fill;
 
-pub(crate) use proof::{IndexProof, verify, verify_on};
+pub(crate) use super::verify::index::{IndexProof, verify, verify_on};
 
 /// An index that is ready to be built.
 #[derive(Clone, Debug)]
@@ -41,6 +40,7 @@ pub fn prepare(job: &mut Job<'_>, target: IndexTarget, position: usize) -> Resul
         state::create_parts(conn, &[state::Part::Indexes])?;
         let n = state::next_change_number(conn)?;
         let change = ChangeRow::new(n, id, position, &target.table.name, name);
+        let change = ChangeRow { kind: ChangeKind::Index, ..change };
         change.insert(conn)?;
         unbuilt(n).save(conn)?;
         let detail = format!("index {} of {} is to be built", ident(name), target.table.sql());

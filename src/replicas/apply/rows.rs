@@ -101,7 +101,7 @@ impl Applier {
         change: &ChangeRow,
     ) -> Result<AppliedCount> {
         let mut count = AppliedCount::default();
-        let mut write = self.subject.applier(self.to(conn), change)?;
+        let mut write = self.subject.require_ship(conn)?.applier(self.to(conn), change)?;
         let any_orphan = format!("SELECT 1 FROM _dotfill_pending_{} LIMIT 1", self.subject.n());
         let mut any_orphan = conn.has("look for orphans", &any_orphan, [])?;
         for i in range {
@@ -145,7 +145,7 @@ impl Applier {
         // Ends when it is dropped.
         let _snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
         let mut proof = ShippedProof::default();
-        let mut look = self.subject.finder(self.to(conn))?;
+        let mut look = self.subject.require_ship(conn)?.finder(self.to(conn))?;
         for i in range {
             match look(rows, i)? {
                 Applied::Right => proof.right += 1,
@@ -201,7 +201,7 @@ impl Applier {
         change: &ChangeRow,
         keys: &[Vec<Datum>],
     ) -> Result<()> {
-        let mut write = self.subject.applier(self.to(conn), change)?;
+        let mut write = self.subject.require_ship(conn)?.applier(self.to(conn), change)?;
         let (mut rows, empty) = (Rows::new(self.subject.table().key.len()), set_value(Vec::new()));
         for key in keys {
             if !self.to(conn).has_row(key)? {

@@ -77,7 +77,7 @@ impl<'a> ExportReader<'a> {
 
     /// Selects the rows of a range, or those of any one key; holds for this snapshot.
     fn statement(&self, pick: Pick<'_>) -> Result<String, DbError> {
-        self.subject.export_sql(self.conn, self.ownership, pick)
+        self.subject.require_ship(self.conn)?.export_sql(self.conn, self.ownership, pick)
     }
 
     /// Adds rows until there are enough: the position at which that was.
@@ -90,6 +90,6 @@ impl<'a> ExportReader<'a> {
         let what = "read rows to export";
         let mut statement = self.conn.prepare_cached(sql).doing(what)?;
         let rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
-        self.subject.export(rows, found).doing(what)
+        self.subject.require_ship(self.conn)?.export(rows, found).doing(what)
     }
 }

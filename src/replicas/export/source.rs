@@ -61,9 +61,10 @@ fn source(
     let at = At(migration, change.position);
     let (resolved, unfit) = at.resolve_any(conn, phase != Phase::Following)?;
     let mut subject = at.values(&resolved)?;
-    subject.recorded(change);
+    subject.load_state(change);
     marks::must_stand(&change.migration, &marks::lost(conn, migration, change, &subject)?)?;
-    let ownership = subject.export_in(phase, is_noted(conn, change.n)?, unfit.is_none());
+    let ship = subject.require_ship(conn)?;
+    let (subject, ownership) = ship.for_export(phase, is_noted(conn, change.n)?, unfit.is_none());
     let ownership = (change.strategy == Strategy::Derive).then_some(ownership);
     match (ownership, unfit) {
         (Some(Ownership::Value), Some(unfit)) => return Err(unfit),

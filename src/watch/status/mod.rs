@@ -17,8 +17,8 @@ use crate::migration::Migration;
 use crate::pipeline::settings::Settings;
 use crate::state::lease::Holder;
 use crate::state::{
-    self, ChangeRow, IndexRow, MigrationRow, Mode, ModeRow, Phase, QuarantineFilter, QuarantineRow,
-    Sample, orphans, rows_dirty,
+    self, ChangeRow, MigrationRow, Mode, ModeRow, Phase, QuarantineFilter, QuarantineRow, Sample,
+    orphans, rows_dirty,
 };
 
 /// The newest events that are shown.
@@ -189,7 +189,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
     let mut filled = Vec::new();
     for change in &changes {
         // An index has no rows of its own to fill.
-        if IndexRow::read(conn, change.n)?.is_none() {
+        if change.kind != state::ChangeKind::Index {
             filled.push(change);
         }
     }

@@ -1,36 +1,55 @@
-//! Verifying a whole table with several threads, and deriving again what a proof finds missing.
+//! Verification: reading back what a job has stored, and comparing it with what the rows should hold.
+//!
+//! # When a row is evaluated, hashed or only counted
+//! | situation | [`Expected`] | what the verifier does |
+//! |---|---|---|
+//! | the writer evaluated the range; `verify`, `close`, a later `run` | `Nothing` | evaluates every row again, and compares |
+//! | readers evaluated the range | `Derived` | hashes sources and stored values, and compares with the readers' hash; evaluates only if that differs |
+//! | dirty rows of a verified range were derived since | `Touched` | evaluates the empty cells |
+//! | nothing in a verified range was marked dirty | `Verified` | counts rows and values; evaluates only if a count differs |
+//! | no other connection has committed since | | nothing |
+//!
+//! Every row that is read, and not only counted, also goes into the digest that replicas compare.
+//!
+//! # Where things are
+//! - This file verifies a whole table on several threads ([`Look`]), sums the results ([`Findings`]), and derives
+//!   the rows that are found missing ([`complete`]).
+//! - [`range`] verifies one range in one snapshot, and yields a [`RangeProof`].
+//! - [`again`] brings findings up to date after later writes.
+//! - [`index`] verifies an index.
+//!
+//! The callers: `engine::run` records the sum of all findings as a `state::proof::Proof`; `engine::attest` decides
+//! whether that record still holds; `compare` verifies without a lease, for the `verify` and `digest` commands.
+
+pub(crate) mod again;
+pub(crate) mod index;
+pub(crate) mod range;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 use rusqlite::Connection;
 
+use self::again::verify_rest;
+use self::range::{Detail, RangeProof, Verifier};
+use super::cancellable::run_cancellable;
 use super::drain::drain_all;
 use super::job::Job;
 use super::ordered::{Cut, HandOut, ordered};
 use super::prepare::Prepared;
 use super::progress::Watch;
-use super::reverify::verify_rest;
-use super::verifier::{Detail, RangeProof, Verifier};
 use crate::db::{Position, Range, Splitter};
 use crate::digest::tree::RowFacts;
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::rows::Checked;
-use crate::monitor::{Quiet, Stage};
+use crate::monitor::Stage;
 use crate::pipeline::progress::interruptible;
 use crate::pipeline::readers::Readers;
-use crate::threads;
 
 /// Rows of one range to verify.
 pub(crate) const RANGE_ROWS: u64 = 8192;
 /// Objects of one, which have several adds each.
 const RANGE_OBJECTS: u64 = 4096;
-/// How often the job hears the operator while a table is verified, and for how long.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
-const LOOK: Duration = Duration::from_millis(1);
 /// Rounds of deriving what a proof found missing.
 pub(crate) const ROUNDS: u32 = 5;
 
@@ -153,7 +172,7 @@ pub(crate) fn verify_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findin
         job.touched.remove(&subject.n());
         let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
         job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
-        let found = verify_heard(job, subject, |look, send| look.split(None, send))?;
+        let found = verify_cancellable(job, subject, |look, send| look.split(None, send))?;
         if subject.table().scan.stable || !job.session.schema_changed()? {
             return Ok(Findings { seen, schema, ..found });
         }
@@ -163,65 +182,16 @@ pub(crate) fn verify_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findin
 }
 
 /// Verifies the ranges that `cut` sends on other threads, which end early if the job is to end.
-pub(crate) fn verify_heard(
+pub(crate) fn verify_cancellable(
     job: &mut Job<'_>,
     subject: &Subject,
     cut: impl Fn(&Look<'_>, HandOut<'_, Task>) -> Result<()> + Sync + Send,
 ) -> Result<Findings> {
     let (threads, readers) = (job.threads(), &*Arc::clone(&job.pace.readers));
-    heard(job, &Arc::default(), &mut |_| Ok(()), |watch| {
+    run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |watch| {
         let look = Look { readers, subject, detail: None, watch: Some(watch) };
         look.verify_all(threads, &|send| cut(&look, send), &mut |_| Ok(()))
     })
-}
-
-/// What a job does now and then while it waits.
-type Meanwhile<'m> = &'m mut dyn FnMut(&mut Job<'_>) -> Result<()>;
-
-/// Has `work` done on another thread, which ends early if the job is to end: `leave` is set then. Meanwhile the job
-/// looks after its lease.
-pub(crate) fn heard<T: Send>(
-    job: &mut Job<'_>,
-    leave: &Arc<AtomicBool>,
-    meanwhile: Meanwhile<'_>,
-    work: impl FnOnce(&Watch<'_>) -> Result<T> + Send,
-) -> Result<T> {
-    if let Some(stop) = job.pace.asked_to_stop() {
-        return Err(RunError::Stopped(stop));
-    }
-    let watch = Watch::new(Stage::Verifying, "verifying", leave, &Quiet);
-    let (end, ended) = bounded::<()>(0);
-    std::thread::scope(|scope| {
-        let watch = &watch;
-        let verifying = threads::spawn(scope, move || {
-            let _end = end;
-            work(watch)
-        })?;
-        let heard = hear(job, watch, &ended, meanwhile);
-        leave.store(heard.is_err(), Ordering::Relaxed);
-        let verified = verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
-        heard.and(verified)
-    })
-}
-
-/// Waits until the other end is gone.
-fn hear(
-    job: &mut Job<'_>,
-    watch: &Watch<'_>,
-    ended: &Receiver<()>,
-    meanwhile: Meanwhile<'_>,
-) -> Result<()> {
-    let mut shown = 0;
-    loop {
-        let is_over = ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Disconnected);
-        let rows = watch.rows();
-        job.pace.passed(rows - std::mem::replace(&mut shown, rows));
-        if is_over {
-            return Ok(());
-        }
-        meanwhile(job)?;
-        job.pace.idle(&mut job.session, LOOK)?;
-    }
 }
 
 /// Derives what others have noted and what a proof found missing, and verifies what that leaves open, until every row that is

@@ -5,13 +5,13 @@ use std::ops::Bound;
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::job::Job;
-use super::prepare::Prepared;
-use super::verifier::RangeProof;
-use super::verify::{Expected, Findings, verify_heard, verify_table};
+use super::range::RangeProof;
+use super::{Expected, Findings, verify_cancellable, verify_table};
 use crate::db::{Datum, DbError, Position, Range, Sql};
 use crate::error::Result;
 use crate::kind::Subject;
+use crate::pipeline::job::Job;
+use crate::pipeline::prepare::Prepared;
 
 /// Rows of one table that were derived again since they were verified.
 #[derive(Debug, Default)]
@@ -102,7 +102,7 @@ pub(crate) fn verify_rest(
     if moved(job)? {
         return verify_table(job, ready);
     }
-    let findings = verify_heard(job, subject, |look, send| {
+    let findings = verify_cancellable(job, subject, |look, send| {
         for (range, proof) in found.closed() {
             let expected = match proof.unverified {
                 0 if touched.may_be_in(range) => Expected::Touched,

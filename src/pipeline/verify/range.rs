@@ -9,7 +9,8 @@ use crate::digest::tree::{RowFacts, change_keys, hash, leaf_of};
 use crate::digest::{RangeCheck, RangeDigest};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
-use crate::kind::rows::{Checked, EXAMPLES, Evaluate, Holds, Seen, SetFound};
+use crate::kind::column::Target;
+use crate::kind::rows::{Checked, EXAMPLES, Evaluate, Flaws, Holds, ScanOptions, Seen};
 
 /// What the proof of one range found.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -27,7 +28,7 @@ pub struct RangeProof {
     /// The keys of some of the unverified rows.
     pub examples: Vec<Position>,
     /// More, of a set: `unverified` also counts adds of ours without an object there.
-    pub set: SetFound,
+    pub set: Flaws,
 }
 
 impl RangeProof {
@@ -158,7 +159,8 @@ impl<'a> Verifier<'a> {
             rows.push(RowFacts { leaf, sources, values, key_bytes, key });
         };
         let with_sources = evaluate == Evaluate::Nothing || facts.is_some();
-        let set = subject.see(conn, range, (evaluate, with_sources), &mut see)?;
+        let set =
+            subject.scan_rows(conn, range, ScanOptions { evaluate, with_sources }, &mut see)?;
         Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof })
     }
 
@@ -176,7 +178,7 @@ impl<'a> Verifier<'a> {
             };
             // Nothing says what it should hold. One that is ours may only be skipped.
             let found = self.scan(&one, Evaluate::Failing)?;
-            let may_skip = self.subject.skipping().is_some();
+            let may_skip = self.subject.as_column().and_then(Target::skipping).is_some();
             if let (Some(key), false) = (found.examples.first(), may_skip) {
                 return Err(RunError::Unverifiable {
                     table: table.name.clone(),

@@ -9,14 +9,14 @@
 
 use rusqlite::Connection;
 
-use super::PreparedIndex;
-use super::look::problem;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Position};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::index::IndexTarget;
 use crate::kind::index::resolve::Found;
 use crate::monitor::Stage;
+use crate::pipeline::index::PreparedIndex;
+use crate::pipeline::index::look::problem;
 use crate::pipeline::job::Job;
 use crate::pipeline::progress::{Watch, interruptible};
 use crate::pipeline::readers::Readers;
