@@ -1,7 +1,7 @@
-//! The pages that say how to use dotfill and why it works. `dotfill guide` shows them offline.
+//! The user guide. `dotfill guide` shows them offline.
 //!
-//! Their links lead to files beside them, for whoever reads the repository; here the definitions that
-//! stand before each page lead to the modules.
+//! In the repository, the pages link to each other's files. For rustdoc, link definitions that point to
+//! the modules are prepended to each page.
 #![expect(clippy::doc_markdown, reason = "the pages name products as people do")]
 
 /// One page, as Markdown.
@@ -24,7 +24,7 @@ macro_rules! links {
 macro_rules! pages {
     ($($name:ident: $about:literal,)*) => { pages! { @all [$($name)*] $($name: $about,)* } };
     (@all $all:tt $($name:ident: $about:literal,)*) => {
-        /// Every page, in the order in which one may read them.
+        /// Every page, in reading order.
         pub const PAGES: &[Page] = &[$(Page {
             name: stringify!($name),
             about: $about,
@@ -39,19 +39,21 @@ macro_rules! pages {
 }
 
 pages! {
-    columns: "fill a column: every key of the file, which cells are filled, how it ends",
-    indexes: "build an index and verify it",
-    files: "thousands of databases, such as one per customer, with one command",
-    sets: "a list in a column becomes a set that can remove: a complete example",
-    modes: "the five steps of such a set, and what becomes of late writes of old clients",
-    fleets: "replicas on cr-sqlite and Corrosion",
-    clusters: "start, steer and end a migration on every node of a cluster, from any of them",
-    deltas: "values for replicas that join late or cannot derive",
-    servers: "migrations at the start of a service, and indexes on PostgreSQL and CockroachDB",
-    operations: "systems that replicate operations instead of rows: admit",
-    tuning: "how fast, when to pause, and several processes at once",
-    results: "exit codes and JSON",
-    trust: "how it works, what is guaranteed, and what is not",
-    measurements: "what it costs, with command, hardware and date",
-    development: "tests, tools and the layout of the source",
+    columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
+    indexes: "build and verify an index",
+    files: "migrate thousands of databases, such as one per customer, with one command",
+    tuning: "throttle, pause and monitor a migration; several processes at once",
+    results: "exit codes and JSON output",
+    servers: "migrate at service startup; indexes on PostgreSQL and CockroachDB",
+    fleets: "replicated tables on cr-sqlite and Corrosion",
+    clusters: "start, control and finish a migration on every node of a cluster",
+    deltas: "copy derived values to replicas that join late or cannot derive",
+    sets: "convert a list column into a replicated set: a complete example",
+    modes: "the five rollout stages of a set, and late writes from old clients",
+    operations: "admit: for systems that replicate operations instead of rows",
+    trust: "what is guaranteed, and what is not",
+    design: "why dotfill works the way it does",
+    measurements: "benchmark results, with commands and hardware",
+    glossary: "the terms used in the output and in this guide",
+    development: "tests, tools, releases and the layout of the source",
 }

@@ -3,7 +3,7 @@
 //!
 //! | fence | what it stands for |
 //! |---|---|
-//! | `toml` with a file's name in a comment on its first line | the reader saves that file |
+//! | `toml`, `sql`, `python`, `js` or `yaml` with a file's name in a comment on its first line | the reader saves that file |
 //! | `sh` | each of the commands succeeds |
 //! | `sh exit-6` | the commands end with this exit code |
 //! | `sh not-run` | needs what a test cannot have |
@@ -54,7 +54,8 @@ macro_rules! pages {
 }
 
 pages! {
-    clusters columns deltas development files fleets indexes measurements modes operations results servers sets trust tuning
+    clusters columns deltas design development files fleets glossary indexes measurements modes operations results
+    servers sets trust tuning
 }
 
 #[test]

@@ -38,7 +38,7 @@ pub fn play(file: &str, lines_max: usize) {
                 let code = code.strip_prefix("exit-").map_or(0, |code| code.parse().unwrap());
                 printed = Some(reader.run(&block.body, code, &format!("{file}:{at}")));
             }
-            ("toml", _) => reader.save(&block.body),
+            ("toml" | "sql" | "python" | "js" | "yaml", _) => reader.save(&block.body),
             ("text" | "json", _) => {
                 if let Some(printed) =
                     printed.take().filter(|printed| !is_as_shown(&block.body, printed))
@@ -46,7 +46,7 @@ pub fn play(file: &str, lines_max: usize) {
                     differing.push((block, printed));
                 }
             }
-            ("sql" | "rust", _) => {}
+            ("rust", _) => {}
             (other, _) => panic!("{file}:{at}: the test does not know what ```{other} means"),
         }
     }
@@ -100,10 +100,11 @@ impl Reader {
         Self { folder, path, server: OnceCell::new(), _home: home }
     }
 
-    /// Saves a file whose first line names it; one that names none is only to look at.
+    /// Saves a block whose first line is a comment with a file name; other blocks are ignored.
     fn save(&self, body: &str) {
-        let name = body.lines().next().and_then(|line| line.strip_prefix("# "));
-        if let Some(name) = name.filter(|name| name.ends_with(".toml")) {
+        let first = body.lines().next().unwrap_or_default();
+        let name = ["# ", "-- ", "// "].iter().find_map(|comment| first.strip_prefix(comment));
+        if let Some(name) = name.filter(|name| name.contains('.') && !name.contains(' ')) {
             let path = self.folder.join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, body).unwrap();
