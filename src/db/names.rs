@@ -7,7 +7,6 @@
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::DbError;
@@ -62,8 +61,8 @@ pub(super) fn check_log(path: &Path) -> Result<(), DbError> {
     Err(DbError::unusable(
         path,
         format!("another program{process} has this file open by another name"),
-        "each name has a write-ahead log of its own, and two logs damage the database: give the path that \
-         the other program uses (not a hard link, and not a file that is mounted alone: mount its folder)",
+        "each name gets its own write-ahead log, and two logs corrupt the database: use the same path as \
+         the other program (avoid hard links, and mount the folder instead of the single file)",
     ))
 }
 
@@ -85,21 +84,30 @@ pub fn check_single(path: &Path, flag: &str) -> Result<(), DbError> {
         path,
         format!("the file has other names ({why})"),
         format!(
-            "a program that uses another name would damage it, and a backup that is a link changes with it: \
+            "a program that uses another name would corrupt it, and a hard-linked backup would change too: \
              copy the file, or repeat the command with {flag} if no program uses another name"
         ),
     ))
 }
 
-/// Whether the file is a mount point of its own, as containers have them.
+/// Only Linux can mount a single file.
+#[cfg(not(target_os = "linux"))]
+fn is_mounted(_: &Metadata) -> bool {
+    false
+}
+
+/// Whether the file is a mount point of its own, as is common in containers.
+#[cfg(target_os = "linux")]
 fn is_mounted(file: &Metadata) -> bool {
-    // A container gets its mounts before it begins.
+    use std::sync::LazyLock;
+
+    // A container's mounts are set up before it starts, so reading them once is enough.
     static MOUNTS: LazyLock<String> =
         LazyLock::new(|| std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
     let device = format!("{}:{}", rustix::fs::major(file.dev()), rustix::fs::minor(file.dev()));
     MOUNTS.lines().any(|line| {
         let mut fields = line.split(' ').skip(2);
-        // Only those of its device: looking at a mount of the network may take for ever.
+        // Only mounts of the same device are examined: a stat of a network mount can hang.
         fields.next() == Some(&device)
             && fields.nth(1).and_then(|point| identity(Path::new(point)))
                 == Some((file.dev(), file.ino()))
