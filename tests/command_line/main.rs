@@ -16,6 +16,7 @@ mod a_migration_lives_from_run_to_forget;
 mod a_pipe_is_read_or_refused;
 mod a_read_only_file_can_be_looked_at;
 mod a_refusal_names_what_is_wrong_and_changes_nothing;
+mod a_release_installs_without_rust;
 mod a_restored_database_does_not_continue_newer_deltas;
 mod a_run_can_be_stopped_and_continued;
 mod a_run_says_what_it_kept;

@@ -1,0 +1,45 @@
+//! `tools/release` packs a binary. The archive and the wheel work in a folder that knows nothing of the checkout.
+
+use std::process::Command;
+
+use crate::tool::Folder;
+
+/// Runs a shell script in the folder, with the caller's `PATH` (for Python), and returns what it printed.
+fn shell(folder: &Folder, script: &str) -> String {
+    let mut shell = Command::new("sh");
+    let output = shell.args(["-ec", script]).current_dir(folder.path("")).output().unwrap();
+    assert!(output.status.success(), "{script}\n{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn the_wheel_and_the_archive_run_a_migration() {
+    let folder = Folder::with_rows(100);
+    let packed = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/release"))
+        .args(["--binary", env!("CARGO_BIN_EXE_dotfill"), "--out", &folder.arg("dist")])
+        .output()
+        .unwrap();
+    assert!(packed.status.success(), "{packed:?}");
+    assert_eq!(shell(&folder, "cd dist; sha256sum -c SHA256SUMS").lines().count(), 2);
+
+    shell(
+        &folder,
+        "python3 -m venv --without-pip env
+         python3 -m pip --python env/bin/python install --quiet --no-index dist/*.whl
+         test -s env/share/man/man1/dotfill-run.1
+         PATH= env/bin/dotfill run m.toml --db t.db",
+    );
+    assert_eq!(folder.number("SELECT count(*) FROM t WHERE label = 'l-' || a"), 100);
+    let code = shell(&folder, "PATH= env/bin/python -m dotfill run other --db t.db || echo $?");
+    assert_eq!(code, "2\n", "the launcher passes the exit code on");
+
+    shell(
+        &folder,
+        "mkdir local; tar -xzf dist/*.tar.gz -C local --strip-components 1
+         test -s local/share/man/man1/dotfill.1
+         test -s local/share/bash-completion/completions/dotfill
+         test -s local/share/doc/dotfill/LICENSE-MIT
+         PATH= local/bin/dotfill close m.toml --db t.db",
+    );
+    assert_eq!(folder.status()["phase"], "closed");
+}
