@@ -37,25 +37,25 @@ pub enum RunError {
         remedy: String,
     },
     /// Somebody else has taken the lease: stop, write nothing more.
-    #[error("another dotfill process has taken over this migration; this one wrote nothing more")]
+    #[error("another dotfill process has taken over this migration; this process stopped writing")]
     Replaced,
     /// What was asked for is more than one transaction may write: ask for fewer rows.
-    #[error("the rows of one transaction are larger than it may be")]
+    #[error("the rows exceed the size limit of one transaction")]
     TooMuch,
     /// The schema changed under us: look again, then go on.
     #[error("the schema of the database changed while the job was running")]
     SchemaChanged,
     /// A trigger with RAISE(ROLLBACK) ended our transaction, or a constraint failed as it was
     /// committed: one of its rows is the cause, and it does not say which.
-    #[error("the database rolled our transaction back: {message}; nothing of it was written")]
+    #[error("the database rolled back dotfill's transaction: {message}; none of it was written")]
     TakenBack {
         /// What `SQLite` said.
         message: String,
     },
     /// The database refuses a value that another replica has.
     #[error(
-        "table {table}, row ({}) refuses its value from the deltas: {message}; correct what \
-         prevents it here, then repeat the command: it continues where it stopped",
+        "table {table}, row ({}) rejects its value from the deltas: {message}; fix the cause on \
+         this replica, then repeat the command to continue",
         shown(key)
     )]
     Value {
@@ -185,7 +185,7 @@ pub enum RunError {
     #[error("{}; the same command continues", .0.reason())]
     Stopped(Stop),
     /// A signal came before anything was written, or where nothing ever is.
-    #[error("interrupted while {doing}; nothing was written, the same command begins again")]
+    #[error("interrupted while {doing}; nothing was written; repeat the command to start again")]
     Interrupted {
         /// What it was doing.
         doing: &'static str,
@@ -234,8 +234,8 @@ impl RunError {
             migration,
             format!("{db} has never run it"),
             format!(
-                "`dotfill status --db {db}` lists what it has run, `dotfill run MIGRATION.toml --db \
-                 {db}` runs a migration file"
+                "`dotfill status --db {db}` lists its migrations, `dotfill run MIGRATION.toml \
+                 --db {db}` runs a migration file"
             ),
         )
     }

@@ -154,7 +154,7 @@ impl<'m> Admission<'m> {
             let db = path.display();
             return Err(DbError::unusable(
                 path,
-                "it knows no migration of sets, so that no operation could be decided",
+                "it has no set migration, so no operation can be decided",
                 format!("`dotfill run MIGRATION --db {db}` first, with kind = \"or_set\""),
             ));
         }
@@ -441,11 +441,11 @@ impl<'m> Admission<'m> {
                 }
                 let AdmitLimits { buffered_operations_max, buffered_bytes_max, .. } = self.limits;
                 let message = format!(
-                    "it has to wait, and of {buffered_operations_max} operations or \
-                     {buffered_bytes_max} bytes that may wait, half of them for what is unknown here, \
-                     no more fit; it was not decided"
+                    "it must wait, and the buffer is full ({buffered_operations_max} operations \
+                     or {buffered_bytes_max} bytes, at most half for unknown prerequisites); it \
+                     was not decided"
                 );
-                let action = "send it again when what the others wait for has arrived";
+                let action = "send it again once buffered operations have been admitted";
                 Decision::reject(Reason::BufferFull, message, action).to_json()
             }
         };
@@ -490,7 +490,7 @@ impl<'m> Admission<'m> {
                     return Ok(Decision::reject(
                         Reason::NeededRejected,
                         format!("operation {op_id:?}, which it needs, was rejected"),
-                        "replay that one first, or send this one without the need",
+                        "replay that one first, or send this one without the dependency",
                     ));
                 }
                 Some(_) => {}
@@ -581,7 +581,7 @@ impl<'m> Admission<'m> {
             _ => (
                 Reason::OldWrite,
                 "a write of the old form is held until an operator decides",
-                "`dotfill quarantine replay` translates it, `dotfill quarantine drop` gives it up",
+                "`dotfill quarantine replay` translates it, `dotfill quarantine drop` discards it",
             ),
         };
         let refusal = Refusal {
@@ -694,7 +694,8 @@ impl<'m> Admission<'m> {
 fn dropped() -> Decision {
     Decision::reject(
         Reason::Dropped,
-        "an operator gave it up",
-        "upgrade the client that wrote it, and resync: `dotfill export --snapshot` writes from what",
+        "an operator dropped it",
+        "upgrade the client that wrote it, and resync: `dotfill export --snapshot` writes a \
+         snapshot for that",
     )
 }

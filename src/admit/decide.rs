@@ -139,7 +139,7 @@ fn check_epoch(
             Some(Ordering::Less) => {
                 return wrong(
                     "has passed for",
-                    "resync its client, which then sends what still counts",
+                    "resync its client, which then sends the operations that still apply",
                 );
             }
             _ => missing.push(Missing::Epoch(epoch.to_owned())),
@@ -239,7 +239,7 @@ fn element(elements: Elements, value: &Value) -> Result<Datum, String> {
         let text = value.to_string();
         let start: String = text.chars().take(60).collect();
         let more = if start.len() < text.len() { "..." } else { "" };
-        Err(format!("{start}{more} is no element: {why}"))
+        Err(format!("{start}{more} is not a valid element: {why}"))
     };
     let text = json!([value]).to_string();
     let found = elements::Elements::of_text(ValueRef::Text(text.as_bytes()), SetFormat::Json);

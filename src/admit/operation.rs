@@ -272,8 +272,8 @@ fn key(value: &Value) -> Parsed<Vec<Datum>> {
     }
     let Some(key) = values.iter().map(from_json).collect() else {
         return wrong(
-            "\"key\" holds something else than texts, numbers that SQLite can store, null and \
-             {\"blob\": HEX}",
+            "\"key\" may only contain text, numbers that SQLite can store, null and {\"blob\": \
+             HEX}",
         );
     };
     Ok(key)

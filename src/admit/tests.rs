@@ -344,7 +344,7 @@ fn keys_and_elements_are_those_that_the_table_stores() {
         (json!("7"), "a text that looks like one"),
         (json!("a\u{0}"), "NUL"),
     ] {
-        let error = dot(&column, json!("k"), element).expect_err("no element");
+        let error = dot(&column, json!("k"), element).expect_err("not a valid element");
         assert!(error.contains(why), "{error}");
     }
     let jsons = with(Affinity::Text, Elements::Format(SetFormat::Json));
@@ -409,8 +409,8 @@ fn lines_of_another_shape_are_named() {
         ("object", json!("P7"), "\"object\""),
         ("object", json!({"table": "t"}), "\"key\" is missing"),
         ("object", json!({"table": "t", "key": []}), "\"key\" is empty"),
-        ("object", json!({"table": "t", "key": [true]}), "something else"),
-        ("object", json!({"table": "t", "key": [u64::MAX]}), "something else"),
+        ("object", json!({"table": "t", "key": [true]}), "may only contain"),
+        ("object", json!({"table": "t", "key": [u64::MAX]}), "may only contain"),
         ("object", json!({"table": "t", "key": ["k".repeat(KEY_BYTES_MAX)]}), "longer than 4096"),
         ("object", json!({"table": "t", "key": [1], "id": 1}), "unknown member \"id\""),
         ("needs", json!([]), "\"needs\""),

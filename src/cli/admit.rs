@@ -137,8 +137,8 @@ impl Desk<'_> {
         loop {
             let line = read_line(&mut self.lines).map_err(|error| {
                 Failure::failed(format!(
-                    "cannot read on in {} after line {}: {error}; what was read is decided, and \
-                     the same input can be fed again",
+                    "cannot read {} past line {}: {error}; the lines before it are decided, and \
+                     you can feed the same input again",
                     self.name, self.line
                 ))
             })?;
@@ -150,8 +150,8 @@ impl Desk<'_> {
                 // A file of something else is refused before anything is written.
                 Err(error) if self.places.is_empty() && self.admission_is_untouched() => {
                     return Err(Failure::refused(format!(
-                        "{}, line {}: no operation: {error}; nothing was decided; each line has to be one \
-                         operation, as `dotfill admit --help` shows",
+                        "{}, line {}: not an operation: {error}; nothing was decided; each line \
+                         must be one operation, as `dotfill admit --help` shows",
                         self.name, self.line
                     ))
                     .with("line", self.line));
@@ -231,7 +231,7 @@ impl Desk<'_> {
             (false, 0, 0) => (Outcome::Done, None),
             (true, _, _) => (Outcome::Stopped, Some("interrupted: feed the same input again")),
             (false, 0, _) => {
-                (Outcome::Stopped, Some("the buffer is full: feed what was not decided again"))
+                (Outcome::Stopped, Some("the buffer is full: feed the undecided operations again"))
             }
             (false, _, _) => (Outcome::Failed, Some("some lines are not operations")),
         };
@@ -266,7 +266,7 @@ fn people(summary: &Summary, db: &Path, interrupted: bool) -> String {
             (summary.rejected, "rejected"),
             (summary.undecided, "not decided (the buffer is full): feed them again"),
             (summary.bad_lines, "lines that are not operations"),
-            (summary.readmitted, "that had waited were decided"),
+            (summary.readmitted, "buffered earlier, now decided"),
             (summary.waiting, "wait now"),
         ],
     );
@@ -274,7 +274,7 @@ fn people(summary: &Summary, db: &Path, interrupted: bool) -> String {
     let db = word(&db.display().to_string());
     let next = match summary.rejected {
         0 => String::new(),
-        _ => format!("; `dotfill quarantine list --db {db}` lists what was rejected"),
+        _ => format!("; `dotfill quarantine list --db {db}` lists the rejected operations"),
     };
     format!("{text}{again}{next}\n")
 }

@@ -240,14 +240,14 @@ fn count(text: &str) -> Result<u64, String> {
             reason = "a whole number"
         )]
         Ok(n) if n >= 0.0 && n.fract() == 0.0 => Ok(n as u64),
-        _ => Err(format!("{text:?} is no number of rows; write one such as 20000 or 20k")),
+        _ => Err(format!("{text:?} is not a number of rows; write one such as 20000 or 20k")),
     }
 }
 
 fn percent(text: &str) -> Result<f64, String> {
     match text.trim_end_matches('%').trim().parse::<f64>() {
         Ok(n) if (0.0..=100.0).contains(&n) => Ok(n),
-        _ => Err(format!("{text:?} is no percentage; write a number from 0 to 100")),
+        _ => Err(format!("{text:?} is not a percentage; write a number from 0 to 100")),
     }
 }
 

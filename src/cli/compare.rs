@@ -44,7 +44,7 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
     })?;
     if report.comparison.is_none() {
         let differ = (report.rows_different > 0)
-            .then(|| format!("{} rows do not hold what they should", report.rows_different));
+            .then(|| format!("{} rows do not hold the expected value", report.rows_different));
         let reason = report.reason.or(differ);
         report.reason = reason.map(|why| filled_in(&why, context.cli.migration(), db));
     }
@@ -63,8 +63,8 @@ fn resolve(argument: &Path) -> Result<Against, Failure> {
     let name = argument.display();
     let cannot = |error| {
         Failure::refused(format!(
-            "--against {name}: {error}; give another replica's database file, or a file with what \
-             `dotfill digest` printed there"
+            "--against {name}: {error}; give another replica's database file, or the output of \
+             `dotfill digest` on that replica"
         ))
     };
     let (name, mut from): (String, Box<dyn Read>) = if argument == Path::new("-") {
@@ -80,8 +80,8 @@ fn resolve(argument: &Path) -> Result<Against, Failure> {
     };
     let refused = |problem: String| {
         Failure::refused(format!(
-            "--against: {name} is no database, and as a digest: {problem}; make one with `dotfill \
-             digest MIGRATION --db FILE` on the other replica"
+            "--against: {name} is not a database, and not a valid digest: {problem}; make one \
+             with `dotfill digest MIGRATION --db FILE` on the other replica"
         ))
     };
     let mut text = Vec::new();
@@ -127,7 +127,10 @@ fn render(report: &VerifyReport) -> String {
     }
     if report.rows_dirty > 0 {
         let dirty = count(report.rows_dirty);
-        lines.push(format!("{dirty} rows have changed since, and are to be derived again"));
+        lines.push(format!(
+            "{dirty} rows have changed since verification, and need to be derived \
+         again"
+        ));
     }
     if let Some(comparison) = &report.comparison {
         lines.extend(compared(comparison));

@@ -84,8 +84,8 @@ impl Context {
     pub fn unknown(&self, id: &str) -> Failure {
         let db = self.db.display();
         Failure::refused(format!(
-            "migration {id}: {db} does not know it; `dotfill status --db {}` lists those that it \
-             knows; a new one is run by its file",
+            "migration {id}: {db} does not know it; `dotfill status --db {}` lists the known \
+             migrations; to start a new one, give its file",
             word(&db.to_string())
         ))
         .of(id)

@@ -74,9 +74,9 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
     let rows = output::counted(
         format!("{} exported", count(report.rows)),
         &[
-            (report.rows_user_owned, "user-owned, which travel by themselves"),
+            (report.rows_user_owned, "user-owned, not exported"),
             (report.rows_missing, "not here"),
-            (report.rows_dirty, "left out: changed since, to be derived again first"),
+            (report.rows_dirty, "skipped: dirty, run the migration first"),
         ],
     );
     let (bytes, segments) = (units::bytes(report.delta_bytes), count(report.segments));
@@ -93,7 +93,7 @@ fn exported(report: &ExportReport, place: &str, context: &Context) -> String {
         ("exported".to_owned(), vec![("rows", rows), ("deltas", deltas), time], next)
     } else {
         let again = format!("{} --deltas {place}", context.command("export"));
-        let what = if place == "-" { "begins a new stream" } else { "continues" };
+        let what = if place == "-" { "starts a new stream" } else { "continues" };
         let reason = report.reason.as_deref().unwrap_or_default();
         (format!("stopped: {reason}"), vec![("rows", rows), time], output::next(again, what))
     };
@@ -119,9 +119,9 @@ fn applied(report: &ApplyReport, deltas: &str, db: &Path) -> String {
     let rows = output::counted(
         format!("{} of {} written", count(report.rows_written), count(report.rows)),
         &[
-            (report.rows_unchanged, "right already"),
+            (report.rows_unchanged, "already correct"),
             (report.rows_user_owned, "user-owned, kept"),
-            (report.rows_dirty, "different from what is derived here, to be derived again"),
+            (report.rows_dirty, "different from the local value, waiting to be derived again"),
             (report.rows_derived, "derived again"),
             (report.rows_deleted, "deleted here"),
             (report.rows_arrived, "orphans whose rows have arrived"),
@@ -141,8 +141,12 @@ fn applied(report: &ApplyReport, deltas: &str, db: &Path) -> String {
         _ if report.orphans > 0 => {
             (shell::apply(deltas, db), "again, when the missing rows have arrived")
         }
-        "applied" => (dotfill("close", id, db), "ends it here; the values stay"),
-        "closed" => (dotfill("verify", id, db), "compares the rows once more"),
+        "applied" => (
+            dotfill("close", id, db),
+            "finishes the migration on this replica; the \
+         values stay",
+        ),
+        "closed" => (dotfill("verify", id, db), "verifies the rows again"),
         _ => (dotfill("run", id, db), "derives the rows that have changed since"),
     };
     lines.extend(output::next(next, what));
@@ -252,7 +256,8 @@ fn describe(change: &ChangeSurvey) -> String {
     let (blocks, bytes) = (count(change.blocks), size(change.bytes, rows));
     let mut out = format!("\n{table}.{column}: {what}, in {blocks} blocks, {bytes}\n");
     if change.rows_again > 0 {
-        let _ = writeln!(out, "  {} of them again, the last wins", count(change.rows_again));
+        let _ =
+            writeln!(out, "  {} of them repeated; the last version wins", count(change.rows_again));
     }
     if rows > 0 {
         let columns = change.columns.iter().map(|column| (ident(&column.name), column.bytes));

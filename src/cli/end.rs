@@ -27,14 +27,14 @@ fn closed(report: &CloseReport, context: &Context) -> String {
     let mut lines = vec![
         ("rows", format!("{} verified", units::count(report.rows_verified))),
         ("time", units::seconds(report.seconds)),
-        ("final", "`rollback` is refused from now on".to_owned()),
+        ("final", "it can no longer be rolled back".to_owned()),
     ];
     if !report.triggers_kept.is_empty() {
         let names = report.triggers_kept.join(", ");
         lines.push(("stays", format!("{names}: old writes are refused as before")));
     }
     let forget = context.command("forget");
-    lines.extend(output::next(forget, "removes the tables of dotfill; the values stay"));
+    lines.extend(output::next(forget, "removes dotfill's tables; the values stay"));
     format!("{id}: closed\n{}", output::aligned(&lines))
 }
 
@@ -58,7 +58,7 @@ fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context
     ];
     lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
     let state = if Outcome::from(report.outcome) == Outcome::Done {
-        lines.extend(output::next(context.command("forget"), "removes the tables of dotfill"));
+        lines.extend(output::next(context.command("forget"), "removes dotfill's tables"));
         "rolled back".to_owned()
     } else {
         lines.extend(output::next(context.command("rollback"), "continues"));
@@ -80,19 +80,19 @@ fn forgotten(report: &ForgetReport) -> String {
     let id = &report.migration;
     if let Some(why) = &report.unverified {
         return format!(
-            "{id}: forgotten before it was closed: {why}\n  \
-             its triggers are gone; what it has written stays, not verified\n"
+            "{id}: forgotten before it was closed: {why}\n  its triggers are removed; the values \
+             it wrote stay, unverified\n"
         );
     }
     if report.triggers_kept.is_empty() {
-        return format!("{id}: forgotten; what it has written stays\n");
+        return format!("{id}: forgotten; dotfill's tables are removed, and the data stays\n");
     }
     let drops: String =
         report.triggers_kept.iter().map(|name| format!(" DROP TRIGGER {};", ident(name))).collect();
     let tables = match report.tables_kept.as_slice() {
         [] => String::new(),
         tables => format!(
-            "  stays      table {}, empty: by a row there your replication says that it merges\n",
+            "  stays      table {}, empty: your replication inserts a row there while it merges\n",
             tables.join(", ")
         ),
     };

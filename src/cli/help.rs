@@ -88,6 +88,6 @@ pub fn man(context: &Context) -> Result<Outcome, Failure> {
     })?;
     let first = Path::new(".").join(folder).join("dotfill.1");
     let read = format!("man {}", word(&first.display().to_string()));
-    let told = || format!("The pages are written. Read the first one:\n  {read}\n");
+    let told = || format!("Wrote the manual pages. To read the first:\n  {read}\n");
     context.tell(&DONE, &json!({ "folder": folder.to_string_lossy(), "next": [&read] }), told)
 }

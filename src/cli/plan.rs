@@ -31,7 +31,7 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
         .map(|one| json!({ "table": one.table, "sql": one.sql, "exists": one.exists }));
     let about = json!({ "statements": objects.collect::<Vec<_>>() });
     let text = statements.iter().map(|one| {
-        let note = if one.exists { "-- is there already\n" } else { "" };
+        let note = if one.exists { "-- already exists\n" } else { "" };
         format!("{note}{}", one.sql)
     });
     context.tell_file(&Ending::done(migration.id.as_str()), &about, &text.collect::<String>())
@@ -64,12 +64,11 @@ fn index(index: &IndexPlan) -> String {
         bytes => format!(", {} of temporary files", units::bytes(bytes)),
     };
     let what = if index.exists {
-        "there already with this definition: a run counts its entries, and builds nothing"
-            .to_owned()
+        "already exists with this definition: `run` only counts its entries".to_owned()
     } else {
         format!(
-            "one transaction: holds the write lock for about {}, estimated from {} of the rows, built \
-             here and now; {} of disk, {} of WAL{temporary}",
+            "one transaction: holds the write lock for about {}, estimated from {} of the rows \
+             in a trial build; {} of disk, {} of WAL{temporary}",
             units::seconds(cost.lock_seconds),
             units::count(cost.sample_rows),
             units::bytes(cost.file_bytes),
@@ -159,7 +158,7 @@ fn costs(change: &ChangePlan, replicas: u64) -> String {
         return text;
     }
     let not = list(not.iter().map(|cost| cost.way.to_string()));
-    format!("{text}  not possible here: {not} (--json says why)\n")
+    format!("{text}  not possible here: {not} (--json gives the reasons)\n")
 }
 
 /// What one would do to go this way.
@@ -182,8 +181,8 @@ fn legend(change: &ChangePlan, replicas: u64) -> String {
         1 if change.replicated => "--replicas N estimates for a fleet.".to_owned(),
         1 => String::new(),
         n => format!(
-            "Change records, disk and wire are sums over {} replicas, WAL and time are each \
-             replica's own.",
+            "Change records, disk and wire are sums over {} replicas, WAL and time are per \
+             replica.",
             units::count(n)
         ),
     };

@@ -43,15 +43,18 @@ pub fn list(context: &Context) -> Result<Outcome, Failure> {
         let more = total.saturating_sub(rows.len() as u64);
         if more > 0 {
             let more = units::count(more);
-            let _ =
-                writeln!(text, "and {more} more: `dotfill quarantine export --db {db}` has all");
+            let _ = writeln!(
+                text,
+                "and {more} more: `dotfill quarantine export --db {db}` lists all \
+                 of them"
+            );
         }
         if total == 0 {
             text = format!("{name}: nothing is in quarantine\n");
         }
         if let Some(first) = rows.iter().find(|row| row.status == QuarantineStatus::Waiting) {
             let next = format!("dotfill quarantine replay {} --db {db}", first.id);
-            let next = output::next(next, "accepts it after all; `drop` gives it up");
+            let next = output::next(next, "accepts the write; `drop` discards it");
             text += &output::aligned(&next);
         }
         if buffered > 0 {
@@ -156,7 +159,7 @@ pub fn settle(context: &Context) -> Result<Outcome, Failure> {
                 }
                 Settled::StillRefused(one) => {
                     tell(std::slice::from_ref(one))?;
-                    "it is refused again, and waits as before".to_owned()
+                    "it was rejected again, and stays in quarantine".to_owned()
                 }
                 Settled::Before(status) => format!("it was {status} before"),
                 Settled::NotReplayable(why) => (*why).to_owned(),

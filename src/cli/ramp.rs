@@ -21,7 +21,7 @@ pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
     }
     let id = context.id_if_any()?;
     let reason =
-        format!("this replica comes at {place:.2} % of the ramp, and --nodes-percent is {percent}");
+        format!("this replica is at {place:.2} % of the ramp, and --nodes-percent is {percent}");
     let ending = Ending { id: id.as_deref(), outcome: Outcome::Stopped, reason: Some(&reason) };
     let name = ending.id.map(|id| format!("{id}: ")).unwrap_or_default();
     context.tell(&ending, &json!({}), || format!("{name}nothing done: {reason}\n")).map(Some)

@@ -60,7 +60,8 @@ fn render(report: &RunReport, context: &Context) -> String {
     }
     lines.extend(indexes);
     if deltas.is_some() {
-        let whole = if report.delta_digest.is_some() { "a whole chain" } else { "not whole yet" };
+        let whole =
+            if report.delta_digest.is_some() { "a complete chain" } else { "not complete yet" };
         let (rows, bytes) = (count(report.delta_rows), units::bytes(report.delta_bytes));
         lines.push(("deltas", format!("{rows} rows, {bytes}, {whole}")));
     }
@@ -77,7 +78,7 @@ fn render(report: &RunReport, context: &Context) -> String {
         None => what_next(report, indexes_only, context),
         Some("-") => (
             ship(context.name(), "-", &context.db),
-            "continues to fill, and begins a new stream of all rows",
+            "continues the backfill, and starts a new stream of all rows",
         ),
         Some(folder) => (ship(context.name(), folder, &context.db), "continues both"),
     };
@@ -87,7 +88,7 @@ fn render(report: &RunReport, context: &Context) -> String {
         Outcome::Done => "done and verified, following",
         Outcome::Stopped if report.attached => "no longer waiting",
         Outcome::Stopped => "stopped",
-        Outcome::OverBudget => "stopped, a budget was passed",
+        Outcome::OverBudget => "stopped, a budget was exceeded",
         _ => "failed",
     };
     let headline = match (&report.reason, outcome) {
@@ -106,7 +107,7 @@ fn rows(report: &RunReport) -> String {
     let empty = report.changes.iter().filter(filled).find_map(|change| change.empty.as_ref());
     let first = match (report.attached, Outcome::from(report.outcome)) {
         (true, Outcome::Done) => format!("{total} verified by another process"),
-        (true, _) => "another process worked on them".to_owned(),
+        (true, _) => "processed by another process".to_owned(),
         (false, _) => {
             let held = empty.map(|empty| format!(", which held {empty}")).unwrap_or_default();
             format!("{} of {total} written{held}", units::count(report.rows_written))
@@ -115,10 +116,10 @@ fn rows(report: &RunReport) -> String {
     output::counted(
         first,
         &[
-            (report.rows_unchanged, "right already"),
+            (report.rows_unchanged, "already correct"),
             (report.rows_user_owned, "user-owned, kept"),
             (report.rows_skipped, "skipped: the value cannot be derived, or is malformed"),
-            (report.rows_dirty, "changed since, to be derived again"),
+            (report.rows_dirty, "changed since, waiting to be derived again"),
         ],
     )
 }
@@ -128,7 +129,7 @@ fn index(change: &ChangeReport) -> Option<(&'static str, String)> {
     let index = change.index.as_ref()?;
     let built = match index.build_seconds {
         Some(seconds) => format!("built, the write lock held for {}", units::seconds(seconds)),
-        None => "was there with this definition".to_owned(),
+        None => "already exists with this definition".to_owned(),
     };
     let (name, table) = (ident(&change.column), ident(&change.table));
     let entries = format!("{} entries for as many rows of {table}", units::count(index.entries));
@@ -139,27 +140,30 @@ fn what_next(report: &RunReport, indexes_only: bool, context: &Context) -> (Stri
     let command = |verb| context.command(verb);
     match report.outcome.into() {
         Outcome::Done if report.phase == "closed" => {
-            (command("forget"), "removes the tables of dotfill; the values stay")
+            (command("forget"), "removes dotfill's tables; the values stay")
         }
         Outcome::Done if report.mode != Mode::ReadOldWriteOld => match report.mode.next() {
-            Some(to) => {
-                (format!("{} --to {to}", command("advance")), "says what the next step needs")
-            }
-            None => (command("close"), "ends it; old writes stay refused"),
+            Some(to) => (
+                format!("{} --to {to}", command("advance")),
+                "checks the preconditions of the \
+                 next step",
+            ),
+            None => (command("close"), "finishes the migration; old writes stay refused"),
         },
         Outcome::Done if report.changes.iter().any(|change| change.set.is_some()) => (
             format!("{} --to read-new-write-old --alone", command("advance")),
-            "lets applications read the new form; with other replicas, --fleet DIR for --alone",
+            "lets applications read the new form; with other replicas, use --fleet DIR instead \
+             of --alone",
         ),
         Outcome::Done if indexes_only => {
-            (command("close"), "ends it; SQLite keeps the index up to date itself")
+            (command("close"), "finishes the migration; SQLite maintains the index")
         }
         Outcome::Done => (
             command("close"),
-            "ends it for good, when no old client writes any more: `rollback` is refused after that",
+            "run this once all writers set the column; you cannot roll back afterwards",
         ),
         Outcome::OverBudget => {
-            (command("run"), "continues, with a higher budget in the migration file")
+            (command("run"), "continues after you raise the budget in the migration file")
         }
         _ => (command("run"), "continues"),
     }

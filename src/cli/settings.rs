@@ -23,8 +23,13 @@ pub fn pause(context: &Context) -> Result<Outcome, Failure> {
     let settings = engine::ask(&context.db, &id, |settings, by| {
         settings.asked.0.insert("paused".to_owned(), Value::from(by));
     })?;
-    let next = output::next(context.command("resume"), "has it go on");
-    let text = || format!("{id}: paused, now and whoever runs it\n{}", output::aligned(&next));
+    let next = output::next(context.command("resume"), "resumes it");
+    let text = || {
+        format!(
+            "{id}: paused until `dotfill resume`, even across restarts\n{}",
+            output::aligned(&next)
+        )
+    };
     context.tell(&Ending::done(&id), &settings, text)
 }
 
@@ -34,7 +39,7 @@ pub fn resume(context: &Context) -> Result<Outcome, Failure> {
     let settings = engine::ask(&context.db, &id, |settings, _| {
         settings.asked.0.remove("paused");
     })?;
-    context.tell(&Ending::done(&id), &settings, || format!("{id}: not paused any more\n"))
+    context.tell(&Ending::done(&id), &settings, || format!("{id}: resumed\n"))
 }
 
 /// Runs `tune`; without a limit it only looks.
@@ -68,9 +73,9 @@ pub fn asked(context: &Context) -> Map<String, Value> {
 pub fn shown(id: &str, settings: &Settings) -> String {
     match (&settings.asked, &settings.by, &settings.at) {
         (asked, Some(by), Some(at)) if !asked.0.is_empty() => {
-            format!("{id}: {asked} (asked for by {by} at {at})\n")
+            format!("{id}: {asked} (set by {by} at {at})\n")
         }
-        _ => format!("{id}: nobody asks for other limits than the flags of `dotfill run`\n"),
+        _ => format!("{id}: no limits are set; the flags of `dotfill run` apply\n"),
     }
 }
 
@@ -89,7 +94,8 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
         } else {
             (Outcome::Refused, "there is nothing to stop".to_owned())
         };
-        let message = format!("migration {id}: nobody runs it, it is {}; {then}", seen.phase);
+        let message =
+            format!("migration {id}: no process is running it, it is {}; {then}", seen.phase);
         return Err(Failure::new(outcome, message));
     };
     let about = json!({ "owner": owner });
@@ -103,8 +109,8 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
         std::thread::sleep(LOOK_EVERY);
     }
     let seconds = PATIENCE.as_secs();
-    let reason = format!("{owner} was asked to stop, and has not within {seconds} s");
-    let text = || format!("{id}: {reason}; it stops after its batch\n");
+    let reason = format!("{owner} was asked to stop, and is still running after {seconds} s");
+    let text = || format!("{id}: {reason}; it will stop after its current batch\n");
     context.tell(&Ending::new(&id, Outcome::InProgress, Some(&reason)), &about, text)
 }
 

@@ -48,7 +48,10 @@ fn summary(all: &[MigrationStatus]) -> (Outcome, Option<String>) {
     let stopped = all.iter().find(|one| one.is_resumable());
     stopped.map_or((Outcome::Done, None), |one| {
         let why = one.failure.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
-        (Outcome::Stopped, Some(format!("nobody runs {}, which is not done{why}", one.id)))
+        (
+            Outcome::Stopped,
+            Some(format!("no process is running {}, which is unfinished{why}", one.id)),
+        )
     })
 }
 

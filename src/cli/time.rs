@@ -8,7 +8,7 @@ use jiff::SignedDuration;
 pub fn parse(text: &str) -> Result<Duration, String> {
     let span = text.trim().parse::<SignedDuration>().ok();
     span.and_then(|span| Duration::try_from(span).ok())
-        .ok_or_else(|| format!("{text:?} is no span of time; write 90s, 10m, 2h or 1h30m"))
+        .ok_or_else(|| format!("{text:?} is not a duration; write 90s, 10m, 2h or 1h30m"))
 }
 
 #[cfg(test)]

@@ -55,7 +55,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
             return Err(over(&seen, &format!("not verified after {}", units::duration(most))));
         }
         if !told && !seen.running {
-            log::warn!("nobody runs {id}; `{}` continues it", context.command("run"));
+            log::warn!("no process is running {id}; `{}` continues it", context.command("run"));
             told = true;
         }
         std::thread::sleep(LOOK_EVERY);
@@ -72,7 +72,7 @@ fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
             format!("{} rows, {how}", units::count(proof.rows)),
             &[
                 (proof.rows_user_owned, "user-owned, kept"),
-                (proof.rows_dirty, "changed since, to be derived again"),
+                (proof.rows_dirty, "changed since, waiting to be derived again"),
                 (proof.undecided, "old writes are undecided or in quarantine"),
             ],
         );
@@ -84,7 +84,7 @@ fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
 fn over(seen: &MigrationStatus, why: &str) -> Failure {
     let (code, who) = match &seen.owner {
         Some(owner) => (Outcome::InProgress, format!("{owner} runs it")),
-        None => (Outcome::Stopped, "nobody runs it".to_owned()),
+        None => (Outcome::Stopped, "no process is running it".to_owned()),
     };
     let message = format!("migration {}: {why}; {who}, {:.1} % done", seen.id, seen.percent);
     Failure::new(code, message)

@@ -79,8 +79,8 @@ fn diverged(pair: &Pair<'_>, compared: &Compared, exact: bool) -> Option<String>
         )
     } else if closed.is_empty() {
         format!(
-            "each replica holds what it derives: repeat `dotfill run {id} --db FILE` with the \
-             same release of dotfill on both, then compare again"
+            "each replica is consistent with its own rows: repeat `dotfill run {id} --db FILE` \
+             with the same release of dotfill on both, then compare again"
         )
     } else {
         format!(
@@ -120,7 +120,7 @@ fn rows(n: u64) -> String {
 fn notes(pair: &Pair<'_>) -> Vec<String> {
     let (here, there) = (pair.here.1, pair.there.1);
     let mut notes: Vec<String> =
-        pair.values_only.iter().map(|why| format!("keys and values alone: {why}")).collect();
+        pair.values_only.iter().map(|why| format!("keys and values only: {why}")).collect();
     let mut versions = |what: &str, one: &str, other: &str| {
         if one != other {
             notes.push(format!("{what} by {one} here and by {other} there"));

@@ -160,7 +160,7 @@ impl<'w> Replica<'w> {
         }
         Err(RunError::refused(
             &self.row.id,
-            "it has only indexes, which each replica builds for itself: there are no values to \
+            "it has only indexes, which each replica builds locally: there are no values to \
              compare",
             "`dotfill verify MIGRATION --db FILE` on each replica verifies its own",
         ))

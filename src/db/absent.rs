@@ -12,7 +12,7 @@ use super::expr::plain;
 const ABSENT_MAX: usize = 100;
 
 /// What a row says whose write or value needs a collation that only the application has.
-pub const NEEDS_COLLATION: &str = "it takes a collation that only the application has";
+pub const NEEDS_COLLATION: &str = "it needs a collation that only the application has";
 
 thread_local! {
     static HAS_COMPARED: Cell<bool> = const { Cell::new(false) };

@@ -75,8 +75,8 @@ pub fn register(conn: &Connection) -> Result<(), DbError> {
                 None => Ok(ToSqlOutput::Arg(0)),
                 Some(word) => Err(rusqlite::Error::UserFunctionError(
                     format!(
-                        "a date function reads the clock or the time zone, because the row says \
-                         '{word}': every replica would derive another value"
+                        "a date function reads the clock or the time zone, because the row \
+                         contains '{word}': every replica would derive another value"
                     )
                     .into(),
                 )),

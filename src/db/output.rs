@@ -136,7 +136,7 @@ pub fn check_output(
         return refused("it belongs to a database");
     }
     let meta = match fs::metadata(path) {
-        Err(_) if path.is_symlink() => return refused("it is a link that leads nowhere"),
+        Err(_) if path.is_symlink() => return refused("it is a dangling symbolic link"),
         // A folder that is not there is told of when the file is made.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         other => other.map_err(DbError::io(path, "look at it"))?,

@@ -160,8 +160,8 @@ impl Table {
         if lasting && terms.is_empty() {
             return refused(
                 format!("table {sql} has no usable key"),
-                "give it a PRIMARY KEY, or a UNIQUE index over NOT NULL columns, by which a row can \
-                 be found again after VACUUM",
+                "give it a PRIMARY KEY, or a UNIQUE index over NOT NULL columns, so that rows \
+                 can be identified after a VACUUM",
             );
         }
         let key = terms.into_iter().map(|(column, descending, collation)| {

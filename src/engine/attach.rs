@@ -155,7 +155,7 @@ impl Waiting<'_> {
         let Some(row) = row else {
             return Err(RunError::refused(
                 id,
-                "it was forgotten in the meantime",
+                "another process removed it with `dotfill forget`",
                 "repeat the command to start it again",
             ));
         };

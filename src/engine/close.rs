@@ -141,9 +141,8 @@ pub(super) fn close_open(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<()
     }
     Err(RunError::refused(
         job.id(),
-        "others change rows faster than they can be derived again",
-        "repeat the command when the database is less busy; until then the migration goes on \
-         following",
+        "the application changes rows faster than they can be derived again",
+        "repeat the command when the database is less busy; until then the migration stays open",
     ))
 }
 

@@ -169,14 +169,14 @@ fn refuse_waiting(conn: &Connection, id: &str) -> Result<()> {
             id,
             format!("{waiting} refused operations or writes are in quarantine"),
             "`dotfill quarantine export --db FILE` keeps a copy, `dotfill quarantine drop --all \
-             --db FILE` gives them up",
+             --db FILE` discards them",
         ));
     }
     if buffered > 0 {
         return Err(RunError::refused(
             id,
-            format!("{buffered} buffered operations wait for others"),
-            "`dotfill quarantine drop --buffered --db FILE` gives them up",
+            format!("{buffered} buffered operations are still waiting"),
+            "`dotfill quarantine drop --buffered --db FILE` discards them",
         ));
     }
     Ok(())

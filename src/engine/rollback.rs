@@ -72,14 +72,14 @@ fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
             return Err(RunError::refused(
                 id,
                 "it is closed, and its indexes stay",
-                "`DROP INDEX` those that nobody needs",
+                "remove unneeded ones with `DROP INDEX`",
             ));
         }
         Some(Phase::Closed) => {
             return Err(RunError::refused(
                 id,
-                "it is closed, and dotfill no longer knows which cells it may write",
-                "write the old values as a user, or restore a backup",
+                "it is closed, and a closed migration cannot be rolled back",
+                "restore the old values with UPDATE, or restore a backup",
             ));
         }
         _ => {}
@@ -94,7 +94,7 @@ fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
                  them",
                 change.counters.change_records_written
             ),
-            "write the old values as a user",
+            "restore the old values with UPDATE",
         ));
     }
     job.session

@@ -81,7 +81,7 @@ pub fn run(
         match planned.and_then(|planned| run_job(planned.claim(claiming, monitor)?, None)) {
             // The table is looked at again, and triggers that went with an old one are put back.
             Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
-                monitor.warn(&format!("table {table} was altered: looking at it again"));
+                monitor.warn(&format!("table {table} was altered: reading its definition again"));
                 (altered, missed) = (altered + 1, 0);
                 claiming = Claiming::Now(None);
                 continue;
@@ -94,7 +94,7 @@ pub fn run(
             }
             Err(RunError::Held { .. }) if !options.no_wait => {}
             Err(RunError::Replaced) if !options.no_wait => {
-                monitor.warn("another process has taken over; this one writes nothing more");
+                monitor.warn("another process has taken over; this process has stopped writing");
             }
             Err(RunError::Db(DbError::Interrupted { .. })) => {
                 let report = stopped(db, migration, &Stop::Interrupted)?;

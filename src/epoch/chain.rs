@@ -42,8 +42,7 @@ impl ChainEpoch {
         match self {
             Self::Open => None,
             Self::Closed => Some(
-                "the deltas come from a replica where the epoch is closed: the \
-                                  old form no longer decides",
+                "the deltas come from a replica where the epoch is closed: the old form is stale",
             ),
             Self::Compacted => Some("the old form was removed on the replica that made the deltas"),
         }

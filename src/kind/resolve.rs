@@ -74,8 +74,8 @@ impl At<'_> {
         resolved.values().cloned().ok_or_else(|| {
             self.refused("kind",
         "kind = \"index\" has no column values that could be exported or applied",
-        "each replica makes it for itself: run the migration on every one; give it a migration of \
-         its own if columns or sets are to be exported",
+        "each replica builds its own: run the migration on every one; give it a migration of its \
+         own if columns or sets are to be exported",
     )
         })
     }

@@ -101,7 +101,7 @@ pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<
                  overwrite = true if a plain table is to get other values"
             ),
             _ => format!(
-                "use the file that was run, and a new id for other columns; or take it back: \
+                "use the file that was run, and a new id for other columns; or roll it back: \
                  `dotfill rollback {id} --db FILE`, {forget}"
             ),
         },
@@ -125,7 +125,7 @@ fn check_is_free(conn: &Connection, id: &str, resolved: &ResolvedChange) -> Resu
                      the other's values"
                 );
                 let remedy = format!(
-                    "`dotfill rollback {other} --db FILE` takes its values back; {keep} keep them"
+                    "`dotfill rollback {other} --db FILE` removes its values; {keep} keep them"
                 );
                 return Err(RunError::refused(id, problem, remedy));
             }
@@ -201,7 +201,7 @@ fn check_may_apply(conn: &Connection, migration: &Migration, partial: bool) -> R
             "it was rolled back here",
             format!(
                 "`dotfill rollback {id} --db FILE` completes that, `dotfill forget {id} --db \
-                 FILE` removes its traces; then apply again"
+                 FILE` removes its record; then apply again"
             ),
         ),
     };
@@ -213,7 +213,7 @@ pub fn rolled_back(id: &str) -> RunError {
     RunError::refused(
         id,
         "it was rolled back here",
-        format!("`dotfill forget {id} --db FILE` removes its traces, then run it again"),
+        format!("`dotfill forget {id} --db FILE` removes its record, then run it again"),
     )
 }
 

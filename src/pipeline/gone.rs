@@ -36,9 +36,9 @@ pub(crate) fn or_forget(conn: &Connection, migration: &Migration, error: RunErro
             at,
             problem,
             remedy: format!(
-                "{remedy}; if the table is to stay as it is, `dotfill rollback {id} --db \
-                     FILE` takes back what it can, and `dotfill forget {id} --db FILE` ends the \
-                     migration and leaves what was written"
+                "{remedy}; if the table is to stay as it is, `dotfill rollback {id} --db FILE` \
+                     undoes what it can, and `dotfill forget {id} --db FILE` ends the migration \
+                     and leaves what was written"
             ),
         },
         error => error,
@@ -184,7 +184,7 @@ pub(crate) fn give_up(job: &mut Job<'_>, change: &ChangeRow) -> Result<String> {
         Ok(after.save(conn)?)
     })?;
     Ok(format!(
-        "{}.{}: {why}; dotfill's triggers were dropped, and what was written stays where it is now",
+        "{}.{}: {why}; dotfill's triggers were dropped, and the written values stay",
         change.table, change.column
     ))
 }

@@ -77,8 +77,7 @@ impl Order {
                 return Err(RunError::unfit(
                     migration.at(index, "value"),
                     format!(
-                        "the values of table {} are derived from each other in a circle, which \
-                         has no end: {}",
+                        "the values of table {} are derived from each other in a cycle: {}",
                         ident(&nodes[index].table),
                         names.join(" reads ")
                     ),
@@ -118,9 +117,7 @@ fn set_of_derived(migration: &Migration, index: usize, node: &Node, set: &Node) 
         ),
         match id {
             Some(id) => format!("`dotfill close {id} --db FILE` first"),
-            None => {
-                "give each a migration of its own, and close that of the column first".to_owned()
-            }
+            None => "use separate migrations, and close the column's first".to_owned(),
         },
     )
 }

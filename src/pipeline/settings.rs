@@ -83,7 +83,7 @@ pub fn ask(
     let mut conn = connect(db)?;
     let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
     if !state::exists(&tx)? || MigrationRow::read(&tx, migration)?.is_none() {
-        let remedy = format!("`dotfill status --db {}` lists those that it knows", db.display());
+        let remedy = format!("`dotfill status --db {}` lists the known migrations", db.display());
         return Err(RunError::refused(migration, "this database does not know it", remedy));
     }
     state::create_parts(&tx, &[Part::Job])?;
@@ -97,7 +97,7 @@ pub fn ask(
     settings.save(&tx, migration)?;
     let by = settings.by.as_deref().unwrap_or_default();
     let detail = match settings.asked.to_string() {
-        none if none.is_empty() => format!("{by} lifts what was asked for"),
+        none if none.is_empty() => format!("{by} removed all limits and pauses"),
         asked => format!("{by} asks for: {asked}"),
     };
     state::event(&tx, migration, "settings", &detail)?;
@@ -142,8 +142,8 @@ pub(crate) fn begin(
         tx.commit().doing(what)?;
     }
     if !left.0.is_empty() {
-        let lifts = format!("`dotfill tune {id} --reset --db {}` lifts them", db.display());
-        monitor.warn(&format!("keeps to the limits of the process that crashed: {left}; {lifts}"));
+        let lifts = format!("`dotfill tune {id} --reset --db {}` removes them", db.display());
+        monitor.warn(&format!("using the limits of the crashed process: {left}; {lifts}"));
     }
     Ok(settings.flags.over(&options.tuning)?)
 }

@@ -20,7 +20,7 @@ pub(super) fn why_not(way: Way, change: &ColumnChange, resolved: &Resolved) -> O
         _ if way.strategy() == Some(target.strategy) => return None,
         Way::Generated if change.writable => "applications may write the column (writable = true)",
         _ if generated && way != Way::Generated => {
-            "the column is a generated one: nobody can write it"
+            "the column is generated, and therefore read-only"
         }
         _ => &resolved.refused.iter().find(|(one, _)| Some(*one) == way.strategy())?.1,
     };
@@ -35,9 +35,7 @@ pub(super) fn of_derived(replicated: bool, what: &str) -> Vec<String> {
         return vec![copies.to_owned()];
     }
     vec![
-        "run dotfill on every replica, each derives the values for itself; then compare what \
-         `dotfill digest` prints on each"
-            .to_owned(),
+        "run dotfill on every replica, then compare the output of `dotfill digest`".to_owned(),
         format!(
             "cr-sqlite's own sync does not carry the {what}: a replica that joins later runs the \
              migration itself, or gets them by `dotfill export` and `dotfill apply`, or starts as a \
@@ -56,12 +54,12 @@ pub(super) fn to_do(resolved: &Resolved) -> Vec<String> {
              that join later; the change records have version 0 and lose to every user write",
         ),
         Strategy::Default => only(
-            "the value is part of the schema: every replica, also one that joins later, needs the \
-             column with this default",
+            "the value is part of the schema: every replica, including one that joins later, \
+             needs the column with this default",
         ),
         Strategy::Generated => only(
-            "the value is part of the schema: every replica, also one that joins later, needs the \
-             same generated column",
+            "the value is part of the schema: every replica, including one that joins later, \
+             needs the same generated column",
         ),
         Strategy::Derive => {
             let mut owed = of_derived(replicated, "values");
@@ -82,8 +80,8 @@ pub(super) fn to_do(resolved: &Resolved) -> Vec<String> {
                     "if a user writes the value that is already there, no change record is made",
                     "each value gets a clock row at version 0, which takes about 40 bytes and a \
                      microsecond: without it a later crsql_commit_alter, for whatever column, \
-                     would stamp the value as if a user had written it, and the stamp can beat \
-                     what a user did write on another replica",
+                     would stamp the value as if a user had written it, and that can override a \
+                     user's write on another replica",
                 ],
             };
             owed.extend(more.iter().map(|text| (*text).to_owned()));
@@ -116,7 +114,7 @@ pub(super) fn hints(resolved: &Resolved, row_bytes: u64, failure: Option<&str>) 
         ));
     }
     if !resolved.target.triggers.is_empty() {
-        hints.push("these numbers do not include what your triggers do for each row".to_owned());
+        hints.push("these numbers do not include the work of your triggers".to_owned());
     }
     hints
 }

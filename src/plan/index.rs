@@ -153,9 +153,9 @@ fn to_do(resolved: &ResolvedIndex, exists: bool, cost: &BuildCost) -> Vec<String
     let said = [
         (
             !exists,
-            "CREATE INDEX is one transaction: while it lasts others can read but not write, and \
-             --hold-ms cannot limit it; --window, --pause-when and `dotfill pause` delay its start, and \
-             a signal ends it with nothing written",
+            "CREATE INDEX is one transaction: while it runs, other connections can read but not \
+             write, and --hold-ms cannot limit it; --window, --pause-when and `dotfill pause` \
+             delay its start, and a signal ends it with nothing written",
         ),
         (
             cost.wal_bytes > Tuning::default().wal_bytes_max,
@@ -168,8 +168,8 @@ fn to_do(resolved: &ResolvedIndex, exists: bool, cost: &BuildCost) -> Vec<String
         ),
         (
             resolved.target.unique,
-            "the index is unique: before it is built, a run looks for equal rows and names some; from \
-             then on a write of an equal row is refused",
+            "the index is unique: before it is built, `run` checks for duplicates and names \
+             some; afterwards a write of a duplicate fails",
         ),
         (!resolved.fallible.is_empty(), fails.as_str()),
         (resolved.replicated, "there are no change records: each replica builds its own index"),

@@ -152,7 +152,7 @@ pub fn export(
 
 /// What a folder that needs nothing more holds.
 pub(crate) fn holds_all(dir: &str) -> String {
-    format!("{dir} holds all of its deltas already")
+    format!("{dir} already holds all of its deltas")
 }
 
 /// A new chain in a stream, which is left where it takes nothing after `cancel` was set.

@@ -92,7 +92,7 @@ fn refuse_closed(job: &Job<'_>) -> Result<()> {
         Some(ChainEpoch::Compacted) => {
             "whose old form is removed, so there is nothing to derive from"
         }
-        Some(ChainEpoch::Closed) => "whose epoch is closed: the old form no longer decides",
+        Some(ChainEpoch::Closed) => "whose epoch is closed: the old form is stale",
         Some(ChainEpoch::Open) | None => return Ok(()),
     };
     Err(RunError::refused(
@@ -120,8 +120,8 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
             id,
             format!("{pending} values of its deltas are orphans: their rows have not arrived here"),
             format!(
-                "`dotfill apply` again when they have; `dotfill forget {id} --db FILE` gives up \
-                 what is missing"
+                "`dotfill apply` again when they have; `dotfill forget {id} --db FILE` discards \
+                 the missing values"
             ),
         ));
     }
@@ -147,8 +147,8 @@ fn verify(job: &Job<'_>) -> Result<u64> {
         Some(report) => Err(RunError::refused(
             job.id(),
             format!(
-                "{} managed cells do not hold what their row derives, {} among them, and sources \
-                 are not followed here",
+                "{} managed cells do not hold the derived value, {} among them, and sources are \
+                 not followed here",
                 report.rows_different,
                 report.examples.first().map_or("", String::as_str)
             ),

@@ -37,10 +37,13 @@ pub enum DeltaError {
         problem: String,
     },
     /// Another process writes deltas into the folder.
-    #[error("another dotfill writes deltas into {0}; wait for it, or name another folder")]
+    #[error(
+        "another dotfill process is writing deltas into {0}; wait for it, or name another \
+     folder"
+    )]
     Busy(String),
     /// A stream took nothing while its writer was to end.
-    #[error("{0} took nothing more, and writing was given up; repeat the command")]
+    #[error("{0} stopped accepting data, so dotfill gave up; repeat the command")]
     Stuck(String),
     /// An earlier write failed.
     #[error("nothing more is written to {0} after a failure; repeat the command")]
@@ -49,7 +52,7 @@ pub enum DeltaError {
     #[error("{0} fit into one piece of a delta")]
     TooLarge(String),
     /// Rows that do not fit the shape that they are said to have.
-    #[error("rows do not fit their table: {0}; this is a defect of dotfill: please report it")]
+    #[error("rows do not fit their table: {0}; this is a bug in dotfill: please report it")]
     Shape(String),
 }
 
@@ -59,11 +62,13 @@ pub struct Fault(&'static str, &'static str);
 
 impl Fault {
     /// Bytes are not what was written.
-    pub const DAMAGED: Self = Self("is damaged", "copy it again from where it was made");
+    pub const DAMAGED: Self = Self("is damaged", "copy it again from its source");
     /// A sound file stands where another belongs.
-    pub const ORDER: Self = Self("is not the next of its chain", "copy the whole folder again");
+    pub const ORDER: Self =
+        Self("is not the next file of its chain", "copy the whole folder again");
     /// A sound file of something else.
-    pub const FOREIGN: Self = Self("is of something else", "name the folder of this migration");
+    pub const FOREIGN: Self =
+        Self("belongs to something else", "name the folder of this migration");
     /// Something that a later release writes.
     pub const NEWER: Self = Self("is newer than this dotfill", "read it with a newer one");
 }
@@ -86,9 +91,7 @@ impl DeltaError {
 fn remedy_for(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::StorageFull => "; free some disk space and repeat the command",
-        io::ErrorKind::PermissionDenied => {
-            "; give this user the right to it, then repeat the command"
-        }
+        io::ErrorKind::PermissionDenied => "; grant this user access, then repeat the command",
         io::ErrorKind::BrokenPipe => "; the program that read it has ended: repeat the command",
         _ => "; when that is mended, repeat the command",
     }

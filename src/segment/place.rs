@@ -79,7 +79,7 @@ impl Sink for DirectorySink {
         if path.exists() {
             // Two writers: the other one's chain goes on from here.
             let problem =
-                "holds deltas already; name another folder, or remove that one".to_owned();
+                "already holds deltas; name another folder, or remove that one".to_owned();
             return Err(DeltaError::Place { place: show(&path), problem });
         }
         NewFile::create(&path, self.db.as_deref())
@@ -179,7 +179,7 @@ impl Source {
     pub fn lacks(&self, ordinal: u32) -> DeltaError {
         let kind = if ordinal == 0 { FileKind::Header } else { FileKind::Segment };
         let file = file_name(ordinal, kind);
-        let problem = format!("has no {file}; copy it from where the deltas were made");
+        let problem = format!("has no {file}; copy it from the exporting replica");
         DeltaError::Place { place: self.place(), problem }
     }
 

@@ -45,8 +45,8 @@ impl Corrosion {
         };
         if !backlog.unknown.is_empty() && !std::mem::replace(&mut self.told_unknown, true) {
             self.warnings.push(format!(
-                "corrosion: this release of the agent has no {}, or another one: a backlog there \
-                 does not pause the job; --pause-when can watch it",
+                "corrosion: this release of the agent lacks {}, or has a different one: a \
+                 backlog there does not pause the job; --pause-when can watch it",
                 backlog.unknown.join(", no ")
             ));
         }
@@ -62,8 +62,8 @@ impl Corrosion {
         self.behind_since = None;
         if !std::mem::replace(&mut self.told_stuck, true) {
             self.warnings.push(format!(
-                "corrosion: {backlog} unchanged for {} s: the agent is stuck, not busy, and the \
-                 job goes on; `dotfill doctor --db FILE` says what is stuck and what to run",
+                "corrosion: {backlog} unchanged for {} s: the agent is stuck, not busy, so the \
+                 job continues; `dotfill doctor --db FILE` shows what is stuck and how to fix it",
                 STUCK_AFTER.as_secs()
             ));
         }

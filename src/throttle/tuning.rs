@@ -109,9 +109,7 @@ pub enum TuningError {
     #[error("--{flag} {problem}")]
     Flag { flag: &'static str, problem: String },
     /// Settings that this release does not know.
-    #[error(
-        "the limits that were asked for cannot be read: {0}; `dotfill tune ID --reset` lifts them"
-    )]
+    #[error("the stored limits cannot be read: {0}; `dotfill tune ID --reset` removes them")]
     Unknown(#[from] serde_json::Error),
 }
 

@@ -111,7 +111,8 @@ impl FromStr for Window {
         };
         if opens == closes {
             return Err(format!(
-                "{text:?} closes when it opens; leave the window out to run at any time"
+                "{text:?} starts and ends at the same time; leave the window out to run at any \
+                 time"
             ));
         }
         let zone = match zone {

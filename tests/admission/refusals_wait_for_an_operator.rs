@@ -119,7 +119,7 @@ fn what_is_wrong_in_itself_is_refused_again() {
     let frob = json_of("a", "tags.frob", 2, json!({}), json!({})).to_string() + "\n";
     let two = lines(&[old_add("b", "x"), old_add("b", "y")]);
     projects.admit(&(frob + &two)).expect(0);
-    let again = quarantine(&projects, &["replay", "1"]).expect(1).says(&["refused again"]);
+    let again = quarantine(&projects, &["replay", "1"]).expect(1).says(&["rejected again"]);
     assert_eq!(briefs(&again), ["a reject unknown-kind"]);
     quarantine(&projects, &["replay", "3"]).expect(1).says(&["belongs to another operation"]);
     let rest = quarantine(&projects, &["replay", "--all"]).expect(1).says(&["1 replayed; 2 not"]);
@@ -144,7 +144,9 @@ fn what_is_undecided_keeps_a_migration_from_being_forgotten() {
         "dotfill quarantine drop --all",
     ]);
     quarantine(&projects, &["drop", "--all"]).expect(0);
-    forget().expect(2).says(&["1 buffered operations wait", "dotfill quarantine drop --buffered"]);
+    forget()
+        .expect(2)
+        .says(&["1 buffered operations are still waiting", "dotfill quarantine drop --buffered"]);
     let list = quarantine(&projects, &["list"]).expect(0).stdout;
     assert!(list.contains("buffered operations: 1"), "{list}");
     let dropped = quarantine(&projects, &["drop", "--buffered"]).expect(0).says(&["1 dropped"]);

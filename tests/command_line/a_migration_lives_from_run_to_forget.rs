@@ -31,7 +31,7 @@ fn run_close_and_forget_leave_the_column_and_nothing_else() {
     assert_eq!((&closed["outcome"], &closed["rows_verified"]), (&"done".into(), &3000.into()));
     let next = format!("`dotfill forget labels --db {}`", folder.arg("t.db"));
     folder.run("run", &[]).expect(2).says(&["it is closed", &next]);
-    folder.run("stop", &[]).expect(2).says(&["nobody runs it", "closed"]);
+    folder.run("stop", &[]).expect(2).says(&["no process is running it", "closed"]);
     folder.run("verify", &[]).expect(0);
     folder.run("wait", &[]).expect(0);
     folder.run("forget", &["--json"]).expect(0);

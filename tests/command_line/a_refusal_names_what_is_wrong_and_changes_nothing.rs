@@ -42,7 +42,7 @@ fn flags_out_of_bounds() {
         (["--bytes-per-second", "fast"], ["\"fast\" is not a size", "64MiB"]),
         (["--wal-bytes-max", "1MiB"], ["--wal-bytes-max", "4MiB"]),
         (["--stage", "101"], ["--stage is 101", "at most 100"]),
-        (["--nodes-percent", "200"], ["\"200\" is no percentage", "0 to 100"]),
+        (["--nodes-percent", "200"], ["\"200\" is not a percentage", "0 to 100"]),
         (["--window", "1-2"], ["\"1-2\" is not a time window", "01:00-05:00"]),
         (["--records-per-transaction", "1001"], ["--records-per-transaction", "1 to 1000"]),
         (["--user-triggers", "maybe"], ["maybe", "allow"]),

@@ -29,8 +29,8 @@ fn a_signal_ends_it_after_its_batch() {
         let written = report["rows_written"].as_u64().unwrap();
         assert!(0 < written && written < u64::from(ROWS), "{written}");
         folder.run("status", &[]).expect(4);
-        folder.run("stop", &[]).expect(4).says(&["nobody runs it", "dotfill run"]);
-        folder.run("wait", &["--timeout", "300ms"]).expect(4).says(&["nobody runs it"]);
+        folder.run("stop", &[]).expect(4).says(&["no process is running it", "dotfill run"]);
+        folder.run("wait", &["--timeout", "300ms"]).expect(4).says(&["no process is running it"]);
 
         let rest = folder.run("run", &["--json"]).expect(0).json();
         assert_eq!(rest["rows_written"].as_u64(), Some(u64::from(ROWS) - written));
@@ -156,17 +156,17 @@ fn an_operator_pauses_and_tunes_it_from_another_shell() {
     std::thread::sleep(std::time::Duration::from_millis(500));
     assert_eq!(written(), before);
     let tuned = folder.run("tune", &["--rows-per-second", "0"]).expect(0).stdout;
-    assert!(tuned.contains("no rows-per-second (asked for by "), "{tuned}");
+    assert!(tuned.contains("no rows-per-second (set by "), "{tuned}");
     folder.run("tune", &["--hold-ms", "0"]).expect(2).says(&["--hold-ms is 0"]);
     folder.run("tune", &["--pause-when", "SELEKT 1"]).expect(2).says(&["--pause-when", "SELEKT"]);
-    assert!(folder.run("status", &[]).stdout.contains("asked for by "));
+    assert!(folder.run("status", &[]).stdout.contains("set by "));
     folder.run("resume", &[]).expect(0);
     let looks = watched.end().expect(0).stdout;
     let last = looks.lines().last().unwrap();
     assert!(looks.lines().count() > 1 && last.contains("\"running\":false"), "{looks}");
     let report = running.end().expect(0).json();
     assert!(report["seconds"].as_f64().unwrap() < 3.0, "{report}");
-    assert!(folder.run("tune", &["--reset"]).expect(0).stdout.contains("nobody asks"));
+    assert!(folder.run("tune", &["--reset"]).expect(0).stdout.contains("no limits are set"));
 }
 
 #[test]

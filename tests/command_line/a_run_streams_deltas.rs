@@ -55,7 +55,7 @@ fn into_a_folder_and_says_what_it_has() {
     let folder = Folder::with_rows(2_000);
     let dir = folder.arg("deltas");
     let output = folder.run("run", &["--deltas", &dir]).expect(0);
-    for word in ["done and verified, following", "2,000 rows, ", "a whole chain"] {
+    for word in ["done and verified, following", "2,000 rows, ", "a complete chain"] {
         assert!(output.stdout.contains(word), "{output:?}");
     }
     let inspected = call(&["inspect", &dir, "--json"]).expect(0).json();
@@ -105,7 +105,7 @@ fn a_second_writer_of_a_folder_exits_5() {
     });
     copy(&folder);
     let args = ["run", &folder.arg("m.toml"), "--db", &folder.arg("b.db"), "--deltas", &dir];
-    call(&args).expect(5).says(&["another dotfill writes deltas into", &dir]);
+    call(&args).expect(5).says(&["another dotfill process is writing deltas into", &dir]);
     folder.hold(false);
     first.end().expect(0);
     let names = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name());
@@ -125,7 +125,7 @@ fn ctrl_c_leaves_a_folder_that_is_continued() {
     running.signal(Signal::INT);
     let output = running.end().expect(4);
     assert!(output.stdout.contains("--deltas"), "{output:?}");
-    assert!(output.stdout.contains("not whole yet"), "{output:?}");
+    assert!(output.stdout.contains("not complete yet"), "{output:?}");
     folder.hold(false);
     folder.run("run", &["--deltas", &dir]).expect(0);
     assert_eq!(call(&["inspect", &dir, "--json"]).expect(0).json()["rows"], 3_000);

@@ -52,7 +52,7 @@ fn rows_that_come_again_are_counted() {
     assert_eq!((&said["rows"], &said["changes"][0]["rows_again"]), (&102.into(), &2.into()));
     assert_eq!(said["changes"][1]["rows_again"], 20);
     let output = call(&["inspect", &arg(&again)]).expect(0);
-    assert!(output.stdout.contains("2 of them again, the last wins"), "{output:#?}");
+    assert!(output.stdout.contains("2 of them repeated; the last version wins"), "{output:#?}");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn quiet_says_nothing_but_the_result() {
         assert!(output.stdout.contains(word), "{output:?}");
     }
     let again = folder.run("run", &["-q"]).expect(0);
-    assert!(again.stdout.contains("0 of 100 written; 100 right already"), "{again:?}");
+    assert!(again.stdout.contains("0 of 100 written; 100 already correct"), "{again:?}");
 }
 
 #[test]

@@ -234,8 +234,8 @@ fn what_cannot_be_compared_is_refused() {
         ),
         ("\"shape\":\"", "\"shape\":\"0", ["is not the same", "key columns"]),
         ("\"phase\":\"following\"", "\"phase\":\"filling\"", ["phase", "dotfill digest"]),
-        ("\"format\"", "\"verdict\"", ["u.json is no database", "dotfill digest"]),
-        ("{", "", ["u.json is no database", "not what `dotfill digest` prints"]),
+        ("\"format\"", "\"verdict\"", ["u.json is not a database", "dotfill digest"]),
+        ("{", "", ["u.json is not a database", "not what `dotfill digest` prints"]),
     ] {
         assert!(text.contains(from), "premise: {from}");
         folder.write("u.json", text.replacen(from, to, 1));

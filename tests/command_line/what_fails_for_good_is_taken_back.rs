@@ -36,7 +36,7 @@ fn everybody_who_waits_gets_the_same_failure() {
     let told = |output: crate::tool::Output| output.expect(1).json()["reason"].clone();
     let error = told(runner.end());
     let text = error.as_str().unwrap();
-    for word in ["labels has failed", "30000", "malformed JSON", "--retry", "was taken back"] {
+    for word in ["labels has failed", "30000", "malformed JSON", "--retry", "was dropped"] {
         assert!(text.contains(word), "{word}: {text}");
     }
     for other in others {
@@ -68,7 +68,7 @@ fn the_file_may_say_to_keep_it() {
     let folder = folder(1000, "on_failure = \"keep\"");
     let flags = ["--batch-rows-max", "100"];
     let failed = folder.run("run", &flags).expect(1);
-    assert!(!failed.stderr.contains("taken back"), "{failed:?}");
+    assert!(!failed.stderr.contains("was dropped"), "{failed:?}");
     assert!(folder.number("SELECT count(label) FROM t") >= 500);
     folder.conn().execute("UPDATE t SET a = 'right' WHERE id = 1000", []).unwrap();
     let report = folder.run("run", &["--retry", "--json"]).expect(0).json();
@@ -96,7 +96,7 @@ fn a_kill_while_it_is_taken_back_is_resumed() {
     eventually("that one has failed", || folder.status()["phase"] == "failed");
     runner.signal(Signal::KILL);
     runner.end();
-    folder.run("run", &[]).expect(1).says(&["malformed JSON", "was taken back"]);
+    folder.run("run", &[]).expect(1).says(&["malformed JSON", "was dropped"]);
     assert_eq!(schema(&folder), before);
 }
 

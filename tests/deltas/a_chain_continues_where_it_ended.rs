@@ -82,7 +82,7 @@ fn a_second_writer_overwrites_nothing() {
     std::fs::write(&next, "another one's").unwrap();
     let refused = writer.push(0, &[block], "b");
     let refused = refused.expect_err("a file of somebody else").to_string();
-    assert!(refused.contains("2-rows.dotfill holds deltas already"), "{refused}");
+    assert!(refused.contains("2-rows.dotfill already holds deltas"), "{refused}");
     drop(writer);
     std::fs::remove_file(next).unwrap();
     let again = ChainWriter::resume(dir.path(), &chain::header(), None).unwrap();

@@ -64,7 +64,7 @@ fn a_new_chain_is_not_put_into_a_folder_that_holds_one() {
     chain::write_folder(dir.path());
     let sink = DirectorySink::open(dir.path(), None).unwrap();
     let refused = ChainWriter::create(Box::new(sink), &chain::header()).map(drop).unwrap_err();
-    assert!(refused.to_string().contains("holds deltas already"), "{refused}");
+    assert!(refused.to_string().contains("already holds deltas"), "{refused}");
 }
 
 #[test]

@@ -441,7 +441,7 @@ fn two_writers_of_one_folder_are_told() {
     let dir = a.folder().join("deltas");
     job(&b).run();
     let sink = dotfill::segment::DirectorySink::open(&dir, None).unwrap();
-    refused(&a, &job(&a), &dir, &["another dotfill writes deltas into", "deltas"]);
+    refused(&a, &job(&a), &dir, &["another dotfill process is writing deltas into", "deltas"]);
     drop(sink);
     run(&job(&a), &dir);
     assert!(

@@ -107,7 +107,7 @@ fn a_value_that_is_refused_names_its_row() {
         "{TABLES}{ROWS} ALTER TABLE t ADD COLUMN target TEXT; CREATE UNIQUE INDEX one ON t (target);
          UPDATE t SET target = 'v-src 40' WHERE id = 50;"
     ));
-    expect_apply_error(b.db(), &dir, &["row (40)", "UNIQUE", "continues where it stopped"]);
+    expect_apply_error(b.db(), &dir, &["row (40)", "UNIQUE", "repeat the command to continue"]);
     b.execute_batch("UPDATE t SET target = 'user' WHERE id = 50").unwrap();
     let report = apply_deltas(b.db(), &dir);
     assert_eq!(report.rows_user_owned, 1);

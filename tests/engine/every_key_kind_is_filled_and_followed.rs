@@ -179,7 +179,7 @@ impl Kind {
         if from.query_row(&nulls, [], |row| row.get::<_, i64>(0)).unwrap() > 0 {
             let error = try_export(from.db().as_ref(), migration, &dir, &Quiet);
             let error = error.expect_err("a refusal").to_string();
-            assert!(error.contains("holds a NULL"), "{error}");
+            assert!(error.contains("contains NULL"), "{error}");
             return;
         }
         let count = |conn: &Connection, what: &str| -> u64 {

@@ -70,8 +70,7 @@ fn one_that_was_there_before_is_no_success_while_it_is_damaged() {
     let db = plain_db(&format!("{}; {ROWS} CREATE INDEX i ON t(a)", TABLES[1]));
     behind_its_back(&db, "INSERT INTO t VALUES (1001, 'b')");
     let mut job = job(db.db(), "columns = ['a']");
-    let error =
-        job.expect_error(&["has 500 entries for 501 rows", "REINDEX", "it was there before"]);
+    let error = job.expect_error(&["has 500 entries for 501 rows", "REINDEX", "it existed before"]);
     assert!(matches!(error, RunError::Failed { .. }), "{error:?}");
     db.execute_batch("REINDEX i").unwrap();
     job.options.retry = true;

@@ -64,7 +64,7 @@ fn the_same_definition_in_another_spelling_is_proven_and_kept() {
         assert_proven(&job);
         // It was there before us, and stays.
         let kept = job.rollback().kept;
-        assert_eq!(kept, ["index \"i\" stays: it was there before"]);
+        assert_eq!(kept, ["index \"i\" stays: it existed before the migration"]);
         let names =
             "SELECT count(*) FROM sqlite_schema WHERE type = 'index' AND name = 'i' COLLATE NOCASE";
         assert_eq!(db.query_row(names, [], |row| row.get::<_, i64>(0)).unwrap(), 1);
@@ -83,9 +83,9 @@ fn one_that_is_replaced_after_the_proof_is_told() {
     job.expect_error(&["terms: (b collate NOCASE) instead of (a)"]);
     let found = dotfill::doctor::examine(&job.db).unwrap();
     let text = format!("{found:?}");
-    assert!(text.contains("another definition than the migration"), "{text}");
+    assert!(text.contains("differs from the migration's definition"), "{text}");
     // A rollback does not drop what somebody else has made.
-    assert_eq!(job.rollback().kept, ["index \"i\" stays: somebody has created it again"]);
+    assert_eq!(job.rollback().kept, ["index \"i\" stays: another connection has recreated it"]);
     assert!(sql(&db).unwrap().contains("t(b)"));
 }
 

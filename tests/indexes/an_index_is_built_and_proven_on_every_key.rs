@@ -81,8 +81,10 @@ fn the_run_says_how_long_it_locks_others_out() {
     let recorder = Recorder::default();
     job.run_to(Outcome::Complete, &recorder);
     let notes = recorder.notes().join("\n");
-    for word in ["is one transaction: others cannot write for about", "(an estimate from 300 rows)"]
-    {
+    for word in [
+        "is one transaction: other connections cannot write for about",
+        "(an estimate from 300 rows)",
+    ] {
         assert!(notes.contains(word), "{notes}");
     }
     let event = db.texts("SELECT detail FROM _dotfill_events WHERE kind = 'building'");

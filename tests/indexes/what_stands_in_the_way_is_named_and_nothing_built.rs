@@ -99,7 +99,7 @@ fn a_schema_change_between_look_and_build_is_met() {
     let report = job.run_to(Outcome::Complete, &monitor);
     // Somebody else was faster: it is not ours.
     assert_eq!(report.changes[0].index.as_ref().unwrap().build_seconds, None);
-    assert_eq!(job.rollback().kept, ["index \"i\" stays: it was there before"]);
+    assert_eq!(job.rollback().kept, ["index \"i\" stays: it existed before the migration"]);
     let db = plain_db(ROWS);
     let job = crate::scene::job(db.db(), "columns = ['a']");
     let monitor = InTheWay { db: db.db(), sql: "CREATE INDEX IF NOT EXISTS i ON t(n)" };

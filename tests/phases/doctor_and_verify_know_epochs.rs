@@ -32,9 +32,9 @@ fn a_closed_epoch_is_healthy_and_a_lost_trigger_is_named() {
     let mut share = Plain::asked(Mode::ReadNewWriteNew);
     share.percent = Some(30);
     job.try_advance(&share, &Quiet).unwrap();
-    assert_healthy(db.db(), &["closed, of a share of its objects"]);
+    assert_healthy(db.db(), &["closed for some of its objects"]);
     job.advance(Mode::ReadNewWriteNew);
-    assert_healthy(db.db(), &["closed, of all its objects"]);
+    assert_healthy(db.db(), &["closed for all its objects"]);
     let verify = dotfill(&["verify", "tags-or-set", "--db", db.db(), "--json"]).expect_code(0);
     assert_eq!(verify.json["verdict"], "equal");
     // The triggers are others than those of the recorded proof: objects are counted again.

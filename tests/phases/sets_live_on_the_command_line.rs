@@ -125,7 +125,7 @@ fn what_schema_prints_is_taken_by_the_extension() {
         dotfill(&run).expect_complete();
         assert_eq!(replica.count("SELECT count(*) FROM visible"), 1);
         let again = dotfill(&["schema", &file, "--db", replica.db()]).expect_code(0).stdout;
-        assert_eq!(again.matches("-- is there already").count(), 2, "{again}");
+        assert_eq!(again.matches("-- already exists").count(), 2, "{again}");
         replica.assert_sound();
     }
 }

@@ -232,7 +232,7 @@ fn what_is_undecided_or_left_is_refused_with_its_remedy() {
     // What came by replication since is told by doctor, not by the application.
     merging(&db, "UPDATE projects SET tags = '[\"late\"]' WHERE id = 'P4'");
     let doctor = dotfill(&["doctor", "--db", db.db(), "--json"]);
-    doctor.expect_words(&["holds something of the old form again"]);
+    doctor.expect_words(&["the old form holds data again"]);
     db.execute_batch("DROP TRIGGER \"_dotfill_kept_tags-or-set_0_update\"").unwrap();
     let doctor = dotfill(&["doctor", "--db", db.db(), "--json"]);
     doctor.expect_words(&[

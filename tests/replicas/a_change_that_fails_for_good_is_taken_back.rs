@@ -20,7 +20,7 @@ fn what_fails_for_good_is_taken_back_from_a_replicated_table() {
     run(&["--json"]).expect_code(1).expect_words(&[
         "malformed JSON",
         "(400)",
-        "the derived values and dotfill's triggers were taken back",
+        "the derived values and dotfill's triggers were rolled back",
         "column owner of table machines stays",
     ]);
     assert_eq!(replica.count("SELECT count(owner) FROM machines"), 0);

@@ -30,7 +30,7 @@ fn a_node_that_is_not_reached_says_so_and_is_not_touched() {
     assert_eq!(output.json["outcome"], "stopped");
     output.expect_words(&["machines-owner", "of the ramp", "--nodes-percent is 0"]);
     let output = ramp(&pair, 0, &[]).expect_code(4);
-    assert!(output.stdout.contains("nothing done: this replica comes at "), "{}", output.stdout);
+    assert!(output.stdout.contains("nothing done: this replica is at "), "{}", output.stdout);
     assert!(files() == before, "the node's file was changed");
     assert_eq!(Records::of(&pair.a), records);
 }

@@ -142,7 +142,7 @@ fn to_a_replica_that_cannot_derive() {
     let against = [&verify[..], &["--against", pair.a.db(), "--diff", &list]].concat();
     let equal = dotfill(&against).expect_code(0);
     equal.expect_words(&[
-        "keys and values alone",
+        "keys and values only",
         "cannot derive values: value = ",
         "no such column: app",
     ]);

@@ -42,7 +42,7 @@ fn what_was_made_is_gone_and_the_next_run_begins_anew() {
     let (db, mut job) = scene(tags("json", ""));
     let before = schema(&db);
     let said = failure(&job);
-    for words in ["row (1400), tags", "--retry", "taken back"] {
+    for words in ["row (1400), tags", "--retry", "rolled back"] {
         assert!(said.contains(words), "{said}");
     }
     assert_eq!(schema(&db), before);
@@ -77,7 +77,7 @@ fn what_users_wrote_meanwhile_stays() {
     });
     let error = job.try_run(&monitor).expect_err("a failure").to_string();
     drop(monitor);
-    assert!(error.contains("tag_adds\" is kept: it holds what users wrote"), "{error}");
+    assert!(error.contains("tag_adds\" is kept: it contains the application's rows"), "{error}");
     let want = ["Integer(1) Text(\"mine\") 0102"];
     assert_eq!(rows(&db, "SELECT * FROM tag_adds"), want);
     let names = "SELECT name FROM sqlite_schema WHERE name IN ('tag_removes', 'tags_visible')";
@@ -88,7 +88,7 @@ fn what_users_wrote_meanwhile_stays() {
 fn the_file_may_say_to_keep_it() {
     let (db, mut job) = scene(tags("json", "on_failure = 'keep'"));
     let said = failure(&job);
-    assert!(!said.contains("taken back"), "{said}");
+    assert!(!said.contains("rolled back"), "{said}");
     assert!(rows(&db, "SELECT * FROM tag_adds").len() >= 2000);
     let plain = tags("json", "");
     assert_ne!(plain.digest, job.migration.digest);
@@ -105,7 +105,7 @@ fn what_was_proven_once_stays() {
     job.run();
     db.execute_batch("UPDATE projects SET tags = '{' WHERE id = 1400").unwrap();
     let said = failure(&job);
-    assert!(!said.contains("taken back"), "{said}");
+    assert!(!said.contains("rolled back"), "{said}");
     assert_eq!(visible(&db).len(), 2998);
     db.execute_batch("UPDATE projects SET tags = '[]' WHERE id = 1400").unwrap();
     job.run();
@@ -122,7 +122,7 @@ fn on_cr_sqlite_no_record_and_no_table_is_left() {
     job.options.tuning.batch_rows_max = 500;
     job.options.crsqlite = Some(extension().to_owned());
     let said = failure(&job);
-    assert!(said.contains("taken back"), "{said}");
+    assert!(said.contains("rolled back"), "{said}");
     assert_eq!(schema(&replica), before);
     assert_eq!(replica.value::<i64>("SELECT crsql_db_version()", []), version);
 }

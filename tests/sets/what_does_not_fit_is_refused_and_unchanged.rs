@@ -58,7 +58,7 @@ fn what_is_missing_or_has_another_shape() {
     refused(
         &format!("{PROJECTS}; CREATE VIEW tags_visible AS SELECT 1"),
         json(),
-        &["there already", "DROP VIEW"],
+        &["already exists", "DROP VIEW"],
     );
     refused(
         &format!("{PROJECTS}; CREATE VIEW tag_adds AS SELECT 1"),
@@ -111,7 +111,7 @@ fn what_is_wrong_with_a_child_table() {
     refused(
         &format!("{parent}; CREATE TABLE child (n INTEGER PRIMARY KEY, id, tag)"),
         child(""),
-        &["no index that begins with \"id\"", "CREATE INDEX \"child_key\" ON \"child\" (\"id\")"],
+        &["no index that starts with \"id\"", "CREATE INDEX \"child_key\" ON \"child\" (\"id\")"],
     );
     refused(
         &format!("{parent}; CREATE TABLE child (id, tag, PRIMARY KEY (id, tag))"),

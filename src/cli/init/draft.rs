@@ -56,7 +56,7 @@ impl Subject<'_> {
         };
         let sources = table.columns.iter().filter(|other| other.name != column);
         let edit = comment(&format!(
-            "EDIT this line: the value of a row, as SQL over the columns of that row. There are: {}",
+            "EDIT this line: an SQL expression over the columns of the same row. Available: {}",
             list(sources.map(|column| name(&column.name)))
         ));
         let strategy = match CrTable::find(self.conn, &table)? {
@@ -106,14 +106,14 @@ impl Subject<'_> {
             (Some(_), default) => {
                 let or = default.map(|default| format!(" or the default {default}"));
                 format!(
-                    "fills the column {column} of the table {in_table}, in rows where it is NULL{}. What \
-                     other rows hold is kept.",
+                    "fills the column {column} of the table {in_table}, in rows where it is \
+                     NULL{}. Other rows keep their values.",
                     or.unwrap_or_default()
                 )
             }
         };
         let note = if let Some(error) = &change.row_error {
-            Some(format!("The table does not take this value: {error}. Write another one."))
+            Some(format!("The table rejects this value: {error}. Choose another one."))
         } else if existing.is_some() && change.cells.to_fill.about == 0 {
             Some("No such row was found: there is nothing to fill now.".to_owned())
         } else if value == "NULL" {
@@ -146,15 +146,15 @@ impl Subject<'_> {
         let format = format_of(self.conn, &table, column)?.unwrap_or(SetFormat::Json);
         let made = |ending: &str| string(&format!("{}_{column}_{ending}", table.name));
         let mut body = [
-            self.head("or_set", "make a set from which elements can be removed", &table),
-            key("source", &string(column), "the column that holds it now, as a list"),
+            self.head("or_set", "convert a list into a set that supports removal", &table),
+            key("source", &string(column), "the column that holds the lists"),
             key("adds", &made("adds"), "new table: each row adds an element to a set"),
-            key("removes", &made("removes"), "new table: each row takes back one of the adds"),
-            key("view", &made("visible"), "new view: the elements that each set has now"),
+            key("removes", &made("removes"), "new table: each row cancels one of the adds"),
+            key("view", &made("visible"), "new view: the current elements of each set"),
             "\n".to_owned(),
             comment(
-                "EDIT this line if it is wrong: how the column writes a list. json: [\"a\",\"b\"]; csv: \
-                 a,b; lines: one element on each line.",
+                "EDIT this line if it is wrong: the format of the lists. json: [\"a\",\"b\"]; \
+                 csv: a,b; lines: one element on each line.",
             ),
             format!("format = {}\n", string(format.as_str())),
         ]
@@ -163,32 +163,30 @@ impl Subject<'_> {
         let mut notes = Vec::new();
         let flaw = plan.changes.iter().find_map(|c| c.set.as_ref()?.flawed_example.clone());
         if let Some(flaw) = flaw {
-            let about = "leave out what is not an element; fail: stop there";
+            let about = "ignore malformed elements; fail: stop at the first";
             body += &key("malformed", &string("skip"), about);
-            notes.push(format!(
-                "Some rows hold something else than a list, which is left out: {flaw}."
-            ));
+            notes.push(format!("Some rows are malformed, and will be skipped: {flaw}."));
         }
         let mut flags = "";
         if plan.changes.iter().any(|change| change.replicated) {
             if environment(self.conn)?.corrosion {
                 let schema = dotfill("schema", &format!("{}.toml", self.id), self.db);
                 notes.push(format!(
-                    "Corrosion has to know the two new tables first: `{schema}` prints them for the \
-                     schema files."
+                    "Corrosion must know the two new tables first: `{schema}` prints them for \
+                     the schema files."
                 ));
             } else {
                 flags = " --crsqlite PATH";
                 notes.push(
-                    "cr-sqlite has to replicate the two new tables: write the path of its extension \
-                     for PATH."
+                    "cr-sqlite must replicate the two new tables: replace PATH with the path of \
+                     its extension."
                         .to_owned(),
                 );
             }
         }
         let does = format!(
-            "turns the lists in the column {} of the table {} into sets from which elements can be \
-             removed. The column stays as it is.",
+            "turns the lists in the column {} of the table {} into sets that support removal. \
+             The column is not changed.",
             ident(column),
             table.sql()
         );
@@ -203,11 +201,9 @@ impl Subject<'_> {
         let body = [
             self.head("index", "build an index", &table),
             key("name", &string(&self.id.replace('-', "_")), "the name of the index"),
-            key("unique", "false", "true: no two rows may hold the same"),
+            key("unique", "false", "true: reject duplicate values"),
             "\n".to_owned(),
-            comment(&format!(
-                "EDIT this line: the columns, in the order of the index. There are: {others}"
-            )),
+            comment(&format!("EDIT this line: the columns, in index order. Available: {others}")),
             format!("columns = [{}]\n", string(column)),
         ]
         .concat();

@@ -62,8 +62,8 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     if MigrationRow::read(&conn, &id)?.is_some() {
         let status = dotfill("status", &id, db);
         return Err(Failure::refused(format!(
-            "this database has run a migration {id} already: `{status}` shows it; to begin anew, take it \
-             back first: `{back}`"
+            "this database has run a migration {id} already: `{status}` shows it; to start \
+             again, roll it back first: `{back}`"
         )));
     }
     let file = format!("{id}.toml");
@@ -76,16 +76,16 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let next = [dotfill("plan", &file, db), dotfill("run", &file, db) + flags];
     let [plan, run] = &next;
     let text = format!(
-        "{}#\n# See what it will cost; this writes nothing:\n#   {plan}\n\
-         # Do it; if it is interrupted, the same command continues:\n#   {run}\n\
-         # To change this file after that, take the migration back first:\n#   {back}\n\n{body}",
+        "{}#\n# Estimate the cost; this writes nothing:\n#   {plan}\n# Run it; if it is \
+         interrupted, the same command continues:\n#   {run}\n# To change this file after a \
+         successful run, roll the migration back first:\n#   {back}\n\n{body}",
         comment(&format!("This migration {does}"))
     );
     let written = File::create_new(&file).and_then(|mut out| out.write_all(text.as_bytes()));
     written.map_err(|error| match error.kind() {
         ErrorKind::AlreadyExists => Failure::refused(format!(
-            "{file} is there already, and was not changed: `{plan}` says what it does; to begin anew, \
-             delete it first"
+            "{file} already exists, and was not changed: `{plan}` shows what it does; to start \
+             again, delete it first"
         )),
         _ => Failure::failed(format!("cannot write {file}: {error}")),
     })?;
@@ -191,11 +191,9 @@ fn list_tables(
         }
     }
     let (say, none, flag) = match kind {
-        Kind::Column => (
-            "to fill, an old one or a new one",
-            "can be filled: that needs a table with a primary key",
-            "",
-        ),
+        Kind::Column => {
+            ("to fill, existing or new", "can be filled: that needs a table with a primary key", "")
+        }
         Kind::Set => (
             "that holds lists",
             "holds lists; a set is made from a column with values such as '[\"a\",\"b\"]' or 'a,b': name it \

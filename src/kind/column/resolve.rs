@@ -120,7 +120,7 @@ impl Resolved {
 fn check_shipped(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<()> {
     if let Some(column) = table.column(&change.column).filter(|column| column.generated) {
         let name = ident(&column.name);
-        let problem = format!("column {name} is a generated column here, which nobody can write");
+        let problem = format!("column {name} is a generated column here, which is read-only");
         return Err(at.refused(
             "column",
             problem,
@@ -128,8 +128,7 @@ fn check_shipped(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<()>
         ));
     }
     if change.overwrite && change.filter.is_some() {
-        let problem =
-            "overwrite = true with a \"where\" can only be judged from the rows themselves";
+        let problem = "overwrite = true with a \"where\" can only be evaluated on the source rows";
         return Err(at.refused("overwrite", problem, "run the migration on this replica instead"));
     }
     Ok(())
@@ -151,8 +150,8 @@ fn check_replicated(
                  replicates, on this replica alone",
                 table.sql()
             ),
-            "remove overwrite: cells that nobody has written are recomputed without it; to change \
-             the others, write them as a user",
+            "remove overwrite: cells that the application has not written are recomputed without \
+             it; to change the others, use UPDATE",
         ));
     }
     match (corrosion, table.column(&change.column).is_some()) {
@@ -179,8 +178,7 @@ fn triggers(
                 table.sql(),
             ),
             "a trigger is broken, or needs something that only the application has: let the \
-             application fill the column, or drop what stands in the way for the time of the \
-             backfill",
+             application fill the column, or drop the trigger during the backfill",
         ),
         None => error.into(),
     })
@@ -257,7 +255,7 @@ fn check_target(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<bool
     if column.generated && change.writable {
         return refused(
             "column",
-            format!("column {name} is a generated column, which nobody can write"),
+            format!("column {name} is a generated column, which is read-only"),
             "set writable = false and strategy = \"generated\", or choose another column",
         );
     }
@@ -299,7 +297,7 @@ impl Expressions {
                 format!(
                     "it reads {own}, the column that it fills, through the generated column {by}"
                 ),
-                "use columns that are not computed from it: a value that reads itself has no end",
+                "use columns that are not computed from it: a value cannot depend on itself",
             ));
         }
         sources

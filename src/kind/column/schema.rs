@@ -33,7 +33,7 @@ impl Schema for Target {
                 ident(&trigger.name),
                 trigger.replicated.join(", ")
             ),
-            "drop the trigger for the time of the backfill, or allow it with --user-triggers allow",
+            "drop the trigger during the backfill, or allow it with --user-triggers allow",
         ))
     }
 
@@ -149,9 +149,9 @@ impl Schema for Target {
         Ok(match (column_stays(conn, self, change, is_alone)?, self.keeps_values()) {
             (Some(_), Some(why)) => format!("dotfill's triggers were dropped; {why}"),
             (Some(why), None) => format!(
-                "the derived values and dotfill's triggers were taken back; {column} stays: {why}"
+                "the derived values and dotfill's triggers were rolled back; {column} stays: {why}"
             ),
-            (None, _) => format!("{column} was taken back"),
+            (None, _) => format!("{column} was dropped"),
         })
     }
 }
@@ -188,8 +188,8 @@ fn column_stays(
     let drop = format!("ALTER TABLE {table} DROP COLUMN {column}");
     if !target.layout.is_plain() {
         return Ok(Some(
-            "connections of applications may remember the columns of a replicated table; the \
-             column is empty except where somebody else has written it"
+            "open connections may cache the columns of a replicated table; the column is empty \
+             except where the application has written it"
                 .to_owned(),
         ));
     }
@@ -206,8 +206,8 @@ fn column_stays(
     let large = format!("SELECT EXISTS (SELECT 1 FROM {table} LIMIT 1 OFFSET {DROP_ROWS_MAX})");
     if !alone && exists(large)? {
         return Ok(Some(format!(
-            "it is empty, and dropping it rewrites every row at once while others use the \
-             database; run `{drop}` when the database is less busy"
+            "it is empty, and dropping it would lock out other connections while every row is \
+             rewritten; run `{drop}` when the database is less busy"
         )));
     }
     conn.execute_batch("SAVEPOINT dropping").doing("drop the column")?;

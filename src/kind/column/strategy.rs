@@ -31,7 +31,7 @@ impl Question<'_> {
                 Some(harm) => return Ok((Strategy::Derive, harm)),
                 None => (
                     Strategy::Generated,
-                    "nobody writes the column, so it is computed when it is read",
+                    "the column is read-only, so it is computed when it is read",
                 ),
             },
             Wish::Auto if self.elidable() && self.leaves_no_null() => {
@@ -120,7 +120,7 @@ impl Question<'_> {
         if let Some(function) = self.fallible {
             return Some(format!(
                 "{function}() may fail for some row, and with a generated column every read and \
-                 write of that row would then fail, also the application's"
+                 write of that row would then fail, including the application's"
             ));
         }
         // SQLite looks at it when somebody adds the next column, and refuses that one.

@@ -26,7 +26,7 @@ impl Target {
     /// Explains why a rollback cannot clear the values, if it cannot.
     pub fn keeps_values(&self) -> Option<String> {
         let column = format!("column {} of table {}", self.column, self.table.name);
-        let why = format!("{column} keeps its values: what it held before is not known");
+        let why = format!("{column} keeps its values: the previous ones were not recorded");
         self.emptied().is_none().then_some(why)
     }
 

@@ -98,10 +98,10 @@ impl ResolvedIndex {
         match &self.found {
             Found::Other(differences) => Err(at.refused(
                 "name",
-                format!("{name} exists with another definition: {differences}"),
+                format!("{name} exists with a different definition: {differences}"),
                 format!(
                     "give the new index another name; or write the existing definition into the \
-                     migration file; or `DROP INDEX {name}` if nobody needs it any more"
+                     migration file; or `DROP INDEX {name}` if it is no longer needed"
                 ),
             )),
             Found::Absent if self.environment.corrosion && self.replicated => Err(at.refused(
@@ -220,7 +220,7 @@ impl Case<'_> {
                 "unique",
                 format!(
                     "table {table} is replicated by cr-sqlite, which allows no unique index \
-                     beside the primary key: if two replicas each write such a row, the merge \
+                     besides the primary key: if two replicas each write such a row, the merge \
                      silently leaves one value out, and the replicas differ from then on"
                 ),
                 "leave unique out, and let the application look for duplicates; or make the terms \

@@ -104,7 +104,7 @@ impl Flaw {
     /// What is wrong, in words.
     pub const fn reason(self) -> &'static str {
         match self {
-            Self::NotText => "the source is not a text",
+            Self::NotText => "the source is not text",
             Self::NotUtf8 => "the text is not UTF-8",
             Self::NotJson => "the text is not JSON",
             Self::NotArray => "the JSON is not an array",
@@ -113,7 +113,7 @@ impl Flaw {
             Self::Nested => "an element is an array or an object",
             Self::Blob => "an element is a blob",
             Self::Nul => "an element holds a NUL character",
-            Self::Duplicate => "an element is there twice",
+            Self::Duplicate => "an element occurs twice",
         }
     }
 }

@@ -206,7 +206,7 @@ impl Case<'_> {
         let columns = list(key.iter().map(|name| ident(name)));
         Err(self.at.refused(
             "source_table",
-            format!("table {} has no index that begins with {columns}", rows.sql()),
+            format!("table {} has no index that starts with {columns}", rows.sql()),
             format!(
                 "CREATE INDEX {} ON {} ({columns})",
                 ident(&format!("{}_key", rows.name)),

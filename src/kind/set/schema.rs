@@ -153,8 +153,9 @@ impl Schema for SetTarget {
 
     fn revert(&self, conn: &Connection, _: &ChangeRow, kept: &[String], _: bool) -> Result<String> {
         let view = ident(&self.view);
-        let mut parts =
-            vec![format!("the adds, triggers and view {view} that dotfill made were taken back")];
+        let mut parts = vec![format!(
+            "the adds, triggers and view {view} that dotfill created were rolled back"
+        )];
         parts.extend_from_slice(kept);
         for name in [&self.adds, &self.removes] {
             if kept.is_empty() && definition(conn, "table", name)?.is_some() {
@@ -229,7 +230,7 @@ impl Case<'_> {
         };
         let table = self.set.table.sql();
         let problem =
-            format!("table {name} is not there, and must be one of cr-sqlite, as table {table} is");
+            format!("table {name} does not exist, and must be a cr-sqlite table like {table}");
         Err(self.at.refused(key, problem, remedy))
     }
 
@@ -243,8 +244,8 @@ impl Case<'_> {
         Err(self.at.refused(
             "source",
             format!(
-                "its epoch was closed and ended here ({} still refuse old writes): the old form was \
-                 removed, and deriving from it would delete what the new form holds",
+                "its epoch was closed and ended here ({} still refuse old writes): the old form \
+                 was removed, and deriving from it would delete the new form's elements",
                 stand.join(", ")
             ),
             "there is nothing left to do; a further migration needs an id of its own".to_owned(),
@@ -261,7 +262,7 @@ impl Case<'_> {
         let view = ident(&self.set.view);
         Err(self.at.refused(
             "view",
-            format!("view {view} is there already, and is not one that dotfill has left"),
+            format!("view {view} already exists, and was not created by dotfill"),
             format!("DROP VIEW {view}, or give the new one a name of its own"),
         ))
     }
@@ -271,7 +272,7 @@ impl Case<'_> {
         let Some((key, name)) = self.missing() else { return Ok(()) };
         Err(self.at.refused(
             key,
-            format!("table {name} is gone, and with it what users wrote there"),
+            format!("table {name} is gone, along with the application's rows in it"),
             format!(
                 "restore it from a backup or a replica; `dotfill doctor --db FILE` says more; or \
                  `dotfill forget {} --db FILE` ends the migration without it",

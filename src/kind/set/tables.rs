@@ -96,7 +96,7 @@ fn check_columns(table: &Table, want: &[&str]) -> Option<String> {
         && table.columns.iter().all(|column| column.key_position > 0);
     if !same {
         return Some(format!(
-            "its primary key is ({}) and it has {} columns; wanted is a primary key of all its \
+            "its primary key is ({}) and it has {} columns; it needs a primary key of all its \
              columns, ({})",
             key.join(", "),
             table.columns.len(),
@@ -141,7 +141,7 @@ pub fn drop_tables(
         let history = replicated.as_ref().map_or(table.sql(), |cr| cr.clock.clone());
         let any = format!("SELECT 1 FROM {} UNION ALL SELECT 1 FROM {history}", table.sql());
         if conn.has("look for what users have written", &any, [])? {
-            kept.push(format!("table {} is kept: it holds what users wrote", table.sql()));
+            kept.push(format!("table {} is kept: it contains the application's rows", table.sql()));
             continue;
         }
         if replicated.is_some() && !extension {

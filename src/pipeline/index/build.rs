@@ -60,7 +60,7 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
     match last {
         Some(says) => Err(problem(
             &ready.target,
-            &format!("others go on writing rows that it does not allow: {says}"),
+            &format!("the application keeps writing rows that violate it: {says}"),
         )),
         None => Err(RunError::SchemaChanged),
     }
@@ -81,7 +81,7 @@ fn taken(job: &Job<'_>, ready: &PreparedIndex, differences: &str) -> RunError {
     let name = ident(&ready.target.name);
     RunError::refused(
         job.id(),
-        format!("somebody has created {name} with another definition: {differences}"),
+        format!("another connection has created {name} with a different definition: {differences}"),
         format!(
             "`DROP INDEX {name}`, or give the migration's index another name, then repeat the \
                  command"
@@ -104,17 +104,17 @@ fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
     };
     let tuning = job.pace.tuning();
     let mut says = format!(
-        "{building}: others cannot write for about {} (an estimate from {} rows), and the WAL grows by \
-         about {}",
+        "{building}: other connections cannot write for about {} (an estimate from {} rows), and \
+         the WAL grows by about {}",
         seconds(cost.lock_seconds),
         cost.sample_rows,
         megabytes(cost.wal_bytes)
     );
     if cost.lock_seconds * 1000.0 > as_f64(tuning.hold_ms) {
-        let _ = write!(says, "; --hold-ms {} cannot hold there", tuning.hold_ms);
+        let _ = write!(says, "; --hold-ms {} does not apply to it", tuning.hold_ms);
     }
     if cost.wal_bytes > tuning.wal_bytes_max {
-        let _ = write!(says, "; --wal-bytes-max {} cannot hold there", tuning.wal_bytes_max);
+        let _ = write!(says, "; --wal-bytes-max {} does not apply to it", tuning.wal_bytes_max);
     }
     job.monitor.warn(&says);
     let id = job.id();

@@ -131,8 +131,9 @@ fn not_unique(target: &IndexTarget, found: &[(Position, Vec<Position>)]) -> Stri
         .collect();
     let what: Vec<String> = target.shape.terms.iter().map(|term| term.what.clone()).collect();
     format!(
-        "it is to be unique, and several rows have the same ({}), for example {}; nothing was built: \
-         correct the rows or leave unique out, then repeat the command (`run` with --retry)",
+        "it must be unique, but several rows have the same ({}), for example {}; nothing was \
+         built: correct the rows or leave unique out, then repeat the command (`run` with \
+         --retry)",
         what.join(", "),
         examples.join("; ")
     )

@@ -64,9 +64,9 @@ pub fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<String> {
                 conn.execute_batch(&target.drop()).doing("drop dotfill's index")?;
                 "was dropped"
             }
-            Found::Same => "stays: it was there before",
+            Found::Same => "stays: it existed before the migration",
             Found::Absent => "is not there",
-            Found::Other(_) => "stays: somebody has created it again",
+            Found::Other(_) => "stays: another connection has recreated it",
         })
     })?;
     Ok(format!("index {} {}", ident(&target.name), done.value))

@@ -52,7 +52,7 @@ impl IndexProof {
     pub(crate) fn problem(&self, target: &IndexTarget) -> Option<String> {
         let name = ident(&target.name);
         if let Some(lost) = &self.lost {
-            return Some(format!("index {name} is not there as the migration defines it: {lost}"));
+            return Some(format!("index {name} does not match the migration: {lost}"));
         }
         if self.unverified() == 0 {
             return None;

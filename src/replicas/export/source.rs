@@ -82,7 +82,8 @@ pub(crate) fn check_keys(conn: &Connection, migration: &Migration, table: &Table
     Err(RunError::refused(
         migration.id.as_str(),
         format!(
-            "table {} has rows whose key holds a NULL, which names no row on another replica",
+            "table {} has rows whose key contains NULL, which cannot identify a row on another \
+             replica",
             table.sql()
         ),
         "give those rows a key, or run the migration on the other replica",

@@ -43,7 +43,7 @@ fn what_is_asked_for_goes_before_the_flags() {
 fn what_is_out_of_bounds_or_unknown_is_refused() {
     for (value, want) in [
         (json!({"hold-ms": 0}), "--hold-ms is 0; write 1 to 1000"),
-        (json!({"hold-ms": "a"}), "--reset` lifts them"),
+        (json!({"hold-ms": "a"}), "--reset` removes them"),
     ] {
         let error = limits(value).over(&Tuning::default()).expect_err(want).to_string();
         assert!(error.contains(want), "{error}");

@@ -175,7 +175,8 @@ fn what_is_no_window_is_refused() {
     }
     assert_eq!(
         refusal("01:00-1:00[UTC]"),
-        "\"01:00-1:00[UTC]\" closes when it opens; leave the window out to run at any time"
+        "\"01:00-1:00[UTC]\" starts and ends at the same time; leave the window out to run at \
+         any time"
     );
     assert_eq!(
         refusal("01:00-05:00[Mars/Base]"),

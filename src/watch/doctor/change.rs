@@ -181,8 +181,8 @@ impl Case<'_, '_> {
     fn lost(&mut self, schema: &str) -> Result<(), DbError> {
         if let Some(names) = lost_names(self.doctor, schema)? {
             let detail = format!(
-                "{names} lost, as after the table was rebuilt: what others write is neither noticed \
-                 nor refused until the next run puts them back"
+                "{names} lost, probably in a table rebuild: the application's writes are neither \
+                 tracked nor refused until the next run restores them"
             );
             self.wrong(self.what("triggers of"), detail, self.command("run"));
         }
@@ -197,14 +197,20 @@ impl Case<'_, '_> {
             (0, ..) => {}
             (_, true, _) => self.ok(
                 what,
-                format!("{rows} were changed by others; the next `apply` takes that into account"),
+                format!(
+                    "{rows} were changed by the application; the next `apply` takes that \
+                 into account"
+                ),
             ),
             (_, _, true) => self.ok(
                 what,
                 format!("{rows} will be derived again by the process that runs the migration"),
             ),
             _ => {
-                let detail = format!("{rows} were changed by others, to be derived again");
+                let detail = format!(
+                    "{rows} were changed by the application, and wait to be \
+                 derived again"
+                );
                 self.owed(what, detail, self.command("run"));
             }
         }
@@ -218,16 +224,17 @@ impl Case<'_, '_> {
         let made = IndexRow::read(&self.doctor.conn, change.n)?.is_some_and(|row| row.made);
         match (resolved.found, change.phase) {
             (Found::Same, _) => {
-                let whose = if made { "built by the migration" } else { "there before it" };
+                let whose =
+                    if made { "built by the migration" } else { "created before the migration" };
                 self.ok(what, format!("present on {}, {whose}, as it is defined", change.table));
             }
             (Found::Absent, Phase::Filling | Phase::Failed) => self.ok(what, "not built yet"),
             (Found::Absent, Phase::Closed) => {
-                self.owed(what, "gone since the migration was closed", self.command("forget"));
+                self.owed(what, "dropped since the migration was closed", self.command("forget"));
             }
             (Found::Absent, _) => self.wrong(what, "gone", self.command("run")),
             (Found::Other(differences), _) => {
-                let detail = format!("has another definition than the migration: {differences}");
+                let detail = format!("differs from the migration's definition: {differences}");
                 let drop = format!("DROP INDEX {}", ident(name));
                 self.wrong(what, detail, shell::sqlite(self.doctor.db, &drop));
             }
@@ -241,7 +248,8 @@ impl Case<'_, '_> {
         let (adds, removes) = (ident(&target.adds), ident(&target.removes));
         if !target.tables.adds || !target.tables.removes {
             let detail = format!(
-                "lost: {adds} or {removes} is gone; with the table of removes goes what users removed"
+                "lost: {adds} or {removes} is gone; without the table of removes, removed \
+                 elements reappear"
             );
             let next = format!(
                 "restore them from a backup or a replica; `{}` prints their SQL",
@@ -275,8 +283,8 @@ impl Case<'_, '_> {
     fn epoch(&mut self, set: &EpochSet) -> Result<(), DbError> {
         let what = self.what("epoch of");
         match (old_write_count(&self.doctor.conn, self.change.n)?, set.target.is_followed()) {
-            (0, true) => self.ok(what, "closed, of a share of its objects: old writes are refused"),
-            (0, false) => self.ok(what, "closed, of all its objects: old writes are refused"),
+            (0, true) => self.ok(what, "closed for some of its objects: old writes are refused"),
+            (0, false) => self.ok(what, "closed for all its objects: old writes are refused"),
             (pending, _) => {
                 let detail = format!("{pending} old writes have arrived and are not decided yet");
                 self.owed(what, detail, self.command("run"));
@@ -295,8 +303,8 @@ impl Case<'_, '_> {
         if is_left(&self.doctor.conn, set)? {
             self.owed(
                 self.what("epoch of"),
-                "the set holds something of the old form again: an old client has written it on \
-                 another replica, it came by replication, and readers of the new form do not see it",
+                "the old form holds data again: an old client wrote it on another replica, and \
+                 readers of the new form do not see it",
                 "block that client; write the right elements in the new form, and empty the old one",
             );
         }
@@ -314,7 +322,7 @@ impl Case<'_, '_> {
         let want = view_schema(target, stage);
         let detail = match definition(&self.doctor.conn, "view", &target.view)? {
             Some(found) if found.trim() == want.trim().trim_end_matches(';') => return Ok(()),
-            Some(_) => "is not the view that dotfill makes: it may show something else",
+            Some(_) => "differs from the view that dotfill creates: it may show wrong elements",
             None => "lost: reads of it fail",
         };
         let view = ident(&target.view);

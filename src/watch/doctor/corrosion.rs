@@ -54,7 +54,8 @@ impl Doctor<'_> {
         let unknown = Backlog::read(&self.conn)?.unknown;
         if !unknown.is_empty() {
             let detail = format!(
-                "this release of the agent has no {}, or another one: a backlog there is not seen",
+                "this release of the agent lacks {}, or has a different one: a backlog there is \
+                 not seen",
                 unknown.join(", no ")
             );
             self.findings.push(Finding::ok("corrosion", detail));
@@ -76,7 +77,7 @@ fn judge(mut first: Look, later: &Look) -> Vec<Finding> {
     let mut findings = Vec::new();
     if moving > 0 {
         let detail =
-            format!("the agent is at work: {moving} of {seen} entries in its backlog have changed");
+            format!("the agent is working: {moving} of {seen} entries in its backlog have changed");
         findings.push(Finding::ok("corrosion", detail));
     }
     let (applied, waiting): (Vec<_>, Vec<_>) =
@@ -84,8 +85,8 @@ fn judge(mut first: Look, later: &Look) -> Vec<Finding> {
     let rows: u64 = applied.iter().map(|version| version.buffered_changes).sum();
     if rows > 0 {
         let detail = format!(
-            "{rows} buffered changes have no bookkeeping: they were applied, and the agent clears 1000 \
-             of them every two seconds; after a restart they stay, and harm nothing"
+            "{rows} buffered changes have no bookkeeping: they were applied, and the agent \
+             clears 1000 of them every two seconds; after a restart they remain, and are harmless"
         );
         findings.push(Finding::ok("corrosion", detail));
     }
@@ -150,9 +151,9 @@ fn gap(gap: &Gap) -> Finding {
         format!("gaps of actor {}", gap.actor),
         format!("{versions} versions are missing: {}", ranges(&gap.ranges)),
         format!(
-            "{}; if a peer has them and the gap stays, applying them has failed here (the agent's \
-             log says why; often a column that this node lacked): correct that, then restart the \
-             agent, which does not try a failed version again before",
+            "{}; if a peer has them and the gap stays, applying them has failed here (the \
+             agent's log says why; often a column that this node lacked): correct that, then \
+             restart the agent, which retries a failed version only at startup",
             peers("every sync with a peer asks for them")
         ),
     )
@@ -161,7 +162,7 @@ fn gap(gap: &Gap) -> Finding {
 fn peers(how: &str) -> String {
     format!(
         "{how}: `corrosion cluster members` shows whether peers can be reached, `corrosion sync \
-         generate` what is asked for"
+         generate` shows what is requested"
     )
 }
 
@@ -220,7 +221,7 @@ mod tests {
         let later = Look { versions: vec![part(7, Some(&[(4, 4)]))], gaps: Vec::new() };
         let findings = judge(first, &later);
         assert!(findings.len() == 1 && is_healthy(&findings), "{findings:?}");
-        assert!(findings[0].detail.contains("at work"));
+        assert!(findings[0].detail.contains("is working"));
     }
 
     #[test]

@@ -17,8 +17,8 @@ impl Doctor<'_> {
         let drop = |kind: &str, name: &str| format!("DROP {kind} {}; ", ident(name));
         if !self.broken.is_empty() {
             let detail = format!(
-                "{} lost a table of dotfill's: every write that fires them FAILS; drop them now, then \
-                 run `dotfill doctor` again",
+                "{} lost one of dotfill's tables: every write that fires them FAILS; drop them \
+                 now, then run `dotfill doctor` again",
                 self.broken.join(", ")
             );
             let sql: String = self.broken.iter().map(|name| drop("TRIGGER", name)).collect();
@@ -49,7 +49,7 @@ impl Doctor<'_> {
         }
         for (n, ours) in left {
             let harm = match ours[0].0.as_str() {
-                "TRIGGER" => "they collect keys that nobody will ever read",
+                "TRIGGER" => "they collect keys that are never read",
                 _ => "they hold nothing that is needed",
             };
             let names: Vec<&str> = ours.iter().map(|(_, name)| name.as_str()).collect();

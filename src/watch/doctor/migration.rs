@@ -37,9 +37,13 @@ impl Doctor<'_> {
             _ if matches!(row.phase, Phase::Failed | Phase::Applying | Phase::Applied) => None,
             (None, Some(owner)) => {
                 found.severity = Severity::Owed;
-                Some(format!("; {owner} left its lease and is gone"))
+                Some(format!("; {owner} exited without releasing its lease"))
             }
-            (None, None) => (row.phase != Phase::Following).then(|| ", and nobody runs it".into()),
+            (None, None) => (row.phase != Phase::Following).then(|| {
+                ", and no process is running \
+             it"
+                .into()
+            }),
         };
         found.detail.extend(left);
         found.next = found.next.filter(|_| found.severity != Severity::Ok);
@@ -49,7 +53,7 @@ impl Doctor<'_> {
         }
         let file = format!("{}.toml", row.id);
         let Ok(migration) = Migration::parse(&row.text, Path::new(&file)) else {
-            let detail = "its file was written by another release: its changes were not looked at";
+            let detail = "its file was written by another release: its changes were not examined";
             self.findings.push(Finding::ok(format!("changes of migration {}", row.id), detail));
             return Ok(());
         };
@@ -66,7 +70,7 @@ impl Doctor<'_> {
         let command = |verb: &str| self.command(verb, &row.id);
         Ok(match row.phase {
             Phase::Closed => Finding::ok(what, "verified and closed"),
-            Phase::RolledBack => Finding::ok(what, "rolled back; `forget` removes its traces"),
+            Phase::RolledBack => Finding::ok(what, "rolled back; `forget` removes its record"),
             Phase::Failed => {
                 let retry = format!("{} --retry", command("run"));
                 Finding::wrong(what, self.failure(row)?, retry)

@@ -209,7 +209,7 @@ fn a_half_filled_migration_that_nobody_runs_is_owed() {
         "UPDATE _dotfill_migrations SET phase = 'filling'; \
          UPDATE _dotfill_changes SET phase = 'filling', filled = 0, rows_passed = 5",
     );
-    let finding = case.only(Severity::Owed, &["25.0 % filled", "nobody runs it"]);
+    let finding = case.only(Severity::Owed, &["25.0 % filled", "no process is running it"]);
     assert!(next(&finding).starts_with("dotfill run owners"));
 }
 
@@ -224,7 +224,7 @@ fn a_lease_of_a_dead_process_is_owed_and_that_of_a_living_one_is_not() {
     };
     take(child.id());
     let owner = format!("{}:{}", this_host(), child.id());
-    let finding = case.only(Severity::Owed, &["left its lease", &owner]);
+    let finding = case.only(Severity::Owed, &["without releasing its lease", &owner]);
     assert!(next(&finding).starts_with("dotfill run owners"));
     take(std::process::id());
     let findings = case.healthy();
