@@ -58,6 +58,7 @@ pub mod admit;
 pub mod cli;
 mod cluster;
 mod compare;
+mod compat;
 mod crdt;
 pub mod db;
 pub mod demo;

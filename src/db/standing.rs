@@ -2,19 +2,24 @@
 //!
 //! An application that changes a table by building a new one takes our triggers with the old one, and
 //! one that renames a table or a column has `SQLite` rewrite them. So each statement is compared with
-//! what the schema holds under its name, word for word.
+//! what the schema holds under its name, word for word. What an earlier release created is judged by
+//! [`Earlier`].
 
 use rusqlite::Connection;
 
 use super::quote::ident;
 use super::{DbError, Doing, Sql, definition};
+use crate::compat::triggers::Earlier;
 
 /// The statements of `schema` whose object is not there, or is another one, each with its name.
 pub fn lost<'s>(conn: &Connection, schema: &'s str) -> Result<Vec<(&'s str, &'s str)>, DbError> {
     let mut lost = Vec::new();
     for statement in statements(schema) {
         if !statement.stands(conn)? {
-            lost.push((statement.name, statement.sql));
+            let earlier = Earlier::find(conn, schema)?;
+            if !earlier.map_or(Ok(false), |earlier| earlier.covers(conn, statement))? {
+                lost.push((statement.name, statement.sql));
+            }
         }
     }
     Ok(lost)
@@ -23,9 +28,10 @@ pub fn lost<'s>(conn: &Connection, schema: &'s str) -> Result<Vec<(&'s str, &'s 
 /// Makes what [`lost`] would name, in place of what has its name. The caller holds a write
 /// transaction.
 pub fn put_back(conn: &Connection, schema: &str) -> Result<(), DbError> {
-    for Statement { kind, name, sql } in statements(schema) {
+    let is_earlier = Earlier::find(conn, schema)?.is_some();
+    for statement @ Statement { kind, name, sql } in statements(schema) {
         // One at a time: a table that is dropped takes its indexes along.
-        if !(Statement { kind, name, sql }).stands(conn)? {
+        if !(statement.stands(conn)? || is_earlier && Earlier::convert(conn, statement)?) {
             let drop = format!("DROP {kind} IF EXISTS {};\n{sql};", ident(name));
             conn.execute_batch(&drop).doing(format!("make {name} again"))?;
         }
@@ -55,11 +61,11 @@ pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
 
 /// What creates one object.
 #[derive(Clone, Copy, Debug)]
-struct Statement<'s> {
+pub struct Statement<'s> {
     /// `TABLE`, `INDEX` or `TRIGGER`.
-    kind: &'s str,
-    name: &'s str,
-    sql: &'s str,
+    pub kind: &'s str,
+    pub name: &'s str,
+    pub sql: &'s str,
 }
 
 impl Statement<'_> {
@@ -73,7 +79,7 @@ impl Statement<'_> {
 const IF_ABSENT: &str = "IF NOT EXISTS ";
 
 /// The statements of a schema of ours: each begins a line.
-fn statements(schema: &str) -> impl Iterator<Item = Statement<'_>> {
+pub fn statements(schema: &str) -> impl Iterator<Item = Statement<'_>> {
     let ends = schema.match_indices(";\nCREATE ").map(|(at, _)| at);
     let end = schema.trim_end().trim_end_matches(';').len();
     let mut start = 0;

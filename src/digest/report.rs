@@ -33,7 +33,7 @@ pub struct DigestReport {
     /// The format: 1.
     pub format: u64,
     /// The migration's id; written by whoever prints the digest, among the keys that all results have.
-    #[serde(skip_serializing, rename = "id", alias = "migration")]
+    #[serde(skip_serializing, rename = "id")]
     pub migration: String,
     /// The digest of its file's meaning, as hexadecimal digits.
     pub migration_digest: String,
@@ -98,18 +98,22 @@ impl DigestReport {
         let malformed = |problem: String| {
             DigestProblem(format!("it is not what `dotfill digest` prints: {problem}"))
         };
-        let value: serde_json::Value =
+        let mut value: serde_json::Value =
             serde_json::from_slice(text).map_err(|e| malformed(e.to_string()))?;
         match value.get("format") {
             None => return Err(malformed("it has no member \"format\"".to_owned())),
-            Some(format) if format.as_u64() != Some(FORMAT) => {
+            Some(format) if format.as_u64() > Some(FORMAT) => {
                 return Err(DigestProblem(format!(
-                    "it is a digest of format {format}, and this dotfill reads format {FORMAT}: \
-                     use the same release on both replicas"
+                    "it is a digest of format {format}, from a later release, and this dotfill reads \
+                     format {FORMAT}: use the same release on both replicas"
                 )));
+            }
+            Some(format) if format.as_u64() != Some(FORMAT) => {
+                return Err(malformed(format!("its format is {format}")));
             }
             Some(_) => {}
         }
+        crate::compat::documents::upgrade_digest(&mut value);
         let report: Self = serde_json::from_value(value).map_err(|e| malformed(e.to_string()))?;
         report.check().map_err(malformed)?;
         Ok(report)

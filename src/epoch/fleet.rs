@@ -24,6 +24,7 @@ use std::sync::atomic::AtomicBool;
 
 use rusqlite::TransactionBehavior;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::gate::{Facts, version};
 use super::{check_has_sets, sets_in, site};
@@ -184,10 +185,17 @@ impl Meeting {
             }
         };
         let bad = |problem: String| unusable(&path, problem, "let `dotfill ack` write it again");
-        let ack: Ack = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
-        if ack.format != Ack::FORMAT {
-            return Err(bad(format!("its format is {}, this is {}", ack.format, Ack::FORMAT)));
+        let mut ack: Value = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
+        crate::compat::documents::upgrade_acknowledgement(&mut ack);
+        match ack["format"].as_u64().filter(|format| *format != u64::from(Ack::FORMAT)) {
+            Some(format) if format > u64::from(Ack::FORMAT) => {
+                let problem = format!("a later release wrote it (its format is {format})");
+                return Err(unusable(&path, problem, "upgrade dotfill on this replica"));
+            }
+            Some(format) => return Err(bad(format!("its format is {format}"))),
+            None => {}
         }
+        let ack: Ack = serde_json::from_value(ack).map_err(|error| bad(error.to_string()))?;
         if !ack.replica.eq_ignore_ascii_case(replica) || ack.migration != migration {
             let Ack { replica, migration, .. } = &ack;
             return Err(bad(format!("it is of replica {replica} and migration {migration}")));

@@ -60,6 +60,7 @@ pub fn settle_held(db: &Path, id: i64, verdict: HeldVerdict) -> Result<HeldSettl
         return Ok(HeldSettled::NotAWrite);
     }
     let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
+    state::create_parts(&tx, &[])?;
     let row = QuarantineRow::read(&tx, id)?;
     let Some(row) = row.filter(|row| row.source == QuarantineSource::Write) else {
         return Ok(HeldSettled::NotAWrite);

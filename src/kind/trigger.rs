@@ -1,5 +1,6 @@
 //! The text of our triggers.
 
+use crate::compat::marker::COMMENT;
 use crate::db::quote::ident;
 
 /// The condition that dotfill is not the one who writes.
@@ -21,9 +22,9 @@ impl Triggers {
     pub fn add(&mut self, what: &str, event: &str, table: &str, when: &[&str], body: &str) {
         let when: Vec<&str> = when.iter().copied().filter(|part| !part.is_empty()).collect();
         let (name, when) = (ident(&format!("{}{what}", self.prefix)), when.join("\n  AND "));
-        let sql =
-            ["CREATE TRIGGER ", &name, " ", event, " ON ", table, " WHEN ", &when, " BEGIN\n"];
-        self.sql.extend(sql.into_iter().chain([body, "END;\n"]));
+        let head =
+            format!("CREATE TRIGGER {name} {COMMENT} {event} ON {table} WHEN {when} BEGIN\n");
+        self.sql.extend([&head, body, "END;\n"]);
     }
 }
 

@@ -104,7 +104,7 @@ fn column(s: &mut Section<'_>) -> ColumnChange {
         type_name: type_name(s),
         value: s.sql("value"),
         filter: s.sql("where"),
-        strategy: s.word("strategy", &Strategy::ALL),
+        strategy: s.renamed_word("strategy", &Strategy::ALL, &crate::compat::file::STRATEGY),
         fill_null: s.flag("fill_null", true),
         writable: s.flag("writable", true),
         on_error: s.word("on_error", &OnError::ALL),

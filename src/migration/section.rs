@@ -31,6 +31,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::text::{is_free_name, quoted};
 use super::{MigrationError, Term, nearest, parse_bytes, place};
+use crate::compat::file::Renamed;
 
 const NAME: &str = "a name of 1 to 255 bytes that does not begin with sqlite_, _dotfill, crsql_ or __corro, \
                     nor holds __crsql_: these belong to SQLite, dotfill, cr-sqlite and Corrosion";
@@ -239,6 +240,32 @@ impl<'a> Section<'a> {
         let word = found.copied().unwrap_or_default();
         self.say_text(key, &word.to_string());
         word
+    }
+
+    /// As [`Self::word`], for a key that the file may also have under an earlier name.
+    pub fn renamed_word<T: Copy + Default + Display>(
+        &mut self,
+        key: &'static str,
+        all: &[T],
+        earlier: &Renamed,
+    ) -> T {
+        if self.table.get(earlier.key).is_none() {
+            return self.word(key, all);
+        }
+        if self.get(key).is_some() {
+            self.refuse(
+                earlier.key,
+                format!("is the former name of {key:?}; remove one of the two"),
+            );
+        }
+        let words: Vec<&str> = earlier.words.iter().map(|(word, _)| *word).collect();
+        let given = self.table.get(earlier.key).and_then(|value| value.get_ref().as_str());
+        self.word(earlier.key, &words);
+        // Messages about the setting, and its line, use today's key.
+        self.said.last_mut().into_iter().for_each(|said| said.key = key);
+        let now = earlier.words.iter().find(|(word, _)| Some(*word) == given);
+        let found = all.iter().find(|word| now.is_some_and(|(_, now)| word.to_string() == *now));
+        found.copied().unwrap_or_default()
     }
 
     /// A list of texts that `read` accepts, if it is there.

@@ -6,6 +6,7 @@ use rusqlite::Connection;
 
 use super::job::Job;
 use super::prepare::Prepared;
+use crate::compat::triggers;
 use crate::db::{DbError, standing};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
@@ -77,13 +78,21 @@ pub(crate) fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
 pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     let schema = subject.marks(job.conn(), job.migration, change)?;
+    if triggers::are_earlier(job.conn(), &schema)? {
+        job.session.transact_again(|conn| {
+            if standing::lost(conn, &schema)?.is_empty() {
+                triggers::replace(conn, &schema, change.n)?;
+            }
+            Ok(())
+        })?;
+    }
     if standing::lost(job.conn(), &schema)?.is_empty() {
         return Ok(());
     }
     let were_lost = is_noted(job.conn(), change.n)? || is_followed(job.conn(), change)?;
     let detail = were_lost.then(|| tell(job, &subject.table().sql()));
     job.session.transact_again(|conn| {
-        standing::put_back(conn, &schema)?;
+        triggers::replace(conn, &schema, change.n)?;
         subject.after_triggers_restored(conn, change)?;
         if let Some(detail) = &detail {
             state::event(conn, &change.migration, LOST, detail)?;

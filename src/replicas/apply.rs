@@ -77,7 +77,8 @@ pub fn apply(
         Deltas::Folder(dir) => dir.display().to_string(),
         Deltas::Stream(_) => "-".to_owned(),
     };
-    let (chain, known) = open(deltas, &options.cancel)?;
+    let (mut chain, known) = open(deltas, &options.cancel)?;
+    chain.apply_to(db);
     let header = chain.header().clone();
     let migration = migration(&header)?;
     let shipped: Vec<bool> = header.shapes.iter().map(shapes::is_shipped).collect();

@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use super::file::{FileKind, file_name, put_segment, seal_file};
+use super::file::{FileKind, Origin, file_name, put_segment, seal_file};
 use super::place::{Source, show};
 use super::{
     ChainHeader, ChainStats, DeltaError, DirectorySink, EncodedBlock, Fault, Segment, Sink,
 };
-use crate::input;
+use crate::{compat, input};
 
 /// What comes after the header.
 #[derive(Debug)]
@@ -34,6 +34,7 @@ pub struct ChainReader {
     stats: ChainStats,
     /// Only one file after the header is looked at, wherever it stands.
     is_lone: bool,
+    origin: Origin,
 }
 
 impl ChainReader {
@@ -72,10 +73,19 @@ impl ChainReader {
             return Err(source.lacks(0));
         };
         stats.check_next(&file, &file.migration, false)?;
-        let header = ChainHeader { migration_digest: file.migration, ..file.json()? };
+        let origin =
+            Origin { is_earlier: compat::deltas::is_earlier(&file.body()), receiver: None };
+        let header =
+            if origin.is_earlier { compat::deltas::header(file.body()) } else { file.json() };
+        let header = ChainHeader { migration_digest: file.migration, ..header? };
         stats.rows = vec![0; header.shapes.len()];
         stats.add(file.kind, file.bytes.len(), file.digest);
-        Ok(Self { source, header, stats, is_lone: false })
+        Ok(Self { source, header, stats, is_lone: false, origin })
+    }
+
+    /// Names the database that the chain is applied to.
+    pub(crate) fn apply_to(&mut self, db: &Path) {
+        self.origin.receiver = Some(db.to_owned());
     }
 
     /// What the chain is of.
@@ -101,11 +111,16 @@ impl ChainReader {
         self.stats.check_next(&file, &self.header.migration_digest, stands_alone)?;
         let (kind, bytes, digest) = (file.kind, file.bytes.len(), file.digest);
         let item = if kind == FileKind::Segment {
-            let segment = Segment::open(file, self.header.shapes.len())?;
+            let mut segment = Segment::open(file, self.header.shapes.len())?;
+            segment.origin = self.origin.clone();
             self.stats.add_rows(segment.change, segment.rows);
             Item::Segment(segment)
         } else {
-            let told: ChainStats = file.json()?;
+            let told = if self.origin.is_earlier {
+                compat::deltas::manifest(file.body())
+            } else {
+                file.json()
+            }?;
             let counts = |stats: &ChainStats| (stats.segments, stats.bytes, stats.rows.clone());
             if !stands_alone && counts(&told) != counts(&self.stats) {
                 let problem = "it counts other files than those before";
@@ -160,6 +175,9 @@ impl ChainWriter {
             return Self::create(sink, header);
         }
         let mut reader = ChainReader::open_directory(dir)?;
+        if reader.origin.is_earlier {
+            return Err(compat::deltas::read_only(show(dir)));
+        }
         let name = file_name(0, FileKind::Header);
         header.check_same(reader.header(), show(&dir.join(name)))?;
         let mut writer = Self::new(sink, reader.header().clone());

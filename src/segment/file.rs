@@ -38,6 +38,7 @@
 //! bounds what a reader holds. The key range is for people, and left out if its keys are long. Counts of a
 //! manifest are of the whole chain up to there; segments may follow, and another manifest after them.
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde::de::DeserializeOwned;
@@ -48,6 +49,7 @@ use super::{
     DeltaError, EncodedBlock, FILE_BYTES_MAX, Fault, ROWS_BYTES_MAX, Rows, SEGMENT_BLOCKS_MAX,
     SEGMENT_EXPANDED_MAX, SEGMENT_ROWS_MAX, block,
 };
+use crate::compat;
 use crate::db::hex;
 use crate::db::quote::{ident, list};
 use crate::migration::{Migration, MigrationId};
@@ -370,9 +372,14 @@ impl File {
         Cursor { file: &self.name, content, at, budget: 0 }
     }
 
+    /// Its body.
+    pub fn body(&self) -> Cursor<'_> {
+        self.part(BODY_AT)
+    }
+
     /// The body of a header or manifest.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, DeltaError> {
-        let body = self.part(BODY_AT);
+        let body = self.body();
         serde_json::from_slice(&body.content[BODY_AT..]).map_err(|error| {
             body.fault(Fault::NEWER, format!("a body that does not fit ({error})"))
         })
@@ -414,6 +421,16 @@ pub struct Segment {
     pub range: Option<[Vec<u8>; 2]>,
     /// Where each block begins and ends, and what it has expanded to.
     blocks: Vec<(usize, usize, AtomicUsize)>,
+    pub(super) origin: Origin,
+}
+
+/// What the blocks of a chain need to be decoded, besides its header.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Origin {
+    /// Whether an earlier release wrote them in its own layout.
+    pub is_earlier: bool,
+    /// The database that they are applied to.
+    pub receiver: Option<PathBuf>,
 }
 
 impl Segment {
@@ -500,7 +517,11 @@ impl Segment {
         let budget = ROWS_BYTES_MAX.min(SEGMENT_EXPANDED_MAX.saturating_sub(others));
         let content = &self.bytes[..*end];
         let mut block = Cursor { file: &self.name, content, at: *at, budget };
-        let decoded = block::decode(&mut block, shape)?;
+        let decoded = if self.origin.is_earlier {
+            compat::deltas::block(&mut block, shape, self.origin.receiver.as_deref())
+        } else {
+            block::decode(&mut block, shape)
+        }?;
         expanded.store(budget - block.budget, Ordering::Relaxed);
         Ok(decoded)
     }

@@ -37,12 +37,12 @@
 
 mod block;
 mod chain;
-mod cursor;
+pub(crate) mod cursor;
 mod error;
 mod file;
 mod place;
 mod rows;
-mod set;
+pub(crate) mod set;
 mod survey;
 
 pub use block::{EncodedBlock, encode_block};

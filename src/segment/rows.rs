@@ -28,7 +28,7 @@ enum Cell {
 impl Column {
     /// Adds a value.
     #[inline]
-    pub(super) fn push(&mut self, value: ValueRef<'_>) {
+    pub(crate) fn push(&mut self, value: ValueRef<'_>) {
         let start = self.bytes.len();
         if let ValueRef::Text(bytes) | ValueRef::Blob(bytes) = value {
             self.bytes.extend_from_slice(bytes);
@@ -43,7 +43,7 @@ impl Column {
     }
 
     /// The values in order.
-    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = ValueRef<'_>> {
+    pub(crate) fn iter(&self) -> impl ExactSizeIterator<Item = ValueRef<'_>> {
         self.cells.iter().map(|cell| self.value(*cell))
     }
 

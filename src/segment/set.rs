@@ -33,7 +33,7 @@ pub fn set_elements(value: &[u8]) -> Option<Vec<Datum>> {
 
 /// Hands out the elements of a set value in order, as many as there are before what is none; returns
 /// how many, or `None` where the bytes are no set value.
-pub(super) fn each_element<'v>(
+pub(crate) fn each_element<'v>(
     mut value: &'v [u8],
     mut take: impl FnMut(ValueRef<'v>),
 ) -> Option<usize> {

@@ -4,7 +4,8 @@ use rusqlite::types::Type;
 use rusqlite::{Connection, Row};
 use serde::{Deserialize, Serialize};
 
-use super::exists;
+use crate::compat::marker::{check_proof, mark_proof};
+use crate::compat::state::source;
 use crate::db::{DbError, Doing, Sql};
 
 words! {
@@ -49,25 +50,23 @@ pub struct MigrationRow {
 impl MigrationRow {
     /// The row of one migration.
     pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
-        if !exists(conn)? {
-            return Ok(None);
-        }
-        conn.first(
-            &format!("read the state of migration {id}"),
-            "SELECT id, digest, text, phase, proof FROM _dotfill_migrations WHERE id = ?1",
-            [id],
-            Self::from_row,
-        )
+        let Some(table) = source(conn, "_dotfill_migrations")? else { return Ok(None) };
+        let sql = format!("SELECT id, digest, text, phase, proof FROM {table} WHERE id = ?1");
+        let what = format!("read the state of migration {id}");
+        let row = conn.first(&what, &sql, [id], Self::from_row)?;
+        check_proof(conn, row.as_ref().and_then(|row| row.proof.as_deref()))?;
+        Ok(row)
     }
 
     /// The rows of all migrations, by id.
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
-        if !exists(conn)? {
-            return Ok(Vec::new());
-        }
-        let sql = "SELECT id, digest, text, phase, proof FROM _dotfill_migrations WHERE id <> '' \
-                   ORDER BY id";
-        conn.all("read the migrations", sql, [], Self::from_row)
+        let Some(table) = source(conn, "_dotfill_migrations")? else { return Ok(Vec::new()) };
+        let sql = format!(
+            "SELECT id, digest, text, phase, proof FROM {table} WHERE id <> '' ORDER BY id"
+        );
+        let rows = conn.all("read the migrations", &sql, [], Self::from_row)?;
+        rows.iter().try_for_each(|row| check_proof(conn, row.proof.as_deref()))?;
+        Ok(rows)
     }
 
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
@@ -106,7 +105,7 @@ impl MigrationRow {
     ) -> Result<(), DbError> {
         conn.execute(
             "UPDATE _dotfill_migrations SET phase = ?2, proof = coalesce(?3, proof) WHERE id = ?1",
-            (id, phase, proof),
+            (id, phase, proof.map(mark_proof)),
         )
         .doing(format!("record the phase of migration {id}"))?;
         Ok(())
@@ -254,12 +253,9 @@ impl ChangeRow {
 
     /// The changes of a migration, in order.
     pub fn of(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
-        if !exists(conn)? {
-            return Ok(Vec::new());
-        }
-        let sql = format!(
-            "SELECT {CHANGE_COLUMNS} FROM _dotfill_changes WHERE migration = ?1 ORDER BY position"
-        );
+        let Some(table) = source(conn, "_dotfill_changes")? else { return Ok(Vec::new()) };
+        let sql =
+            format!("SELECT {CHANGE_COLUMNS} FROM {table} WHERE migration = ?1 ORDER BY position");
         conn.all(
             &format!("read the changes of migration {migration}"),
             &sql,

@@ -2,8 +2,7 @@
 
 use rusqlite::Connection;
 
-use super::knows_quarantine;
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Sql, has_table};
 
 /// The fleet of one migration.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,7 +16,7 @@ pub struct FleetRow {
 impl FleetRow {
     /// The row of a migration, if it was told of a fleet.
     pub fn read(conn: &Connection, migration: &str) -> Result<Option<Self>, DbError> {
-        if !knows_quarantine(conn)? {
+        if !has_table(conn, "_dotfill_fleet")? {
             return Ok(None);
         }
         let sql = "SELECT place, replica FROM _dotfill_fleet WHERE migration = ?1";

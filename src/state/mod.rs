@@ -1,7 +1,7 @@
 //! Everything that dotfill keeps in the database: ordinary tables named `_dotfill_*`, so that the
 //! job can be killed at any point and so that an older `SQLite` can still open the file.
 //!
-//! # Definitions (version 6)
+//! # Definitions (version 7)
 //! A database with a migration has the first two tables, and each of the others once something needs it.
 //! - `_dotfill_migrations`: one row per migration: its digest and text, phase, times, proof.
 //! - `_dotfill_changes`: one row per change of a migration, with its checkpoint and counters. `n`

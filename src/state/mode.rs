@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::knows_quarantine;
+use crate::compat::state::source;
 use crate::db::{DbError, Sql};
 
 words! {
@@ -76,9 +77,11 @@ impl ModeRow {
         if !knows_quarantine(conn)? {
             return Ok(Self::default());
         }
-        let sql = "SELECT mode, cohort_percent, round, closing, late FROM _dotfill_modes \
-                   WHERE migration = ?1";
-        let row = conn.first("read the mode", sql, [migration], |row| {
+        let Some(table) = source(conn, "_dotfill_modes")? else { return Ok(Self::default()) };
+        let sql = format!(
+            "SELECT mode, cohort_percent, round, closing, late FROM {table} WHERE migration = ?1"
+        );
+        let row = conn.first("read the mode", &sql, [migration], |row| {
             Ok(Self {
                 mode: row.get(0)?,
                 cohort_percent: row.get(1)?,

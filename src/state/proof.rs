@@ -91,8 +91,7 @@ impl Proof {
     }
 }
 
-/// The proof of a migration, if it has one that this release can read.
+/// The proof of a migration, if it has one.
 pub fn recorded(row: &MigrationRow) -> Option<Proof> {
-    // One of another form was written by another release: it says nothing here.
     row.proof.as_deref().and_then(|text| serde_json::from_str(text).ok())
 }

@@ -2,15 +2,14 @@
 
 use rusqlite::Connection;
 
+use crate::compat;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql, has_table};
 
-/// Stands in the text of the first table: which release can read them.
-const VERSION: &str = "/* version 6 */";
-
-/// What a database with a migration has in any case. Two pages: most files are small.
+/// What a database with a migration has in any case. Two pages: most files are small. The comment is
+/// the version marker of all state tables.
 const BASE: &str = "
-CREATE TABLE _dotfill_migrations (/* version 6 */
+CREATE TABLE _dotfill_migrations (/* version 7 */
   id TEXT PRIMARY KEY NOT NULL,
   digest BLOB NOT NULL,
   text TEXT NOT NULL,
@@ -211,19 +210,7 @@ CREATE TABLE IF NOT EXISTS _dotfill_outcomes (
 
 /// Whether this database has tables of ours.
 pub fn exists(conn: &Connection) -> Result<bool, DbError> {
-    let what = "look for dotfill's tables";
-    // Releases before version 4 had a table of their own for that.
-    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' \
-               AND name IN ('_dotfill_migrations', '_dotfill_meta') ORDER BY name DESC LIMIT 1";
-    match conn.first(what, sql, [], |row| row.get::<_, String>(0))? {
-        None => Ok(false),
-        Some(text) if text.contains(VERSION) => Ok(true),
-        Some(_) => Err(DbError::Unusable {
-            path: conn.path().unwrap_or_default().into(),
-            problem: "its _dotfill_* tables are those of another release".to_owned(),
-            remedy: "use the dotfill release that wrote them".to_owned(),
-        }),
-    }
+    Ok(compat::state::version(conn)?.is_some())
 }
 
 /// Whether the tables know of modes, admitted operations and quarantine.
@@ -246,12 +233,17 @@ pub fn create(conn: &Connection) -> Result<(), DbError> {
     create_parts(conn, &Part::ALL)
 }
 
-/// Creates the tables that every migration has, and those of `parts`, if they are absent. The caller
-/// holds a write transaction.
+/// Creates the tables that every migration has, and those of `parts`, if they are absent, and
+/// upgrades those of an earlier release. The caller holds a write transaction.
 pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
     let what = "create dotfill's tables";
-    if !exists(conn)? {
-        conn.execute_batch(BASE).doing(what)?;
+    match compat::state::version(conn)? {
+        None => conn.execute_batch(BASE).doing(what)?,
+        Some(compat::marker::VERSION) => {}
+        Some(earlier) => {
+            let schemas = [&[BASE][..], &Part::ALL.map(Part::schema)].concat();
+            compat::state::upgrade(conn, earlier, &schemas)?;
+        }
     }
     let names = "SELECT name FROM sqlite_schema";
     let names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
@@ -319,11 +311,11 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_refused() {
+    fn a_later_version_is_refused() {
         let conn = Connection::open_in_memory().expect("a database");
-        let sql = BASE.replace("version 6", "version 99");
+        let sql = BASE.replace("version 7", "version 99");
         conn.execute_batch(&sql).expect("another version");
         let error = exists(&conn).expect_err("a refusal").to_string();
-        assert!(error.contains("another release"), "{error}");
+        assert!(error.contains("a later release"), "{error}");
     }
 }

@@ -122,15 +122,15 @@ fn a_database_that_knows_no_set_is_refused() {
 }
 
 #[test]
-fn the_state_of_another_release_is_refused() {
+fn the_state_of_a_later_release_is_refused() {
     let projects = Projects::new(Mode::ReadNewWriteNew, "translate");
     let other = projects.arg("other.db");
     let conn = rusqlite::Connection::open(&other).unwrap();
-    conn.execute_batch("CREATE TABLE _dotfill_meta (key, value)").unwrap();
+    conn.execute_batch("CREATE TABLE _dotfill_migrations (/* version 99 */ id)").unwrap();
     let one = lines(&[old_add("a", "x")]);
     let got = projects.call(&["admit", "--db", &other, "--ops", "-"], &one).expect(2);
     assert_eq!(got.stdout, "");
-    got.says(&["another release", "use the dotfill release"]);
+    got.says(&["a later release", "upgrade dotfill"]);
 }
 
 #[test]

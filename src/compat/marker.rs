@@ -1,0 +1,73 @@
+//! Version markers of stored formats, and the refusal of what a later release wrote.
+
+use rusqlite::Connection;
+
+use crate::db::DbError;
+
+/// The version of the state tables, the triggers and the recorded proof that this release writes.
+pub const VERSION: u32 = 7;
+
+/// The marker in the text of `_dotfill_migrations` and of every trigger.
+pub const COMMENT: &str = "/* version 7 */";
+
+/// How the marker of a trigger begins. Names and literals of the user cannot imitate it, because it
+/// follows the trigger's own name.
+const TRIGGER: &str = "\" /* version ";
+
+/// The version in the text of the table `_dotfill_migrations`.
+pub fn of_table(sql: &str) -> Option<u32> {
+    number_after(sql, "(/* version ")
+}
+
+/// The version in the text of a trigger. Earlier releases wrote none.
+pub fn of_trigger(sql: &str) -> Option<u32> {
+    let rest = sql.strip_prefix("CREATE TRIGGER \"")?;
+    let rest = &rest[rest.find('"')?..];
+    rest.starts_with(TRIGGER).then(|| number_after(rest, TRIGGER)).flatten()
+}
+
+/// Adds the marker to the JSON object of a proof.
+pub fn mark_proof(json: &str) -> String {
+    match json.strip_prefix("{\"") {
+        Some(rest) if !rest.starts_with("version\"") => format!("{{\"version\":{VERSION},\"{rest}"),
+        _ => json.to_owned(),
+    }
+}
+
+/// Refuses a proof that a later release recorded.
+pub fn check_proof(conn: &Connection, json: Option<&str>) -> Result<(), DbError> {
+    let version = json.and_then(|json| number_after(json, "{\"version\":"));
+    check(conn, "the recorded verification", version)
+}
+
+/// Refuses `what` if its version is later than ours.
+pub fn check(conn: &Connection, what: &str, version: Option<u32>) -> Result<(), DbError> {
+    match version {
+        Some(version) if version > VERSION => Err(DbError::unusable(
+            conn.path().unwrap_or_default(),
+            format!(
+                "a later release of dotfill wrote {what} (version {version}; this release reads up \
+                 to {VERSION})"
+            ),
+            "upgrade dotfill",
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn number_after(text: &str, prefix: &str) -> Option<u32> {
+    let (_, rest) = text.split_once(prefix)?;
+    rest.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_marker_is_read_only_in_its_place() {
+        assert_eq!(of_table(&format!("CREATE TABLE t ({COMMENT} id)")), Some(VERSION));
+        assert_eq!(of_trigger(&format!("CREATE TRIGGER \"t\" {COMMENT} AFTER")), Some(VERSION));
+        assert_eq!(of_trigger("CREATE TRIGGER \"t\" AFTER INSERT ON \"u\" /* version 9 */"), None);
+    }
+}

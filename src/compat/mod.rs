@@ -1,0 +1,17 @@
+//! Everything that dotfill knows about earlier releases: what they stored, and what their users
+//! wrote. No other part of the source names an old form; it calls into this folder instead.
+//!
+//! | release | state version |
+//! |---|---|
+//! | 2026-11 | 3 |
+//! | 2026-12 | 6 |
+//!
+//! The guide's page `upgrading` describes the result for users.
+
+pub(crate) mod deltas;
+pub(crate) mod documents;
+pub(crate) mod file;
+pub(crate) mod marker;
+mod rows;
+pub(crate) mod state;
+pub(crate) mod triggers;
