@@ -98,7 +98,7 @@ fn outcome(error: &RunError) -> Outcome {
     match error {
         RunError::Db(error) => match error {
             DbError::Unusable { .. } => Outcome::Refused,
-            DbError::Interrupted { .. } => Outcome::Stopped,
+            DbError::Interrupted { .. } | DbError::Changed { .. } => Outcome::Stopped,
             _ => Outcome::Failed,
         },
         RunError::Unfit { .. }

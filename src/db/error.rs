@@ -37,6 +37,13 @@ pub enum DbError {
         path.display()
     )]
     Replaced { path: PathBuf, what: &'static str },
+    /// The file was read without locks, and another program wrote it meanwhile.
+    #[error(
+        "{}: another program wrote the file while dotfill read it, and this user cannot lock it; \
+         repeat the command, or run it as the user who owns the database",
+        path.display()
+    )]
+    Changed { path: PathBuf },
     /// The system allows no further thread.
     #[error(
         "cannot start a thread: {source}; allow more of them (`ulimit -u`, a unit's TasksMax, a \
@@ -46,7 +53,8 @@ pub enum DbError {
     /// Somebody else holds the write lock for longer than we were told to wait.
     #[error(
         "{doing}: {holder} has held the write lock for {waited_ms} ms; end its transaction (`dotfill \
-         doctor` shows who writes), then repeat the command"
+         doctor` shows who writes) or, if it uses `PRAGMA locking_mode = EXCLUSIVE`, have it close \
+         the database; then repeat the command"
     )]
     Busy { doing: String, holder: String, waited_ms: u128 },
 }
@@ -167,7 +175,8 @@ fn remedy_for(error: &rusqlite::Error) -> &'static str {
             "; a table of dotfill does not hold what dotfill wrote: restore the file from a backup"
         }
         _ if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
-            "; another program keeps it locked: end its transaction, then repeat the command"
+            "; another program keeps it locked: end its transaction or, if it uses `PRAGMA \
+             locking_mode = EXCLUSIVE`, have it close the database; then repeat the command"
         }
         _ => of_file(error).unwrap_or_default(),
     }

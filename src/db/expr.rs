@@ -24,6 +24,9 @@ pub const SCHEMA_TEXT_MAX: usize = 10_000;
 /// The largest value that an expression may have in every row.
 const CONSTANT_BYTES_MAX: i32 = 16 << 20;
 
+/// How a refusal begins whose expression reads more than the other columns of its row.
+pub const READS: &str = "it reads ";
+
 /// What is known of an accepted expression.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Judged {
@@ -141,21 +144,22 @@ fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> St
     if let Some(name) = message.strip_prefix("no such column: ") {
         let bare = name.split(" - ").next().unwrap_or(name);
         if bare.trim_matches('"').eq_ignore_ascii_case(target) {
-            return format!(
-                "it reads {}, the column that it fills; use other columns of the row",
-                ident(target)
-            );
+            return format!("{READS}{}, the column that it fills", ident(target));
         }
         let known = list(others.iter().map(|column| column.name.clone()));
         return format!("no such column: {bare}; table {} has {known}", table.sql());
+    }
+    if let Some(name) = message.strip_prefix("no such table: ") {
+        return format!("{READS}another table ({name})");
+    }
+    if ["subqueries", "aggregate", "window function"].iter().any(|word| message.contains(word)) {
+        return format!("{READS}more than its own row ({message})");
     }
     let remedies = [
         (
             "non-deterministic",
             "; every replica would derive another value: use only columns and constants",
         ),
-        ("subqueries", "; an expression may use only the columns of its own row"),
-        ("aggregate", "; an expression may use only the columns of its own row"),
         ("no such function", "; only functions built into SQLite can be used"),
         ("too big", "; a value that is the same for every row may have 16 MiB at most"),
     ];

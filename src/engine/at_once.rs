@@ -23,6 +23,7 @@ use crate::migration::{Change, Migration};
 use crate::monitor::Monitor;
 use crate::pipeline::alarm::watch;
 use crate::pipeline::check::{Purpose, check};
+use crate::pipeline::journal::SMALL_BYTES_MAX;
 use crate::pipeline::marks;
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::order::Order;
@@ -39,8 +40,6 @@ use crate::throttle::Tuning;
 /// More rows than a table has.
 const ALL_ROWS: u64 = 1 << 62;
 
-/// The largest file that is worth a try.
-const BYTES_MAX: u64 = 8 << 20;
 /// How long others may find the file locked. Who has it open in rollback mode cannot be seen.
 const HOLD: Duration = Duration::from_millis(50);
 
@@ -141,7 +140,7 @@ fn fit(
 
 /// Whether a file of that many bytes is small enough.
 pub(crate) fn may_run_at_once(bytes: u64) -> bool {
-    bytes <= BYTES_MAX
+    bytes <= SMALL_BYTES_MAX
 }
 
 /// Whether the file and what is asked for are of the kind that the short way is for.

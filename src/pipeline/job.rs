@@ -1,15 +1,16 @@
 //! What every command that writes has in common: the checked database, the lease, the session and
-//! the pace. Holds no SQL of its own beyond the journal mode.
+//! the pace.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use rusqlite::Connection;
 
 use super::check::{Purpose, check, check_known};
 use super::claim::{self, Claiming};
+use super::journal::Journal;
 use super::options::RunOptions;
 use super::order::Order;
 use super::pace::Pace;
@@ -20,7 +21,7 @@ use super::{marks, settings};
 use crate::cluster::wake_agent;
 use crate::crdt::crsqlite;
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing};
+use crate::db::{self, DbError};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::resolve::ResolvedChange;
@@ -39,6 +40,7 @@ pub(crate) struct Job<'a> {
     pub migration: &'a Migration,
     pub options: &'a RunOptions,
     pub monitor: &'a dyn Monitor,
+    journal: Journal,
     pulse: Pulse,
     pub pace: Pace<'a>,
     /// Dropped after the two above: the last connection removes the WAL, if it can write.
@@ -107,7 +109,7 @@ impl<'a> Planned<'a> {
     pub fn claim(self, claiming: Claiming, monitor: &'a dyn Monitor) -> Result<Job<'a>> {
         let Self { mut conn, db, migration, options, resolved, order, begins, started } = self;
         let mut pace = Pace::new((db, &conn), options, monitor, &migration.id)?;
-        use_wal(&conn, db, &options.cancel)?;
+        let journal = Journal::use_wal(&conn, db, &options.cancel, monitor)?;
         let goes_on = || {
             let paused = Some("the Corrosion agent is busy".to_owned());
             let migration = migration.id.to_string();
@@ -138,6 +140,7 @@ impl<'a> Planned<'a> {
             migration,
             options,
             monitor,
+            journal,
             pulse,
             pace,
             session,
@@ -212,12 +215,13 @@ impl<'a> Job<'a> {
         }
         self.session.release()?;
         Wal::finish(self.session.conn())?;
-        // A reader can keep the WAL from being copied, and then nothing has synced it.
-        db::make_durable(&self.db)?;
         if self.options.crsqlite.is_some() {
             crsqlite::finalize(self.session.conn())?;
         }
-        Ok(())
+        self.pace.readers.close_idle();
+        self.journal.finish(self.session.conn(), self.monitor)?;
+        // A reader can keep the WAL from being copied, and then nothing has synced it.
+        Ok(db::make_durable(&self.db)?)
     }
 
     /// After a schema change by somebody else: checks that nothing that we rely on has changed.
@@ -252,32 +256,5 @@ fn threads(asked: usize) -> usize {
     match asked {
         0 => std::thread::available_parallelism().map_or(2, std::num::NonZero::get),
         n => n,
-    }
-}
-
-/// Sees to it that the database is in WAL mode.
-fn use_wal(conn: &Connection, db: &Path, cancel: &AtomicBool) -> Result<(), DbError> {
-    /// The change needs the file for itself, and lets nobody begin to read while it waits for others to
-    /// end.
-    const MOMENT: Duration = Duration::from_millis(10);
-    let mode = |sql: &str| conn.query_row(sql, [], |row| row.get::<_, String>(0));
-    if mode("PRAGMA journal_mode").doing("read the journal mode")? == "wal" {
-        return Ok(());
-    }
-    conn.busy_timeout(MOMENT).doing("configure the connection")?;
-    let refused = |problem: String| DbError::Unusable {
-        path: db.to_owned(),
-        problem,
-        remedy: "dotfill needs WAL mode, so that readers and writers do not wait for it: run \
-                 `PRAGMA journal_mode = WAL` while nobody else has the database open, on a file \
-                 system with shared memory"
-            .to_owned(),
-    };
-    let what = "change the journal mode to WAL";
-    match db::until_free(conn, what, cancel, || mode("PRAGMA journal_mode = WAL")) {
-        Ok(now) if now == "wal" => Ok(()),
-        Ok(now) => Err(refused(format!("its journal mode is {now} and cannot be changed to WAL"))),
-        Err(error @ DbError::Interrupted { .. }) => Err(error),
-        Err(error) => Err(refused(error.to_string())),
     }
 }

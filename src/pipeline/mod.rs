@@ -17,6 +17,7 @@ pub(crate) mod fill;
 pub(crate) mod gone;
 pub(crate) mod index;
 pub(crate) mod job;
+pub(crate) mod journal;
 pub(crate) mod marks;
 pub(crate) mod options;
 pub(crate) mod order;

@@ -274,6 +274,9 @@ impl<'a> Pace<'a> {
         self.throttles.retune(&tuning);
         self.politeness.retune(Duration::from_millis(tuning.hold_ms), tuning.batch_rows_max);
         self.wal.retune(tuning.wal_bytes_max);
+        if let Some(why) = self.wal.raised_from(tuning.wal_bytes_max) {
+            self.monitor.warn(&why);
+        }
         self.tuning = tuning;
     }
 

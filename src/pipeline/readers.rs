@@ -58,6 +58,11 @@ impl Readers {
         Ok(end)
     }
 
+    /// Closes the connections that are not in use.
+    pub fn close_idle(&self) {
+        self.idle.lock().clear();
+    }
+
     /// Waits until the short snapshots that are open now have ended.
     pub fn wait(&self) {
         drop(self.gate.write());

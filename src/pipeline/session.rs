@@ -22,6 +22,7 @@ use crate::state::{ChangeRow, Sample};
 thread_local! {
     static WAL_PAGES: Cell<u64> = const { Cell::new(0) };
     static LOCKED_OUT: Cell<u64> = const { Cell::new(0) };
+    static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
 }
 
 /// How often it is written down at most how far the job is.
@@ -34,9 +35,20 @@ const LOCK_TRIES: i32 = 250;
 
 /// Waits for somebody else's lock, and remembers that there was one to wait for.
 fn wait_for_lock(tries: i32) -> bool {
+    if !MAY_WAIT.get() {
+        return false;
+    }
     LOCKED_OUT.set(LOCKED_OUT.get() + 1);
     std::thread::sleep(Duration::from_millis(1));
     tries < LOCK_TRIES
+}
+
+/// Runs `work` so that a runner's connection fails at once where it would wait for a lock.
+pub(super) fn without_waiting<T>(work: impl FnOnce() -> T) -> T {
+    MAY_WAIT.set(false);
+    let done = work();
+    MAY_WAIT.set(true);
+    done
 }
 
 /// Pages in the WAL after the last commit that this thread made.

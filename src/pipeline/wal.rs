@@ -10,9 +10,9 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rusqlite::Connection;
 
-use super::session::wal_pages;
+use super::session::{wal_pages, without_waiting};
 use crate::db::locks::LockWatch;
-use crate::db::{self, Access, DbError, Doing, beside};
+use crate::db::{self, Access, DbError, Doing, beside, has_table};
 use crate::error::{Result, RunError};
 use crate::pipeline::readers::Readers;
 use crate::threads;
@@ -22,6 +22,11 @@ use crate::throttle::Pause;
 /// commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our neighbours do not
 /// pay for what we wrote.
 const NEIGHBOUR_PAGES: u64 = 700;
+/// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
+/// open until the WAL has this many pages, so each would wait for the other.
+const LITESTREAM_PAGES: u64 = 1000;
+/// Bytes of the header of each page in the WAL.
+const FRAME_HEADER_BYTES: u64 = 24;
 /// How much may be written before the checkpointer is woken, in bytes.
 const CHECKPOINT_BYTES: u64 = 4 << 20;
 
@@ -31,6 +36,10 @@ pub(crate) struct Wal {
     path: PathBuf,
     page_bytes: u64,
     max_bytes: u64,
+    /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
+    floor_bytes: u64,
+    /// Whether a reader kept the last checkpoint from completing.
+    is_held: bool,
     peak_bytes: u64,
     seen_pages: u64,
     kick: Sender<()>,
@@ -42,10 +51,15 @@ impl Wal {
         let page_bytes: i64 =
             conn.query_row("PRAGMA page_size", [], |row| row.get(0)).doing("read the page size")?;
         let (kick, kicked) = bounded(1);
+        let page_bytes = page_bytes.unsigned_abs();
+        // As many pages as the smallest limit holds of 4 KiB ones.
+        let floor_bytes = if has_table(conn, "_litestream_seq")? { 1024 * page_bytes } else { 0 };
         Ok(Self {
             path: beside(db, "-wal"),
-            page_bytes: page_bytes.unsigned_abs(),
-            max_bytes,
+            page_bytes,
+            max_bytes: max_bytes.max(floor_bytes),
+            floor_bytes,
+            is_held: false,
             peak_bytes: 0,
             seen_pages: 0,
             kick,
@@ -54,7 +68,18 @@ impl Wal {
     }
 
     pub(crate) fn retune(&mut self, max_bytes: u64) {
-        self.max_bytes = max_bytes;
+        self.max_bytes = max_bytes.max(self.floor_bytes);
+    }
+
+    /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
+    pub(crate) fn raised_from(&self, asked: u64) -> Option<String> {
+        (self.max_bytes > asked).then(|| {
+            format!(
+                "--wal-bytes-max is raised to {} bytes: Litestream lets the WAL restart only once \
+                 it has {LITESTREAM_PAGES} pages",
+                self.max_bytes
+            )
+        })
     }
 
     /// The most of the WAL that was in use after a commit of ours, in bytes. The file is as large,
@@ -65,7 +90,7 @@ impl Wal {
 
     /// Bytes of the WAL in use after the last commit of ours.
     pub(crate) fn used_bytes(&self) -> u64 {
-        wal_pages() * (self.page_bytes + 24)
+        wal_pages() * (self.page_bytes + FRAME_HEADER_BYTES)
     }
 
     /// What `pages` pages weigh.
@@ -75,12 +100,18 @@ impl Wal {
 
     /// What one transaction may write, so that the limit holds between two copies of the WAL.
     pub(crate) fn batch_bytes(&self) -> u64 {
-        self.max_bytes / 8
+        let room = if self.is_held { self.room_bytes() / 4 } else { u64::MAX };
+        (self.max_bytes / 8).min(room.max(self.page_bytes))
+    }
+
+    fn room_bytes(&self) -> u64 {
+        self.max_bytes.saturating_sub(self.used_bytes())
     }
 
     /// As [`Self::batch_bytes`], in pages.
     pub(crate) fn batch_pages(&self) -> u64 {
-        self.batch_bytes() / self.page_bytes.max(1)
+        // A transaction also writes some pages of our own tables.
+        (self.batch_bytes() / self.page_bytes.max(1)).max(16)
     }
 
     /// What the checkpointer thread listens to.
@@ -112,12 +143,13 @@ impl Wal {
     /// Before a batch: where more than half of the limit is used, sees to it that the WAL can start again.
     /// A pause says who keeps it from that.
     pub(crate) fn relieve(
-        &self,
+        &mut self,
         conn: &Connection,
         readers: &Readers,
         locks: &LockWatch,
     ) -> Result<Option<Pause>, DbError> {
         let used = self.used_bytes();
+        self.is_held = false;
         let crowded = wal_pages() >= NEIGHBOUR_PAGES && locks.neighbour().is_some();
         if used < self.max_bytes / 8 * 5 && !crowded {
             return Ok(None);
@@ -125,8 +157,10 @@ impl Wal {
         let complete = checkpoint(conn, "PASSIVE")?;
         // Readers of ours that began before the checkpoint end here; later ones need no WAL.
         readers.wait();
-        let near_limit = used.saturating_add(8 << 20) >= self.max_bytes;
-        if complete || !near_limit {
+        self.is_held = !complete;
+        let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
+        let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
+        if complete || !near_limit || (used..self.max_bytes).contains(&(litestream_bytes - 1)) {
             return Ok(None);
         }
         let readers = locks.readers();
@@ -139,7 +173,7 @@ impl Wal {
         };
         Ok(Some(Pause {
             signal: "wal-bytes-max",
-            seen: format!("{used} bytes ({who}) >= {}", self.max_bytes),
+            seen: format!("{used} bytes ({who}), near the limit of {}", self.max_bytes),
             wait: Duration::from_millis(100),
         }))
     }
@@ -152,8 +186,13 @@ impl Wal {
 
     /// At the end of a job: copies what is left, and truncates the file where nobody uses it.
     pub(crate) fn finish(conn: &Connection) -> Result<(), DbError> {
-        if checkpoint(conn, "PASSIVE")? {
-            checkpoint(conn, "TRUNCATE")?;
+        const TRIES: u32 = 10;
+        for _ in 0..TRIES {
+            // TRUNCATE holds the write lock while it waits for readers, so we wait between tries.
+            if !checkpoint(conn, "PASSIVE")? || without_waiting(|| checkpoint(conn, "TRUNCATE"))? {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())
     }
