@@ -3,15 +3,15 @@
 use std::ffi::OsString;
 use std::fmt::Write;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use clap::builder::{PossibleValuesParser, TypedValueParser, ValueParser};
-use clap::{Arg, ArgGroup, ArgMatches, Command, arg, value_parser};
+use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser, ValueParser};
+use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, arg, value_parser};
 use clap_complete::Shell;
 
 use super::time;
-use crate::files::Portion;
+use crate::files::{self, Portion};
 use crate::guide::PAGES;
 use crate::migration::parse_bytes;
 use crate::state::Mode;
@@ -29,7 +29,7 @@ pub struct Cli {
 impl Cli {
     /// Reads the arguments of a process.
     pub fn read(args: impl IntoIterator<Item = OsString>) -> clap::error::Result<Self> {
-        let args: Vec<OsString> = args.into_iter().collect();
+        let args = repeat_db_flag(args);
         // Describing all commands takes longer than most of them need for a small file.
         let mut all = GROUPS.iter().flat_map(|(_, commands)| commands());
         let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
@@ -40,12 +40,20 @@ impl Cli {
             words.push(word);
             args = rest;
         }
+        if words == ["run"] && args.get_flag("dry-run") {
+            words = vec!["plan".to_owned()];
+        }
         Ok(Self { verb: words.join(" "), args: Arc::new(args) })
     }
 
     /// Whether a flag was given.
     pub fn flag(&self, name: &str) -> bool {
-        self.args.get_flag(name)
+        self.get(name) == Some(&true)
+    }
+
+    /// All values of an argument that can be repeated.
+    pub(super) fn all<T: Clone + Send + Sync + 'static>(&self, name: &str) -> Vec<T> {
+        self.args.try_get_many(name).into_iter().flatten().flatten().cloned().collect()
     }
 
     /// The value of an argument, if the command has it and it was given or has a default.
@@ -87,6 +95,24 @@ impl Cli {
             "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
         ))
     }
+}
+
+/// Puts `--db` before each further database of an unquoted pattern, which the shell has expanded.
+/// Letting the flag take several values would swallow the migration in `--db app.db m.toml`.
+fn repeat_db_flag(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let (mut all, mut first) = (Vec::<OsString>::new(), None::<PathBuf>);
+    for word in args {
+        if all.last().is_some_and(|last| last == "--db") {
+            first = Some(PathBuf::from(&word));
+        } else if first.as_ref().is_some_and(|first| files::is_next_match(first, Path::new(&word)))
+        {
+            all.push("--db".into());
+        } else {
+            first = None;
+        }
+        all.push(word);
+    }
+    all
 }
 
 /// Some commands, and the heading that begins with them.
@@ -152,6 +178,10 @@ fn typed(command: Command) -> Command {
         })
     };
     let typed = |arg: Arg| {
+        if arg.get_id() == "db" {
+            let parser = OsStringValueParser::new().try_map(files::url::resolve);
+            return arg.value_parser(parser).action(ArgAction::Append);
+        }
         let is_text = arg.get_value_parser().type_id() == ValueParser::string().type_id();
         let value = arg.get_value_names().filter(|_| is_text).map(|names| names[0].to_string());
         match value.and_then(|value| parser(&value)) {
@@ -171,9 +201,18 @@ fn one() -> [Arg; 2] {
     ]
 }
 
+/// One or more migrations, and the databases that they are for.
+fn several() -> [Arg; 2] {
+    [
+        arg!(migration: <MIGRATION> ...
+            "A .sql or .toml file, several files, a folder of them, or the id of a migration that the database knows"),
+        db(),
+    ]
+}
+
 fn db() -> Arg {
     let db = arg!(--db <FILE>
-        "The database file; many commands take several: a quoted pattern, a folder, @LIST or -");
+        "The database: a path, a sqlite: or file: URL, or env:NAME. Many commands also take a pattern, a folder, @LIST or -");
     db.required(true)
 }
 
@@ -265,7 +304,7 @@ fn begin() -> Vec<Command> {
             ]),
         Command::new("plan")
             .about("Estimate what a migration will cost; writes nothing")
-            .args(one())
+            .args(several())
             .args([
                 arg!(--replicas <N> "Replicas that the estimate is for")
                     .value_parser(value_parser!(u64).range(1..))
@@ -277,7 +316,7 @@ fn begin() -> Vec<Command> {
         Command::new("status")
             .about("Show how far migrations are, how fast, and what they wait for")
             .args([
-                arg!(migration: [MIGRATION] "Only this migration: its file, or its id"),
+                arg!(migration: [MIGRATION] ... "Only these migrations: files, a folder, or one id"),
                 arg!(--db <FILE> "The database file"),
                 arg!(--watch "Show it again every second until nothing runs").conflicts_with("url"),
                 arg!(--url <URL> "The server that `ensure` builds indexes on")
@@ -288,14 +327,14 @@ fn begin() -> Vec<Command> {
 }
 
 fn run() -> Command {
-    let [migration, db] = one();
+    let [migration, db] = several();
     let looking_on = [
         arg!(--listen <ADDRESS>
             "Serve a page about the job at this address, and /metrics for Prometheus: 127.0.0.1:9187"),
         arg!(--"on-event" <PROGRAM>
             "At each change of phase start this program, with one line of JSON on its standard input"),
     ];
-    let several = [
+    let many = [
         arg!(--first <"N|N%">
             "Do these first, and the others only if all of them are right, such as 100 or 1%"),
         arg!(--"max-failures" <"N|N%"> "Begin no further database when more than this have failed"),
@@ -313,13 +352,15 @@ fn run() -> Command {
                 "Be this node of a cluster: do what `dotfill fleet` wants of it, and report")
             .requires("follow")
             .conflicts_with_all(["deltas", "retry"]),
+            arg!(--"dry-run" "Show what would happen, as `plan` does; writes nothing")
+                .conflicts_with("node"),
             arg!(--close "Then close the migration"),
             arg!(--deltas <"DIR|-">
                 "Also write the values into a folder for `apply`; - for standard output"),
             arg!(--retry "Try again what has failed for good"),
         ])
         .args(looking_on.map(|arg| arg.help_heading("Looking on")))
-        .args(several.map(|arg| arg.help_heading("Several databases")))
+        .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
         .after_help(RUN_HELP)
 }
@@ -328,19 +369,19 @@ fn steer() -> Vec<Command> {
     vec![
         Command::new("stop")
             .about("Stop a running migration, from any shell; `run` continues it")
-            .args(one()),
+            .args(several()),
         Command::new("pause")
             .about("Have a migration write nothing until `resume`, now and whoever runs it")
-            .args(one()),
-        Command::new("resume").about("Have a paused migration go on").args(one()),
+            .args(several()),
+        Command::new("resume").about("Have a paused migration go on").args(several()),
         Command::new("tune")
             .about("Change the limits of a migration while it runs; without flags, show them")
-            .args(one())
+            .args(several())
             .args(limits())
             .arg(arg!(--reset "Lift every limit that was asked for, also a pause")),
         Command::new("wait")
             .about("Wait until a migration is verified, without taking part in it")
-            .args(one())
+            .args(several())
             .arg(arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h")),
     ]
 }
@@ -349,11 +390,11 @@ fn end() -> Vec<Command> {
     vec![
         Command::new("close")
             .about("End a migration for good: its values stay, and no longer follow their sources")
-            .args(one())
+            .args(several())
             .args(tuning()),
         Command::new("rollback")
             .about("Take a migration back: what it wrote goes, what users wrote stays")
-            .args(one())
+            .args(several())
             .arg(
                 arg!(--to <MODE> "Take a set back to this mode only, if nothing is lost by it")
                     .hide_possible_values(true),
@@ -362,7 +403,7 @@ fn end() -> Vec<Command> {
             .after_help(MODES_HELP),
         Command::new("forget")
             .about("Remove dotfill's own tables after a migration has ended; its values stay")
-            .args(one())
+            .args(several())
             .arg(linked()),
         Command::new("doctor")
             .about("Say what is wrong or to do in a database, and the next command; writes nothing")
@@ -377,7 +418,7 @@ fn replicas() -> Vec<Command> {
     vec![
         Command::new("verify")
             .about("Compare every row again with what it should hold, and with another replica")
-            .args(one())
+            .args(several())
             .args([
                 threads(),
                 arg!(--integrity "Look up every row in each index, instead of counting the entries"),

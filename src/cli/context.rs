@@ -7,12 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use indicatif::MultiProgress;
-use parking_lot::Mutex;
 use serde_json::{Map, Value, json};
 
 use super::Failure;
 use super::args::Cli;
-use super::many::Answer;
+use super::part::Part;
 use crate::db::{self, Access, DbError};
 use crate::epoch::Readiness;
 use crate::error::RunError;
@@ -36,14 +35,14 @@ pub struct Context {
     pub cancel: Arc<AtomicBool>,
     /// Set if that was SIGTERM.
     pub terminate: Arc<AtomicBool>,
-    /// Takes the result instead of standard output, if the database is one of many.
-    pub(super) answer: Option<Arc<Mutex<Option<Answer>>>>,
+    /// Set where this is one database of many, or one migration of several.
+    pub(super) part: Part,
 }
 
 impl Context {
     /// Whether a flag was given.
     pub fn flag(&self, name: &str) -> bool {
-        self.cli.flag(name)
+        self.part.follow.filter(|_| name == "follow").unwrap_or_else(|| self.cli.flag(name))
     }
 
     /// The value of an argument, if it was given or has a default.
@@ -53,7 +52,7 @@ impl Context {
 
     /// The migration as it was named: by a file, or by an id that the database knows.
     pub fn name(&self) -> &str {
-        self.cli.migration().unwrap_or_default()
+        self.part.name.as_deref().or(self.cli.migration()).unwrap_or_default()
     }
 
     /// The id of the migration.
@@ -63,7 +62,29 @@ impl Context {
 
     /// The id of the migration, if the command is about one.
     pub fn id_if_any(&self) -> Result<Option<String>, Failure> {
-        self.cli.migration().map(id).transpose()
+        let is_about_one = self.cli.migration().is_some() && self.part.sequence.is_none();
+        is_about_one.then(|| self.id()).transpose()
+    }
+
+    /// The ids of the migrations that the command is about, in their order.
+    pub(super) fn ids(&self) -> Result<Vec<String>, Failure> {
+        match &self.part.sequence {
+            Some(sequence) => Ok(sequence.ids.clone()),
+            None => Ok(self.id_if_any()?.into_iter().collect()),
+        }
+    }
+
+    /// The migrations that the command is about, in their order.
+    pub(super) fn migrations(&self) -> Result<Vec<Migration>, Failure> {
+        match &self.part.sequence {
+            Some(sequence) => Ok(sequence.migrations.clone()),
+            None => Ok(vec![self.migration()?]),
+        }
+    }
+
+    /// Whether the migration is read from the database instead of a file.
+    pub(super) fn is_named_by_id(&self) -> bool {
+        self.part.sequence.is_none() && is_id(self.name())
     }
 
     /// The migration; for an id, the file as it was when the database first ran it.
@@ -98,7 +119,7 @@ impl Context {
 
     /// Whether no progress is to be shown: of one database of many, only what all come to.
     pub fn is_quiet(&self) -> bool {
-        self.flag("quiet") || self.answer.is_some()
+        self.flag("quiet") || self.part.is_one_of_many
     }
 
     /// Whether a signal has come.
@@ -128,13 +149,14 @@ impl Context {
         let query = ("pause-when", self.get::<String>("pause-when").map(Value::from));
         let window = ("window", self.get::<Window>("window").map(|window| json!(window)));
         let all = numbers.into_iter().chain([query, window]);
-        all.filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
+        let given = all.filter_map(|(name, value)| Some((name.to_owned(), value?)));
+        given.chain(self.part.limits.clone()).collect()
     }
 
     /// The options of a job.
     pub fn options(&self) -> Result<RunOptions, RunError> {
         // Of many databases several are worked on side by side.
-        let threads = if self.answer.is_some() { Some(1) } else { self.get("threads") };
+        let threads = if self.part.is_one_of_many { Some(1) } else { self.get("threads") };
         let limits = Limits(self.limits()).over(&Tuning::default())?;
         let (threads, stage_percent) = (threads.unwrap_or_default(), self.get("stage"));
         Ok(RunOptions {

@@ -17,11 +17,13 @@ mod many;
 mod modes;
 pub mod outcome;
 mod output;
+mod part;
 mod plan;
 mod progress;
 mod quarantine;
 mod ramp;
 mod run;
+mod sequence;
 mod settings;
 mod signals;
 mod status;
@@ -78,8 +80,11 @@ pub fn run(cli: &Cli) -> u8 {
     let result = signals::flags().and_then(|(cancel, terminate)| {
         db::end_waits_with(&cancel);
         let db = cli.get("db").cloned().unwrap_or_default();
-        let context = Context { cli: cli.clone(), db, bars, cancel, terminate, answer: None };
-        if let Some(files) = many::files(&context)? {
+        let part = part::Part::whole();
+        let mut context = Context { cli: cli.clone(), db, bars, cancel, terminate, part };
+        let files = many::files(&context)?;
+        context.part.sequence = sequence::Sequence::named_by(&context, files.as_ref())?;
+        if let Some(files) = files {
             return many::run(&files, &context);
         }
         for database in cli.databases() {
@@ -97,6 +102,9 @@ pub fn run(cli: &Cli) -> u8 {
 fn dispatch(context: &Context) -> Result<Outcome, Failure> {
     if let Some(skipped) = ramp::skip(context)? {
         return Ok(skipped);
+    }
+    if let Some(sequence) = &context.part.sequence {
+        return sequence::run(sequence, context);
     }
     match context.cli.verb.as_str() {
         "init" => init::run(context),

@@ -31,6 +31,17 @@ pub enum Outcome {
 }
 
 impl Outcome {
+    /// A command whose parts end differently ends with the first of these that occurs.
+    pub(super) const WORST_FIRST: [Self; 7] = [
+        Self::Diverged,
+        Self::Failed,
+        Self::Refused,
+        Self::Blocked,
+        Self::OverBudget,
+        Self::InProgress,
+        Self::Stopped,
+    ];
+
     /// The exit code.
     pub const fn code(self) -> u8 {
         self as u8

@@ -7,8 +7,8 @@ use std::path::Path;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::many::Answer;
 use super::outcome::{Ending, Outcome};
+use super::part::Answer;
 use super::{Context, Failure, units};
 use crate::db::NamedFile;
 
@@ -86,9 +86,12 @@ impl Context {
         about: &impl Serialize,
         text: impl FnOnce() -> String,
     ) -> Result<Outcome, Failure> {
-        if let Some(answer) = &self.answer {
+        if let Some(answer) = &self.part.answer {
             *answer.lock() = Some(Answer::new(ending, about));
-            return Ok(ending.outcome);
+            // Only the text of a sequence is shown step by step.
+            if self.part.is_one_of_many || self.flag("json") {
+                return Ok(ending.outcome);
+            }
         }
         let text = if self.flag("json") { json(ending, about)? } else { text() };
         if self.cli.streams() { explain(&text) } else { print(&text) }?;

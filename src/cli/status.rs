@@ -22,16 +22,21 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let (id, watch) = (context.id_if_any()?, context.flag("watch"));
     let reader = StatusReader::open(&context.db)?;
     loop {
-        let all = reader.read(id.as_deref())?;
+        let mut all = reader.read(id.as_deref())?;
+        let not_started = select(&mut all, context);
         if let (Some(id), true) = (&id, all.is_empty()) {
             return Err(context.unknown(id));
         }
-        let (outcome, reason) = summary(&all);
+        let (outcome, reason) = summary(&all, &not_started);
         let ending = Ending { id: id.as_deref(), outcome, reason: reason.as_deref() };
         if watch && !context.flag("json") {
             output::redraw()?;
         }
-        let ended = context.tell(&ending, &list("migrations", &all), || render(&all, context));
+        let about = Statuses { migrations: &all, not_started: &not_started };
+        let ended = context.tell(&ending, &about, || match not_started[..] {
+            [] => render(&all, context),
+            _ => format!("{}not started: {}\n", render(&all, context), not_started.join(", ")),
+        });
         if !watch || outcome != Outcome::InProgress || context.is_cancelled() {
             return ended;
         }
@@ -39,20 +44,40 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     }
 }
 
-/// What all of them together are: in progress when one is running, else stopped when one is.
-fn summary(all: &[MigrationStatus]) -> (Outcome, Option<String>) {
+/// The JSON of `status`.
+#[derive(serde::Serialize)]
+struct Statuses<'s> {
+    migrations: &'s [MigrationStatus],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    not_started: &'s [&'s str],
+}
+
+/// For a folder or several files, keeps only their migrations, in their order. Returns the ids that
+/// the database does not know.
+fn select<'c>(all: &mut Vec<MigrationStatus>, context: &'c Context) -> Vec<&'c str> {
+    let Some(sequence) = &context.part.sequence else { return Vec::new() };
+    all.retain(|one| sequence.ids.contains(&one.id));
+    all.sort_by_key(|one| sequence.ids.iter().position(|id| *id == one.id));
+    let is_new = |id: &&str| all.iter().all(|one| one.id != *id);
+    sequence.ids.iter().map(String::as_str).filter(is_new).collect()
+}
+
+/// The outcome for all migrations together: running comes first, then failed, then unfinished.
+fn summary(all: &[MigrationStatus], not_started: &[&str]) -> (Outcome, Option<String>) {
     if let Some(one) = all.iter().find(|one| one.running) {
         let owner = one.owner.as_deref().unwrap_or("another process");
         return (Outcome::InProgress, Some(format!("{owner} runs {}", one.id)));
     }
-    let stopped = all.iter().find(|one| one.is_resumable());
-    stopped.map_or((Outcome::Done, None), |one| {
+    if let Some(one) = all.iter().find(|one| one.phase == Phase::Failed) {
         let why = one.failure.as_deref().map(|why| format!(": {why}")).unwrap_or_default();
-        (
-            Outcome::Stopped,
-            Some(format!("no process is running {}, which is unfinished{why}", one.id)),
-        )
-    })
+        return (Outcome::Failed, Some(format!("migration {} has failed{why}", one.id)));
+    }
+    let reason = match (all.iter().find(|one| one.is_resumable()), not_started.first()) {
+        (Some(one), _) => format!("{} is unfinished and not running", one.id),
+        (None, Some(id)) => format!("{id} has not started"),
+        (None, None) => return (Outcome::Done, None),
+    };
+    (Outcome::Stopped, Some(reason))
 }
 
 fn render(all: &[MigrationStatus], context: &Context) -> String {

@@ -1,6 +1,6 @@
 //! `wait`: until a migration is verified, whoever runs it. Takes no lease and writes nothing.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
@@ -14,7 +14,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(200);
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let (id, timeout) = (context.id()?, context.get::<Duration>("timeout"));
-    let began = Instant::now();
+    let began = context.part.began;
     let mut told = false;
     let mut noted = None;
     loop {

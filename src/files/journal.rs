@@ -1,27 +1,32 @@
-//! What is remembered of finished files, beside the caller: the same command does not open them again
-//! while they are unchanged.
+//! The journal of finished databases, kept in the working directory: the same command does not
+//! reopen them while they are unchanged.
 //!
 //! # Format
-//! Lines of text. The first one names the work; each of the others is a file as it was after its last
-//! connection was closed ([`File::look`]). A line that was cut off is no line.
+//! Lines of text. The first names the work; each of the others is the [`File::look`] of a database
+//! after its last connection was closed. An incomplete last line is ignored.
 //!
 //! # Invariants
-//! A file whose line is here was right, and on the disk, before the line was written. A write can leave no
-//! trace in a file's times if it comes at the same moment as the one before: so a line is written only once
-//! that moment has passed and the file still looks the same.
+//! A line describes a state of the file that was verified and durable. The caller takes the look
+//! first, then confirms that the database has no pending work. A write in the same clock tick as
+//! the previous one leaves no trace in the file's times, so the line is written only if the file
+//! still has that look after the tick has passed.
 
 use std::collections::{HashSet, VecDeque};
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 
 use super::File;
+use super::file::MOMENT;
+use crate::input;
 
-/// Longer than the steps in which file systems count time.
-const MOMENT: Duration = Duration::from_millis(50);
+/// A journal above this size (about four million entries) is started again.
+const BYTES_MAX: u64 = 256 << 20;
+/// The start of every journal's first line.
+const MARKER: &str = "dotfill ";
 
 /// The journal of one command.
 #[derive(Debug)]
@@ -39,15 +44,21 @@ struct Writer {
 }
 
 impl Journal {
-    /// Continues the journal at `path` if it is one of `work`; else begins it anew.
+    /// Continues the journal at `path` if it belongs to `work`, and otherwise starts it again.
+    /// Refuses to overwrite a file that is not a journal.
     pub fn open(path: &Path, work: &str) -> io::Result<Self> {
-        let text = match fs::read_to_string(path) {
+        let mut text = String::new();
+        match input::open(path).and_then(|file| file.take(BYTES_MAX).read_to_string(&mut text)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            read => read.unwrap_or_default(),
-        };
+            _ if !text.starts_with(MARKER) && !MARKER.starts_with(&text) => {
+                return Err(io::Error::other("another file has this name"));
+            }
+            _ => {}
+        }
+        let work = &*format!("{MARKER}{work}");
         let whole = text.rsplit_once('\n').map_or("", |(lines, _)| lines);
         let mut lines = whole.lines();
-        let continues = lines.next() == Some(work);
+        let continues = lines.next() == Some(work) && (text.len() as u64) < BYTES_MAX;
         let known = lines.filter(|_| continues).map(str::to_owned).collect();
         let mut file = fs::OpenOptions::new().create(true).append(true).open(path)?;
         if continues {
@@ -65,15 +76,15 @@ impl Journal {
         self.known.contains(&file.look) && !has_wal(&file.path)
     }
 
-    /// Remembers a file that is done, once a moment has passed.
-    pub fn add(&self, path: &Path) {
-        let Some(file) = File::at(path) else { return };
+    /// Records the file at `path` if `is_finished` confirms that its current state needs no work.
+    pub fn add(&self, path: &Path, is_finished: impl FnOnce() -> bool) {
+        let Some(file) = File::at(path).filter(|_| !has_wal(path) && is_finished()) else { return };
         let mut writer = self.writer.lock();
         writer.fresh.push_back((Instant::now(), file));
         writer.write(|at| at.elapsed() > MOMENT);
     }
 
-    /// Writes what is left.
+    /// Writes the remaining entries.
     ///
     /// # Errors
     /// The first failure to write: later files are not remembered.

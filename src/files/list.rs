@@ -1,166 +1,148 @@
-//! Which databases an argument names: a file, a quoted glob, a folder, or a list of paths.
+//! Which databases `--db` names: files, patterns, folders, or lists of paths.
 
 use std::cmp::Reverse;
-use std::ffi::OsString;
-use std::fs::Metadata;
+use std::ffi::OsStr;
 use std::io::Read;
-use std::os::unix::ffi::OsStringExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::db::{self, DbError};
+use super::search::Search;
+use super::{File, Identity};
+use crate::db::DbError;
+use crate::input;
 
-/// What `--db` names if that can be several files.
+/// The size limit of a list: room for a million paths.
+const LIST_BYTES_MAX: u64 = 64 << 20;
+/// The longest path that Linux accepts.
+const PATH_BYTES_MAX: usize = 4096;
+
+/// The arguments of `--db`, when they can name several databases.
 #[derive(Clone, Debug)]
 pub(crate) struct Files {
-    /// A pattern such as `tenants/**/*.db`, a folder, `@LIST`, or `-` for standard input.
+    /// The first argument, for messages.
     pub name: PathBuf,
-    /// The paths, if they are known already.
-    these: Option<Vec<PathBuf>>,
+    sources: Vec<Source>,
 }
 
-/// A database, as it was when it was listed.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct File {
-    pub path: PathBuf,
-    /// Which file it is, whatever its name: its device and its inode.
-    pub identity: (u64, u64),
-    /// In bytes.
-    pub size: u64,
-    /// What tells whether it has changed: `DEVICE INODE SIZE MODIFIED CHANGED`, both times in nanoseconds since
-    /// 1970.
-    pub look: String,
+#[derive(Clone, Debug)]
+enum Source {
+    Folder(PathBuf),
+    Pattern(PathBuf),
+    /// A regular file with paths; read again for each listing.
+    List(PathBuf),
+    /// Paths from the command line or from a pipe.
+    Paths(Vec<PathBuf>),
 }
 
-/// What was found.
+/// The result of one listing.
 #[derive(Debug, Default)]
 pub(crate) struct Listed {
-    /// Each database once, the largest first.
+    /// The databases, largest first. Includes paths that should be databases but are missing,
+    /// unreadable or damaged: opening them reports the error.
     pub files: Vec<File>,
-    /// Files without content.
+    /// Databases of size zero.
     pub empty: usize,
+    /// Folders that could not be listed, and why.
+    pub unlisted: Vec<(PathBuf, String)>,
+    /// Entries that are not databases.
+    pub skipped: Vec<PathBuf>,
 }
 
 impl Files {
-    /// What `argument` names; `None` if it is the path of one file.
-    pub fn named_by(argument: &Path) -> Result<Option<Self>, DbError> {
-        let text = argument.to_string_lossy();
-        let these = match text.as_ref() {
-            "-" => Some(paths(std::io::stdin().lock(), argument)?),
-            _ if argument.is_dir() => None,
-            _ if argument.exists() => return Ok(None),
-            // A pipe can be read only once.
-            text if text.starts_with('@') && !Path::new(&text[1..]).is_file() => {
-                Some(read_list(Path::new(&text[1..]))?)
-            }
-            text if text.starts_with('@') || text.contains(['*', '?', '[']) => None,
-            _ => return Ok(None),
-        };
-        Ok(Some(Self { name: argument.to_owned(), these }))
-    }
-
-    /// The databases that are there now.
-    pub fn list(&self) -> Result<Listed, DbError> {
-        let name = self.name.to_string_lossy();
-        let list = name.strip_prefix('@').filter(|_| !self.name.is_dir());
-        let paths = match (&self.these, list) {
-            (Some(these), _) => these.clone(),
-            (None, Some(list)) => read_list(Path::new(list))?,
-            (None, None) if self.name.is_dir() => walk(&self.name)?,
-            (None, None) => self.matching(&name)?,
-        };
-        let is_list = self.these.is_some() || list.is_some();
-        let mut listed = Listed::default();
-        for path in paths {
-            match std::fs::metadata(&path) {
-                Ok(meta) if meta.is_file() && meta.len() == 0 => listed.empty += 1,
-                Ok(meta) if meta.is_file() || is_list => listed.files.push(File::new(path, &meta)),
-                // One that a list names and that is gone is counted when it is its turn.
-                Err(_) if is_list => {
-                    let identity = (u64::MAX, listed.files.len() as u64);
-                    listed.files.push(File { path, identity, ..File::default() });
-                }
-                Ok(_) | Err(_) => {}
+    /// Interprets the arguments; `None` if they are the path of a single file.
+    pub fn named_by(arguments: &[PathBuf]) -> Result<Option<Self>, DbError> {
+        let Some(name) = arguments.first().cloned() else { return Ok(None) };
+        let mut sources = Vec::new();
+        for argument in arguments {
+            match Source::named_by(argument)? {
+                None if arguments.len() == 1 => return Ok(None),
+                None => sources.push(Source::Paths(vec![argument.clone()])),
+                Some(source) => sources.push(source),
             }
         }
+        Ok(Some(Self { name, sources }))
+    }
+
+    /// Lists the databases that exist now. Files for which `is_known` is true are not opened:
+    /// closing a descriptor would release the locks that this process holds on the file.
+    pub fn list(&self, is_known: &dyn Fn(&Identity) -> bool) -> Result<Listed, DbError> {
+        let mut search = Search::new(is_known);
+        for source in &self.sources {
+            match source {
+                Source::Folder(folder) => search.add_folder(folder),
+                Source::Pattern(pattern) => search.add_matches(pattern)?,
+                Source::List(list) => search.add_named(read_list(list)?),
+                Source::Paths(paths) => search.add_named(paths.clone()),
+            }
+        }
+        let mut listed = search.finish();
         listed.files.sort_by_key(|file| Reverse(file.size));
         Ok(listed)
     }
+}
 
-    fn matching(&self, pattern: &str) -> Result<Vec<PathBuf>, DbError> {
-        let found = glob::glob(pattern).map_err(|error| {
-            let remedy = "write it as tenants/*.db, or tenants/**/*.db with all folders below";
-            DbError::unusable(&self.name, format!("not a pattern: {error}"), remedy)
-        })?;
-        // What cannot be looked into is the caller's affair, as in a shell.
-        Ok(found.filter_map(Result::ok).filter(|path| !is_beside(path)).collect())
+impl Source {
+    fn named_by(argument: &Path) -> Result<Option<Self>, DbError> {
+        let bytes = argument.as_os_str().as_bytes();
+        Ok(match bytes {
+            b"-" => Some(Self::Paths(read_paths(std::io::stdin().lock(), argument)?)),
+            _ if argument.is_dir() => Some(Self::Folder(argument.to_owned())),
+            _ if argument.symlink_metadata().is_ok() => None,
+            [b'@', list @ ..] if path(list).is_file() => Some(Self::List(path(list))),
+            // A pipe can be read only once.
+            [b'@', list @ ..] => Some(Self::Paths(read_list(&path(list))?)),
+            _ if super::search::is_pattern(argument.as_os_str()) => {
+                Some(Self::Pattern(argument.to_owned()))
+            }
+            _ => None,
+        })
     }
 }
 
 impl Listed {
-    /// Keeps at most `files` files, the same ones every time, and returns what names them.
-    pub fn sample(&mut self, files: usize) -> Files {
-        self.files.sort_by_cached_key(File::place);
-        self.files.truncate(files);
-        let these = self.files.iter().map(|file| file.path.clone()).collect();
-        Files { name: PathBuf::from("-"), these: Some(these) }
+    /// Keeps at most `files` files, the same ones every time. Missing files come first, so that a
+    /// sample does not hide them.
+    pub fn sample(&mut self, files: usize) {
+        self.files.sort_by_cached_key(|file| (file.size > 0, file.place()));
+        self.files.truncate(files + self.files.iter().filter(|file| file.size == 0).count());
     }
 }
 
-impl File {
-    fn new(path: PathBuf, meta: &Metadata) -> Self {
-        let time = |seconds, nanos| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
-        let (device, inode, size) = (meta.dev(), meta.ino(), meta.len());
-        let modified = time(meta.mtime(), meta.mtime_nsec());
-        let changed = time(meta.ctime(), meta.ctime_nsec());
-        let look = format!("{device} {inode} {size} {modified} {changed}");
-        Self { path, identity: (device, inode), size, look }
-    }
-
-    /// The file at `path` as it is now.
-    pub fn at(path: &Path) -> Option<Self> {
-        std::fs::metadata(path).ok().map(|meta| Self::new(path.to_owned(), &meta))
-    }
-
-    /// A hash of the name: an order that is the same every time, and has nothing to do with what is inside.
-    pub fn place(&self) -> [u8; 32] {
-        *blake3::hash(self.path.as_os_str().as_encoded_bytes()).as_bytes()
-    }
-}
-
-/// Whether it is one of the files that `SQLite` keeps beside a database.
-fn is_beside(path: &Path) -> bool {
-    let name = path.as_os_str().as_encoded_bytes();
-    [&b"-wal"[..], b"-shm", b"-journal"].iter().any(|suffix| name.ends_with(suffix))
-}
-
-/// Every database in a folder and in those below it.
-fn walk(folder: &Path) -> Result<Vec<PathBuf>, DbError> {
-    let failed = DbError::io(folder, "list it");
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).map_err(&failed)? {
-        let entry = entry.map_err(&failed)?;
-        let path = entry.path();
-        if entry.file_type().map_err(&failed)?.is_dir() {
-            found.extend(walk(&path)?);
-        } else if !is_beside(&path) && db::begins_as_database(&path) {
-            found.push(path);
-        }
-    }
-    Ok(found)
+fn path(bytes: &[u8]) -> PathBuf {
+    PathBuf::from(OsStr::from_bytes(bytes))
 }
 
 fn read_list(list: &Path) -> Result<Vec<PathBuf>, DbError> {
-    paths(crate::input::open_stream(list).map_err(DbError::io(list, "read it"))?, list)
+    read_paths(input::open_stream(list).map_err(DbError::io(list, "read it"))?, list)
 }
 
-/// Reads paths that are separated by NUL if there is any, else by line breaks.
-fn paths(mut from: impl Read, name: &Path) -> Result<Vec<PathBuf>, DbError> {
-    let mut bytes = Vec::new();
-    from.read_to_end(&mut bytes).map_err(DbError::io(name, "read it"))?;
-    let end = if bytes.contains(&0) { 0 } else { b'\n' };
-    let path = |part: &[u8]| PathBuf::from(OsString::from_vec(part.to_vec()));
-    Ok(bytes.split(|byte| *byte == end).filter(|part| !part.is_empty()).map(path).collect())
+/// Reads paths that are separated by NUL if there is any, and otherwise by line breaks.
+fn read_paths(from: impl Read, name: &Path) -> Result<Vec<PathBuf>, DbError> {
+    let refuse = |problem: String| {
+        DbError::unusable(name, problem, "give a list of database paths, one per line")
+    };
+    let text = input::read_text(from, LIST_BYTES_MAX).map_err(|error| refuse(error.to_string()))?;
+    if text.starts_with(b"SQLite format 3\0") {
+        return Err(refuse("this is a database, not a list".to_owned()));
+    }
+    let parts: Vec<&[u8]> = if text.contains(&0) {
+        text.split(|byte| *byte == 0).collect()
+    } else {
+        text.split(|byte| matches!(byte, b'\n' | b'\r')).map(clean).collect()
+    };
+    if parts.iter().any(|part| part.len() > PATH_BYTES_MAX) {
+        return Err(refuse(format!("a path is longer than the limit of {PATH_BYTES_MAX} bytes")));
+    }
+    Ok(parts.into_iter().filter(|part| !part.is_empty()).map(path).collect())
+}
+
+/// Removes the spaces and quotes that editors and CSV exports put around a path, unless a file has
+/// exactly that name.
+fn clean(line: &[u8]) -> &[u8] {
+    let trimmed = input::without_bom(line).trim_ascii();
+    let bare = trimmed.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
+    let bare = bare.unwrap_or(trimmed);
+    if bare.len() < line.len() && path(line).exists() { line } else { bare }
 }
 
 #[cfg(test)]
@@ -168,9 +150,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_are_lines_or_end_with_nul() {
-        let paths = |bytes: &[u8]| paths(bytes, Path::new("-")).expect("paths");
-        assert_eq!(paths(b"a b.db\nc.db\n"), ["a b.db", "c.db"].map(PathBuf::from));
+    fn lists_are_read_as_people_save_them() {
+        let paths = |bytes: &[u8]| read_paths(bytes, Path::new("-")).expect("paths");
+        for saved in [
+            &b"a b.db\nc.db\n"[..],
+            b"\xef\xbb\xbfa b.db\r\nc.db",
+            b"a b.db\r\rc.db\r",
+            b"\"a b.db\"\n \n c.db\t\n",
+        ] {
+            assert_eq!(paths(saved), ["a b.db", "c.db"].map(PathBuf::from));
+        }
         assert_eq!(paths(b"a\nb.db\0c.db\0"), ["a\nb.db", "c.db"].map(PathBuf::from));
     }
 }

@@ -1,8 +1,14 @@
-//! Many databases side by side: which files an argument names, how they are shared out to workers, and
-//! what is remembered of those that are done. Knows nothing of migrations.
+//! The files behind a command's arguments: databases (`list`, `search`, `url`) and migrations
+//! (`migrations`). For a run over many databases also its workers, the journal of finished files,
+//! and the way other commands reach it (`control`). Opens no database connection.
 
+pub(crate) mod control;
+mod file;
 mod journal;
 mod list;
+pub(crate) mod migrations;
+mod search;
+pub(crate) mod url;
 
 use std::str::FromStr;
 
@@ -10,8 +16,10 @@ use rayon::iter::{ParallelBridge, ParallelIterator};
 
 use crate::db::DbError;
 
+pub(crate) use file::{File, Identity};
 pub(crate) use journal::Journal;
-pub(crate) use list::{File, Files, Listed};
+pub(crate) use list::{Files, Listed};
+pub(crate) use search::is_next_match;
 
 /// Workers for each core: most of a small file's time is waiting for the disk.
 const WORKERS_PER_CORE: usize = 4;
@@ -57,12 +65,17 @@ impl FromStr for Portion {
     }
 }
 
-/// How many files may be worked on at once: as many as the system lets us open.
-pub(crate) fn workers() -> usize {
-    let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
+/// How many databases may be open at once within the limit on file descriptors.
+pub(crate) fn workers_max() -> usize {
     let open = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let open = open.unwrap_or(u64::MAX).saturating_sub(OPEN_ANYWAY) / OPEN_PER_WORKER;
-    (cores * WORKERS_PER_CORE).min(usize::try_from(open).unwrap_or(usize::MAX)).max(1)
+    usize::try_from(open).unwrap_or(usize::MAX).max(1)
+}
+
+/// The default number of databases that are processed at once.
+pub(crate) fn workers() -> usize {
+    let cores = std::thread::available_parallelism().map_or(2, std::num::NonZero::get);
+    (cores * WORKERS_PER_CORE).min(workers_max())
 }
 
 /// Hands the files out to so many workers, in their order. Returns those for which `work` is true.

@@ -137,7 +137,8 @@ fn the_first_ones_decide_whether_the_others_follow() {
 fn files_are_named_by_lists_too() {
     let tenants = Tenants::new(4, 20);
     fs::write(tenants.0.path("list"), "tenants/0.db\ntenants/2.db\ntenants/gone.db\n").unwrap();
-    let said = tenants.call("run m.toml --db @list --json").expect(0);
+    let said = tenants.call("run m.toml --db @list --json").expect(2);
+    tells(&said, &["tenants/gone.db", "not found"]);
     assert_eq!(
         (&summary(&said)["files_done"], &summary(&said)["files_vanished"]),
         (&2.into(), &1.into())
@@ -154,7 +155,6 @@ fn files_are_named_by_lists_too() {
 #[test]
 fn what_would_reach_only_some_files_is_refused() {
     let tenants = Tenants::new(2, 1);
-    tenants.run("--follow --threads 1").expect(2).says(&["--follow", "--threads"]);
     tenants.run("--deltas out").expect(2).says(&["--deltas", "one database"]);
 }
 

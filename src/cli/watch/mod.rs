@@ -1,17 +1,19 @@
-//! What people and their programs see of a job: a page, numbers for Prometheus, and an event for each change of phase.
+//! Monitoring of a job: an HTML page, metrics for Prometheus, and an event for each change of phase.
 
 mod events;
 mod metrics;
 mod page;
+mod server;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use events::Events;
 use parking_lot::Mutex;
 use serde_json::json;
-use tiny_http::{Header, Method, Request, Response, Server};
+use server::Server;
 
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
@@ -19,9 +21,9 @@ use super::{Context, Failure};
 use crate::error::Result;
 use crate::migration::Migration;
 use crate::monitor::{Monitor, Progress, Stage};
+use crate::plan;
 use crate::plan::PlanOptions;
 use crate::watch::status::StatusReader;
-use crate::{plan, threads};
 
 /// Runs `report`.
 pub fn report(context: &Context) -> Result<Outcome, Failure> {
@@ -30,23 +32,21 @@ pub fn report(context: &Context) -> Result<Outcome, Failure> {
     if stories.is_empty() {
         return Err(context.unknown(&id));
     }
-    let html = page::draw(&stories, false);
+    let html = page::draw(&context.db, &stories, false);
     context.tell_file(&Ending::done(&id), &json!({ "html": html }), &html)
 }
 
-/// What `plan` says of a migration that is new to the database, if somebody may look on: it is compared with what comes
-/// to pass.
+/// With `--listen`, the estimate of a migration that is new to the database, for the page.
 pub fn estimate(migration: &Migration, context: &Context) -> Option<String> {
     let db = &context.db;
     context.get::<SocketAddr>("listen")?;
     let is_new = StatusReader::open(db).ok()?.one(migration.id.as_str()).ok()?.is_none();
-    // What does not fit is said when the job begins.
+    // The job itself reports a migration that does not fit.
     let plan = is_new.then(|| plan::plan(db, migration, &PlanOptions::default()).ok()).flatten()?;
     serde_json::to_string(&page::Estimate::of(&plan)).ok()
 }
 
-/// Does `work` on one migration of the database, or on all, and lets others look on: at `--listen`, and by
-/// `--on-event`.
+/// Runs `work` on one migration of the database, or on all, with `--listen` and `--on-event`.
 pub fn beside<T>(
     id: Option<&str>,
     context: &Context,
@@ -54,19 +54,14 @@ pub fn beside<T>(
 ) -> Result<T, Failure> {
     let db = &context.db;
     context.watch(|show| {
-        let server = context.get("listen").map(listen).transpose()?;
+        let jobs = Arc::default();
+        let server =
+            context.get("listen").map(|address| serve(address, db, id, &jobs)).transpose()?;
         let program = context.get::<PathBuf>("on-event");
         let events = program.map(|program| Events::begin(&program, db, id));
-        let watcher = Watcher { db, id, show, jobs: Mutex::default(), events: events.transpose()? };
-        let done = std::thread::scope(|scope| {
-            let _end = server.as_ref().map(End);
-            if let Some(server) = &server {
-                threads::spawn(scope, || {
-                    server.incoming_requests().for_each(|request| watcher.answer(request));
-                })?;
-            }
-            work(&watcher).map_err(Failure::from)
-        });
+        let watcher = Watcher { show, jobs, events: events.transpose()? };
+        let done = work(&watcher).map_err(Failure::from);
+        drop(server);
         if let Some(events) = watcher.events {
             events.end(done.as_ref().err());
         }
@@ -74,52 +69,32 @@ pub fn beside<T>(
     })
 }
 
-fn listen(address: SocketAddr) -> Result<Server, Failure> {
-    Server::http(address).map_err(|error| {
-        Failure::refused(format!(
-            "cannot listen at {address}: {error}; give another address with --listen"
-        ))
-    })
+/// The latest progress of each job, by migration id.
+type Jobs = Arc<Mutex<BTreeMap<String, Progress>>>;
+
+fn serve(address: SocketAddr, db: &Path, id: Option<&str>, jobs: &Jobs) -> Result<Server, Failure> {
+    let (db, id, jobs) = (db.to_owned(), id.map(str::to_owned), Arc::clone(jobs));
+    let routes = move |path: &str| {
+        Ok(match path {
+            "/" => {
+                let page = page::draw(&db, &page::read(&db, id.as_deref())?, true);
+                Some((page, "text/html; charset=utf-8"))
+            }
+            "/metrics" => {
+                let jobs = jobs.lock().clone();
+                Some((metrics::read(&db, id.as_deref(), &jobs)?, metrics::CONTENT_TYPE))
+            }
+            _ => None,
+        })
+    };
+    Server::start(address, Arc::new(routes))
 }
 
-/// Ends a server when the job is over.
-struct End<'s>(&'s Server);
-
-impl Drop for End<'_> {
-    fn drop(&mut self) {
-        self.0.unblock();
-    }
-}
-
-/// Remembers what the jobs report, for whoever asks.
+/// Passes the progress of jobs on to the terminal, the server and `--on-event`.
 struct Watcher<'w> {
-    db: &'w Path,
-    id: Option<&'w str>,
     show: &'w Show,
-    jobs: Mutex<BTreeMap<String, Progress>>,
+    jobs: Jobs,
     events: Option<Events>,
-}
-
-impl Watcher<'_> {
-    fn answer(&self, request: Request) {
-        let read = || match (request.method(), request.url()) {
-            (Method::Get, "/") => {
-                let page = page::draw(&page::read(self.db, self.id)?, true);
-                Ok((page, 200, "text/html; charset=utf-8"))
-            }
-            (Method::Get, "/metrics") => {
-                let jobs = self.jobs.lock().clone();
-                Ok((metrics::read(self.db, self.id, &jobs)?, 200, metrics::CONTENT_TYPE))
-            }
-            _ => Ok(("there are / and /metrics\n".to_owned(), 404, "text/plain; charset=UTF-8")),
-        };
-        let (text, status, kind) =
-            read().unwrap_or_else(|failure: Failure| (failure.message, 503, "text/plain"));
-        let response = Response::from_string(text).with_status_code(status);
-        let header = Header::from_bytes("Content-Type", kind);
-        // Who asks may have gone away.
-        let _ = request.respond(header.into_iter().fold(response, Response::with_header));
-    }
 }
 
 impl Monitor for Watcher<'_> {

@@ -76,7 +76,7 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
 }
 
 /// The page; one that is `live` shows itself again.
-pub fn draw(stories: &[Story], live: bool) -> String {
+pub fn draw(_db: &Path, stories: &[Story], live: bool) -> String {
     let title = match stories {
         [one] => format!("{}: {}", one.status.id, one.state().0),
         _ => "dotfill".to_owned(),

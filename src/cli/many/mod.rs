@@ -1,0 +1,159 @@
+//! One command over many databases, with one summary and one exit code for all.
+//!
+//! `work` runs the command on each database, `tally` sums up the results, `follow` is the loop of
+//! `run --follow`. `steer` sends `stop`, `pause` and `tune` to a run, and `gate` obeys them there.
+
+mod follow;
+mod gate;
+mod steer;
+mod tally;
+mod work;
+
+use std::path::PathBuf;
+use std::time::Instant;
+
+use clap::parser::ValueSource;
+
+use self::gate::Gate;
+use self::work::Work;
+use super::outcome::{Ending, Outcome};
+use super::{Context, Failure, output};
+use crate::files::control::Control;
+use crate::files::{Files, Listed};
+
+/// The number of databases that `plan` examines to estimate all.
+const SAMPLE: usize = 20;
+
+/// The summary's word for a database on which the command succeeded; `None` if the command takes
+/// only one database.
+fn success_word(context: &Context) -> Option<&'static str> {
+    Some(match context.cli.verb.as_str() {
+        "verify" if context.get::<PathBuf>("against").is_some() => return None,
+        "run" | "wait" | "verify" => "verified",
+        "close" => "closed",
+        "rollback" => "rolled back",
+        "forget" => "forgotten",
+        "plan" => "estimated",
+        "stop" => "stopped",
+        "pause" => "paused",
+        "resume" => "resumed",
+        "tune" => "tuned",
+        "status" | "doctor" => "in order",
+        _ => return None,
+    })
+}
+
+/// The databases that `--db` names, if there can be several and the command supports that.
+pub fn files(context: &Context) -> Result<Option<Files>, Failure> {
+    let arguments: Vec<PathBuf> = context.cli.all("db");
+    if success_word(context).is_none() {
+        if arguments.len() > 1 {
+            let (verb, count) = (&context.cli.verb, arguments.len());
+            return Err(Failure::refused(format!(
+                "`dotfill {verb}` works on one database, and --db names {count}; give one path"
+            )));
+        }
+        return Ok(None);
+    }
+    let several = Files::named_by(&arguments)?;
+    let is_given =
+        |flag: &&str| context.cli.args.value_source(flag) == Some(ValueSource::CommandLine);
+    if several.is_none()
+        && context.cli.verb == "run"
+        && ["first", "max-failures", "recheck"].iter().any(is_given)
+    {
+        return Err(Failure::refused(
+            "--first, --max-failures and --recheck are for several databases: name them with --db \
+             as a pattern, a folder or @LIST",
+        ));
+    }
+    Ok(several)
+}
+
+/// Runs the command on each of the databases.
+pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
+    let verb = context.cli.verb.as_str();
+    let ids = context.ids()?;
+    let mut listed = files.list(&|_| false)?;
+    check_found(files, &listed)?;
+    let all = listed.files.len();
+    match verb {
+        "plan" => listed.sample(SAMPLE),
+        "run" => check_flags(context, all)?,
+        _ => {}
+    }
+    let control = Control::find(ids.clone(), &listed.files);
+    let gate = Gate::new(&control, &ids, context);
+    let mut work = Work::new(context, &ids, &gate)?;
+    work.idle = steer::send(&control, &ids, &listed.files, context)?;
+    let sent = Instant::now();
+    gate.obey_during(|| {
+        let is_complete = work.process_all(listed, (verb != "plan").then_some(files))?;
+        if is_complete && context.flag("follow") { follow::run(&work, files) } else { Ok(()) }
+    })?;
+    if verb == "pause" {
+        steer::await_pause(&control, sent, context);
+    }
+    let (tally, journal) = work.finish();
+    let seconds = context.part.began.elapsed().as_secs_f64();
+    let mut outcome = tally.outcome();
+    let mut headline = tally.headline(success_word(context).unwrap_or_default());
+    if outcome == Outcome::Done && context.flag("follow") {
+        outcome = Outcome::Stopped;
+    }
+    if let Some(why) = gate.stop_reason().filter(|_| outcome != Outcome::Done) {
+        headline = format!("{headline}; {why}");
+    }
+    if verb == "stop" && outcome == Outcome::Done && control.has_run() {
+        outcome = Outcome::InProgress;
+        headline = "the run was asked to stop, and is still finishing its batch".to_owned();
+    }
+    let id = ids.first().filter(|_| context.part.sequence.is_none());
+    let reason = (outcome != Outcome::Done).then_some(headline.as_str());
+    let ending = Ending { id: id.map(String::as_str), outcome, reason };
+    let (about, lines) = match verb {
+        "plan" => tally.estimate(all),
+        _ => (tally.json(seconds), tally.lines(verb, journal, seconds)),
+    };
+    context.tell(&ending, &about, || {
+        let name = Some(context.name()).filter(|name| !name.is_empty());
+        let name = ending.id.or(name).map(|name| format!("{name}: ")).unwrap_or_default();
+        format!("{name}{headline}\n{}{}", tally.cause_table(), output::aligned(&lines))
+    })
+}
+
+/// Refuses arguments that name no existing database.
+fn check_found(files: &Files, listed: &Listed) -> Result<(), Failure> {
+    let exists = listed.files.iter().any(|file| file.path.symlink_metadata().is_ok());
+    if exists || listed.empty > 0 || !listed.unlisted.is_empty() {
+        return Ok(());
+    }
+    let problem = match (listed.files.first(), listed.skipped.first()) {
+        (Some(file), _) => format!(
+            "none of its files exists, for example {}; paths are relative to the working directory",
+            file.path.display()
+        ),
+        _ if files.name.is_dir() => {
+            "not a file, but a folder without databases; give the path of one with --db".to_owned()
+        }
+        (None, Some(folder)) => format!(
+            "no database matches, only folders such as {}; add /*.db to the pattern",
+            folder.display()
+        ),
+        (None, None) => "no database is there; check the path and the working directory".to_owned(),
+    };
+    Err(Failure::refused(format!("{}: {problem}", files.name.display())))
+}
+
+/// Refuses the flags of `run` that need a single database.
+fn check_flags(context: &Context, files: usize) -> Result<(), Failure> {
+    let has = |flag| context.cli.args.contains_id(flag);
+    let flags = if has("listen") || has("on-event") {
+        "--listen and --on-event are"
+    } else if has("deltas") && (files > 1 || context.flag("follow")) {
+        "--deltas is"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::refused(format!("{flags} for one database; give its path with --db")))
+}

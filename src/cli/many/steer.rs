@@ -1,0 +1,97 @@
+//! What a command does for all databases together before it visits each: it sends its request to
+//! a run, and decides how to count the databases where it has nothing to do.
+
+use std::time::{Duration, Instant};
+
+use super::gate::PAUSE_DELAY;
+use crate::cli::outcome::Outcome;
+use crate::cli::{Context, Failure, settings};
+use crate::files::File;
+use crate::files::control::Control;
+use crate::throttle::{Limits, Tuning};
+use crate::watch::standing::{self, Standing};
+use crate::{db, threads};
+
+/// How long `stop` waits for the run to end.
+const PATIENCE: Duration = Duration::from_secs(10);
+const POLL: Duration = Duration::from_millis(20);
+
+/// Which databases count as a success without being touched.
+#[derive(Clone, Debug, Default)]
+pub(super) enum Idle {
+    /// None of them.
+    #[default]
+    Never,
+    /// Those that never ran the migration.
+    Unknown,
+    /// Those on which it is not running.
+    NotRunning,
+    /// None, and those that never ran it fail: a run is about to reach them.
+    Blocked(Failure),
+}
+
+/// Sends the command's request, if it has one.
+pub(super) fn send(
+    control: &Control,
+    ids: &[String],
+    files: &[File],
+    context: &Context,
+) -> Result<Idle, Failure> {
+    let any = |is_wanted: fn(&Standing) -> bool| {
+        files.iter().any(|file| {
+            let standings = standing::read(&file.path, ids).unwrap_or_default();
+            db::let_go(&file.path);
+            standings.iter().flatten().any(is_wanted)
+        })
+    };
+    // An id that nothing knows is more likely a typo than a migration that is yet to start.
+    let is_real =
+        || !context.is_named_by_id() || control.has_run() || control.is_paused() || any(|_| true);
+    match context.cli.verb.as_str() {
+        "stop" if control.has_run() => {
+            control.request_stop()?;
+            let began = Instant::now();
+            while control.has_run() && began.elapsed() < PATIENCE && !context.is_cancelled() {
+                std::thread::sleep(POLL);
+            }
+            return Ok(Idle::NotRunning);
+        }
+        "stop" if any(|one| one.is_running) => return Ok(Idle::NotRunning),
+        "rollback" | "forget" if control.has_run() => {
+            return Ok(Idle::Blocked(in_progress(context)));
+        }
+        "pause" if is_real() => {
+            control.pause()?;
+        }
+        "resume" if is_real() => control.resume()?,
+        "tune" if control.has_run() => {
+            let (limits, reset) = (settings::asked(context), context.flag("reset"));
+            Limits(limits.clone())
+                .over(&Tuning::default())
+                .map_err(crate::error::RunError::from)?;
+            control.request_limits(limits, reset)?;
+            if reset {
+                control.resume()?;
+            }
+        }
+        "tune" if context.flag("reset") && is_real() => control.resume()?,
+        "rollback" if is_real() => {}
+        "forget" => control.resume()?,
+        _ => return Ok(Idle::Never),
+    }
+    Ok(Idle::Unknown)
+}
+
+/// After `pause` has visited the databases, waits until a run has halted its remaining jobs.
+pub(super) fn await_pause(control: &Control, sent: Instant, context: &Context) {
+    if control.has_run() {
+        threads::rest((2 * PAUSE_DELAY).saturating_sub(sent.elapsed()), &context.cancel);
+    }
+}
+
+fn in_progress(context: &Context) -> Failure {
+    let stop = context.command("stop");
+    let message =
+        format!("a run in progress has not reached this database yet; first run `{stop}`");
+    Failure::new(Outcome::InProgress, message)
+}

@@ -1,0 +1,111 @@
+//! Turns the value of `--db` into a path: `env:NAME`, and the `sqlite:` and `file:` URLs that
+//! applications keep in `DATABASE_URL`.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+/// Resolves an argument. Paths, patterns and lists are returned unchanged, and so is a URL that is
+/// the name of an existing file.
+pub(crate) fn resolve(argument: OsString) -> Result<PathBuf, String> {
+    let name = argument.to_str().and_then(|text| text.strip_prefix("env:"));
+    let value = match name.filter(|_| !Path::new(&argument).exists()) {
+        Some(name) => {
+            std::env::var_os(name).filter(|value| !value.is_empty()).ok_or_else(|| {
+                format!("the environment variable {name} is not set, or empty; export it first")
+            })?
+        }
+        None => argument,
+    };
+    match value.to_str().filter(|text| !Path::new(text).exists()) {
+        Some("") => Err("give the path of the database".to_owned()),
+        Some(text) => from_url(text, &|path| path.exists()),
+        None => Ok(value.into()),
+    }
+}
+
+fn from_url(text: &str, exists: &dyn Fn(&Path) -> bool) -> Result<PathBuf, String> {
+    let url = text.strip_prefix("jdbc:").unwrap_or(text);
+    let Some((scheme, rest)) = url.split_once(':') else { return Ok(text.into()) };
+    // SQLAlchemy appends the driver: `sqlite+aiosqlite`.
+    let scheme = scheme.split('+').next().unwrap_or_default().to_ascii_lowercase();
+    let is_sqlite = scheme == "sqlite" || scheme == "sqlite3";
+    if !is_sqlite && scheme != "file" {
+        if rest.starts_with("//") && scheme.chars().all(|c| c.is_ascii_alphanumeric()) {
+            return Err(format!(
+                "a {scheme}: URL names no SQLite file; give a path, or a sqlite: or file: URL"
+            ));
+        }
+        return Ok(text.into());
+    }
+    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let path = decode(place.strip_prefix("//").unwrap_or(place));
+    let is_memory = place.trim_start_matches('/').is_empty()
+        || place.ends_with(":memory:")
+        || query.split('&').any(|option| option == "mode=memory");
+    if is_memory {
+        return Err("dotfill cannot reach an in-memory database; give a database file".to_owned());
+    }
+    if !is_sqlite {
+        return Ok(place
+            .strip_prefix("//localhost/")
+            .map_or(path, |rest| decode(&format!("/{rest}"))));
+    }
+    // After three slashes the path is relative for SQLAlchemy and Django, and absolute for sqlx,
+    // Rails and dbmate. The file that exists decides.
+    match place.strip_prefix("///").map(decode) {
+        Some(other) if other.is_absolute() => Ok(other),
+        Some(relative) if exists(&relative) && exists(&path) => {
+            if super::File::at(&relative)
+                .zip(super::File::at(&path))
+                .is_some_and(|(a, b)| a.identity == b.identity)
+            {
+                return Ok(path);
+            }
+            let (relative, path) = (relative.display(), path.display());
+            Err(format!("both ./{relative} and {path} exist; give the path of the one you mean"))
+        }
+        Some(relative) if !exists(&path) => Ok(relative),
+        _ => Ok(path),
+    }
+}
+
+fn decode(text: &str) -> PathBuf {
+    OsString::from_vec(percent_encoding::percent_decode_str(text).collect()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_of_common_tools_name_their_file() {
+        let exists =
+            |path: &Path| ["app.db", "/srv/a.db", "x.db", "/x.db"].map(Path::new).contains(&path);
+        for (url, path) in [
+            ("sqlite:app.db", "app.db"),
+            ("sqlite://app.db?mode=rwc", "app.db"),
+            ("sqlite:///app.db", "app.db"),
+            ("sqlite+aiosqlite:///./b.db", "./b.db"),
+            ("sqlite:///srv/a.db", "/srv/a.db"),
+            ("sqlite:////srv/b.db", "/srv/b.db"),
+            ("jdbc:sqlite:/srv/b.db", "/srv/b.db"),
+            ("sqlite3:db/dev.sqlite3", "db/dev.sqlite3"),
+            ("file:./dev.db?connection_limit=1", "./dev.db"),
+            ("file:///srv/a%20b.db", "/srv/a b.db"),
+            ("file://localhost/srv/b.db", "/srv/b.db"),
+            ("12:30.db", "12:30.db"),
+        ] {
+            assert_eq!(from_url(url, &exists), Ok(PathBuf::from(path)), "{url}");
+        }
+        for (url, problem) in [
+            ("sqlite:///:memory:", "in-memory"),
+            ("sqlite://", "in-memory"),
+            ("file:x?mode=memory", "in-memory"),
+            ("postgres://ann@host/db", "no SQLite file"),
+            ("sqlite:///x.db", "both ./x.db and /x.db exist"),
+        ] {
+            assert!(from_url(url, &exists).is_err_and(|error| error.contains(problem)), "{url}");
+        }
+    }
+}

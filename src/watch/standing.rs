@@ -1,0 +1,51 @@
+//! A cheap look at how far migrations are in one database: enough to decide whether a command over
+//! many databases or many migrations has anything to do there. Reads no rows of the application.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::db::{self, Access, DbError, Doing};
+use crate::epoch::rows_waiting;
+use crate::pipeline::settings::Settings;
+use crate::state::lease::Holder;
+use crate::state::proof::{is_unchanged, recorded};
+use crate::state::{MigrationRow, Phase};
+
+/// A migration that the database knows.
+#[derive(Clone, Debug)]
+pub(crate) struct Standing {
+    pub phase: Phase,
+    /// The digest of the file that was run.
+    pub digest: Vec<u8>,
+    /// Whether it is verified, and no write or schema change since then calls for another run.
+    pub is_current: bool,
+    /// Whether a process holds its lease.
+    pub is_running: bool,
+    pub is_paused: bool,
+}
+
+/// Reads the standing of each migration in one snapshot; `None` for those that never ran here.
+pub(crate) fn read(db: &Path, ids: &[String]) -> Result<Vec<Option<Standing>>, DbError> {
+    let conn = db::open(db, Access::Read)?;
+    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    ids.iter().map(|id| read_one(&snapshot, id)).collect()
+}
+
+fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
+    let Some(row) = MigrationRow::read(conn, id)? else { return Ok(None) };
+    let is_current = match (row.phase, recorded(&row)) {
+        (Phase::Closed, _) => true,
+        (Phase::Following, Some(proof)) => {
+            rows_waiting(conn, id)? == 0 && is_unchanged(conn, id, &proof)?
+        }
+        _ => false,
+    };
+    Ok(Some(Standing {
+        phase: row.phase,
+        digest: row.digest.to_vec(),
+        is_current,
+        is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
+        is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),
+    }))
+}
