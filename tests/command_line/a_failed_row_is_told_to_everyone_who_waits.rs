@@ -12,7 +12,7 @@ fn the_reason_has_the_key_and_stays_until_the_row_is_corrected() {
     assert_eq!(failed.json()["outcome"], "failed");
     assert_eq!(failed.json()["id"], "labels");
     assert_eq!(folder.status()["phase"], "failed");
-    let shown = folder.run("status", &[]).expect(4);
+    let shown = folder.run("status", &[]).expect(1);
     assert!(shown.stdout.contains("malformed JSON"), "{shown:?}");
     folder.run("wait", &[]).expect(1).says(&["42", "malformed JSON"]);
     folder.run("verify", &[]).expect(2).says(&["it is failed", "dotfill run"]);
