@@ -24,6 +24,7 @@ mod sql;
 mod sql_tokens;
 pub(crate) mod standing;
 mod table;
+mod vfs;
 
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
 pub use datum::{Datum, encode, from_json};

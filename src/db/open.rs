@@ -11,7 +11,7 @@ use std::time::Instant;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use super::{DbError, Doing, absent, begin, beside, clock, file, names};
+use super::{DbError, Doing, absent, begin, beside, clock, file, names, vfs};
 
 /// The first bytes of every database.
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -68,8 +68,12 @@ fn connect(path: &Path, access: Access) -> Result<Connection, DbError> {
         Access::Read if !tidies => OpenFlags::SQLITE_OPEN_READ_ONLY,
         Access::Read | Access::Write => OpenFlags::SQLITE_OPEN_READ_WRITE,
     };
-    let conn = Connection::open_with_flags(path, flags | OpenFlags::SQLITE_OPEN_NO_MUTEX)
-        .doing(opening(path))?;
+    let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let conn = match vfs::name().filter(|_| access == Access::Write) {
+        Some(gathering) => Connection::open_with_flags_and_vfs(path, flags, gathering),
+        None => Connection::open_with_flags(path, flags),
+    }
+    .doing(opening(path))?;
     if tidies {
         conn.execute_batch("PRAGMA query_only = ON").doing("configure the connection")?;
     }

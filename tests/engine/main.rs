@@ -38,6 +38,7 @@ mod deltas_of_several_changes_and_beside_triggers;
 mod digests_are_those_of_an_independent_implementation;
 mod dots_are_those_of_an_independent_implementation;
 mod every_key_kind_is_filled_and_followed;
+mod gathered_wal_writes_lose_nothing;
 mod generated_and_default_write_no_row;
 mod heavy_sets_are_verified_in_parts;
 mod limits_hold;

@@ -1,0 +1,197 @@
+//! A VFS that gathers consecutive writes to the WAL. `SQLite` writes each frame with two system calls, which costs
+//! a bulk update about a quarter of its time.
+//!
+//! It is `SQLite`'s Unix VFS, with some methods of the database file and of its WAL replaced. Every other file, and
+//! all locking, is unchanged. [`gather`] decides what may wait.
+//!
+//! # Invariants
+//! - The write of a commit frame returns only after everything before it is written, and reports its error.
+//! - Everything is written before the WAL is read, synced, measured or truncated.
+//! - Nothing is held once the write lock is released. Frames that are held then were never committed.
+//! - Writes to the database file are not gathered: a partial checkpoint records its progress without any later call
+//!   that could report a failed write.
+#![expect(unsafe_code, reason = "a VFS is a table of C functions")]
+
+mod gather;
+
+use std::cell::RefCell;
+use std::ffi::{CStr, c_char, c_int, c_void};
+use std::rc::Rc;
+use std::sync::OnceLock;
+
+use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
+
+use self::gather::Gather;
+
+const NAME: &CStr = c"dotfill";
+const UNIX: &CStr = c"unix";
+
+/// The number of the write lock among the locks of the WAL index.
+const WRITE_LOCK: c_int = 0;
+
+/// The name of the VFS, which is registered on the first call. `None` if the application around us has made another
+/// VFS the default: its connections and ours must then use the same one.
+pub(super) fn name() -> Option<&'static CStr> {
+    static IS_REGISTERED: OnceLock<bool> = OnceLock::new();
+    // SAFETY: both calls are thread-safe. A registered VFS lives as long as the process, and so does the leaked copy.
+    unsafe {
+        let unix = ffi::sqlite3_vfs_find(UNIX.as_ptr());
+        if unix.is_null() || unix != ffi::sqlite3_vfs_find(std::ptr::null()) {
+            return None;
+        }
+        let register = || {
+            let ours = sqlite3_vfs { zName: NAME.as_ptr(), xOpen: Some(open), ..*unix };
+            ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) == ffi::SQLITE_OK
+        };
+        IS_REGISTERED.get_or_init(register).then_some(NAME)
+    }
+}
+
+/// What `pMethods` of a database file or a WAL points to, from [`open`] to [`close`].
+#[repr(C)]
+struct Methods {
+    /// The table that `SQLite` calls. It is the first field, so a pointer to it is a pointer to this struct.
+    ours: sqlite3_io_methods,
+    real: &'static sqlite3_io_methods,
+    /// Shared by a database file and its WAL. Both belong to one connection, which one thread uses at a time.
+    gather: Rc<RefCell<Gather>>,
+}
+
+/// # Safety
+/// [`open`] has replaced the methods of `file`, and the result is not used after the file is closed. `SQLite` ensures
+/// that for the argument of every function below, because it finds them in that file's table.
+unsafe fn methods<'f>(file: *mut sqlite3_file) -> &'f Methods {
+    // SAFETY: see above.
+    unsafe { &*(*file).pMethods.cast::<Methods>() }
+}
+
+/// Calls a method of the real file.
+macro_rules! real {
+    ($method:ident($file:expr $(, $argument:expr)*)) => {
+        match methods($file).real.$method {
+            Some(method) => method($file $(, $argument)*),
+            None => ffi::SQLITE_IOERR,
+        }
+    };
+}
+
+unsafe extern "C" fn open(
+    _: *mut sqlite3_vfs,
+    name: *const c_char,
+    file: *mut sqlite3_file,
+    flags: c_int,
+    out_flags: *mut c_int,
+) -> c_int {
+    // SAFETY: the arguments are SQLite's own, and `file` has the size that the Unix VFS needs. The method tables of
+    // that VFS are static. The database file of a WAL was opened by this function, and is open.
+    unsafe {
+        let unix = ffi::sqlite3_vfs_find(UNIX.as_ptr());
+        let Some(open) = unix.as_ref().and_then(|unix| unix.xOpen) else {
+            return ffi::SQLITE_CANTOPEN;
+        };
+        let code = open(unix, name, file, flags, out_flags);
+        let Some(real) = (*file).pMethods.as_ref().filter(|_| code == ffi::SQLITE_OK) else {
+            return code;
+        };
+        let mut ours = sqlite3_io_methods { xClose: Some(close), ..*real };
+        let gather = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+            ours.xShmLock = real.xShmLock.and(Some(lock_index));
+            Rc::default()
+        } else if flags & ffi::SQLITE_OPEN_WAL != 0 {
+            ours.xRead = Some(read);
+            ours.xWrite = Some(write);
+            ours.xSync = Some(sync);
+            ours.xTruncate = Some(truncate);
+            ours.xFileSize = Some(size);
+            let gather = Rc::clone(&methods(ffi::sqlite3_database_file_object(name)).gather);
+            // A WAL of this connection that was closed in exclusive locking mode may have left frames behind.
+            gather.borrow_mut().discard();
+            gather
+        } else {
+            return code;
+        };
+        (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, gather })).cast();
+        code
+    }
+}
+
+unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
+    // SAFETY: the box was made by `open`, and SQLite closes a file once.
+    unsafe {
+        let methods = Box::from_raw((*file).pMethods.cast::<Methods>().cast_mut());
+        (*file).pMethods = methods.real;
+        methods.real.xClose.map_or(ffi::SQLITE_OK, |close| close(file))
+    }
+}
+
+unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flags: c_int) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe {
+        if at == WRITE_LOCK && flags & ffi::SQLITE_SHM_UNLOCK != 0 {
+            methods(db).gather.borrow_mut().discard();
+        }
+        real!(xShmLock(db, at, n, flags))
+    }
+}
+
+/// # Safety
+/// See [`methods`].
+unsafe fn write_through(wal: *mut sqlite3_file, data: &[u8], offset: i64) -> Result<(), c_int> {
+    let length = c_int::try_from(data.len()).map_err(|_| ffi::SQLITE_IOERR_WRITE)?;
+    // SAFETY: `data` has `length` bytes.
+    match unsafe { real!(xWrite(wal, data.as_ptr().cast(), length, offset)) } {
+        ffi::SQLITE_OK => Ok(()),
+        code => Err(code),
+    }
+}
+
+/// Writes what is held, and if that succeeds calls `then`.
+///
+/// # Safety
+/// See [`methods`].
+unsafe fn after_flush(wal: *mut sqlite3_file, then: impl FnOnce() -> c_int) -> c_int {
+    // SAFETY: see above.
+    let flushed =
+        unsafe { methods(wal).gather.borrow_mut().flush(&mut |d, at| write_through(wal, d, at)) };
+    flushed.err().unwrap_or_else(then)
+}
+
+unsafe extern "C" fn write(
+    wal: *mut sqlite3_file,
+    from: *const c_void,
+    n: c_int,
+    at: i64,
+) -> c_int {
+    // SAFETY: see `methods`; SQLite passes `n` readable bytes.
+    unsafe {
+        let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
+        let mut gather = methods(wal).gather.borrow_mut();
+        let written = gather.write(data, at, &mut |data, at| write_through(wal, data, at));
+        written.err().unwrap_or(ffi::SQLITE_OK)
+    }
+}
+
+unsafe extern "C" fn read(wal: *mut sqlite3_file, to: *mut c_void, n: c_int, at: i64) -> c_int {
+    // SAFETY: see `methods`; the other arguments are passed on.
+    unsafe { after_flush(wal, || real!(xRead(wal, to, n, at))) }
+}
+
+unsafe extern "C" fn sync(wal: *mut sqlite3_file, flags: c_int) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe {
+        after_flush(wal, || {
+            methods(wal).gather.borrow_mut().synced();
+            real!(xSync(wal, flags))
+        })
+    }
+}
+
+unsafe extern "C" fn truncate(wal: *mut sqlite3_file, bytes: i64) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe { after_flush(wal, || real!(xTruncate(wal, bytes))) }
+}
+
+unsafe extern "C" fn size(wal: *mut sqlite3_file, bytes: *mut i64) -> c_int {
+    // SAFETY: see `methods`; the other argument is passed on.
+    unsafe { after_flush(wal, || real!(xFileSize(wal, bytes))) }
+}
