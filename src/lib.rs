@@ -1,17 +1,13 @@
-//! Changes data under live `SQLite` applications: fills a column, builds an index, or turns a list into a set that
-//! can remove, in one file or on every replica of a fleet. It lets others work meanwhile, survives any kill, and says
-//! "done" only after it has compared every row with what it should hold.
+//! Backfills live `SQLite` databases without blocking the application. A migration runs in small transactions,
+//! resumes after a crash, and succeeds only when every row is verified.
 //!
-//! The `dotfill` program is the usual way to use it; [`guide`] is its documentation. A service may also call the
-//! library and migrate when it starts, in any number of processes at once: one works, the others wait for its result.
+//! Most people use the `dotfill` program, which the [`guide`] describes. A service can also migrate at startup, from
+//! any number of processes at once: one does the work, and the others wait for its result.
 //!
 //! ```
-//! use std::error::Error;
 //! use std::path::Path;
 //!
-//! use dotfill::engine::{self, Outcome, RunOptions};
-//! use dotfill::migration::Migration;
-//! use dotfill::monitor::Quiet;
+//! use dotfill::{Migration, Options};
 //!
 //! const EMAIL_LOWER: &str = r#"
 //!     id = "users-email-lower"
@@ -24,66 +20,134 @@
 //!     value = "lower(email)"
 //! "#;
 //!
-//! /// Returns when every user has an `email_lower`. Call it again after a crash: it continues.
-//! fn migrate(db: &Path) -> Result<(), Box<dyn Error>> {
-//!     let migration = Migration::parse(EMAIL_LOWER, Path::new("users-email-lower.toml"))?;
-//!     let report = engine::run(db, &migration, &RunOptions::default(), &Quiet)?;
-//!     match report.outcome {
-//!         Outcome::Complete => Ok(()),
-//!         // A signal, `dotfill stop`, or a limit that the options set.
-//!         _ => Err(report.reason.unwrap_or_default().into()),
-//!     }
-//! }
-//!
-//! # fn main() -> Result<(), Box<dyn Error>> {
+//! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let folder = tempfile::tempdir()?;
 //! # let db = &folder.path().join("app.db");
-//! # rusqlite::Connection::open(db)?.execute_batch(
+//! # let app = rusqlite::Connection::open(db)?;
+//! # app.execute_batch(
 //! #     "CREATE TABLE users(id INTEGER PRIMARY KEY, email TEXT);
 //! #      INSERT INTO users(email) VALUES ('Ann@example.com')",
 //! # )?;
-//! migrate(db)?;
+//! let migration = Migration::parse(EMAIL_LOWER, Path::new("users-email-lower.toml"))?;
+//! dotfill::run(db, &migration, &Options::new().rows_per_second(50_000))?;
 //!
-//! let app = rusqlite::Connection::open(db)?;
 //! let email: String = app.query_row("SELECT email_lower FROM users", [], |row| row.get(0))?;
 //! assert_eq!(email, "ann@example.com");
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! Modules that are hidden from this documentation serve the command line, tests and programs written against
+//! earlier releases. Their paths keep working.
 
 #[macro_use]
 mod words;
 
 pub mod admit;
+#[doc(hidden)]
 pub mod cli;
 mod cluster;
 mod compare;
 mod compat;
 mod crdt;
+#[doc(hidden)]
 pub mod db;
+#[doc(hidden)]
 pub mod demo;
+#[doc(hidden)]
 pub mod digest;
+#[doc(hidden)]
 pub mod engine;
 pub mod ensure;
 mod epoch;
 mod error;
+mod facade;
 mod files;
 mod fleet;
 pub mod guide;
+#[doc(hidden)]
 pub mod input;
 mod kind;
 pub mod migration;
+#[doc(hidden)]
 pub mod monitor;
 mod pipeline;
+#[doc(hidden)]
 pub mod plan;
 mod replicas;
+#[doc(hidden)]
 pub mod segment;
+#[doc(hidden)]
 pub mod state;
 mod threads;
+#[doc(hidden)]
 pub mod throttle;
 mod watch;
 
+#[doc(inline)]
+pub use db::Datum as Value;
+#[doc(inline)]
+pub use engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
+pub use error::{Result, RunError as Error, Stop};
+pub use facade::{Options, close, forget, plan, rollback, run, status, verify};
+#[doc(inline)]
+pub use migration::{Migration, MigrationError};
+#[doc(inline)]
+pub use monitor::{Monitor, Progress};
+#[doc(inline)]
+pub use plan::Plan;
+/// The version of `rusqlite` whose errors [`Error`] carries.
+pub use rusqlite;
+#[doc(inline)]
+pub use state::Phase;
+pub use watch::status::MigrationStatus;
+#[doc(hidden)]
 pub use watch::{doctor, status};
+
+/// Types that appear inside options, reports and errors.
+pub mod types {
+    #[doc(inline)]
+    pub use crate::db::DbError;
+    #[doc(inline)]
+    pub use crate::engine::{
+        ChangeReport, ChangeVerdict, Comparison, IndexReport, IndexVerdict, LookOptions, Outcome,
+        RunOptions, SetReport, Verdict,
+    };
+    #[doc(inline)]
+    pub use crate::monitor::{IndexProgress, Quiet, Stage};
+    #[doc(inline)]
+    pub use crate::plan::{ChangePlan, Cost, IndexPlan, SetPlan};
+    #[doc(inline)]
+    pub use crate::segment::DeltaError;
+    #[doc(inline)]
+    pub use crate::throttle::{Tuning, TuningError, Window};
+}
+
+/// The rollout stages of a set migration; see the guide's page on [modes](crate::guide::modes).
+pub mod sets {
+    #[doc(inline)]
+    pub use crate::engine::{
+        Ack, AckOptions, AckReport, AdvanceOptions, AdvanceReport, BackReport, Compaction,
+        Condition, Readiness, SnapshotReport, SnapshotTo, acknowledge, advance, roll_back_to,
+        snapshot,
+    };
+    #[doc(inline)]
+    pub use crate::state::Mode;
+}
+
+/// Comparing replicas, and copying derived values between them; see the guide's page on
+/// [deltas](crate::guide::deltas).
+pub mod deltas {
+    #[doc(inline)]
+    pub use crate::digest::DigestReport;
+    #[doc(inline)]
+    pub use crate::engine::{
+        Against, ApplyReport, CompareOptions, Deltas, Destination, ExportOptions, ExportReport,
+        apply, digest, export, run_with_deltas, verify_against,
+    };
+    #[doc(inline)]
+    pub use crate::segment::SegmentSize;
+}
 
 /// The stages of the pipeline one by one, for benches, tests and fuzzers. Not for applications.
 #[doc(hidden)]

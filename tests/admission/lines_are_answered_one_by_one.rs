@@ -90,7 +90,7 @@ fn input_that_is_something_else_is_refused_and_nothing_written() {
     let before = fs::read(&db).unwrap();
     let good = lines(&[old_add("a", "x")]);
     for text in ["op_id,kind\n", "\n\n[1]\n", "\u{0}\u{1}", &format!("{{}}\n{good}")] {
-        let got = projects.admit(text).expect(2).says(&["no operation", "nothing was decided"]);
+        let got = projects.admit(text).expect(2).says(&["not an operation", "nothing was decided"]);
         assert_eq!(got.stdout, "");
     }
     let nowhere = projects.arg("nowhere");
@@ -116,7 +116,7 @@ fn a_database_that_knows_no_set_is_refused() {
     let good = lines(&[old_add("a", "x")]);
     let got = projects.call(&["admit", "--db", &bare, "--ops", "-", "--json"], &good).expect(2);
     assert_eq!(got.stdout, "");
-    got.says(&["knows no migration of sets", "dotfill run MIGRATION"]);
+    got.says(&["has no set migration", "dotfill run MIGRATION"]);
     projects.conn().execute_batch("DROP TABLE projects").unwrap();
     projects.admit(&good).expect(2).says(&["tags-to-or-set", "projects", "put the table back"]);
 }
