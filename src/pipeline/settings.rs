@@ -40,6 +40,12 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// The limits that differ from the defaults: the flags of the running process, overridden by
+    /// `tune`.
+    pub(crate) fn in_force(&self) -> Limits {
+        Limits(self.flags.0.clone().into_iter().chain(self.asked.0.clone()).collect())
+    }
+
     /// Lifts every limit, also those that a crashed process has left.
     pub fn lift(&mut self) {
         self.asked.0.clear();

@@ -65,7 +65,7 @@ fn a_page_and_its_numbers_are_served_while_it_runs() {
         assert!(page.contains(part), "{part}: {page}");
     }
     for part in ["http-equiv", "<script", "src=", "href=", "url("] {
-        assert!(!page.contains(part), "{part}: {page}");
+        assert!(!page.replace("url(#", "").contains(part), "{part}: {page}");
     }
 }
 

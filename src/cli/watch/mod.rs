@@ -1,5 +1,6 @@
 //! Monitoring of a job: an HTML page, metrics for Prometheus, and an event for each change of phase.
 
+mod chart;
 mod events;
 mod metrics;
 mod page;

@@ -1,14 +1,13 @@
-//! The page about a job and its fleet: one file of HTML that needs nothing else.
+//! The page about a migration and its fleet: one self-contained HTML file without scripts.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::Path;
 
-use jiff::{SignedDuration, Timestamp};
+use jiff::Timestamp;
 use maud::{DOCTYPE, Markup, PreEscaped, html};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::chart;
 use crate::cli::fleet::heard;
 use crate::cli::units;
 use crate::cluster::Report;
@@ -17,16 +16,14 @@ use crate::fleet;
 use crate::pipeline::job::ESTIMATE;
 use crate::plan::{ChangePlan, Plan};
 use crate::state::lease::ROWS_EVENT;
-use crate::state::{self, ChangeRow, Phase, Sample};
+use crate::state::{self, ChangeRow, MigrationRow, Phase, Sample};
+use crate::throttle::Tuning;
 use crate::watch::status::{MigrationStatus, StatusReader};
 
-/// Seconds between two pictures of a job at work.
+/// Seconds between reloads of the live page.
 const REFRESH: &str = "2";
-/// The size of the chart, in units of its own.
-const WIDTH: f64 = 1000.0;
-const HEIGHT: f64 = 200.0;
 
-/// What `plan` expects of a migration; kept with it.
+/// The estimate of `plan`, stored with the migration.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Estimate {
     seconds: f64,
@@ -35,7 +32,7 @@ pub struct Estimate {
 }
 
 impl Estimate {
-    /// The sum of its changes, each done the way that was chosen.
+    /// Sums the costs of the chosen strategies.
     pub fn of(plan: &Plan) -> Self {
         let costs = || plan.changes.iter().filter_map(ChangePlan::chosen);
         let indexes = plan.indexes.iter().map(|index| index.cost.lock_seconds);
@@ -47,17 +44,19 @@ impl Estimate {
     }
 }
 
-/// Everything that is known of one migration.
+/// The data that the page shows for one migration.
 pub struct Story {
     pub status: MigrationStatus,
     /// What the nodes of its fleet have reported; empty without one.
     pub nodes: Vec<Report>,
+    /// The migration file, as it was run.
+    text: String,
     samples: Vec<Sample>,
     estimate: Option<Estimate>,
     change_records: u64,
 }
 
-/// The story of one migration, or of each that the database knows.
+/// Reads one migration, or all that the database knows.
 pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
     let all = StatusReader::open(db)?.read(id)?;
     let conn = db::open(db, Access::Read)?;
@@ -66,6 +65,7 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
         let changes = ChangeRow::of(&conn, &status.id)?;
         Ok(Story {
             nodes: fleet::look(db, &status.id).map(|fleet| fleet.reports).unwrap_or_default(),
+            text: MigrationRow::read(&conn, &status.id)?.map(|row| row.text).unwrap_or_default(),
             samples: Sample::all(&conn, &status.id)?,
             estimate: estimate.and_then(|(_, text)| serde_json::from_str(&text).ok()),
             change_records: changes.iter().map(|c| c.counters.change_records_written).sum(),
@@ -75,11 +75,13 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
     all.into_iter().map(story).collect()
 }
 
-/// The page; one that is `live` shows itself again.
-pub fn draw(_db: &Path, stories: &[Story], live: bool) -> String {
+/// Renders the page. A `live` page reloads itself.
+pub fn draw(db: &Path, stories: &[Story], live: bool) -> String {
+    let db = std::path::absolute(db).unwrap_or_else(|_| db.to_owned());
+    let file = db.file_name().unwrap_or_default().display();
     let title = match stories {
-        [one] => format!("{}: {}", one.status.id, one.state().0),
-        _ => "dotfill".to_owned(),
+        [one] => format!("{} on {file}: {}", one.status.id, one.state().0),
+        _ => format!("dotfill on {file}"),
     };
     let page = html! {
         (DOCTYPE)
@@ -92,7 +94,8 @@ pub fn draw(_db: &Path, stories: &[Story], live: bool) -> String {
                 style { (PreEscaped(include_str!("page.css"))) }
             }
             body {
-                @if stories.is_empty() { p.why { "Nothing has been started yet." } }
+                p.database { "Database " code { (db.display()) } }
+                @if stories.is_empty() { p.why { "No migration has started yet." } }
                 @for story in stories { section { (story.draw()) } }
                 p.note {
                     "As of " (Timestamp::now().strftime("%Y-%m-%d %H:%M:%S")) " UTC, by dotfill "
@@ -105,7 +108,7 @@ pub fn draw(_db: &Path, stories: &[Story], live: bool) -> String {
 }
 
 impl Story {
-    /// The state in a word, and how it looks.
+    /// The state in a word, and its CSS class.
     fn state(&self) -> (&'static str, &'static str) {
         let status = &self.status;
         match status.phase {
@@ -125,7 +128,7 @@ impl Story {
         }
     }
 
-    /// What it waits for, or why it is not done; else how long the rest takes.
+    /// Why the migration is waiting or unfinished, or else the time left.
     fn why(&self) -> Option<String> {
         let status = &self.status;
         let said = [&status.failure, &status.problem, &status.pause_reason];
@@ -133,7 +136,7 @@ impl Story {
             return Some(without_word(why).to_owned());
         }
         if status.is_resumable() {
-            return Some("nobody works on it: `dotfill run` continues".to_owned());
+            return Some("not running; `dotfill run` continues it".to_owned());
         }
         if status.phase == Phase::Filling {
             let rest = status.rows_total.saturating_sub(status.rows_passed);
@@ -156,17 +159,23 @@ impl Story {
         html! {
             h1 { (status.id) }
             p.word.(look) { (word) }
-            p.percent {
-                (percent) " % "
-                small { "of " (units::count(status.rows_total)) " rows" }
+            // A failed or rolled back migration has no progress left.
+            @if status.rows_total > 0 && status.phase != Phase::RolledBack {
+                p.percent {
+                    (percent) " % "
+                    small { "of " (units::count(status.rows_total)) " rows" }
+                }
+                progress.(look) max="100" value=(percent) { (percent) " %" }
             }
             @if let Some(why) = self.why() { p.why { (why) } }
-            progress max="100" value=(percent) { (percent) " %" }
-            (self.chart())
-            (self.numbers())
+            h2 { "Migration" }
+            pre { (self.text.trim_start_matches('\u{feff}').trim()) }
+            (chart::draw(&self.samples, status.pause_reason.as_ref().map(|_| now())))
+            (self.limits())
+            @if status.rows_total > 0 { (self.numbers()) }
             (self.fleet())
             @if !status.events.is_empty() {
-                h2 { "What has happened" }
+                h2 { "Events" }
                 ol.events {
                     @for event in status.events.iter().rev() {
                         @if ![ESTIMATE, ROWS_EVENT].contains(&event.kind.as_str()) {
@@ -181,55 +190,59 @@ impl Story {
         }
     }
 
-    /// Rows per second over time, and the pauses.
-    fn chart(&self) -> Markup {
-        let ([first, .., last], samples) = (&self.samples[..], &self.samples) else {
-            return html! {};
-        };
-        let now = units::float(u64::try_from(Timestamp::now().as_second()).unwrap_or(0));
-        let end = if self.status.pause_reason.is_some() { last.at.max(now) } else { last.at };
-        let x = |at: f64| WIDTH * (at - first.at) / (end - first.at).max(0.001);
-        let pairs = || samples.windows(2).map(|pair| (&pair[0], &pair[1]));
-        let most = pairs().map(|(a, b)| a.rate_until(b)).fold(1.0, f64::max);
-        let mut path = format!("M0 {HEIGHT}");
-        for (a, b) in pairs() {
-            let y = HEIGHT * (1.0 - a.rate_until(b) / most);
-            let _ = write!(path, "L{:.1} {y:.1}L{:.1} {y:.1}", x(a.at), x(b.at));
-        }
-        let _ = write!(path, "L{:.1} {HEIGHT}Z", x(last.at));
-        let mut pauses = BTreeMap::<&str, f64>::new();
-        let ends = samples.iter().skip(1).map(|next| next.at).chain([end]);
-        let bands: Vec<_> = samples
-            .iter()
-            .zip(ends)
-            .filter_map(|(one, until)| {
-                let why = one.paused.as_deref()?;
-                *pauses.entry(why).or_default() += until - one.at;
-                Some((why, x(one.at), x(until)))
-            })
-            .collect();
-        let began =
-            Timestamp::from_duration(SignedDuration::from_secs_f64(first.at)).unwrap_or_default();
+    /// The limits of the running process; otherwise those that `tune` has left for the next one.
+    fn limits(&self) -> Markup {
+        let (settings, running) = (&self.status.settings, self.status.running);
+        let set = if running { settings.in_force() } else { settings.asked.clone() };
+        let Ok(tuning) = set.over(&Tuning::default()) else { return html! {} };
+        let or_none = |limit: Option<String>| Some(limit.unwrap_or_else(|| "no limit".to_owned()));
+        let limits = [
+            (
+                "rows per second",
+                "rows-per-second",
+                or_none(tuning.rows_per_second.map(units::count)),
+            ),
+            (
+                "bytes per second",
+                "bytes-per-second",
+                or_none(tuning.bytes_per_second.map(units::bytes)),
+            ),
+            ("write lock per transaction", "hold-ms", Some(format!("{} ms", tuning.hold_ms))),
+            ("rows per transaction", "batch-rows-max", Some(units::count(tuning.batch_rows_max))),
+            (
+                "change records per transaction",
+                "records-per-transaction",
+                (self.change_records > 0).then(|| units::count(tuning.records_per_transaction)),
+            ),
+            ("WAL size", "wal-bytes-max", Some(units::bytes(tuning.wal_bytes_max))),
+            (
+                "time window",
+                "window",
+                set.0.get("window").and_then(Value::as_str).map(str::to_owned),
+            ),
+            ("pause while", "pause-when", tuning.pause_when),
+        ];
+        let source =
+            |flag: &str| match (settings.asked.0.contains_key(flag), set.0.contains_key(flag)) {
+                (true, _) => Some(format!("dotfill tune --{flag}")),
+                (_, true) => Some(format!("--{flag}")),
+                _ => running.then(|| "default".to_owned()),
+            };
+        let shown = limits
+            .into_iter()
+            .filter_map(|(what, flag, value)| Some((what, value?, source(flag)?)));
+        let shown: Vec<_> = shown.collect();
         html! {
-            figure {
-                svg viewBox=(format!("0 0 {WIDTH} {HEIGHT}"))
-                    preserveAspectRatio="none" role="img" aria-label="Rows per second over time" {
-                    path.rate d=(path) {}
-                    @for (why, from, to) in &bands {
-                        rect.pause x=(format!("{from:.1}")) y="0" height=(HEIGHT)
-                            width=(format!("{:.1}", (to - from).max(2.0))) { title { (why) } }
-                    }
-                }
-                figcaption {
-                    "Rows per second, up to " (units::rate(most, "rows")) ", over " (units::seconds(end - first.at))
-                    " from " (began.strftime("%H:%M:%S")) " UTC"
-                    @for (why, time) in pauses { br; "Paused for " (units::seconds(time)) ": " (without_word(why)) }
-                }
+            @if !shown.is_empty() {
+                h2 { @if running { "Limits in force" } @else { "Limits for the next run" } }
+                div.scroll { table {
+                    @for (what, value, source) in shown { tr { td { (what) } td { (value) } td.note { (source) } } }
+                } }
             }
         }
     }
 
-    /// What was expected and what came to pass, and what became of old writes.
+    /// Estimated and measured figures, and the fate of old writes.
     fn numbers(&self) -> Markup {
         let status = &self.status;
         let took = match &self.samples[..] {
@@ -241,7 +254,7 @@ impl Story {
         };
         let expected = |value: fn(&Estimate) -> String| self.estimate.as_ref().map(value);
         let rows = [
-            ("time to fill", expected(|plan| units::seconds(plan.seconds)), took),
+            ("backfill time", expected(|plan| units::seconds(plan.seconds)), took),
             ("rows", expected(|plan| units::count(plan.rows)), units::count(status.rows_passed)),
             ("rows written", None, units::count(status.rows_written)),
             (
@@ -255,7 +268,7 @@ impl Story {
             .iter()
             .map(|count| (format!("old writes {}: {}", count.outcome, count.reason), count.writes));
         let counts = [
-            ("changed by others, to be derived again", status.rows_dirty),
+            ("rows changed since, to be derived again", status.rows_dirty),
             ("old writes undecided", status.old_writes_undecided),
             ("in quarantine", status.quarantined),
             ("objects whose old and new form differ", status.disagreements),
@@ -263,7 +276,7 @@ impl Story {
         let counts = counts.into_iter().map(|(what, count)| (what.to_owned(), count));
         let counts: Vec<_> = refused.chain(counts).filter(|(_, count)| *count > 0).collect();
         html! {
-            h2 { "In numbers" }
+            h2 { "Numbers" }
             div.scroll { table {
                 tr { th {} th.number { "estimated" } th.number { "measured" } }
                 @for (what, expected, measured) in rows {
@@ -294,12 +307,17 @@ impl Story {
     }
 }
 
-/// The reason of a pause, whose word is said.
-fn without_word(why: &str) -> &str {
+/// Seconds since 1970.
+fn now() -> f64 {
+    Timestamp::now().as_duration().as_secs_f64()
+}
+
+/// The reason of a pause without its leading "paused".
+pub(super) fn without_word(why: &str) -> &str {
     why.strip_prefix("paused ").unwrap_or(why)
 }
 
-/// What an event says; of an object, its first numbers and words.
+/// An event's detail as text; a JSON object becomes a list of its non-zero members.
 fn plain(detail: &str) -> String {
     let Ok(object) = serde_json::from_str::<serde_json::Map<String, Value>>(detail) else {
         return detail.to_owned();
