@@ -253,11 +253,10 @@ fn element(elements: Elements, value: &Value) -> Result<Datum, String> {
             stored(affinity, element).map(normal).or_else(|why| refuse(&why))
         }
         (Elements::Format(format), Datum::Text(text)) => {
-            let separator = if format == SetFormat::Csv { b',' } else { b'\n' };
+            // A quoted field of `csv` can hold any character.
+            let is_split = format == SetFormat::Lines && text.trim_ascii().contains(&b'\n');
             match text.trim_ascii() {
-                text if text.is_empty() || text.contains(&separator) => {
-                    refuse("it is empty or holds the separator")
-                }
+                text if text.is_empty() || is_split => refuse("it is empty or holds the separator"),
                 text => Ok(Datum::Text(text.to_vec())),
             }
         }

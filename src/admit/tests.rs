@@ -331,7 +331,8 @@ fn keys_and_elements_are_those_that_the_table_stores() {
     assert_eq!(dot(&reals, json!(7.0), json!("a")), dot(&reals, json!(7), json!("a")));
     let texts = with(Affinity::Text, Elements::Format(SetFormat::Csv));
     assert_eq!(dot(&texts, json!("k"), json!(" a\t")), dot(&texts, json!("k"), json!("a")));
-    for element in [json!(""), json!(" "), json!("a,b"), json!(1)] {
+    dot(&texts, json!("k"), json!("a,b")).expect("a quoted field");
+    for element in [json!(""), json!(" "), json!(1)] {
         dot(&texts, json!("k"), element).expect_err("no element of a text with commas");
     }
     let lines = with(Affinity::Text, Elements::Format(SetFormat::Lines));

@@ -1,6 +1,7 @@
 """Writes sets.json: sets read from their old form, with their dots, without dotfill. See README.md."""
 
 import json
+import re
 import struct
 import sys
 
@@ -10,6 +11,11 @@ CONTEXT = "dotfill 2026-11 migration dot v1"
 PLACE = ("tags-v2", "projects", "tags")
 KEY = 7
 WHITE = " \t\n\x0c\r"
+
+
+def csv_fields(source):
+    fields = re.findall(f'[{WHITE}]*"((?:[^"]|"")*)"[{WHITE}]*,|([^,]*),', source + ",")
+    return [quoted.replace('""', '"') or plain for quoted, plain in fields]
 
 
 def field(text):
@@ -104,7 +110,7 @@ def read(form, source):
             return [], ["not-array"]
         found = members(parsed, flaws)
     else:
-        parts = source.split("," if form == "csv" else "\n")
+        parts = csv_fields(source) if form == "csv" else source.split("\n")
         parts = [part.strip(WHITE) for part in parts]
         found = [element for part in parts if part for element in text(part, flaws)]
     unique = []
@@ -152,7 +158,9 @@ VECTORS = [
     ("a large array", "json", json.dumps([f"tag {i}" for i in range(100)]).encode()),
     ("csv", "csv", b"urgent, vip"),
     ("csv, empty parts", "csv", b",, urgent ,\t,vip,"),
-    ("csv, no quoting", "csv", b'"a,b", 7'),
+    ("csv, quoted", "csv", b'"a,b", 7'),
+    ("csv, quotes in quotes", "csv", b' "say ""a, b""" ,"", " c ",""""'),
+    ("csv, other quotes stay", "csv", b'5" disk, "Al" Smith, "open, end'),
     ("csv, other white space stays", "csv", "\u00a0a,\x0bb".encode()),
     ("csv, line feeds are white space", "csv", b"a\n,\r\nb"),
     ("csv, duplicates", "csv", b"a, a ,A"),

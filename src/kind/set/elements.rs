@@ -4,7 +4,8 @@
 //! # Definitions
 //! A source is NULL or the empty text (the empty set), or a text in one of three formats:
 //! - `json`: an array (RFC 8259). Strings are TEXT elements, numbers are INTEGER or REAL ones.
-//! - `csv`: what stands between commas. There is no quoting.
+//! - `csv`: the fields between commas. A field that consists of one string in double quotes may
+//!   contain commas, and `""` for a quote (RFC 4180). Any other quote is an ordinary character.
 //! - `lines`: what stands between line feeds.
 //!
 //! Elements of `csv` and `lines` are TEXT, without the white space at both ends (space, tab, line
@@ -139,13 +140,11 @@ impl<'s> Elements<'s> {
             }
         };
         let Ok(text) = text else { return flawed(Flaw::NotUtf8) };
-        let parts = |between| {
-            let parts = text.split(between).map(|part| part.trim_matches(WHITE));
-            Self::of(parts.filter(|part| !part.is_empty()).map(|part| Member::text(part.into())))
-        };
         match format {
-            SetFormat::Csv => parts(','),
-            SetFormat::Lines => parts('\n'),
+            SetFormat::Csv => Self::of_parts(csv_fields(text)),
+            SetFormat::Lines => {
+                Self::of_parts(text.split('\n').map(|line| line.trim_matches(WHITE).into()))
+            }
             SetFormat::Json => match serde_json::from_str::<Vec<Member<'s>>>(text) {
                 Ok(members) => Self::of(members.into_iter()),
                 Err(_) if text.trim_start().starts_with('[') => flawed(Flaw::NotJson),
@@ -171,6 +170,10 @@ impl<'s> Elements<'s> {
         }))
     }
 
+    fn of_parts(parts: impl Iterator<Item = Cow<'s, str>>) -> Self {
+        Self::of(parts.filter(|part| !part.is_empty()).map(Member::text))
+    }
+
     fn of(members: impl Iterator<Item = Member<'s>>) -> Self {
         let mut flaws = Vec::new();
         let sound = members.filter_map(|member| match member {
@@ -187,6 +190,33 @@ impl<'s> Elements<'s> {
         flaws.extend(std::iter::repeat_n(Flaw::Duplicate, before - sound.len()));
         Self { sound, flaws }
     }
+}
+
+/// The fields of a CSV text, unquoted and trimmed. `view.rs` has the same rule in SQL.
+fn csv_fields(text: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    let mut rest = Some(text);
+    std::iter::from_fn(move || {
+        let text = rest?.trim_start_matches(WHITE);
+        let quoted = split_quoted(text);
+        let unquoted = quoted.map_or(text, |(_, after)| after);
+        let field = unquoted.split_once(',').map_or(unquoted, |(field, _)| field);
+        rest = unquoted.get(field.len() + 1..);
+        Some(match quoted {
+            Some((inside, _)) => inside.trim_matches(WHITE).replace("\"\"", "\"").into(),
+            None => field.trim_end_matches(WHITE).into(),
+        })
+    })
+}
+
+/// If `text` starts with a quoted field, returns its inside and the text from the next comma on.
+fn split_quoted(text: &str) -> Option<(&str, &str)> {
+    let text = text.strip_prefix('"')?;
+    let mut end = text.find('"')?;
+    while text[end + 1..].starts_with('"') {
+        end += 2 + text[end + 2..].find('"')?;
+    }
+    let after = text[end + 1..].trim_start_matches(WHITE);
+    (after.is_empty() || after.starts_with(',')).then_some((&text[..end], after))
 }
 
 /// One member of a source.

@@ -101,24 +101,47 @@ fn old_form(target: &SetTarget, condition: &str) -> String {
 
 /// The text as a JSON array, whatever it holds.
 fn json(source: &str, format: SetFormat) -> String {
-    let between = match format {
+    let (between, next) = match format {
         SetFormat::Json => {
             return format!(
                 "CASE WHEN typeof({source}) <> 'text' THEN '[]' WHEN NOT json_valid({source}) \
                  THEN '[]' WHEN json_type({source}) <> 'array' THEN '[]' ELSE {source} END"
             );
         }
-        SetFormat::Csv => "','",
-        SetFormat::Lines => "char(10)",
+        SetFormat::Csv => ("','", next_csv_field()),
+        SetFormat::Lines => ("char(10)", next_part("char(10)").join(", ")),
     };
-    let white = "char(9, 10, 12, 13, 32)";
     format!(
         "CASE WHEN typeof({source}) <> 'text' THEN '[]' ELSE (\n  \
          WITH RECURSIVE part(element, rest) AS (\n    \
          SELECT '', {source} || {between}\n    UNION ALL\n    \
-         SELECT trim(substr(rest, 1, instr(rest, {between}) - 1), {white}), \
-         substr(rest, instr(rest, {between}) + 1) FROM part WHERE rest <> '')\n  \
+         SELECT {next} FROM part WHERE rest <> '')\n  \
          SELECT json_group_array(element) FROM part WHERE element <> '') END"
+    )
+}
+
+/// SQL for the white space around elements.
+const WHITE: &str = "char(9, 10, 12, 13, 32)";
+
+/// SQL for the first element of `rest`, which ends with the separator, and for the text after it.
+fn next_part(between: &str) -> [String; 2] {
+    [
+        format!("trim(substr(rest, 1, instr(rest, {between}) - 1), {WHITE})"),
+        format!("substr(rest, instr(rest, {between}) + 1)"),
+    ]
+}
+
+/// As [`next_part`], for a field that may be quoted: the rule of `elements.rs`.
+fn next_csv_field() -> String {
+    let inside = "substr(rest, instr(rest, '\"') + 1)";
+    let end = format!("instr(replace({inside}, '\"\"', '..'), '\"')");
+    let after = format!("ltrim(substr({inside}, {end} + 1), {WHITE})");
+    let is_quoted = format!("ltrim(rest, {WHITE}) GLOB '\"*' AND {end} > 0 AND {after} GLOB ',*'");
+    let element = format!("trim(replace(substr({inside}, 1, {end} - 1), '\"\"', '\"'), {WHITE})");
+    let [plain, rest] = next_part("','");
+    format!(
+        "CASE WHEN {is_quoted} THEN {element} ELSE {plain} END,\n    \
+         CASE WHEN {is_quoted} THEN {after} ELSE {rest} END"
     )
 }
 
@@ -180,4 +203,30 @@ pub fn leave_view(
     };
     let sql = format!("DROP VIEW {};\n{alone}", ident(view));
     Ok(conn.execute_batch(&sql).doing("leave the view of a set")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+    use rusqlite::types::ValueRef;
+
+    use super::*;
+    use crate::kind::set::elements::Elements;
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn the_view_splits_csv_as_the_backfill_does(text in "(\"|\"|,|a|\u{e9}| |\"a,b\"){0,12}") {
+            let conn = rusqlite::Connection::open_in_memory().expect("a database");
+            let sql = format!("SELECT {}", json("?1", SetFormat::Csv));
+            let array: String = conn.query_row(&sql, [&text], |row| row.get(0)).expect("an array");
+            let shown: BTreeSet<String> = serde_json::from_str(&array).expect("JSON");
+            let shown: Vec<_> = shown.iter().map(|one| ValueRef::Text(one.as_bytes())).collect();
+            let filled = Elements::of_text(ValueRef::Text(text.as_bytes()), SetFormat::Csv).sound;
+            prop_assert_eq!(shown, filled.iter().map(|one| one.as_ref()).collect::<Vec<_>>());
+        }
+    }
 }

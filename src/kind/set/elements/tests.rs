@@ -55,7 +55,7 @@ fn json_gives_strings_and_numbers() {
 #[test]
 fn texts_are_cut_and_trimmed() {
     assert_eq!(shown(&read(" b ,a,, \t ,b", SetFormat::Csv)), "'a', 'b' | duplicate");
-    assert_eq!(shown(&read("1,\u{a0}x,\"q\"", SetFormat::Csv)), "'\"q\"', '1', '\u{a0}x' | ");
+    assert_eq!(shown(&read("1,\u{a0}x,\"q\"", SetFormat::Csv)), "'1', 'q', '\u{a0}x' | ");
     assert_eq!(shown(&read("a, b\r\n\r\n c \n", SetFormat::Lines)), "'a, b', 'c' | ");
     assert_eq!(shown(&read("a\0,b", SetFormat::Csv)), "'b' | nul");
 }
