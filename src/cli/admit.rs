@@ -145,8 +145,8 @@ impl Desk<'_> {
             let Some(line) = line else { return Ok(false) };
             self.line += 1;
             bytes += line.len();
-            match Operation::parse(&line) {
-                _ if line.trim_ascii().is_empty() => {}
+            match input::clean_line(&line).and_then(Operation::parse) {
+                _ if input::without_bom(&line).trim_ascii().is_empty() => {}
                 // A file of something else is refused before anything is written.
                 Err(error) if self.places.is_empty() && self.admission_is_untouched() => {
                     return Err(Failure::refused(format!(

@@ -67,7 +67,7 @@ fn resolve(argument: &Path) -> Result<Against, Failure> {
              `dotfill digest` on that replica"
         ))
     };
-    let (name, mut from): (String, Box<dyn Read>) = if argument == Path::new("-") {
+    let (name, from): (String, Box<dyn Read>) = if argument == Path::new("-") {
         ("standard input".to_owned(), Box::new(std::io::stdin()))
     } else {
         if std::fs::metadata(argument).map_err(cannot)?.is_dir() {
@@ -84,9 +84,7 @@ fn resolve(argument: &Path) -> Result<Against, Failure> {
              with `dotfill digest MIGRATION --db FILE` on the other replica"
         ))
     };
-    let mut text = Vec::new();
-    let read = from.as_mut().take(BYTES_MAX).read_to_end(&mut text);
-    read.map_err(|error| refused(error.to_string()))?;
+    let text = input::read_text(from, BYTES_MAX).map_err(|error| refused(error.to_string()))?;
     let report = DigestReport::parse(&text).map_err(|problem| refused(problem.to_string()))?;
     Ok(Against::Digest { name, digest: Box::new(report) })
 }

@@ -133,7 +133,10 @@ fn applied(report: &ApplyReport, deltas: &str, db: &Path) -> String {
     let mut lines = vec![
         ("rows", rows),
         ("deltas", format!("{bytes} in {segments} segments")),
-        ("time", units::work_time(report.seconds, rate, paused)),
+        (
+            "time",
+            units::throttled_work_time(report.seconds, rate, paused, report.throttled_seconds),
+        ),
     ];
     let outcome = Outcome::from(report.outcome);
     let (next, what) = match phase {

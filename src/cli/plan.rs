@@ -7,8 +7,9 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::db::quote::{ident, list};
 use crate::kind::column::triggers::UserTrigger;
-use crate::plan;
+use crate::pipeline::options::RunOptions;
 use crate::plan::{ChangePlan, Cost, Estimate, IndexPlan, Plan, PlanOptions, SetPlan, Way};
+use crate::{engine, plan};
 
 /// Columns of a terminal that the text fits into.
 const WIDTH: usize = 100;
@@ -16,10 +17,23 @@ const WIDTH: usize = 100;
 /// Runs `plan`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
+    engine::check_runnable(&context.db, &migration, &run_options(context)?)?;
     let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
     let plan = plan::plan(&context.db, &migration, &options)?;
     context.tell(&Ending::done(&plan.migration), &plan, || render(&plan))
+}
+
+/// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
+/// no flag would allow.
+fn run_options(context: &Context) -> Result<RunOptions, Failure> {
+    if context.flag("dry-run") {
+        let options = RunOptions { close: context.flag("close"), ..context.options()? };
+        options.check()?;
+        return Ok(options);
+    }
+    let crsqlite = Some(std::path::PathBuf::new());
+    Ok(RunOptions { crsqlite, user_triggers_allowed: true, ..RunOptions::default() })
 }
 
 /// Runs `schema`.

@@ -69,7 +69,10 @@ fn render(report: &RunReport, context: &Context) -> String {
         lines.push(("time", units::seconds(report.seconds)));
     } else if !report.attached {
         let (rate, paused) = (report.rows_per_second, report.paused_seconds);
-        lines.push(("time", units::work_time(report.seconds, rate, paused)));
+        lines.push((
+            "time",
+            units::throttled_work_time(report.seconds, rate, paused, report.throttled_seconds),
+        ));
     }
     if let Some(digest) = report.digest.as_ref().filter(|_| !indexes_only) {
         lines.push(("digest", digest.chars().take(16).collect()));

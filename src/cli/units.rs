@@ -2,10 +2,23 @@
 
 use std::time::Duration;
 
-/// How long a job took, how fast it was, and how much of it was a pause.
-pub fn work_time(took: f64, rows_per_second: f64, throttled: f64) -> String {
+/// How long a job took, how fast it was, and for how long it was paused.
+pub fn work_time(took: f64, rows_per_second: f64, paused: f64) -> String {
+    throttled_work_time(took, rows_per_second, paused, 0.0)
+}
+
+/// `20 s, 20,100 rows/s (15 s throttled, 2.0 s paused)`; `waited` includes `throttled`.
+pub(super) fn throttled_work_time(
+    took: f64,
+    rows_per_second: f64,
+    waited: f64,
+    throttled: f64,
+) -> String {
     let text = format!("{}, {}", seconds(took), rate(rows_per_second, "rows"));
-    if throttled < 0.05 { text } else { format!("{text}, {} of it paused", seconds(throttled)) }
+    let waits = [(throttled, "throttled"), (waited - throttled, "paused")].into_iter();
+    let waits = waits.filter(|(time, _)| *time >= 0.05);
+    let waits: Vec<_> = waits.map(|(time, why)| format!("{} {why}", seconds(time))).collect();
+    if waits.is_empty() { text } else { format!("{text} ({})", waits.join(", ")) }
 }
 
 /// `1,234,567`.

@@ -40,6 +40,11 @@ const HEARS: Duration = Duration::from_millis(250);
 /// How often progress is shown at most.
 const SHOW: Duration = Duration::from_millis(100);
 
+/// Whether a signal is `--rows-per-second` or `--bytes-per-second`.
+fn is_rate(signal: &str) -> bool {
+    signal.ends_with("per-second")
+}
+
 /// Paces one job. Lives in the writer's thread.
 pub(crate) struct Pace<'a> {
     clock: SystemClock,
@@ -138,6 +143,12 @@ impl<'a> Pace<'a> {
     /// Time spent in pauses that a signal or a limit asked for.
     pub(crate) fn paused(&self) -> Duration {
         self.progress.pauses.values().sum()
+    }
+
+    /// The part of [`Self::paused`] that was spent keeping to a rate limit.
+    pub(crate) fn throttled(&self) -> Duration {
+        let pauses = self.progress.pauses.iter();
+        pauses.filter(|(signal, _)| is_rate(signal)).map(|(_, time)| *time).sum()
     }
 
     /// Batches so far.
@@ -281,8 +292,8 @@ impl<'a> Pace<'a> {
     }
 
     fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
-        let is_rate = pause.signal.ends_with("per-second");
-        let reason = (!is_rate || pause.wait > Duration::from_secs(1)).then(|| pause.to_string());
+        // A job that keeps to a rate is running, not paused.
+        let reason = (!is_rate(pause.signal)).then(|| pause.to_string());
         let began = session.throttle().is_some() != reason.is_some();
         let news = session.throttle() != reason.as_deref();
         if news {

@@ -79,6 +79,8 @@ pub struct RunReport {
     pub delta_digest: Option<String>,
     /// Seconds in which the job paused for a limit or for others.
     pub paused_seconds: f64,
+    /// The part of `paused_seconds` that was spent keeping to a rate limit.
+    pub throttled_seconds: f64,
     /// Seconds in all.
     pub seconds: f64,
     /// Cells written per second; rows verified per second if there was nothing to write.

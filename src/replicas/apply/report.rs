@@ -65,6 +65,8 @@ pub struct ApplyReport {
     pub wal_bytes_max: u64,
     /// Seconds in which the job paused for a limit or for others.
     pub paused_seconds: f64,
+    /// The part of `paused_seconds` that was spent keeping to a rate limit.
+    pub throttled_seconds: f64,
     /// Seconds in all.
     pub seconds: f64,
     /// Rows of the deltas per second.
@@ -133,6 +135,7 @@ impl ApplyReport {
         self.batches = job.pace.batches();
         self.wal_bytes_max = job.pace.wal.peak_bytes();
         self.paused_seconds = job.pace.paused().as_secs_f64();
+        self.throttled_seconds = job.pace.throttled().as_secs_f64();
         self.seconds = job.started.elapsed().as_secs_f64();
         self.rows_per_second = self.rows as f64 / self.seconds.max(1e-9);
         Ok(())

@@ -93,9 +93,10 @@ impl<'o> Only<'o> {
             if text.len() as u64 > LINE_BYTES_MAX {
                 return Err(self.refused(number, "the line is longer than a key can be"));
             }
+            let text =
+                input::clean_line(&text).map_err(|problem| self.refused(number, &problem))?;
             if !text.trim_ascii().is_empty() {
-                let named =
-                    Named::parse(&text).map_err(|problem| self.refused(number, &problem))?;
+                let named = Named::parse(text).map_err(|problem| self.refused(number, &problem))?;
                 body(number, named)?;
             }
         }
