@@ -194,7 +194,8 @@ pub fn from_json(value: &Value) -> Option<Datum> {
 
 /// `bytes` as hexadecimal digits in lower case.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
 }
 
 /// The bytes that [`hex`] was given; `None` if `digits` are not hexadecimal.

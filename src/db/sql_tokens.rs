@@ -16,10 +16,10 @@ const WORDS: &str = " and as between case cast collate current_date current_time
                      not notnull null or over raise regexp select then true when ";
 
 /// A token in the spelling that all of its spellings share, and its place in the text.
-pub(super) type Token = (String, Range<usize>);
+pub(crate) type Token = (String, Range<usize>);
 
 /// The tokens of `sql`.
-pub(super) fn tokens(sql: &str) -> Vec<Token> {
+pub(crate) fn tokens(sql: &str) -> Vec<Token> {
     let mut at = 0;
     let mut found = Vec::new();
     while let Some(first) = sql[at..].chars().next() {
@@ -31,12 +31,12 @@ pub(super) fn tokens(sql: &str) -> Vec<Token> {
 }
 
 /// What `tokens` say, in one spelling.
-pub(super) fn spelling(tokens: &[Token]) -> String {
+pub(crate) fn spelling(tokens: &[Token]) -> String {
     tokens.iter().map(|(token, _)| token.as_str()).collect::<Vec<_>>().join(" ")
 }
 
 /// The items of the first list in parentheses among `tokens`, and what follows it.
-pub(super) fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
+pub(crate) fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
     let open = tokens.iter().position(|(token, _)| token == "(").unwrap_or(tokens.len());
     let (mut found, mut depth, mut start) = (Vec::new(), 0_u32, open + 1);
     for (at, (token, _)) in tokens.iter().enumerate().skip(open) {

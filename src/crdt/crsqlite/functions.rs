@@ -59,23 +59,12 @@ pub fn load_extension(conn: &Connection, library: &Path) -> Result<(), DbError> 
     register_seq(conn)?;
     let what = format!("load the cr-sqlite extension {}", library.display());
     let found = library.canonicalize();
-    load(conn, found.as_deref().unwrap_or(library)).doing(&what)?;
+    let entry = Some("sqlite3_crsqlite_init");
+    crate::db::load_extension(conn, found.as_deref().unwrap_or(library), entry).doing(&what)?;
     conn.query_row("SELECT crsql_internal_sync_bit(2)", [], |_| Ok(())).doing(what)
 }
 
 /// Has the extension let go of its statements, as it asks for before its connection is closed.
 pub fn finalize(conn: &Connection) -> Result<(), DbError> {
     conn.query_row("SELECT crsql_finalize()", [], |_| Ok(())).doing("close the cr-sqlite extension")
-}
-
-#[expect(unsafe_code, reason = "loading a library that the operator named runs its code")]
-fn load(conn: &Connection, library: &Path) -> rusqlite::Result<()> {
-    // SAFETY: the operator vouches for the library by naming it; extension loading is enabled for
-    // this call alone, so SQL text can never load another one.
-    unsafe {
-        conn.load_extension_enable()?;
-        let loaded = conn.load_extension(library, Some("sqlite3_crsqlite_init"));
-        conn.load_extension_disable()?;
-        loaded
-    }
 }
