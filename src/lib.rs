@@ -64,6 +64,7 @@ mod error;
 mod facade;
 mod files;
 mod fleet;
+pub mod function;
 pub mod guide;
 #[doc(hidden)]
 pub mod input;

@@ -1,0 +1,144 @@
+//! The calls of one evaluation and their answers: in memory up to a budget that all evaluations
+//! share, and beyond it in a temporary database.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use rusqlite::{Connection, OptionalExtension, Row, params};
+
+use super::protocol::Answer;
+use crate::db::{Datum, DbError, Doing};
+
+/// The memory of all evaluations of this process.
+const MEMORY_BYTES_MAX: usize = 16 << 20;
+/// An evaluation takes its memory from the budget in steps of this size.
+const STEP_BYTES: usize = 64 << 10;
+/// What an entry needs besides its key and its answer.
+const ENTRY_BYTES: usize = 2 * size_of::<(Box<[u8]>, Entry)>();
+
+static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// One call. The entry of the first call with some arguments also counts the calls with them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Entry {
+    pub answer: Option<Answer>,
+    /// The pass in which the call was last put on the list of calls to make.
+    pub listed_in: u32,
+    /// The pass that `made` and `sites` belong to.
+    pub counted_in: u32,
+    /// Calls with these arguments whose answers earlier queries have used up.
+    pub used: u32,
+    /// Calls with these arguments in this pass.
+    pub made: u32,
+    /// The sites that have had the answer of the latest of those calls, as bits.
+    pub sites: u32,
+}
+
+#[derive(Default)]
+pub(super) struct Answers {
+    memory: HashMap<Box<[u8]>, Entry>,
+    /// Bytes that are in use, and bytes that were taken from the budget.
+    bytes: usize,
+    reserved_bytes: usize,
+    disk: Option<Connection>,
+}
+
+impl Answers {
+    /// Reads or changes the entry of `key`, which is created if it does not exist.
+    pub fn update<T>(
+        &mut self,
+        key: &[u8],
+        change: impl FnOnce(&mut Entry) -> T,
+    ) -> Result<T, DbError> {
+        if let Some(entry) = self.memory.get_mut(key) {
+            return Ok(change(entry));
+        }
+        let stored = self.disk.as_ref().map(|disk| read(disk, key)).transpose()?.flatten();
+        let is_new = stored.is_none();
+        let mut entry = stored.unwrap_or_default();
+        let result = change(&mut entry);
+        if is_new && self.reserve(key.len() + ENTRY_BYTES) {
+            self.memory.insert(key.into(), entry);
+        } else {
+            self.write(key, &entry)?;
+        }
+        Ok(result)
+    }
+
+    pub fn store(&mut self, key: &[u8], answer: Answer) -> Result<(), DbError> {
+        if !self.reserve(answer.bytes())
+            && let Some(entry) = self.memory.remove(key)
+        {
+            return self.write(key, &Entry { answer: Some(answer), ..entry });
+        }
+        self.update(key, |entry| entry.answer = Some(answer))
+    }
+
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let missing = (self.bytes + bytes).saturating_sub(self.reserved_bytes);
+        if missing > 0 {
+            let step = missing.max(STEP_BYTES);
+            if MEMORY_BYTES.fetch_add(step, Ordering::Relaxed) + step > MEMORY_BYTES_MAX {
+                MEMORY_BYTES.fetch_sub(step, Ordering::Relaxed);
+                return false;
+            }
+            self.reserved_bytes += step;
+        }
+        self.bytes += bytes;
+        true
+    }
+
+    fn write(&mut self, key: &[u8], entry: &Entry) -> Result<(), DbError> {
+        let doing = "keep the answers of functions in a temporary file";
+        let disk = match &mut self.disk {
+            Some(disk) => disk,
+            none => none.insert(open().doing(doing)?),
+        };
+        let (failed, value) = match &entry.answer {
+            None => (None, &Datum::Null),
+            Some(Answer(Ok(value))) => (Some(false), value),
+            Some(Answer(Err(message))) => (Some(true), &Datum::Text(message.clone().into())),
+        };
+        let Entry { listed_in, counted_in, used, made, sites, .. } = entry;
+        let row = params![digest(key), failed, value, listed_in, counted_in, used, made, sites];
+        let replace = disk.prepare_cached("REPLACE INTO calls VALUES (?, ?, ?, ?, ?, ?, ?, ?)");
+        replace.and_then(|mut replace| replace.execute(row)).map(drop).doing(doing)
+    }
+}
+
+impl Drop for Answers {
+    fn drop(&mut self) {
+        MEMORY_BYTES.fetch_sub(self.reserved_bytes, Ordering::Relaxed);
+    }
+}
+
+/// A database without a name is a temporary file, which is deleted as soon as it is opened.
+fn open() -> rusqlite::Result<Connection> {
+    let disk = Connection::open("")?;
+    disk.execute_batch(
+        "PRAGMA journal_mode = OFF; PRAGMA cache_size = -1024; BEGIN;
+         CREATE TABLE calls (key UNIQUE, failed, value, listed_in, counted_in, used, made, sites)",
+    )?;
+    Ok(disk)
+}
+
+/// Arguments can be large, and an index of them would hold them a second time.
+fn digest(key: &[u8]) -> [u8; 32] {
+    blake3::hash(key).into()
+}
+
+fn read(disk: &Connection, key: &[u8]) -> Result<Option<Entry>, DbError> {
+    let entry = |row: &Row<'_>| {
+        let answer = match row.get(1)? {
+            None => None,
+            Some(false) => Some(Answer(Ok(row.get(2)?))),
+            Some(true) => Some(Answer(Err(row.get(2)?))),
+        };
+        let (listed_in, counted_in) = (row.get(3)?, row.get(4)?);
+        let (used, made, sites) = (row.get(5)?, row.get(6)?, row.get(7)?);
+        Ok(Entry { answer, listed_in, counted_in, used, made, sites })
+    };
+    disk.prepare_cached("SELECT * FROM calls WHERE key = ?")
+        .and_then(|mut select| select.query_row([digest(key)], entry).optional())
+        .doing("read the answers of functions from a temporary file")
+}

@@ -1,0 +1,203 @@
+//! Getting many calls of one function answered: cutting them into batches by the time that calls
+//! take, keeping a rate limit, and finding the call that breaks a worker.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::unbounded;
+use parking_lot::Mutex;
+
+use super::FunctionError;
+use super::pool::{Batch, Pool, Reply};
+use super::process::Broken;
+use super::protocol::Answer;
+
+/// What a batch should take: long beside a round trip, short beside a range of rows.
+const BATCH_TIME: Duration = Duration::from_millis(10);
+/// The most arguments, and the most expected answers, in one batch of several calls.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+const BATCH_CALLS_MAX: usize = 4096;
+/// How often a call is made before a broken worker counts as its failure.
+const ATTEMPTS_AFTER_TIMEOUT: u32 = 2;
+const ATTEMPTS_AFTER_CRASH: u32 = 3;
+/// When this many calls in a row break their workers, the rows are not the cause.
+const BROKEN_CALLS_MAX: u32 = 10;
+
+/// What has been measured of one function, and its rate limit.
+#[derive(Debug)]
+pub(super) struct Meter {
+    pub name: String,
+    state: Mutex<Measured>,
+}
+
+#[derive(Debug, Default)]
+struct Measured {
+    batch_calls: usize,
+    calls_per_second: Option<u64>,
+    next_call: Option<Instant>,
+    broken_calls: u32,
+}
+
+impl Meter {
+    pub fn new(name: String) -> Self {
+        Self { name, state: Mutex::default() }
+    }
+
+    pub fn limit(&self, calls_per_second: Option<u64>) {
+        self.state.lock().calls_per_second = calls_per_second.filter(|rate| *rate > 0);
+    }
+
+    /// Reserves `calls` within the rate limit, and returns how long they must wait.
+    #[expect(clippy::cast_precision_loss, reason = "small counts")]
+    pub fn reserve(&self, calls: usize) -> Duration {
+        let mut state = self.state.lock();
+        let Some(rate) = state.calls_per_second else { return Duration::ZERO };
+        let now = Instant::now();
+        let start = state.next_call.map_or(now, |next| next.max(now));
+        state.next_call = Some(start + Duration::from_secs_f64(calls as f64 / rate as f64));
+        start - now
+    }
+
+    /// Sizes the next batches by one that was answered.
+    pub fn record(&self, answers: &[Answer], time: Duration) {
+        let calls = answers.len();
+        let by_time = BATCH_TIME.as_nanos() * calls as u128 / time.as_nanos().max(1);
+        let bytes: usize = answers.iter().map(Answer::bytes).sum();
+        let by_bytes = BATCH_BYTES_MAX * calls / bytes.max(1);
+        let mut state = self.state.lock();
+        let grown = state.batch_calls.max(calls * 4).min(BATCH_CALLS_MAX);
+        state.batch_calls = grown.min(by_bytes).min(by_time.try_into().unwrap_or(usize::MAX));
+        state.broken_calls = 0;
+    }
+
+    fn batch_calls(&self) -> usize {
+        let state = self.state.lock();
+        let by_rate = state.calls_per_second.and_then(|rate| usize::try_from(rate / 50).ok());
+        state.batch_calls.min(by_rate.unwrap_or(usize::MAX)).max(1)
+    }
+
+    /// Counts a call that broke its workers; true if there have been too many in a row.
+    fn count_broken_call(&self) -> bool {
+        let mut state = self.state.lock();
+        state.broken_calls += 1;
+        state.broken_calls >= BROKEN_CALLS_MAX
+    }
+}
+
+/// Consecutive calls that have no answer yet.
+#[derive(Clone, Debug)]
+pub(super) struct Span {
+    pub calls: Range<usize>,
+    /// Workers that broke with these calls. After one, each call goes in a batch of its own.
+    attempts: u32,
+}
+
+/// How to ask.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AskOptions {
+    /// Whether to make the calls that follow a failed one.
+    pub skip_errors: bool,
+    /// Once it is set, asking ends within 50 ms with [`FunctionError::Interrupted`].
+    pub stop: Arc<AtomicBool>,
+}
+
+/// Sets a flag when it is dropped.
+struct Abandon(Arc<AtomicBool>);
+
+impl Drop for Abandon {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Has `calls`, each a JSON array of arguments, answered, and passes each answer with its index to
+/// `store`. Returns false if it stopped at a failure; the calls before that one are answered.
+pub(super) fn ask(
+    (pool, meter): (&Pool, &Arc<Meter>),
+    calls: &[&[u8]],
+    options: &AskOptions,
+    store: &mut dyn FnMut(usize, Answer) -> Result<(), FunctionError>,
+) -> Result<bool, FunctionError> {
+    let abandon = Abandon(Arc::default());
+    let (reply, replies) = unbounded();
+    let mut waiting = VecDeque::from([Span { calls: 0..calls.len(), attempts: 0 }]);
+    let (mut running, mut first_failure) = (0, usize::MAX);
+    loop {
+        if options.stop.load(Ordering::Relaxed) {
+            return Err(FunctionError::Interrupted);
+        }
+        waiting.retain(|span| span.calls.start < span.calls.end.min(first_failure));
+        if running <= pool.workers
+            && let Some(rest) = waiting.front_mut()
+        {
+            let (span, calls) = cut(rest, calls, meter.batch_calls());
+            let (meter, abandoned) = (meter.clone(), abandon.0.clone());
+            pool.submit(Batch { meter, span, calls, abandoned, reply: reply.clone() })?;
+            running += 1;
+            continue;
+        } else if running == 0 {
+            return Ok(first_failure == usize::MAX);
+        }
+        let Ok((mut span, reply)) = replies.recv_timeout(Duration::from_millis(50)) else {
+            continue;
+        };
+        running -= 1;
+        for answer in answers_of(reply, &mut span, meter, options)? {
+            if answer.0.is_err() && !options.skip_errors {
+                first_failure = first_failure.min(span.calls.start);
+            }
+            store(span.calls.start, answer)?;
+            span.calls.start += 1;
+        }
+        let place = waiting.partition_point(|other| other.calls.start < span.calls.start);
+        waiting.insert(place, span);
+    }
+}
+
+/// Takes a batch of at most `most` calls from the start of `rest`, and joins their arguments.
+fn cut(rest: &mut Span, calls: &[&[u8]], most: usize) -> (Span, Vec<u8>) {
+    let most = if rest.attempts > 0 { 1 } else { most };
+    let start = rest.calls.start;
+    let mut joined = Vec::new();
+    for call in calls[rest.calls.clone()].iter().take(most) {
+        if joined.len() >= BATCH_BYTES_MAX {
+            break;
+        }
+        joined.push(if joined.is_empty() { b'[' } else { b',' });
+        joined.extend_from_slice(call);
+        rest.calls.start += 1;
+    }
+    joined.push(b']');
+    (Span { calls: start..rest.calls.start, attempts: rest.attempts }, joined)
+}
+
+/// The answers in a reply. A broken worker gives none, until a single call has used its attempts.
+fn answers_of(
+    reply: Reply,
+    span: &mut Span,
+    meter: &Meter,
+    options: &AskOptions,
+) -> Result<Vec<Answer>, FunctionError> {
+    let broken = match reply {
+        Reply::Answers(answers) => return Ok(answers),
+        Reply::Failed(error) => return Err(error),
+        Reply::Broken(broken) => broken,
+    };
+    span.attempts += 1;
+    let attempts = match broken {
+        Broken::TimedOut(_) => ATTEMPTS_AFTER_TIMEOUT,
+        Broken::TooLarge => 1,
+        _ => ATTEMPTS_AFTER_CRASH,
+    };
+    if span.calls.len() > 1 || span.attempts < attempts {
+        return Ok(Vec::new());
+    }
+    if options.skip_errors && meter.count_broken_call() {
+        let (function, problem) = (meter.name.clone(), broken.to_string());
+        return Err(FunctionError::Unreliable { function, calls: BROKEN_CALLS_MAX, problem });
+    }
+    Ok(vec![Answer(Err(broken.to_string()))])
+}

@@ -1,0 +1,163 @@
+//! Naming the code of a run, and checking that all of it loads before anything is written.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::ask::Meter;
+use super::pool::Pool;
+use super::protocol::Signature;
+use super::worker::Source;
+use super::{Function, FunctionError, Functions, Registry};
+use crate::db::{self, Datum, Doing};
+
+const WORKERS_MAX: usize = 1024;
+const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
+
+/// The code for a run; [`Self::start`] loads it.
+#[derive(Clone, Default)]
+#[must_use]
+pub struct Builder {
+    sources: Vec<Source>,
+    extensions: Vec<PathBuf>,
+    workers: usize,
+    timeout: Option<Duration>,
+    cancel: Arc<AtomicBool>,
+}
+
+impl Builder {
+    /// Adds the public functions of a Python (`.py`) or JavaScript (`.js`, `.mjs`, `.cjs`) file.
+    /// The interpreter is the one on `PATH`.
+    pub fn file(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sources.push(Source::File(path.into()));
+        self
+    }
+
+    /// Adds a function that a shell command serves, by the protocol of [`crate::guide::functions`].
+    pub fn command(mut self, name: impl Into<String>, command: impl Into<String>) -> Self {
+        self.sources.push(Source::Command { name: name.into(), command: command.into() });
+        self
+    }
+
+    /// Adds an `SQLite` extension. Its code runs inside this process.
+    pub fn extension(mut self, library: impl Into<PathBuf>) -> Self {
+        self.extensions.push(library.into());
+        self
+    }
+
+    /// Adds a closure that takes this many `arguments`, or any number. It is called on several
+    /// threads at once. An error or a panic is the failure of its row.
+    pub fn closure<F>(mut self, name: impl Into<String>, arguments: Option<usize>, call: F) -> Self
+    where
+        F: Fn(&[Datum]) -> Result<Datum, Box<dyn Error + Send + Sync>> + Send + Sync + 'static,
+    {
+        self.sources.push(Source::Closure {
+            name: name.into(),
+            arguments,
+            closure: Arc::new(call),
+        });
+        self
+    }
+
+    /// How many copies of each file, command or closure run side by side, up to 1024. The default,
+    /// 0, is one for each core; functions that wait for a network need more.
+    pub fn workers(self, workers: usize) -> Self {
+        Self { workers, ..self }
+    }
+
+    /// How long a worker process may take for a call before it is replaced; 60 s by default.
+    /// Closures cannot be interrupted, and have no timeout.
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout: Some(timeout), ..self }
+    }
+
+    /// A flag that ends [`Self::start`] when it is set.
+    pub fn cancel(self, cancel: Arc<AtomicBool>) -> Self {
+        Self { cancel, ..self }
+    }
+
+    /// Starts one worker for each file and command; the others start when there are calls for them.
+    ///
+    /// # Errors
+    /// When an interpreter is missing, code does not load, or two functions have the same name.
+    pub fn start(self) -> Result<Functions, FunctionError> {
+        let (workers, timeout) = self.limits()?;
+        let mut registry = Registry::default();
+        if self.sources.is_empty() && self.extensions.is_empty() {
+            return Ok(Functions::default());
+        }
+        let scratch = Connection::open_in_memory().doing("open a database in memory")?;
+        db::math::register(&scratch)?;
+        for library in self.extensions {
+            // The system's loader would not look for a bare name in the working directory.
+            let found = library.canonicalize().or_else(|_| std::path::absolute(&library))?;
+            db::load_extension(&scratch, &found, None).map_err(|error| FunctionError::Start {
+                origin: format!("--load-extension {}", library.display()),
+                problem: format!("it cannot be loaded: {}", db::expr::plain(&error)),
+            })?;
+            registry.extensions.push(found);
+        }
+        for source in self.sources {
+            let stop = || self.cancel.load(Ordering::Relaxed);
+            let (first, mut signatures) = source.start(true, timeout, &stop)?;
+            // `from dataclasses import replace` must not change what replace() means in SQL.
+            signatures.retain(|found| !(found.imported && is_built_in(&scratch, &found.name)));
+            registry.add(&Arc::new(Pool::new(source, first, workers, timeout)), signatures)?;
+        }
+        Ok(Functions(Arc::new(registry)))
+    }
+
+    fn limits(&self) -> Result<(usize, Duration), FunctionError> {
+        let wrong =
+            |flag: &str, problem| Err(FunctionError::Start { origin: flag.into(), problem });
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        match (self.workers, self.timeout.unwrap_or(DEFAULT_TIMEOUT)) {
+            (_, Duration::ZERO) => wrong("--function-timeout", "it must be more than 0".to_owned()),
+            (0, timeout) => Ok((cores, timeout)),
+            (workers @ ..=WORKERS_MAX, timeout) => Ok((workers, timeout)),
+            (workers, _) => wrong("--workers", format!("{workers} is more than {WORKERS_MAX}")),
+        }
+    }
+}
+
+fn is_built_in(conn: &Connection, name: &str) -> bool {
+    let select = conn.prepare_cached("SELECT 1 FROM pragma_function_list WHERE name = lower(?)");
+    select.and_then(|mut select| select.exists([name])) == Ok(true)
+}
+
+impl Registry {
+    fn add(&mut self, pool: &Arc<Pool>, signatures: Vec<Signature>) -> Result<(), FunctionError> {
+        let refused =
+            |problem| Err(FunctionError::Start { origin: pool.source().label(), problem });
+        if signatures.is_empty() {
+            return refused(
+                "it has no public function; define one at the top level, without a leading \
+                 underscore"
+                    .to_owned(),
+            );
+        }
+        for signature in signatures {
+            let name = signature.name.clone();
+            let meter = Arc::new(Meter::new(name.clone()));
+            let function = Function { signature, pool: pool.clone(), meter };
+            let next = self.functions.len();
+            let index = *self.by_name.entry(name.to_ascii_lowercase()).or_insert(next);
+            match self.functions.get_mut(index) {
+                None => self.functions.push(function),
+                Some(_) if function.signature.imported => {}
+                Some(other) if other.signature.imported => *other = function,
+                Some(other) => {
+                    return refused(format!(
+                        "function {name} is also defined by {}, and SQL ignores case; rename one",
+                        other.pool.source().label()
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+}

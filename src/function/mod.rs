@@ -1,0 +1,140 @@
+//! The user's own code as SQL functions in `.sql` migrations: Python and JavaScript files, other
+//! programs, `SQLite` extensions, and closures.
+//!
+//! Only the command line or the calling program names code. Nothing here takes a program or a
+//! library from a migration's text or from a database.
+//!
+//! ```
+//! use dotfill::Value;
+//! use dotfill::function::Functions;
+//!
+//! let functions = Functions::builder()
+//!     .closure("shout", Some(1), |arguments| match &arguments[0] {
+//!         Value::Text(text) => Ok(Value::Text(str::from_utf8(text)?.to_uppercase().into())),
+//!         other => Ok(other.clone()),
+//!     })
+//!     .start()?;
+//! assert!(functions.names().eq(["shout"]));
+//! # Ok::<(), dotfill::function::FunctionError>(())
+//! ```
+
+#![allow(dead_code, unused_imports, reason = "statements do not call functions yet")]
+
+mod answers;
+mod ask;
+mod builder;
+mod evaluate;
+mod pending;
+mod pool;
+mod process;
+mod protocol;
+mod sites;
+#[cfg(test)]
+mod tests;
+mod worker;
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fmt, io};
+
+use rusqlite::Connection;
+
+pub(crate) use ask::AskOptions;
+pub use builder::Builder;
+pub(crate) use evaluate::{Evaluation, Query};
+
+use crate::db::{DbError, Doing};
+
+/// Why functions cannot be used. The failure of a single call is its row's error instead.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the fields are what the message of their variant shows")]
+pub enum FunctionError {
+    /// A file, command, extension or option is wrong, or a worker cannot be started.
+    #[error("{origin}: {problem}")]
+    Start { origin: String, problem: String },
+    /// A statement calls a function in a way that cannot work.
+    #[error("function {function}: {problem}")]
+    Call { function: String, problem: String },
+    /// Workers crash or hang for every row, so skipping rows does not help.
+    #[error(
+        "function {function} failed for {calls} consecutive rows: {problem}; correct the \
+         function, then repeat the command"
+    )]
+    Unreliable { function: String, calls: u32, problem: String },
+    /// The run was told to stop while functions were running.
+    #[error("interrupted while waiting for functions; the same command continues")]
+    Interrupted,
+    /// The temporary file for a long list of calls failed.
+    #[error("cannot keep the calls of functions in a temporary file: {0}; check TMPDIR")]
+    Io(#[from] io::Error),
+    /// The temporary database for answers failed, or no thread can be started.
+    #[error(transparent)]
+    Db(#[from] DbError),
+}
+
+/// Functions with their workers, for any number of runs at once. Clones share the workers, which
+/// end when the last clone is dropped. The default has no functions.
+#[derive(Clone, Default)]
+pub struct Functions(Arc<Registry>);
+
+#[derive(Default)]
+struct Registry {
+    functions: Vec<Function>,
+    /// Indexes into `functions`, by name in lower case.
+    by_name: HashMap<String, usize>,
+    extensions: Vec<PathBuf>,
+}
+
+struct Function {
+    signature: protocol::Signature,
+    pool: Arc<pool::Pool>,
+    meter: Arc<ask::Meter>,
+}
+
+impl Functions {
+    /// Begins a list of files, commands, extensions and closures.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    /// The names of the functions, without those of extensions.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.functions.iter().map(|function| function.signature.name.as_str())
+    }
+
+    /// How many calls of one function can run at once.
+    pub(crate) fn workers(&self) -> usize {
+        self.0.functions.first().map_or(0, |function| function.pool.workers)
+    }
+
+    /// Limits how often each function is called, over all runs that share the workers.
+    pub(crate) fn limit(&self, calls_per_second: Option<u64>) {
+        self.0.functions.iter().for_each(|function| function.meter.limit(calls_per_second));
+    }
+
+    /// Loads the extensions into `conn`.
+    pub(crate) fn load_extensions(&self, conn: &Connection) -> Result<(), DbError> {
+        self.0.extensions.iter().try_for_each(|library| {
+            crate::db::load_extension(conn, library, None)
+                .doing(format!("load the extension {}", library.display()))
+        })
+    }
+
+    /// The function that a token of SQL names.
+    fn find(&self, token: &str) -> Option<(usize, &protocol::Signature)> {
+        let name = token.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(token);
+        self.0.by_name.get(name).map(|&index| (index, &self.get(index).signature))
+    }
+
+    fn get(&self, index: usize) -> &Function {
+        &self.0.functions[index]
+    }
+}
+
+impl fmt::Debug for Functions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.names()).entries(&self.0.extensions).finish()
+    }
+}

@@ -1,0 +1,183 @@
+// Serves the functions of one JavaScript file to dotfill.
+//
+// Started as `node -e SOURCE FILE`. Requests arrive on descriptor 3 and responses leave on
+// descriptor 4, so nothing that a function prints can be taken for an answer. The protocol is
+// described in `protocol.rs`.
+
+"use strict";
+
+/** @typedef {(...args: unknown[]) => unknown} UserFunction */
+/** @typedef {{blob?: string, text?: string, real?: string, integer?: string}} Tagged */
+/** @typedef {null | number | string | Tagged} Value */
+/** @typedef {Value | {error: string}} Result */
+
+// In a block, because `node -e` would make top-level names global.
+{
+  const { readFileSync, realpathSync, writeSync } = require("node:fs");
+  const Module = require("node:module");
+  const { Socket } = require("node:net");
+  const { dirname } = require("node:path");
+  const { pathToFileURL } = require("node:url");
+
+  // A batch that takes longer is answered in part, and dotfill distributes the rest.
+  const BATCH_MS_MAX = 100;
+  const DECLARATION = /^(?:(?:async\s+)?function\s+|(?:const|let|var)\s+)([\p{L}_$][\p{L}\d_$]*)/gmu;
+
+  /**
+   * Returns what the file exports; if it has no exports, what it declares at the top level.
+   * @param {string} path
+   * @returns {Promise<Record<string, unknown>>}
+   */
+  const load = async (path) => {
+    const source = readFileSync(path, "utf8").replace(/^\uFEFF/, "");
+    const url = pathToFileURL(path).href;
+    if (/^\s*export[\s{*]|\bmodule\.exports\b|\bexports\.\w+\s*=/m.test(source)) {
+      const { default: main, ...named } = await import(url);
+      const byDefault = typeof main === "function" && main.name ? { [main.name]: main } : {};
+      return { ...byDefault, ...(typeof main === "string" ? {} : main), ...named };
+    }
+    const names = [...source.matchAll(DECLARATION)].map((found) => found[1]);
+    const declared = names.map((name) => `${name}: typeof ${name} === "function" && ${name}`);
+    if (path.endsWith(".mjs") || /^import[\s{*"']/m.test(source)) {
+      const text = JSON.stringify(`${source}\n;export default {${declared}};`);
+      const hook = `export const load = (url, context, next) => url !== ${JSON.stringify(url)}
+        ? next(url, context) : { format: "module", source: ${text}, shortCircuit: true };`;
+      Module.register(`data:text/javascript,${encodeURIComponent(hook)}`);
+      return (await import(url)).default;
+    }
+    const script = /** @type {any} */ (new Module(path));
+    script.filename = path;
+    script.paths = /** @type {any} */ (Module)._nodeModulePaths(dirname(path));
+    script._compile(`${source}\n;module.exports = {${declared}};`, path);
+    return script.exports;
+  };
+
+  /**
+   * Lists the public functions, with the numbers of arguments that each accepts.
+   * @param {Record<string, unknown>} functions
+   */
+  const describe = (functions) =>
+    Object.entries(functions).flatMap(([name, candidate]) => {
+      if (typeof candidate !== "function" || name.startsWith("_")) return [];
+      const source = Function.prototype.toString.call(candidate);
+      if (/^class\b/.test(source)) return [];
+      const parameters = source.split(/\)|=>/)[0];
+      const isOpen = /=|\.\.\.|\//.test(parameters) || /\barguments\b|\[native code]/.test(source);
+      const most = isOpen ? null : candidate.length;
+      return [{ name, fewest: candidate.length, most, imported: false }];
+    });
+
+  /**
+   * @param {Value} value
+   * @returns {unknown}
+   */
+  const decode = (value) => {
+    if (value === null || typeof value !== "object") return value;
+    if (value.blob !== undefined) return Buffer.from(value.blob, "hex");
+    if (value.text !== undefined) return Buffer.from(value.text, "hex").toString();
+    if (value.integer !== undefined) return BigInt(value.integer);
+    return Number(value.real?.replace("inf", "Infinity"));
+  };
+
+  /**
+   * @param {unknown} value
+   * @returns {Result}
+   */
+  const encode = (value) => {
+    if (value === null || value === undefined || Number.isNaN(value)) return null;
+    if (typeof value === "boolean") return Number(value);
+    if (typeof value === "string") {
+      return /\p{Surrogate}/u.test(value) ? { error: "it returned a lone surrogate" } : value;
+    }
+    if (typeof value === "number") {
+      if (Number.isSafeInteger(value)) return value;
+      return { real: String(value).replace("Infinity", "inf") };
+    }
+    if (typeof value === "bigint") {
+      if (BigInt.asIntN(64, value) === value) return { integer: String(value) };
+      return { error: "it returned a BigInt that does not fit in 64 bits" };
+    }
+    if (value instanceof ArrayBuffer) return { blob: Buffer.from(value).toString("hex") };
+    if (ArrayBuffer.isView(value)) {
+      const bytes = Buffer.from(value.buffer, value.byteOffset, value.byteLength);
+      return { blob: bytes.toString("hex") };
+    }
+    if (Array.isArray(value) || [Object.prototype, null].includes(Object.getPrototypeOf(value))) {
+      return JSON.stringify(value);
+    }
+    const type = value.constructor?.name ?? typeof value;
+    const accepted = "null, a boolean, number, BigInt, string, Buffer, array or plain object";
+    return { error: `it returned a value of type ${type}; return ${accepted}` };
+  };
+
+  /**
+   * @param {unknown} error
+   * @returns {string}
+   */
+  const explain = (error) => {
+    const text = error instanceof Error ? (error.stack ?? String(error)) : String(error);
+    const isOurs = /^\s+at .*(\[eval]|node:internal|new Promise)/;
+    const lines = text.split("\n").filter((line) => !isOurs.test(line));
+    return Buffer.from(lines.join("\n")).toString();
+  };
+
+  /**
+   * Makes the calls in order, until one fails or the time for a batch is over.
+   * @param {UserFunction} userFunction
+   * @param {Value[][]} calls
+   * @returns {Promise<Result[]>}
+   */
+  const call = async (userFunction, calls) => {
+    const results = [];
+    const deadline = performance.now() + BATCH_MS_MAX;
+    try {
+      for (const sent of calls) {
+        const args = sent.map(decode);
+        let result = /** @type {any} */ (userFunction(...args));
+        if (typeof result?.then === "function") result = await result;
+        // JavaScript cannot tell 2.0 from 2, nor hold text that is not UTF-8: a result that is
+        // one of the arguments goes back as it came.
+        const same = typeof result === "object" ? -1 : args.findIndex((a) => Object.is(a, result));
+        results.push(same < 0 ? encode(result) : sent[same]);
+        if (performance.now() > deadline) break;
+      }
+    } catch (error) {
+      results.push({ error: explain(error) });
+    }
+    return results;
+  };
+
+  /** @param {object} response */
+  const respond = (response) => {
+    const line = Buffer.from(`${JSON.stringify(response)}\n`);
+    for (let at = 0; at < line.length; ) at += writeSync(4, line, at);
+  };
+
+  const main = async () => {
+    // The file must not take itself for the main program, nor its children inherit this source.
+    const [path] = process.argv.splice(1);
+    process.execArgv = [];
+    /** @type {Record<string, unknown>} */
+    let functions = {};
+    let greeting;
+    try {
+      functions = await load(realpathSync(path));
+      greeting = { id: 0, results: [], functions: describe(functions) };
+    } catch (error) {
+      greeting = { id: 0, results: [], error: explain(error) };
+    }
+    let line = "";
+    // dotfill sends one request at a time, so a line can only end where a piece ends.
+    for await (const piece of new Socket({ fd: 3, writable: false }).setEncoding("utf8")) {
+      line += piece;
+      if (!piece.endsWith("\n")) continue;
+      const { id, function: name, calls } = JSON.parse(line);
+      line = "";
+      const userFunction = /** @type {UserFunction} */ (functions[name])?.bind(functions);
+      respond(calls.length ? { id, results: await call(userFunction, calls) } : greeting);
+    }
+    process.exit(0);
+  };
+
+  main();
+}
