@@ -37,7 +37,7 @@ pub fn open_stream(path: &Path) -> io::Result<File> {
     let pipe = path.to_owned();
     // Opening waits for a writer, and cannot be told to end.
     std::thread::Builder::new().spawn(move || send.send(File::open(pipe)))?;
-    let nobody = |_| Error::new(ErrorKind::TimedOut, "no program writes to this pipe");
+    let nobody = |_| Error::new(ErrorKind::TimedOut, "no program is writing to this pipe");
     opened.recv_timeout(PATIENCE).map_err(nobody)?
 }
 

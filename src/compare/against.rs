@@ -206,7 +206,7 @@ impl Comparing {
     ) -> Result<()> {
         if options.diff.is_some() {
             return Err(self.refused(
-                format!("a digest ({name}) does not say which rows differ"),
+                format!("a digest ({name}) cannot identify the rows that differ"),
                 "name the other replica's database file with --against, so that --diff can list \
                  them",
             ));
@@ -319,7 +319,7 @@ impl Comparing {
     fn create_diff(&self, path: Option<&Path>, db: &Path) -> Result<Option<DiffFile>> {
         let Some(path) = path else { return Ok(None) };
         let created = DiffFile::create(path, db).map_err(|error| {
-            let remedy = "name a file in a folder that you may write to";
+            let remedy = "name a file in a writable folder";
             self.refused(format!("cannot create {}: {error}", path.display()), remedy)
         })?;
         Ok(Some(created))

@@ -76,7 +76,7 @@ pub fn register(conn: &Connection) -> Result<(), DbError> {
                 Some(word) => Err(rusqlite::Error::UserFunctionError(
                     format!(
                         "a date function reads the clock or the time zone, because the row \
-                         contains '{word}': every replica would derive another value"
+                         contains '{word}': each run or replica would derive a different value"
                     )
                     .into(),
                 )),

@@ -20,7 +20,7 @@ pub enum DbError {
     Sql { doing: String, source: rusqlite::Error },
     /// The file system failed beside `SQLite`.
     #[error(
-        "{}: cannot {doing}: {source}; when that is mended, repeat the command",
+        "{}: cannot {doing}: {source}; fix that, then repeat the command",
         path.display()
     )]
     Io { path: PathBuf, doing: &'static str, source: io::Error },
@@ -32,8 +32,9 @@ pub enum DbError {
     Interrupted { doing: String },
     /// Another file has the name of the database that we worked on, or none has.
     #[error(
-        "{}: the file was {what} while dotfill worked on it, so the work is in a file that no \
-         longer has a name; restart the programs that still use that file, then repeat the command",
+        "{}: the file was {what} while dotfill worked on it, so the work went to a file that is \
+         no longer at that path; restart the programs that still use that file, then repeat the \
+         command",
         path.display()
     )]
     Replaced { path: PathBuf, what: &'static str },
@@ -67,11 +68,11 @@ const OF_FILE: [(ErrorCode, &str); 7] = [
     ),
     (
         ErrorCode::SystemIoFailure,
-        "; the disk or its file system failed: see the system's log, then repeat the command",
+        "; the disk or its file system failed: check the system log, then repeat the command",
     ),
     (
         ErrorCode::CannotOpen,
-        "; see that this user may write the file and its folder, then repeat the command",
+        "; check that this user can write the file and its folder, then repeat the command",
     ),
     (
         ErrorCode::DatabaseCorrupt,
@@ -172,7 +173,7 @@ fn of_file(error: &rusqlite::Error) -> Option<&'static str> {
 fn remedy_for(error: &rusqlite::Error) -> &'static str {
     match error {
         rusqlite::Error::FromSqlConversionFailure(..) => {
-            "; a table of dotfill does not hold what dotfill wrote: restore the file from a backup"
+            "; one of dotfill's tables contains invalid data: restore the file from a backup"
         }
         _ if error.sqlite_error_code() == Some(ErrorCode::DatabaseBusy) => {
             "; another program keeps it locked: end its transaction or, if it uses `PRAGMA \

@@ -44,7 +44,7 @@ pub fn judge(table: &Table, target: &str, expression: &str) -> Result<Judged, St
     let others: Vec<&Column> = others.collect();
     let verdict = |error: Error| explain(&plain(&error), table, target, &others);
     let mut court =
-        court(table, &others).map_err(|e| format!("cannot judge the expression: {e}"))?;
+        court(table, &others).map_err(|e| format!("cannot check the expression: {e}"))?;
     let (says, heard) = mpsc::channel();
     let watch = move |context: AuthContext<'_>| {
         let found = match context.action {
@@ -106,8 +106,8 @@ fn check_clock(expression: &str, functions: &[String]) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "it is not deterministic: {clock}() reads the clock or the time zone, so every replica \
-         would derive another value; use only columns and constants"
+        "it is not deterministic: {clock}() reads the clock or the time zone, so each run or \
+         replica would derive a different value; use only columns and constants"
     ))
 }
 
@@ -158,7 +158,7 @@ fn explain(message: &str, table: &Table, target: &str, others: &[&Column]) -> St
     let remedies = [
         (
             "non-deterministic",
-            "; every replica would derive another value: use only columns and constants",
+            "; each run or replica would derive a different value: use only columns and constants",
         ),
         ("no such function", "; only functions built into SQLite can be used"),
         ("too big", "; a value that is the same for every row may have 16 MiB at most"),

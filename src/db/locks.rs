@@ -102,7 +102,7 @@ fn holder(file: &File, (start, length): (u64, u64), typ: FlockType) -> Option<i3
 /// A process, for people.
 pub(super) fn name(pid: i32) -> String {
     match pid {
-        0 => "a process of another container".to_owned(),
+        0 => "a process in another container".to_owned(),
         pid => format!("process {pid}"),
     }
 }

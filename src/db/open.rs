@@ -87,11 +87,11 @@ fn connect(path: &Path, access: Access) -> Result<Connection, DbError> {
 /// without content says the same only if it has no index that somebody may be using.
 fn open_unchanging(path: &Path, error: &DbError) -> Result<Connection, DbError> {
     let unusable = |problem: &str| {
-        let remedy = "make the folder writable, or look as the user who owns the database";
+        let remedy = "make the folder writable, or run as the user who owns the database";
         Err(DbError::unusable(path, format!("{problem} ({error})"), remedy))
     };
     if is_cut_short(path) {
-        return unusable("a transaction was cut short and must be undone first");
+        return unusable("an interrupted transaction must be rolled back first");
     }
     let size = |suffix| match std::fs::metadata(beside(path, suffix)) {
         Ok(meta) => Some(meta.len()),

@@ -96,7 +96,7 @@ impl DigestReport {
     /// Reads what `dotfill digest` has printed.
     pub fn parse(text: &[u8]) -> Result<Self, DigestProblem> {
         let malformed = |problem: String| {
-            DigestProblem(format!("it is not what `dotfill digest` prints: {problem}"))
+            DigestProblem(format!("it is not the output of `dotfill digest`: {problem}"))
         };
         let mut value: serde_json::Value =
             serde_json::from_slice(text).map_err(|e| malformed(e.to_string()))?;
@@ -288,7 +288,7 @@ mod tests {
             let error = DigestReport::parse(text.as_bytes()).expect_err("damaged").to_string();
             assert!(error.contains(word), "no {word:?} in {error}");
         };
-        says(&text[..text.len() / 2], "not what `dotfill digest` prints");
+        says(&text[..text.len() / 2], "not the output of `dotfill digest`");
         says("[]", "no member \"format\"");
         says("{\"verdict\": \"equal\"}", "no member \"format\"");
         says(&text.replacen("\"format\":1", "\"format\":2", 1), "format 2");

@@ -33,8 +33,9 @@ use super::text::{is_free_name, quoted};
 use super::{MigrationError, Term, nearest, parse_bytes, place};
 use crate::compat::file::Renamed;
 
-const NAME: &str = "a name of 1 to 255 bytes that does not begin with sqlite_, _dotfill, crsql_ or __corro, \
-                    nor holds __crsql_: these belong to SQLite, dotfill, cr-sqlite and Corrosion";
+const NAME: &str = "a name of 1 to 255 bytes that does not begin with sqlite_, _dotfill, crsql_ \
+                    or __corro, or contain __crsql_: these belong to SQLite, dotfill, cr-sqlite \
+                    and Corrosion";
 
 /// The keys that are younger than recorded digests, and their defaults.
 const YOUNG: [(&str, &str); 6] = [
@@ -309,9 +310,7 @@ impl<'a> Section<'a> {
         };
         let hint = near(key.get_ref(), &self.known).unwrap_or_else(|| {
             let known = self.known.join(", ");
-            format!(
-                "the keys here are {known}; those of the whole file stand before the first [header]"
-            )
+            format!("the keys here are {known}; top-level keys go before the first [header]")
         });
         let problem = format!("unknown key {} {}; {hint}", quoted(key.get_ref()), self.name);
         Err(self.source.error(Some(key.span().start), problem))

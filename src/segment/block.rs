@@ -117,7 +117,7 @@ pub(super) fn skim<'a>(cursor: &mut Cursor<'a>) -> Result<(Cursor<'a>, usize), D
     }
     let (content, digest) = cursor.take(bytes)?.split_at(bytes - blake3::OUT_LEN);
     if blake3::hash(content).as_bytes() != digest {
-        return Err(block.bad("a block does not have its digest"));
+        return Err(block.bad("a block does not match its digest"));
     }
     block.content = &block.content[..cursor.at - blake3::OUT_LEN];
     block.take(4)?;
@@ -145,12 +145,12 @@ pub(super) fn decode(
         let is_set = shape.sets && i == columns;
         decoded.push(if is_set { get_sets(block, n)? } else { get_column(block, n)? });
         if block.at != start.at + size {
-            return Err(start.bad("a column does not have the length that it claims"));
+            return Err(start.bad("a column does not have its declared length"));
         }
         sizes.push(size as u64);
     }
     if block.at < block.content.len() {
-        return Err(block.bad("there is more than there should be"));
+        return Err(block.bad("there is trailing data"));
     }
     Ok((Rows { values: decoded.pop().unwrap_or_default(), keys: decoded }, sizes))
 }
@@ -300,7 +300,7 @@ fn get_sizes(cursor: &mut Cursor<'_>, n: usize) -> Result<(Vec<usize>, usize), D
     let sum =
         |sizes: &Vec<usize>| sizes.iter().try_fold(0_usize, |sum, size| sum.checked_add(*size));
     let sizes = sizes.and_then(|sizes| sum(&sizes).map(|sum| (sizes, sum)));
-    sizes.ok_or_else(|| start.bad("sizes are larger than any memory"))
+    sizes.ok_or_else(|| start.bad("the declared sizes overflow"))
 }
 
 /// Texts or blobs, one after the other.
@@ -483,5 +483,5 @@ fn get_stream(cursor: &mut Cursor<'_>, limit: usize) -> Result<Vec<u8>, DeltaErr
     let frame = cursor.take(frame)?;
     let bytes = with_zstd(|(_, expander)| expander.decompress(frame, length));
     let bytes = bytes.ok().filter(|bytes| bytes.len() == length);
-    bytes.ok_or_else(|| start.bad("a compressed run of bytes cannot be expanded"))
+    bytes.ok_or_else(|| start.bad("compressed data cannot be decompressed"))
 }

@@ -123,7 +123,7 @@ impl ChainReader {
             }?;
             let counts = |stats: &ChainStats| (stats.segments, stats.bytes, stats.rows.clone());
             if !stands_alone && counts(&told) != counts(&self.stats) {
-                let problem = "it counts other files than those before";
+                let problem = "its file count does not match the chain";
                 return Err(file.part(0).fault(Fault::ORDER, problem));
             }
             self.stats.facts = told.facts;

@@ -93,6 +93,6 @@ fn remedy_for(error: &io::Error) -> &'static str {
         io::ErrorKind::StorageFull => "; free some disk space and repeat the command",
         io::ErrorKind::PermissionDenied => "; grant this user access, then repeat the command",
         io::ErrorKind::BrokenPipe => "; the program that read it has ended: repeat the command",
-        _ => "; when that is mended, repeat the command",
+        _ => "; fix that, then repeat the command",
     }
 }

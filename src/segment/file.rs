@@ -310,7 +310,7 @@ pub(super) fn claimed_length(file: &str, bytes: &[u8]) -> Result<usize, DeltaErr
     let mut cursor = Cursor { file, content: bytes, at: 0, budget: 0 };
     let start = cursor.clone();
     if cursor.array()? != MAGIC {
-        return Err(start.bad("it does not begin as deltas do"));
+        return Err(start.bad("it does not start with a delta header"));
     }
     let start = cursor.clone();
     let version = u16::from_le_bytes(cursor.array()?);
@@ -321,7 +321,7 @@ pub(super) fn claimed_length(file: &str, bytes: &[u8]) -> Result<usize, DeltaErr
     let start = cursor.clone();
     let length = cursor.length()?;
     if !(BODY_AT + blake3::OUT_LEN..=FILE_BYTES_MAX).contains(&length) {
-        return Err(start.bad("it cannot have the length that it claims"));
+        return Err(start.bad("its declared length is impossible"));
     }
     Ok(length)
 }
@@ -346,7 +346,7 @@ impl File {
         let claimed = claimed_length(&name, &bytes)?;
         let whole = Cursor { file: &name, content: &bytes, at: 0, budget: 0 };
         if claimed != bytes.len() {
-            let problem = ["it ends before it should", "it goes on after its end"];
+            let problem = ["it is truncated", "it has trailing data"];
             let end = Cursor { at: claimed.min(bytes.len()), ..whole };
             return Err(end.bad(problem[usize::from(claimed < bytes.len())]));
         }
@@ -388,7 +388,7 @@ impl File {
 
 /// The file is damaged, and not in one of its blocks.
 fn unsound(file: &Cursor<'_>) -> DeltaError {
-    Cursor { at: KIND_AT, ..*file }.bad("it does not have its digest, its blocks apart")
+    Cursor { at: KIND_AT, ..*file }.bad("its header does not match its digest")
 }
 
 /// How the rows of a segment come.

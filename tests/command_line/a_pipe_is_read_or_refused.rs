@@ -15,13 +15,13 @@ fn as_an_argument_and_in_a_shared_folder() {
     mknodat(CWD, &pipe, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).unwrap();
     let cases: [(&[&str], &str); 3] = [
         (&["run", &m, "--db", &pipe], "not a file"),
-        (&["admit", "--ops", &pipe, "--db", &db], "no program writes"),
+        (&["admit", "--ops", &pipe, "--db", &db], "no program is writing"),
         (&["export", &m, "--db", &db, "--deltas", "x", "--only", &pipe], "not a regular file"),
     ];
     for (args, problem) in cases {
         call(args).expect(2).says(&[&pipe, problem]);
     }
-    call(&["fleet", "pause", &m, "--db", &db, "--agent", &pipe]).says(&["no program writes"]);
+    call(&["fleet", "pause", &m, "--db", &db, "--agent", &pipe]).says(&["no program is writing"]);
     fs::rename(&pipe, folder.path("fleet.toml")).unwrap();
     let fleet = folder.arg("");
     let said = call(&["ack", &m, "--db", &db, "--fleet", &fleet, "--replica", "r1"]);

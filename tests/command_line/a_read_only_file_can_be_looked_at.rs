@@ -141,6 +141,6 @@ fn a_transaction_that_was_cut_short_is_named_with_the_remedy() {
     let locked = Locked::new(folder);
     for command in ["plan", "doctor", "verify", "digest", "status"] {
         let said = locked.call(command, &[]).expect(2);
-        said.says(&["t.db", "cut short", "make the folder writable"]);
+        said.says(&["t.db", "interrupted transaction", "make the folder writable"]);
     }
 }

@@ -119,5 +119,5 @@ fn what_is_no_chain_is_refused() {
     let text = dir.path().join("notes.txt");
     fs::write(&text, "these are no deltas at all").unwrap();
     let output = call(&["inspect", &arg(&text)]).expect(1);
-    assert!(output.stdout.contains("does not begin as deltas do"), "{output:#?}");
+    assert!(output.stdout.contains("does not start with a delta header"), "{output:#?}");
 }

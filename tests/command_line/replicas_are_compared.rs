@@ -219,7 +219,7 @@ fn what_cannot_be_compared_is_refused() {
     refused(&folder, &["--against", &folder.arg("none")], &["none", "dotfill digest"]);
     refused(&folder, &["--against", &folder.arg("")], &["directory", "dotfill digest"]);
     refused(&folder, &["--against", &t, "--diff", &out], &["t.db is this replica itself"]);
-    let words = ["does not say which rows differ", "database file"];
+    let words = ["cannot identify the rows that differ", "database file"];
     refused(&folder, &["--against", &json, "--diff", &out], &words);
     refused(&folder, &["--against", &u, "--diff", &t], &["is a database", "another file"]);
     refused(&folder, &["--against", &u, "--diff", "/nowhere/out"], &["cannot create /nowhere/out"]);
@@ -235,7 +235,7 @@ fn what_cannot_be_compared_is_refused() {
         ("\"shape\":\"", "\"shape\":\"0", ["is not the same", "key columns"]),
         ("\"phase\":\"following\"", "\"phase\":\"filling\"", ["phase", "dotfill digest"]),
         ("\"format\"", "\"verdict\"", ["u.json is not a database", "dotfill digest"]),
-        ("{", "", ["u.json is not a database", "not what `dotfill digest` prints"]),
+        ("{", "", ["u.json is not a database", "not the output of `dotfill digest`"]),
     ] {
         assert!(text.contains(from), "premise: {from}");
         folder.write("u.json", text.replacen(from, to, 1));

@@ -463,5 +463,5 @@ fn segments_of_an_unknown_kind_are_refused() {
     let mut writer = dotfill::segment::ChainWriter::create(Box::new(sink), &header).unwrap();
     writer.push(0, &[], "later:1").unwrap();
     writer.finish(&[]).unwrap();
-    expect_apply_error(&empty, &other, &["does not say how they come", "newer"]);
+    expect_apply_error(&empty, &other, &["in an unknown encoding", "newer"]);
 }

@@ -52,6 +52,7 @@ mod replicas_of_every_key_kind_are_compared;
 mod rows_that_come_meanwhile_are_proven;
 mod rows_that_share_a_null_key_are_told_apart;
 mod schemas_that_people_have_are_filled_and_indexed;
+mod the_root_functions_succeed_only_when_verified;
 mod triggers_of_the_application_fire_or_are_asked_for;
 mod values_that_are_derived_from_others_follow_them;
 mod what_cannot_be_filled_is_refused_and_unchanged;

@@ -103,12 +103,12 @@ fn what_is_wrong_in_a_set_is_named_by_line() {
         (
             "format",
             "source_table = 't'",
-            "7: \"source\" is about a column, and \"source_table\" about rows; keep one of the two",
+            "7: \"source\" names a column, and \"source_table\" about rows; keep one of the two",
         ),
         (
             "format",
             "format = 'json'\nelement = 'e'",
-            "9: \"element\" is about \"source_table\", which is absent; add that, or remove this",
+            "9: \"element\" needs \"source_table\", which is absent; add that, or remove this",
         ),
     ];
     for (old, new, want) in cases {
@@ -117,7 +117,7 @@ fn what_is_wrong_in_a_set_is_named_by_line() {
     }
     let cases = [
         ("", "\"element\" is missing"),
-        ("element = 't'\nformat = 'csv'", "\"format\" is about a column"),
+        ("element = 't'\nformat = 'csv'", "\"format\" names a column"),
         ("element = 't'\nsource_key = 'a'", "\"source_key\" must be a list of names"),
         ("element = 't'\nsource_key = ['a', 5]", "must be a list of names"),
         ("element = 't'\nsource_key = []", "\"source_key\" must be a list"),

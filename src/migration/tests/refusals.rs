@@ -42,7 +42,7 @@ fn unknown_keys_are_named_with_the_nearest_known_one() {
         ),
         ("value", "vlaue = '1'", 15, &["unknown key \"vlaue\" in [[change]]", "\"value\"?"]),
         ("wire", "wire_byte_max = 1", 8, &["in [budget]; did you mean \"wire_bytes_max\"?"]),
-        ("wire", "id = 'b'", 8, &["stand before the first [header]"]),
+        ("wire", "id = 'b'", 8, &["go before the first [header]"]),
         ("epoch", "a = 1\nz.b = 2", 3, &["\"a\"", "id, epoch, minimum_client, budget, change;"]),
     ]);
     let long = refusal(&with("epoch", &format!("{} = 1", "k".repeat(5000))));
@@ -165,7 +165,7 @@ fn a_strategy_must_be_able_to_do_what_the_other_keys_ask() {
         assert!(refused.starts_with("m.toml:19: \"writable\" can only be false if"), "{refused}");
     }
     check(&[
-        ("strategy", "strategy = 'generated'", 17, &["nobody can write; add writable = false"]),
+        ("strategy", "strategy = 'generated'", 17, &["read-only column; add writable = false"]),
         ("strategy", "strategy = 'default'", 16, &["\"where\" cannot choose among rows"]),
         ("value", "overwrite = true", 15, &["has no \"value\" to recompute cells from"]),
     ]);

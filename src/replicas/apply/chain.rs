@@ -254,7 +254,7 @@ fn decode(
             }
         };
         let Some(coming) = segment.coming() else {
-            let problem = "rows of which it does not say how they come".into();
+            let problem = "rows in an unknown encoding".into();
             let (file, fault) = (segment.name, Fault::NEWER);
             return Err(DeltaError::File { file, offset: 0, fault, problem }.into());
         };

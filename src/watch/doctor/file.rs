@@ -47,7 +47,7 @@ impl Doctor<'_> {
         Ok(if bytes <= WAL_BYTES_MAX {
             Finding::ok("wal", size)
         } else if readers.is_empty() {
-            Finding::owed("wal", format!("{size}; nobody prevents a checkpoint now"), checkpoint)
+            Finding::owed("wal", format!("{size}; nothing is blocking a checkpoint"), checkpoint)
         } else {
             let who = processes(&readers);
             let detail = format!("{size}; a read transaction of {who} prevents a checkpoint");
@@ -68,7 +68,10 @@ fn writer(locks: &LockWatch) -> Option<Finding> {
             return Some(Finding::ok("write lock", just_now));
         }
     }
-    let detail = format!("held by {who} at each of {times} looks in half a second: others wait");
+    let detail = format!(
+        "held by {who} in all {times} checks within half a second: other \
+     writers must wait"
+    );
     Some(Finding::owed("write lock", detail, just_now))
 }
 

@@ -129,8 +129,8 @@ fn cr_sqlite(environment: &Environment, misfit: Option<String>) -> Finding {
         None => format!("its tables have version 0.17{corrosion}"),
         Some(problem) => {
             let detail = format!(
-                "its tables are neither those of 0.16 nor of 0.17: {problem}; everything but \
-                 reading is refused{corrosion}"
+                "its tables are neither those of 0.16 nor of 0.17: {problem}; only read-only \
+                 commands work{corrosion}"
             );
             let next = "`dotfill --version`, then a release of dotfill that knows this version";
             return Finding::wrong("cr-sqlite", detail, next);

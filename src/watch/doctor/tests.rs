@@ -288,7 +288,7 @@ fn a_large_wal_names_who_holds_it_back() {
     let finding = case.only(Severity::Owed, &["68157440 bytes (65 MiB)", &holder.pid()]);
     assert!(next(&finding).contains("wal_checkpoint(TRUNCATE)"), "{finding:?}");
     holder.end();
-    case.only(Severity::Owed, &["nobody prevents a checkpoint"]);
+    case.only(Severity::Owed, &["nothing is blocking a checkpoint"]);
 }
 
 #[test]
