@@ -206,6 +206,14 @@ pub enum RunError {
         /// Rounds of deriving and verifying.
         rounds: u32,
     },
+    /// A trigger of the application keeps the rows from getting their values.
+    #[error("{message}")]
+    Trigger {
+        /// The trigger, the cause and the remedy.
+        message: String,
+        /// Whether rows hold other values than the derived ones because of it.
+        diverged: bool,
+    },
     /// A thread of dotfill panicked: a defect. What was committed is sound.
     #[error("a thread of dotfill panicked while {doing}; please report this with the log")]
     Panicked {

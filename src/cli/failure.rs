@@ -109,9 +109,9 @@ fn outcome(error: &RunError) -> Outcome {
         RunError::Stopped(_) | RunError::Interrupted { .. } | RunError::Altered { .. } => {
             Outcome::Stopped
         }
-        RunError::StillDiffers { .. } | RunError::Unverified { diverged: true, .. } => {
-            Outcome::Diverged
-        }
+        RunError::StillDiffers { .. }
+        | RunError::Trigger { diverged: true, .. }
+        | RunError::Unverified { diverged: true, .. } => Outcome::Diverged,
         RunError::Delta(error) => match error {
             DeltaError::Io { .. } | DeltaError::Shape { .. } | DeltaError::Latched { .. } => {
                 Outcome::Failed

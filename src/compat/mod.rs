@@ -13,5 +13,6 @@ pub(crate) mod documents;
 pub(crate) mod file;
 pub(crate) mod marker;
 mod rows;
+pub(crate) mod self_view;
 pub(crate) mod state;
 pub(crate) mod triggers;

@@ -148,11 +148,7 @@ pub fn upgrade(conn: &Connection, version: u32, schemas: &[&str]) -> Result<(), 
             absent.into_iter().try_for_each(|sql| conn.execute_batch(sql).doing(WHAT))?;
         }
     }
-    if has_table(conn, "_dotfill_self")? {
-        let view = schemas.iter().flat_map(|schema| schema.split(';'));
-        let view: String = view.filter(|sql| sql.contains("VIEW _dotfill_self")).collect();
-        conn.execute_batch(&format!("DROP TABLE _dotfill_self; {view}")).doing(WHAT)?;
-    }
+    super::self_view::upgrade(conn)?;
     REPAIRS.iter().filter(|(after, _)| *after >= version).try_for_each(|(_, repair)| repair(conn))
 }
 

@@ -63,7 +63,8 @@ pub fn replace(conn: &Connection, schema: &str, n: i64) -> Result<(), DbError> {
     put_back(conn, schema)?;
     let Some(earlier) = earlier else { return Ok(()) };
     earlier.correct_notes(conn, n)?;
-    earlier.drop_surplus(conn, n)
+    earlier.drop_surplus(conn, n)?;
+    super::self_view::drop_if_unused(conn)
 }
 
 fn has_triggers(schema: &str) -> bool {

@@ -62,6 +62,12 @@ impl Table {
         all(pairs.map(|((name, value), key)| format!("{name} = {value}{}", self.collate(key))))
     }
 
+    /// The condition that its row has the key of the current row of the side table `side`.
+    pub(crate) fn has_side_key(&self, side: &str) -> String {
+        let pairs = row_keys(self).zip(side_keys(self)).zip(&self.key);
+        all(pairs.map(|((name, k), key)| format!("{name} IS {side}.{k}{}", self.collate(key))))
+    }
+
     /// The condition that a row is picked.
     pub(crate) fn is_picked(&self, pick: Pick<'_>) -> String {
         match pick {

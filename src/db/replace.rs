@@ -37,30 +37,42 @@ pub(crate) struct ReplaceTrigger {
 impl Collisions {
     /// Reads every unique constraint of `table`, including its key and its rowid.
     pub(crate) fn all(conn: &Connection, table: &Table) -> Result<Self, DbError> {
-        let mut found = Self::default();
-        if table.key_kind != KeyKind::WithoutRowid {
-            let rowid = &table.scan.terms[0].sql;
-            let is_hidden = table.key_kind == KeyKind::Rowid;
-            // A table that is walked by its key does not name its rowid.
-            if !is_hidden || !table.scan.stable {
-                found.conditions.push(format!("{rowid} = NEW.{rowid}"));
-            }
-            if !is_hidden {
-                found.columns.push(table.key[0].name.clone());
-            }
-        }
-        for index in unique_indexes(conn, table)? {
-            found.add(table, &index);
-        }
-        Ok(found)
+        Self::read(conn, table, None)
     }
 
     /// Reads the unique constraints other than the key. That is enough when only keys are
     /// recorded: a row that is replaced through its key has the same key as the new row.
     pub(crate) fn besides_key(conn: &Connection, table: &Table) -> Result<Self, DbError> {
+        let key: Vec<String> = table.key.iter().map(|key| key.name.clone()).collect();
+        Self::besides(conn, table, &key)
+    }
+
+    /// Reads the unique constraints under which a colliding row can differ from the new row in
+    /// one of `columns`.
+    pub(crate) fn besides(
+        conn: &Connection,
+        table: &Table,
+        columns: &[String],
+    ) -> Result<Self, DbError> {
+        Self::read(conn, table, Some(columns))
+    }
+
+    fn read(conn: &Connection, table: &Table, besides: Option<&[String]>) -> Result<Self, DbError> {
         let mut found = Self::default();
+        let (rowid, key) = (&table.scan.terms[0].sql, &table.key[0].name);
+        match table.key_kind {
+            KeyKind::Integer if besides != Some(std::slice::from_ref(key)) => {
+                found.conditions.push(format!("{rowid} = NEW.{rowid}"));
+                found.columns.push(key.clone());
+            }
+            // Only a caller that asks for everything pays for writes that name a hidden rowid.
+            KeyKind::Rowid if besides.is_none() && !table.scan.stable => {
+                found.conditions.push(format!("{rowid} = NEW.{rowid}"));
+            }
+            _ => {}
+        }
         for index in unique_indexes(conn, table)? {
-            if !index.is_key_of(table) {
+            if !besides.is_some_and(|columns| index.fixes(table, columns)) {
                 found.add(table, &index);
             }
         }
@@ -168,12 +180,15 @@ struct UniqueIndex {
 }
 
 impl UniqueIndex {
-    fn is_key_of(&self, table: &Table) -> bool {
-        self.terms.len() == table.key.len()
-            && self.terms.iter().zip(&table.key).all(|((term, collation), key)| {
-                matches!(term, Indexed::Column(name) if *name == key.name)
-                    && *collation == key.collation
+    /// Whether two rows that collide in this index are equal in all of `columns`.
+    fn fixes(&self, table: &Table, columns: &[String]) -> bool {
+        columns.iter().all(|column| {
+            let key = table.key.iter().find(|key| key.name == *column);
+            self.terms.iter().any(|(term, collation)| {
+                matches!(term, Indexed::Column(name) if name == column)
+                    && (collation == "BINARY" || key.is_some_and(|key| key.collation == *collation))
             })
+        })
     }
 }
 

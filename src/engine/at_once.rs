@@ -165,6 +165,7 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
     is_small
         && !is_limited
         && !options.follow
+        && !options.user_triggers_skipped
         && options.crsqlite.is_none()
         && migration.changes.iter().all(is_column)
         && !LockWatch::new(db).is_in_use()

@@ -160,6 +160,9 @@ fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool> {
                 return Ok(false);
             }
         }
+        if !drain_last(conn, prepared)? {
+            return Ok(false);
+        }
         // What the last notes derive has to reach a chain that is being written.
         if !ships {
             drop_chain(conn, id)?;
@@ -181,14 +184,34 @@ fn drop_triggers(job: &mut Job<'_>, prepared: &mut [Ready]) -> Result<bool> {
     Ok(done.value)
 }
 
-/// Derives the last dirty rows of a change, those too that closing an earlier one has just made dirty, and
-/// stops following.
+/// Derives the last dirty rows of all changes. Writing one change can make rows of another dirty, directly or
+/// through the application's triggers. Returns false if that does not end.
+fn drain_last(conn: &Connection, prepared: &mut [Ready]) -> Result<bool> {
+    for _ in 0..=prepared.len() + 1 {
+        let mut notes = 0;
+        for ready in prepared.iter_mut() {
+            let (subject, id) = (ready.subject(), &ready.change().migration);
+            let Some(drainer) = subject.and_then(|one| one.drainer(id, Then::Derive)) else {
+                continue;
+            };
+            let drained = drainer.drain(conn, ready.notes(conn)?)?;
+            drop(drainer);
+            notes += drained.notes;
+            ready.change_mut().counters += drained.counters;
+        }
+        if notes == 0 {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Stops following a change that has no dirty rows.
 fn close_change(conn: &Connection, ready: &Ready) -> Result<ChangeRow> {
-    let mut change = ChangeRow { phase: Phase::Closed, ..ready.change().clone() };
+    let change = ChangeRow { phase: Phase::Closed, ..ready.change().clone() };
     if let Some(subject) = ready.subject()
-        && let Some(drainer) = subject.drainer(&change.migration, Then::Derive)
+        && subject.drainer(&change.migration, Then::Derive).is_some()
     {
-        change.counters += drainer.drain(conn, ready.notes(conn)?)?.counters;
         subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Alone))?;
         let drop = note_schema_drop(change.n) + &side_drop("pending", change.n);
         conn.execute_batch(&drop).doing("drop dotfill's triggers")?;

@@ -28,7 +28,7 @@ use crate::pipeline::job::{Job, Planned};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::report::{ChangeReport, IndexReport, Outcome, RunReport};
 use crate::pipeline::verify::Findings;
-use crate::pipeline::{index, seed, session};
+use crate::pipeline::{index, seed, session, triggers};
 use crate::replicas::export::Destination;
 use crate::replicas::fed;
 use crate::replicas::ship::{self, Ship};
@@ -56,6 +56,7 @@ pub fn run(
 ) -> Result<RunReport> {
     let clock = SystemClock::new();
     let began = Instant::now();
+    let options = &begin_again_after_rollback(db, migration, options)?;
     if let Some(report) = at_once::run(db, migration, options, monitor)? {
         return Ok(report);
     }
@@ -112,6 +113,31 @@ pub fn run(
     }
 }
 
+/// Forgets the migration if it was rolled back completely, so that it can run again, also from an edited
+/// file. Returns the options for that run, which keeps the earlier choice about triggers.
+fn begin_again_after_rollback(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<RunOptions> {
+    options.check()?;
+    let (id, mut options) = (migration.id.as_str(), options.clone());
+    let conn = match session::open(db) {
+        // The run reports that, unless its result is already known.
+        Err(DbError::Unusable { .. }) => return Ok(options),
+        conn => conn?,
+    };
+    if Phase::of(&conn, id)? != Some(Phase::RolledBack) {
+        return Ok(options);
+    }
+    options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;
+    match super::forget_with(db, id, &options) {
+        Err(error) if Phase::of(&conn, id)? == Some(Phase::RolledBack) => Err(error),
+        // Another process may have been first.
+        _ => Ok(options),
+    }
+}
+
 /// What is known without a lease: that the migration has failed for good, or is closed already where
 /// that was asked for. Writes nothing.
 fn settled(
@@ -154,6 +180,7 @@ pub fn run_with_deltas(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
+    let options = &begin_again_after_rollback(db, migration, options)?;
     let planned = Planned::new(Purpose::Derive, db, migration, options)?;
     let ship = ship::open(&planned, destination, monitor)?;
     run_job(planned.begin(monitor)?, Some(ship))
@@ -163,7 +190,8 @@ pub fn run_with_deltas(
 fn run_job<'a>(mut job: Job<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
     job.ships = ship.is_some();
     let report = RunReport::new(job.id());
-    let result = match (Run { job: &mut job, report, verified: Vec::new(), ship }).run() {
+    let result = (Run { job: &mut job, report, verified: Vec::new(), ship }).run();
+    let result = match result.map_err(|error| job.blame_triggers(error)) {
         Err(
             error @ (RunError::Row { .. }
             | RunError::TakenBack { .. }

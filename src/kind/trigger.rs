@@ -3,8 +3,12 @@
 use crate::compat::marker::COMMENT;
 use crate::db::quote::ident;
 
-/// The condition that dotfill is not the one who writes.
-pub const NOT_OURS: &str = "NOT EXISTS (SELECT 1 FROM _dotfill_self)";
+/// Returns the condition that the write does not come from the migration that owns change `n`.
+/// Such a transaction holds a row without an id, which lists the numbers of its changes. The
+/// condition reads no view, because applications may have views switched off.
+pub fn not_ours(n: i64) -> String {
+    format!("NOT EXISTS (SELECT 1 FROM _dotfill_migrations WHERE id = '' AND instr(text, ',{n},'))")
+}
 
 /// Triggers in the making.
 pub struct Triggers {

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::gone;
 use super::options::RunOptions;
 use super::order::Order;
+use super::{gone, triggers};
 use crate::db::quote::ident;
 use crate::error::{Result, RunError};
 use crate::kind::resolve::{At, Origin, ResolvedChange};
@@ -46,7 +46,7 @@ pub(crate) fn check(
     options: &RunOptions,
 ) -> Result<(Vec<ResolvedChange>, Order)> {
     gone::drop_broken(conn)?;
-    let resolved = resolve_all(conn, migration, purpose)
+    let mut resolved = resolve_all(conn, migration, purpose)
         .map_err(|error| gone::or_forget(conn, migration, error))?;
     if let Some(known) = MigrationRow::read(conn, migration.id.as_str())? {
         check_same(&known, migration)?;
@@ -54,6 +54,10 @@ pub(crate) fn check(
     if purpose != Purpose::TakeBack {
         gone::check(conn, migration).map_err(|error| gone::or_forget(conn, migration, error))?;
     }
+    if triggers::are_skipped(conn, migration.id.as_str(), options)? {
+        triggers::skip(&mut resolved);
+    }
+    triggers::check(migration, &resolved)?;
     let begins = !matches!(purpose, Purpose::Tend | Purpose::TakeBack);
     for (index, change) in resolved.iter().enumerate() {
         match change {

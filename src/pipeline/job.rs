@@ -17,7 +17,7 @@ use super::pace::Pace;
 use super::session::{self, Session, give_up_soon};
 use super::verify::again::Touched;
 use super::wal::Wal;
-use super::{marks, settings};
+use super::{marks, settings, triggers};
 use crate::cluster::wake_agent;
 use crate::crdt::crsqlite;
 use crate::db::locks::LockWatch;
@@ -41,6 +41,8 @@ pub(crate) struct Job<'a> {
     pub options: &'a RunOptions,
     pub monitor: &'a dyn Monitor,
     journal: Journal,
+    /// Whether the application's triggers are kept from firing.
+    skips_triggers: bool,
     pulse: Pulse,
     pub pace: Pace<'a>,
     /// Dropped after the two above: the last connection removes the WAL, if it can write.
@@ -128,9 +130,14 @@ impl<'a> Planned<'a> {
         pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
         let pulse = Pulse::start(&pace.file, db, &lease, options.lease);
         let mut session = Session::new(conn, lease, monitor, &options.cancel)?;
-        session.set_fire_triggers(order.fires_triggers)?;
+        let id = migration.id.as_str();
+        let skips_triggers = triggers::are_skipped(session.conn(), id, options)?;
+        if skips_triggers != triggers::was_skipped(session.conn(), id)? {
+            session.transact_again(|conn| Ok(triggers::remember(conn, id, skips_triggers)?))?;
+        }
+        session.set_fire_triggers(order.fires_triggers, skips_triggers)?;
+        triggers::announce(&resolved, monitor);
         if let Some(estimate) = &options.estimate {
-            let id = migration.id.as_str();
             session.transact(|conn| Ok(state::event(conn, id, ESTIMATE, estimate)?))?;
         }
         let db = db.to_owned();
@@ -141,6 +148,7 @@ impl<'a> Planned<'a> {
             options,
             monitor,
             journal,
+            skips_triggers,
             pulse,
             pace,
             session,
@@ -187,7 +195,12 @@ impl<'a> Job<'a> {
     pub fn end<T>(&mut self, result: Result<T>) -> Result<T> {
         // If somebody else has the lease now, nothing of it is ours to give back.
         let ended = if let Err(RunError::Replaced) = result { Ok(()) } else { self.leave() };
-        result.and_then(|value| ended.map(|()| value))
+        result.map_err(|error| self.blame_triggers(error)).and_then(|value| ended.map(|()| value))
+    }
+
+    /// Adds to `error` the application's triggers that caused it, or may have.
+    pub(crate) fn blame_triggers(&self, error: RunError) -> RunError {
+        triggers::blame(self.conn(), &self.resolved, error)
     }
 
     /// The migration's id.
@@ -230,7 +243,8 @@ impl<'a> Job<'a> {
         self.session.accept_schema()?;
         // Another migration may derive values from ours since.
         let order = Order::find(self.session.conn(), self.migration, &self.resolved);
-        self.session.set_fire_triggers(order.map_or(true, |order| order.fires_triggers))?;
+        let needed = order.map_or(true, |order| order.fires_triggers);
+        self.session.set_fire_triggers(needed, self.skips_triggers)?;
         let altered = match subject.altered(self.conn()) {
             Err(DbError::Unusable { .. }) => Some(subject.table().sql()),
             altered => altered?,

@@ -7,7 +7,8 @@ use rusqlite::Connection;
 use super::job::Job;
 use super::prepare::Prepared;
 use crate::compat::triggers;
-use crate::db::{DbError, standing};
+use crate::db::quote::ident;
+use crate::db::{DbError, Doing, Sql, standing};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::migration::Migration;
@@ -28,7 +29,40 @@ pub(crate) fn lost(
     }
     let schema = subject.marks(conn, migration, change)?;
     let lost = standing::lost(conn, &schema)?;
-    Ok(lost.into_iter().map(|(name, _)| name.to_owned()).collect())
+    let names = lost.into_iter().map(|(name, _)| name.to_owned());
+    Ok(names.filter(|name| !follows_indexes(name)).collect())
+}
+
+/// Whether a trigger notes the rows that REPLACE removes. Its text depends on the table's unique indexes,
+/// which the application may change at any time; such a change has every row verified again anyway.
+fn follows_indexes(name: &str) -> bool {
+    name.contains("_replace_")
+}
+
+/// Makes the triggers that depend on unique indexes match `schema`.
+fn update_for_indexes(job: &mut Job<'_>, schema: &str, n: i64) -> Result<()> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_' || ?1 || '_*'";
+    let mut stale: Vec<String> =
+        job.conn().all("list dotfill's triggers", sql, [n], |row| row.get(0))?;
+    // A set that is being rolled back wants no triggers, and keeps those that it has until the end.
+    stale.retain(|name| {
+        follows_indexes(name) && schema.contains("CREATE TRIGGER") && !schema.contains(&ident(name))
+    });
+    let lost = standing::lost(job.conn(), schema)?;
+    if stale.is_empty() && lost.is_empty() || lost.iter().any(|(name, _)| !follows_indexes(name)) {
+        return Ok(());
+    }
+    job.session.transact_again(|conn| {
+        for name in &stale {
+            let drop = format!("DROP TRIGGER IF EXISTS {}", ident(name));
+            conn.execute_batch(&drop).doing("drop a trigger of dotfill")?;
+        }
+        if standing::lost(conn, schema)?.iter().all(|(name, _)| follows_indexes(name)) {
+            standing::put_back(conn, schema)?;
+        }
+        Ok(())
+    })?;
+    Ok(())
 }
 
 /// Refuses what relies on our triggers while `lost` ones are gone.
@@ -86,6 +120,7 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
             Ok(())
         })?;
     }
+    update_for_indexes(job, &schema, change.n)?;
     if standing::lost(job.conn(), &schema)?.is_empty() {
         return Ok(());
     }

@@ -30,6 +30,9 @@ pub struct RunOptions {
     pub close: bool,
     /// Allows the application's triggers to fire even if they write replicated tables.
     pub user_triggers_allowed: bool,
+    /// Keeps the application's triggers from firing for dotfill's writes. The migration remembers this for
+    /// later jobs, until one sets `user_triggers_allowed`.
+    pub user_triggers_skipped: bool,
     /// How long the heartbeat of a process may stand still before another one takes over: this
     /// one's, and at least that of others. 10 s by default, from 1 s to 1 h.
     pub lease: Duration,
@@ -56,6 +59,7 @@ impl Default for RunOptions {
             follow: false,
             close: false,
             user_triggers_allowed: false,
+            user_triggers_skipped: false,
             lease: Duration::from_secs(10),
             segments: SegmentSize::default(),
             no_wait: false,

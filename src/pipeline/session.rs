@@ -10,6 +10,7 @@ use rusqlite::hooks::Wal;
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::alarm::Alarm;
+use super::firing::Firing;
 use super::share::Share;
 use crate::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
@@ -65,7 +66,7 @@ pub struct Session<'a> {
     monitor: &'a dyn Monitor,
     schema_version: i64,
     data_version: i64,
-    fire_triggers: bool,
+    firing: Firing,
     throttle: Option<String>,
     began: Instant,
     /// When it was written down how far the job is, and whether it paused.
@@ -96,11 +97,13 @@ pub fn connect(path: &Path) -> Result<Connection, DbError> {
     equip(open(path)?, None)
 }
 
-/// The first half of [`connect`], which writes nothing. No trigger fires on it.
+/// The first half of [`connect`]. It writes only to repair state tables that a schema tool has dropped. No
+/// trigger fires on it.
 pub fn open(path: &Path) -> Result<Connection, DbError> {
-    let conn = db::open(path, Access::Write)?;
+    let mut conn = db::open(path, Access::Write)?;
     // Before any statement is compiled: each would be compiled again.
     db::fire_triggers(&conn, false)?;
+    crate::state::repair(&mut conn)?;
     Ok(conn)
 }
 
@@ -169,12 +172,12 @@ impl<'a> Session<'a> {
         cancel: &Arc<AtomicBool>,
     ) -> Result<Self, DbError> {
         let mut session = Self {
+            firing: Firing::new(&conn)?,
             conn,
             lease,
             monitor,
             schema_version: 0,
             data_version: 0,
-            fire_triggers: false,
             throttle: None,
             began: Instant::now(),
             sampled: None,
@@ -191,12 +194,9 @@ impl<'a> Session<'a> {
         self.lease.token()
     }
 
-    /// Whether triggers of the application fire for what we write. Our own triggers and
-    /// cr-sqlite's never do.
-    pub fn set_fire_triggers(&mut self, fire: bool) -> Result<(), DbError> {
-        db::fire_triggers(&self.conn, fire)?;
-        self.fire_triggers = fire;
-        Ok(())
+    /// Has triggers fire for our writes if they are `needed`; the application's unless they are `skipped`.
+    pub fn set_fire_triggers(&mut self, needed: bool, skipped: bool) -> Result<(), DbError> {
+        self.firing.set(&self.conn, needed, skipped)
     }
 
     /// The connection, for reading.
@@ -292,6 +292,7 @@ impl<'a> Session<'a> {
     }
 
     fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        self.firing.prepare(&self.conn, self.schema_version, self.lease.migration())?;
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
@@ -313,11 +314,7 @@ impl<'a> Session<'a> {
             Sample::take(conn, self.lease.migration(), self.throttle.as_deref())?;
             self.sampled = Some((began, pauses));
         }
-        let marked = |sql: &str| conn.prepare_cached(sql).and_then(|mut s| s.execute([]));
-        if self.fire_triggers {
-            marked("INSERT INTO _dotfill_migrations VALUES ('', x'', '', '', '', '', NULL)")
-                .doing("mark our transaction")?;
-        }
+        self.firing.mark(conn, self.lease.migration())?;
         let _ = db::absent::has_compared();
         let result = body(conn);
         if db::absent::has_compared() {
@@ -327,11 +324,11 @@ impl<'a> Session<'a> {
             return Err(taken_back(result.err()));
         }
         result?;
-        if self.fire_triggers {
-            marked("DELETE FROM _dotfill_migrations WHERE id = ''")
-                .doing("unmark our transaction")?;
-        }
+        self.firing.unmark(conn)?;
         let schema_version = conn.setting("schema_version")?;
+        if schema_version != self.schema_version {
+            self.firing.accept(conn)?;
+        }
         self.monitor.commit(false);
         tx.commit().map_err(|source| {
             let error = DbError::Sql { doing: "commit a batch".to_owned(), source };

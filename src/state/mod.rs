@@ -4,14 +4,14 @@
 //! # Definitions (version 7)
 //! A database with a migration has the first two tables, and each of the others once something needs it.
 //! - `_dotfill_migrations`: one row per migration: its digest and text, phase, times, proof.
+//!   While a write transaction of ours fires triggers, `_dotfill_migrations` has a row without an id.
 //! - `_dotfill_changes`: one row per change of a migration, with its checkpoint and counters. `n`
 //!   names the side tables of the change. `kind` is a [`ChangeKind`]; `reads` lists its dependencies as
 //!   JSON, `[[table, column], ..]`.
 //! - `_dotfill_lease`: who runs a migration, its fencing token and heartbeat, and a stop request.
 //! - `_dotfill_runner`: of the runner with that token: where and when its process began (see
 //!   `lease::owner`), the lease period that it keeps, and `rows_written` of the migration before it.
-//! - `_dotfill_self`: a view that has a row only inside a write transaction of ours whose triggers fire:
-//!   a migration without an id stands there meanwhile.
+//! - `_dotfill_orphaned`: columns whose record a schema tool has dropped (`repair.rs`).
 //! - `_dotfill_events`: transitions, with the wall clock time (for people; no logic reads it).
 //! - `_dotfill_samples`: how many rows were done at which time ([`Sample`]).
 //! - `_dotfill_dirty_<n>(id, kind, key columns, old key columns)`: keys noted by triggers.
@@ -89,6 +89,7 @@ pub(crate) mod lease;
 mod mode;
 pub(crate) mod proof;
 mod quarantine;
+mod repair;
 mod rows;
 mod samples;
 mod schema;
@@ -108,6 +109,7 @@ pub use quarantine::{
     QuarantineFilter, QuarantineRow, QuarantineSource, QuarantineStatus, Refusal,
     buffered_operations, forget_refusals,
 };
+pub(crate) use repair::{repair, take_orphaned};
 pub use rows::{AppliedRow, IndexRow, SetRow, ShippedRow};
 pub use samples::Sample;
 pub use schema::{

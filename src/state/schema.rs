@@ -40,8 +40,6 @@ CREATE TABLE _dotfill_changes (
   kind TEXT DEFAULT 'column',
   reads TEXT DEFAULT '[]'
 );
-DROP TABLE IF EXISTS _dotfill_self;
-CREATE VIEW _dotfill_self AS SELECT 1 FROM _dotfill_migrations WHERE id = '';
 ";
 
 /// What is made for those who need it.
@@ -60,6 +58,12 @@ pub enum Part {
 impl Part {
     /// All of them.
     pub const ALL: [Self; 4] = [Self::Job, Self::Deltas, Self::Indexes, Self::Sets];
+
+    /// The names of its tables.
+    pub(super) fn tables(self) -> impl Iterator<Item = &'static str> {
+        let tables = self.schema().split(';').filter(|sql| sql.contains("CREATE TABLE"));
+        tables.filter_map(|sql| sql.split_whitespace().find(|word| word.starts_with("_dotfill_")))
+    }
 
     const fn schema(self) -> &'static str {
         match self {
@@ -266,17 +270,13 @@ pub fn next_change_number(conn: &Connection) -> Result<i64, DbError> {
 pub fn drop_all(conn: &Connection) -> Result<(), DbError> {
     let what = "drop dotfill's tables";
     let stay = tables_in_use(conn)?;
-    conn.execute_batch("DROP VIEW IF EXISTS _dotfill_self").doing(what)?;
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_*'";
     for name in conn.all("list dotfill's tables", sql, [], |row| row.get::<_, String>(0))? {
         if !stay.contains(&name) {
             conn.execute_batch(&format!("DROP TABLE {}", ident(&name))).doing(what)?;
         }
     }
-    if stay.iter().any(|name| name == "_dotfill_self") {
-        conn.execute_batch("CREATE TABLE IF NOT EXISTS _dotfill_self (token)").doing(what)?;
-    }
-    Ok(())
+    compat::self_view::detach(conn)
 }
 
 /// Tables of ours that triggers look at which stay when a migration is forgotten: without them every

@@ -51,8 +51,8 @@ pub fn side_drop(what: &str, n: i64) -> String {
     format!("DROP TABLE IF EXISTS _dotfill_{what}_{n};\n")
 }
 
-/// The names of the triggers that change `n` may have: five of a column, the others of a set.
-fn trigger_names(n: i64) -> [String; 9] {
+/// The names of the triggers that change `n` may have: those of a column, and those of a set.
+fn trigger_names(n: i64) -> [String; 14] {
     [
         "insert",
         "source",
@@ -63,6 +63,11 @@ fn trigger_names(n: i64) -> [String; 9] {
         "rows_insert",
         "rows_update",
         "rows_delete",
+        "same_value",
+        "replace_insert",
+        "replace_update",
+        "rows_replace_insert",
+        "rows_replace_update",
     ]
     .map(|what| format!("_dotfill_{n}_{what}"))
 }

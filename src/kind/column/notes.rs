@@ -1,11 +1,16 @@
 //! The tables of noted keys and of users' keys, and the triggers that note.
 //!
 //! # Invariants
-//! A trigger of ours inserts literals, key values and whether the cell is empty into an ordinary
-//! table without constraints, and does nothing else: whatever the application's conflict clause, `SQLite` version, functions
-//! or extension, it cannot fail, and it evaluates nothing of the migration file. Its WHEN clause
-//! reads `_dotfill_self`, which holds a row only inside a write transaction of dotfill; the one that
-//! notes writes of sources has none, because a source may be a column that another change fills.
+//! Our triggers insert literals, key values and facts about the target cell into an ordinary table
+//! without constraints, and do nothing else. They evaluate nothing from the migration file and cannot
+//! fail, whatever the application's conflict clause, `SQLite` version, functions or extensions.
+//!
+//! Only the trigger on the target column ignores the migration's own transactions. dotfill writes
+//! nothing but that column, so any other write in them comes from the application's triggers or from
+//! another change, and is noted like any write.
+//!
+//! A write that stores the value which the cell already holds claims nothing. ORMs do that when they
+//! save a whole row, with UPDATE or with REPLACE.
 //!
 //! One more, in a table of cr-sqlite, deletes the clock row of a managed cell before its row gets
 //! another key: cr-sqlite would move it along at version 1, and so make the cell a user's.
@@ -18,13 +23,13 @@ use crate::db::keys::{
 };
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{KeyKind, Table};
-use crate::kind::trigger::{NOT_OURS, Triggers, of};
+use crate::kind::trigger::{Triggers, not_ours, of};
 use crate::state::Strategy;
 
 /// Why a key was noted. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NoteKind {
-    /// A column that the expression reads was written.
+    /// The row must be derived again, and its cell keeps its owner.
     Source,
     /// The target column was written.
     Target {
@@ -36,8 +41,10 @@ pub enum NoteKind {
         /// Its cell holds what it does if nobody names the column.
         unwritten: bool,
     },
-    /// The row's key was written; the old key stands beside the new one.
+    /// The row's key was written; the note has the old key too.
     Key,
+    /// An insert is about to replace this row, and brings the value that its cell already holds.
+    SameValue,
 }
 
 impl NoteKind {
@@ -50,6 +57,7 @@ impl NoteKind {
             Self::Key => 3,
             Self::Target { same: true } => 4,
             Self::Insert { unwritten: true } => 5,
+            Self::SameValue => 6,
         }
     }
 
@@ -62,6 +70,7 @@ impl NoteKind {
             Self::Insert { unwritten: false },
             Self::Insert { unwritten: true },
             Self::Key,
+            Self::SameValue,
         ]
         .into_iter()
         .find(|kind| kind.code() == code)
@@ -76,28 +85,100 @@ pub fn note_schema(target: &Target) -> String {
         + &key_table(table, &target.user_table());
     let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
     let (column, new) = (target.column_sql(), list(table.keys_of("NEW")));
-    // The code of a cell that nobody wrote is three more.
     let unwritten = target.is_unwritten(&format!("NEW.{column}"));
-    let inserted = format!("{} + 3 * ({unwritten})", NoteKind::Insert { unwritten: false }.code());
-    let same = format!("{unwritten} AND NEW.{column} COLLATE BINARY IS OLD.{column}");
-    let written = format!("{} + 3 * ({same})", NoteKind::Target { same: false }.code());
+    let keeps_owner = NoteKind::Source.code();
+    let written = format!(
+        "CASE WHEN NOT ({}) THEN {} WHEN {unwritten} THEN {} ELSE {keeps_owner} END",
+        holds_new_value(&column, "OLD"),
+        NoteKind::Target { same: false }.code(),
+        NoteKind::Target { same: true }.code(),
+    );
+    // In a table of cr-sqlite the clock rows decide who owns a cell.
+    let saved = if target.layout.is_plain() {
+        same_value_trigger(&mut triggers, target, &unwritten);
+        format!(" WHEN EXISTS (SELECT 1 FROM {}) THEN {keeps_owner}", last_same_value(target))
+    } else {
+        String::new()
+    };
+    let inserted = format!(
+        "CASE WHEN {unwritten} THEN {}{saved} ELSE {} END",
+        NoteKind::Insert { unwritten: true }.code(),
+        NoteKind::Insert { unwritten: false }.code()
+    );
     let moved = format!(
         "  INSERT INTO {dirty} VALUES (NULL, {}, {new}, {});\n",
         NoteKind::Key.code(),
         list(table.keys_of("OLD"))
     );
-    for (what, event, body) in [
-        ("insert", "INSERT".to_owned(), note(target, &inserted)),
-        ("target", format!("UPDATE OF {column}"), note(target, &written)),
-        ("key", table.update_of_key(), moved),
+    for (what, event, when, body) in [
+        ("insert", "INSERT".to_owned(), "1", note(target, &inserted)),
+        ("target", format!("UPDATE OF {column}"), &not_ours(target.n), note(target, &written)),
+        ("key", table.update_of_key(), "1", moved),
     ] {
-        triggers.add(what, &format!("AFTER {event}"), &table.sql(), &[NOT_OURS], &body);
+        triggers.add(what, &format!("AFTER {event}"), &table.sql(), &[when], &body);
     }
     triggers.sql += &source_trigger(target);
     if let (Layout::CrSqlite(cr), Strategy::Derive) = (&target.layout, target.strategy) {
         move_trigger(&mut triggers, target, cr);
     }
     sql + &triggers.sql
+}
+
+/// Returns the condition that the cell of `row` has the same type and bytes as that of `NEW`.
+fn holds_new_value(column: &str, row: &str) -> String {
+    format!(
+        "NEW.{column} COLLATE BINARY IS {row}.{column} AND typeof(NEW.{column}) = typeof({row}.{column})"
+    )
+}
+
+/// Returns the `FROM` clause of the newest note, if that is a [`NoteKind::SameValue`] of `NEW`'s key.
+fn last_same_value(target: &Target) -> String {
+    let (dirty, table) = (target.dirty_table(), &target.table);
+    format!(
+        "{dirty} WHERE {} AND {}",
+        is_last_same_value(target),
+        same(&side_keys(table), &table.keys_of("NEW"))
+    )
+}
+
+fn is_last_same_value(target: &Target) -> String {
+    let (dirty, kind) = (target.dirty_table(), NoteKind::SameValue.code());
+    format!("id = (SELECT max(id) FROM {dirty}) AND kind = {kind}")
+}
+
+/// Adds the trigger that tells the insert trigger whether a REPLACE keeps the cell's value. It first
+/// deletes the note of an earlier insert that did not happen, as with `OR IGNORE`.
+fn same_value_trigger(triggers: &mut Triggers, target: &Target, unwritten: &str) {
+    let (dirty, table) = (target.dirty_table(), &target.table);
+    let body = format!(
+        "  DELETE FROM {dirty} WHERE {};\n  \
+         INSERT INTO {dirty} (kind, {}) SELECT {}, {} FROM {} AS stored WHERE {} AND {};\n",
+        is_last_same_value(target),
+        list(side_keys(table)),
+        NoteKind::SameValue.code(),
+        list(table.keys_of("stored")),
+        table.sql(),
+        table.has_key_of("stored", &table.keys_of("NEW")),
+        holds_new_value(&target.column_sql(), "stored")
+    );
+    triggers.add(
+        "same_value",
+        "BEFORE INSERT",
+        &table.sql(),
+        &[&format!("NOT ({unwritten})")],
+        &body,
+    );
+}
+
+/// Returns the statement that forgets the owners of rows that no longer exist.
+pub fn forget_deleted(target: &Target) -> String {
+    format!("DELETE FROM {} WHERE NOT {};\n", target.user_table(), owned_row_exists(target))
+}
+
+/// Returns the condition that a key in the table of users' keys still has a row.
+pub fn owned_row_exists(target: &Target) -> String {
+    let (user, table) = (target.user_table(), &target.table);
+    format!("EXISTS (SELECT 1 FROM {} WHERE {})", table.sql(), table.has_side_key(&user))
 }
 
 /// The statements that create the indexes of the side tables: whoever looks for single keys needs them,
@@ -149,7 +230,7 @@ pub fn add_key(target: &Target, table: &str) -> String {
 pub fn correct_notes(target: &Target) -> String {
     let (dirty, empty) = (target.dirty_table(), NoteKind::Target { same: true }.code());
     format!(
-        "UPDATE {dirty} SET kind = kind - 3 WHERE kind >= {empty} \
+        "UPDATE {dirty} SET kind = kind - 3 WHERE kind IN ({empty}, {empty} + 1) \
          AND EXISTS (SELECT 1 FROM {} WHERE {} AND NOT ({}));\n",
         target.table.sql(),
         has_row_key(&dirty, &target.table),

@@ -332,7 +332,8 @@ impl Cells<'_> {
                 Some(NoteKind::Key) => {
                     self.take_move(conn, &mut noted, columns(2 + keys).doing(what)?, key)?;
                 }
-                Some(NoteKind::Source | NoteKind::Target { same: true }) | None => {
+                Some(NoteKind::Source | NoteKind::Target { same: true } | NoteKind::SameValue)
+                | None => {
                     noted.claim(key);
                 }
             }

@@ -70,7 +70,9 @@ impl Target {
     /// them `overwrite = true` would recompute.
     pub fn user_owned(&self, conn: &Connection, differing: u64) -> Result<(u64, u64), DbError> {
         // If nothing is noted, what differs is what others wrote.
-        let count = format!("SELECT count(*) FROM {}", self.user_table());
+        // Deletes are not tracked, so the table of users' keys may name rows that are gone.
+        let exists = super::notes::owned_row_exists(self);
+        let count = format!("SELECT count(*) FROM {} WHERE {exists}", self.user_table());
         let users = if self.is_followed() {
             conn.value("count user-owned cells", &count, [])?
         } else {

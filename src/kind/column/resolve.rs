@@ -17,6 +17,10 @@ use crate::kind::resolve::{At, Origin, known_environment};
 use crate::migration::{ColumnChange, OnError};
 use crate::state::Strategy;
 
+/// The remedy for a value that a `column` change cannot express.
+const USE_SQL_FILE: &str = "a column change can read only the other columns of its own row: write an \
+                            UPDATE statement in a .sql file instead, and run that file";
+
 /// A change that fits its database.
 #[derive(Clone, Debug)]
 pub struct Resolved {
@@ -177,8 +181,8 @@ fn triggers(
                 ident(&change.column),
                 table.sql(),
             ),
-            "a trigger is broken, or needs something that only the application has: let the \
-             application fill the column, or drop the trigger during the backfill",
+            "an index or a constraint needs a function or collation that only the application \
+             has: let the application fill the column, or drop that index during the backfill",
         ),
         None => error.into(),
     })
@@ -273,11 +277,12 @@ impl Expressions {
     fn judge(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<Self> {
         let judge = |key: &str, sql: &str| {
             expr::judge(table, &change.column, sql).map_err(|problem| {
-                at.refused(
-                    key,
-                    format!("{key} = {sql:?} is refused: {problem}"),
-                    "write deterministic SQL over the columns of the same row",
-                )
+                let remedy = if problem.starts_with(expr::READS) {
+                    USE_SQL_FILE
+                } else {
+                    "write deterministic SQL over the columns of the same row"
+                };
+                at.refused(key, format!("{key} = {sql:?} is refused: {problem}"), remedy)
             })
         };
         let value = change.value.as_deref().map(|sql| judge("value", sql)).transpose()?;
@@ -297,7 +302,7 @@ impl Expressions {
                 format!(
                     "it reads {own}, the column that it fills, through the generated column {by}"
                 ),
-                "use columns that are not computed from it: a value cannot depend on itself",
+                USE_SQL_FILE,
             ));
         }
         sources

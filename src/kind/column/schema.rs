@@ -3,8 +3,9 @@
 use rusqlite::Connection;
 
 use super::Target;
-use super::notes::{correct_notes, note_indexes, note_schema, refused_schema};
+use super::notes::{correct_notes, forget_deleted, note_indexes, note_schema, refused_schema};
 use crate::crdt::crsqlite::add_column;
+use crate::db::effects::SchemaCopy;
 use crate::db::quote::ident;
 use crate::db::{Datum, DbError, Doing, Sql, Table, has_table};
 use crate::error::{Result, RunError};
@@ -13,6 +14,7 @@ use crate::kind::{Kind, May, Schema, Subject};
 use crate::migration::Migration;
 use crate::state::{
     ChangeKind, ChangeRow, Dependency, Phase, Strategy, all_sides_drop, is_noted, note_schema_drop,
+    take_orphaned,
 };
 
 /// Rows of a table whose column is dropped while others have the database open: about a tenth of a
@@ -20,7 +22,16 @@ use crate::state::{
 const DROP_ROWS_MAX: u64 = 50_000;
 
 impl Schema for Target {
-    fn check(&self, _: &Connection, migration: &Migration, index: usize, may: May) -> Result<()> {
+    fn check(
+        &self,
+        conn: &Connection,
+        migration: &Migration,
+        index: usize,
+        may: May,
+    ) -> Result<()> {
+        if let Some((problem, remedy)) = self.breaks(conn)? {
+            return Err(At(migration, index).refused("column", problem, remedy));
+        }
         let trigger = self.triggers.iter().find(|trigger| !trigger.replicated.is_empty());
         let Some(trigger) = trigger.filter(|_| !may.fire_replicating_triggers) else {
             return Ok(());
@@ -33,7 +44,7 @@ impl Schema for Target {
                 ident(&trigger.name),
                 trigger.replicated.join(", ")
             ),
-            "drop the trigger during the backfill, or allow it with --user-triggers allow",
+            "skip it with --user-triggers skip, or allow it with --user-triggers allow",
         ))
     }
 
@@ -61,10 +72,13 @@ impl Schema for Target {
             return Err(RunError::altered(&change.migration, &table));
         }
         if add {
+            // The application may have created a view or a trigger since the check.
+            if let Some((problem, remedy)) = self.breaks(conn)? {
+                return Err(RunError::refused(&change.migration, problem, remedy));
+            }
             // cr-sqlite does not know generated columns: its triggers stay as they are.
             if self.layout.is_plain() || self.strategy == Strategy::Generated {
-                let sql = format!("ALTER TABLE {table} ADD COLUMN {}", definition(self));
-                conn.execute_batch(&sql).doing(format!("add a column to {table}"))?;
+                conn.execute_batch(&self.add_sql()).doing(format!("add a column to {table}"))?;
             } else {
                 add_column(conn, &self.table, &definition(self))?;
             }
@@ -83,6 +97,10 @@ impl Schema for Target {
         change.filled = !self.is_followed();
         // If every row is recomputed, no cell of a plain table is a user's yet.
         change.seeded = add || change.filled || self.recomputes_all();
+        // After a schema tool dropped our tables, the values in the column are still ours.
+        if take_orphaned(conn, &self.table.name, &self.column)? && !change.seeded && derives {
+            change.filled = self.layout.is_plain() && !self.overwrite;
+        }
         let added = if add { "added and " } else { "" };
         Ok(format!("{added}prepared, strategy {}", self.strategy))
     }
@@ -118,7 +136,7 @@ impl Schema for Target {
     fn after_triggers_restored(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
         change.seeded = false;
         let correct = if self.layout.is_plain() {
-            correct_notes(self)
+            correct_notes(self) + &forget_deleted(self)
         } else {
             format!("DELETE FROM {}", self.user_table())
         };
@@ -153,6 +171,30 @@ impl Schema for Target {
             ),
             (None, _) => format!("{column} was dropped"),
         })
+    }
+}
+
+impl Target {
+    fn add_sql(&self) -> String {
+        format!("ALTER TABLE {} ADD COLUMN {}", self.table.sql(), definition(self))
+    }
+
+    /// Returns problem and remedy if adding the column would break views or triggers.
+    fn breaks(&self, conn: &Connection) -> Result<Option<(String, &'static str)>, DbError> {
+        if self.table.column(&self.column).is_some() {
+            return Ok(None);
+        }
+        let Some(copy) = SchemaCopy::around(conn, &self.table.name)? else { return Ok(None) };
+        let (table, column) = (self.table.sql(), self.column_sql());
+        // The real expression may read columns that other changes add first.
+        let generated = if self.strategy == Strategy::Generated { " AS (NULL)" } else { "" };
+        let add = format!("ALTER TABLE {table} ADD COLUMN {column} {}{generated}", self.type_name);
+        let broken = copy.broken_by(&add)?;
+        let problem =
+            format!("adding column {column} to table {table} would break {}", broken.join(" and "));
+        let remedy = "list the columns there instead of `*` and qualify their names, or give the new \
+                      column another name";
+        Ok((!broken.is_empty()).then_some((problem, remedy)))
     }
 }
 

@@ -4,7 +4,7 @@
 //! - A *local* write comes from the application, a *merge* from replication. On a table of cr-sqlite
 //!   `crsql_internal_sync_bit()` tells them apart: 0 is local, 1 a merge, 2 dotfill. On a plain table the
 //!   application's replication inserts a row into `_dotfill_merging` first and deletes it last, in its own
-//!   transaction; dotfill has a row in `_dotfill_self`.
+//!   transaction; dotfill marks its own ([`not_ours`]).
 //! - `_dotfill_oldwrite_<n>(id, written, key columns, source, counts)`: what arrived, in order. `written` is
 //!   1 with the text or element that was written; 0 for an object that came or lost an element; 2 with the
 //!   dot of an add that a plain replica shipped; 3 for an object that was deleted. `counts` is 1 for what
@@ -53,7 +53,7 @@ use crate::db::{DbError, Doing, Sql};
 use crate::error::Result;
 use crate::kind::Kind;
 use crate::kind::column::default_of;
-use crate::kind::trigger::{NOT_OURS, Triggers, of};
+use crate::kind::trigger::{Triggers, not_ours, of};
 use crate::migration::{OldWrites, SetFormat};
 use crate::state::{self, ClosedObjects, ModeRow, side_table};
 
@@ -72,20 +72,29 @@ pub(crate) const WRITTEN: u8 = 1;
 pub(crate) const SHIPPED: u8 = 2;
 pub(crate) const GONE: u8 = 3;
 
-/// Who writes, as the condition on a table of cr-sqlite, and on a plain one.
-type Writer = [&'static str; 2];
-const LOCAL: Writer = [
-    "crsql_internal_sync_bit() = 0",
-    "NOT EXISTS (SELECT 1 FROM _dotfill_self) AND NOT EXISTS (SELECT 1 FROM _dotfill_merging)",
-];
-const MERGE: Writer = [
-    "crsql_internal_sync_bit() = 1",
-    "NOT EXISTS (SELECT 1 FROM _dotfill_self) AND EXISTS (SELECT 1 FROM _dotfill_merging)",
-];
-const OTHERS: Writer = ["crsql_internal_sync_bit() <> 2", NOT_OURS];
+/// Who writes.
+#[derive(Clone, Copy)]
+enum Writer {
+    Local,
+    Merge,
+    /// Either of the two.
+    Others,
+}
+use Writer::{Local, Merge, Others};
 
-fn by(writer: Writer, is_replicated: bool) -> &'static str {
-    writer[usize::from(!is_replicated)]
+impl EpochSet {
+    /// Returns the condition that `writer` is writing, for a table of cr-sqlite or a plain one.
+    fn by(&self, writer: Writer, is_replicated: bool) -> String {
+        let not_ours = not_ours(self.target.n);
+        match (writer, is_replicated) {
+            (Local, true) => "crsql_internal_sync_bit() = 0".to_owned(),
+            (Merge, true) => "crsql_internal_sync_bit() = 1".to_owned(),
+            (Others, true) => "crsql_internal_sync_bit() <> 2".to_owned(),
+            (Local, false) => format!("{not_ours} AND NOT EXISTS (SELECT 1 FROM {MERGING_TABLE})"),
+            (Merge, false) => format!("{not_ours} AND EXISTS (SELECT 1 FROM {MERGING_TABLE})"),
+            (Others, false) => not_ours,
+        }
+    }
 }
 
 /// The table of the old form; names are quoted.
@@ -133,7 +142,7 @@ impl EpochSet {
                 "CREATE TABLE {MERGING_TABLE} (token INTEGER);\n\
                  CREATE TABLE {STOOD_TABLE} (same INTEGER);\n"
             ));
-            self.refuse_writes(&mut triggers, by(LOCAL, self.old_replicated), true);
+            self.refuse_writes(&mut triggers, &*self.by(Local, self.old_replicated), true);
             self.refuse_keys(&mut triggers);
         }
         if target.closed == ClosedObjects::All {
@@ -265,7 +274,7 @@ impl EpochSet {
             let text = format!("OLD.{} COLLATE BINARY", ident(column));
             has_set = format!("({has_set} OR {text} NOT IN ({}))", list(silent));
         }
-        let local = by(LOCAL, target.is_replicated());
+        let local = &*self.by(Local, target.is_replicated());
         let when = [local, &moved(&keys), &self.closed("OLD", &keys), &has_set];
         let event = format!("BEFORE {}", target.table.update_of_key());
         let reason = format!(
@@ -289,7 +298,7 @@ impl EpochSet {
     /// Notes what arrives of the old form in a closed epoch.
     fn note_merges(&self, triggers: &mut Triggers) {
         let Source { table, keys, value, update, changed } = &self.source();
-        let merge = by(MERGE, self.old_replicated);
+        let merge = &*self.by(Merge, self.old_replicated);
         let mut arrived = self.note("NEW", keys, WRITTEN, &format!("NEW.{value}"));
         triggers.add("arrived_insert", "AFTER INSERT", table, &[merge], &arrived);
         if let OldForm::Rows { .. } = &self.target.old {
@@ -311,7 +320,7 @@ impl EpochSet {
             let is_add = same(&of("a", &all), &of("NEW", &all));
             let is_new = format!("NOT EXISTS (SELECT 1 FROM {adds} AS a WHERE {is_add})");
             let shipped = self.note("NEW", &target.keys(), SHIPPED, "NEW.dot");
-            let when = [by(MERGE, false), &is_new];
+            let when = [&*self.by(Merge, false), &is_new];
             triggers.add("shipped", "BEFORE INSERT", &adds, &when, &shipped);
         }
     }
@@ -321,12 +330,12 @@ impl EpochSet {
     fn note_objects(&self, triggers: &mut Triggers) {
         let target = &self.target;
         let (objects, keys) = (target.table.sql(), target.keys());
-        let others = by(OTHERS, target.is_replicated());
+        let others = &*self.by(Others, target.is_replicated());
         let made = self.note("NEW", &keys, TOUCHED, "NULL");
         let (came, rekeyed) = match &target.old {
             // Of an object that was merged the text was noted.
             OldForm::Column { column, .. } => (
-                by(LOCAL, target.is_replicated()),
+                &*self.by(Local, target.is_replicated()),
                 self.note("NEW", &keys, WRITTEN, &format!("NEW.{}", ident(column))),
             ),
             OldForm::Rows { .. } => (others, made.clone()),
@@ -357,7 +366,7 @@ impl EpochSet {
             let has = |column: &str, version: &str| {
                 format!("EXISTS ({} AND col_version {version})", clock_row(target, "NEW", column))
             };
-            let when = [by(MERGE, true), &has(column, "= 0"), &has("-1", "> 2")];
+            let when = [&*self.by(Merge, true), &has(column, "= 0"), &has("-1", "> 2")];
             let event = format!("AFTER UPDATE OF {}", ident(column));
             triggers.add("made_again", &event, &objects, &when, &end("NEW"));
         }
@@ -371,7 +380,7 @@ impl EpochSet {
     /// Those triggers alone.
     pub fn kept_triggers(&self) -> String {
         let local = if self.old_replicated {
-            by(LOCAL, true)
+            &*self.by(Local, true)
         } else {
             "NOT EXISTS (SELECT 1 FROM _dotfill_merging)"
         };
@@ -385,7 +394,7 @@ impl EpochSet {
     fn note_touched(&self) -> String {
         let (target, touched) = (&self.target, self.side("touched"));
         let noted = self.side(if target.is_followed() { "dirty" } else { "oldwrite" });
-        let others = by(OTHERS, target.is_replicated());
+        let others = &*self.by(Others, target.is_replicated());
         let (adds, removes) = (ident(&target.adds), ident(&target.removes));
         let (sides, keys, dot) = (target.side_keys(), target.keys(), vec!["dot".to_owned()]);
         let note = |row: &str, into: &[String], columns: &[String]| {

@@ -83,6 +83,8 @@ pub struct SetTarget {
     pub old: OldForm,
     /// The UPDATE that may change it, as the event of a trigger; empty if it is not here.
     pub old_update: String,
+    /// The tables from which REPLACE can remove rows.
+    pub(crate) replaceable: Vec<notes::Replaceable>,
     /// The table of adds, unquoted.
     pub adds: String,
     /// The table of removes, unquoted.

@@ -5,9 +5,33 @@
 //! without constraints, and does nothing else; it cannot fail and evaluates nothing of the migration
 //! file.
 
+use rusqlite::Connection;
+
 use super::{OldForm, SetTarget};
 use crate::db::quote::{ident, list};
-use crate::kind::trigger::{NOT_OURS, Triggers, of};
+use crate::db::replace::Collisions;
+use crate::db::{DbError, Table};
+use crate::kind::trigger::{Triggers, of};
+
+/// A table from which REPLACE can remove rows that no other trigger notes: the prefix of its triggers'
+/// names, the table, its unique constraints, and its columns that hold an object's key.
+pub(crate) type Replaceable = (&'static str, Table, Collisions, String);
+
+/// Finds the unique constraints of the objects' table and of the child table, if there is one.
+pub(crate) fn replaceable(
+    conn: &Connection,
+    objects: &Table,
+    old: &OldForm,
+) -> Result<Vec<Replaceable>, DbError> {
+    let collisions = Collisions::besides_key(conn, objects)?;
+    let mut found = vec![("", objects.clone(), collisions, list(objects.keys()))];
+    if let OldForm::Rows { table, key, .. } = old {
+        let rows = Table::read(conn, table)?;
+        let collisions = Collisions::besides(conn, &rows, key)?;
+        found.push(("rows_", rows, collisions, list(key.iter().map(|name| ident(name)))));
+    }
+    Ok(found)
+}
 
 /// The statements that create side tables and triggers.
 pub fn set_note_schema(target: &SetTarget) -> String {
@@ -34,7 +58,7 @@ fn set_note_triggers(target: &SetTarget) -> String {
             format!("  INSERT INTO {dirty} ({sides}) VALUES ({});\n", list(of(row, keys)))
         };
         let notes: String = rows.iter().map(note).collect();
-        triggers.add(what, &format!("AFTER {event}"), table, &[NOT_OURS], &notes);
+        triggers.add(what, &format!("AFTER {event}"), table, &["1"], &notes);
     };
     let objects = (target.table.sql(), target.keys());
     add("insert", "INSERT", &objects, &["NEW"]);
@@ -47,6 +71,13 @@ fn set_note_triggers(target: &SetTarget) -> String {
             add("rows_insert", "INSERT", &rows, &["NEW"]);
             add("rows_update", &target.old_update, &rows, &["OLD", "NEW"]);
             add("rows_delete", "DELETE", &rows, &["OLD"]);
+        }
+    }
+    for (prefix, table, collisions, keys) in &target.replaceable {
+        let insert = format!("INSERT INTO {dirty} ({sides})");
+        for trigger in collisions.triggers(table, &insert, keys) {
+            let name = format!("{prefix}{}", trigger.name);
+            triggers.add(&name, &trigger.event, &table.sql(), &["1"], &trigger.body);
         }
     }
     triggers.sql

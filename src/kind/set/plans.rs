@@ -160,6 +160,7 @@ fn place(kind: &Kind, replicated: bool, format: Option<SetFormat>) -> Place {
             "UPDATE OF {}",
             format.map_or(format!("{key}, tag"), |_| "old".to_owned())
         ),
+        replaceable: Vec::new(),
         adds: "adds".to_owned(),
         removes: "removes".to_owned(),
         view: "shown".to_owned(),

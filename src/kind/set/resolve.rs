@@ -3,6 +3,7 @@
 
 use rusqlite::Connection;
 
+use super::notes::replaceable;
 use super::tables::{SetTables, check_adds, check_removes};
 use super::{OldForm, SetTarget};
 use crate::crdt::Layout;
@@ -49,8 +50,11 @@ pub fn resolve_set(
         let problem = format!("{} is a {kind} here, not a view", ident(&change.view));
         return Err(at.refused("view", problem, "give the view a name of its own"));
     }
+    let replaceable =
+        if old_update.is_empty() { Vec::new() } else { replaceable(conn, &table, &old)? };
     Ok(SetTarget {
         n: 0,
+        replaceable,
         old,
         old_update,
         adds: change.adds.clone(),

@@ -255,7 +255,10 @@ impl Case<'_> {
     /// Only a view that an earlier run has left is replaced.
     fn check_view(&self, conn: &Connection) -> Result<()> {
         let left = view_schema(self.set, ViewStage::Alone);
-        let ours = |sql: &String| sql.trim() == left.trim().trim_end_matches(';');
+        // A view that reads our side tables is left when a schema tool drops them.
+        let ours = |sql: &String| {
+            sql.trim() == left.trim().trim_end_matches(';') || sql.contains("_dotfill_dirty_")
+        };
         if definition(conn, "view", &self.set.view)?.as_ref().is_none_or(ours) {
             return Ok(());
         }

@@ -4,6 +4,8 @@
 //! triggers that other triggers or foreign keys fire are included. A trigger's WHEN clause is not
 //! evaluated: the list says what can happen.
 
+mod schema_copy;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 
@@ -12,6 +14,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::{DbError, Doing, Sql, absent, fire_triggers};
+
+pub(crate) use schema_copy::SchemaCopy;
 
 /// What is done to one table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,9 +43,7 @@ impl Effects {
     /// Fails with `SQLite`'s error if the statement or one of its triggers does not compile.
     pub(crate) fn of(conn: &mut Connection, sql: &str) -> Result<Self, DbError> {
         let what = "list the triggers that a statement fires";
-        let names = "SELECT name FROM sqlite_schema WHERE type = 'trigger'";
-        let mut names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
-        names.retain(|name| is_application_trigger(name));
+        let names: Vec<_> = application_triggers(conn)?.into_iter().map(|one| one.name).collect();
         let were_enabled = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(what)?;
         let (sender, accesses) = mpsc::channel();
         conn.authorizer(Some(move |context: AuthContext<'_>| {
@@ -71,6 +73,24 @@ impl Effects {
         }
         Ok(effects)
     }
+}
+
+/// A trigger as the schema stores it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Trigger {
+    pub name: String,
+    pub table: String,
+    pub sql: String,
+}
+
+/// Lists all triggers of the application.
+pub(crate) fn application_triggers(conn: &Connection) -> Result<Vec<Trigger>, DbError> {
+    let sql = "SELECT name, tbl_name, sql FROM sqlite_schema WHERE type = 'trigger'";
+    let mut all = conn.all("list the triggers", sql, [], |row| {
+        Ok(Trigger { name: row.get(0)?, table: row.get(1)?, sql: row.get(2)? })
+    })?;
+    all.retain(|trigger| is_application_trigger(&trigger.name));
+    Ok(all)
 }
 
 /// Whether a trigger belongs to the application, and not to dotfill or cr-sqlite.

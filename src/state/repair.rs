@@ -1,0 +1,98 @@
+//! Repairs the state tables after a schema tool has dropped some or all of them.
+//!
+//! `alembic revision --autogenerate` and `drizzle-kit push` drop every table that the application's
+//! models lack. They leave our triggers, which then make the application's writes fail.
+
+use rusqlite::{Connection, TransactionBehavior};
+
+use super::schema::{Part, create_parts, tables_in_use};
+use crate::compat;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql, has_table};
+
+const WHAT: &str = "repair dotfill's tables";
+
+/// Keeps the table and text of the target trigger of each column whose record was lost.
+const ORPHANED: &str = "_dotfill_orphaned";
+
+/// Without these, no migration can be continued.
+const RECORD: [&str; 2] = ["_dotfill_migrations", "_dotfill_changes"];
+
+/// Tables that mean something without a migration's record.
+const INDEPENDENT: [&str; 3] = [ORPHANED, "_dotfill_quarantine", "_dotfill_merging"];
+
+/// Removes what is left of migrations whose record is gone, and creates missing state tables.
+/// Writes nothing if nothing is damaged.
+pub(crate) fn repair(conn: &mut Connection) -> Result<(), DbError> {
+    if Damage::find(conn)?.is_none() {
+        return Ok(());
+    }
+    let tx = db::begin(conn, TransactionBehavior::Immediate, WHAT)?;
+    match Damage::find(&tx)? {
+        None => {}
+        Some(Damage::Incomplete(parts)) => create_parts(&tx, &parts)?,
+        Some(Damage::Leftovers(objects)) => {
+            let remember = format!(
+                "CREATE TABLE IF NOT EXISTS {ORPHANED} (table_name TEXT, trigger_sql TEXT); \
+                 INSERT INTO {ORPHANED} SELECT tbl_name, sql FROM sqlite_schema \
+                 WHERE type = 'trigger' AND name GLOB '_dotfill_[0-9]*_target'"
+            );
+            tx.execute_batch(&remember).doing(WHAT)?;
+            for (kind, name) in objects {
+                tx.execute_batch(&format!("DROP {kind} IF EXISTS {}", ident(&name))).doing(WHAT)?;
+            }
+            compat::self_view::detach(&tx)?;
+            drop_orphaned_if_empty(&tx)?;
+        }
+    }
+    tx.commit().doing(WHAT)
+}
+
+/// Whether dotfill was following this column when its record was lost. Answers true only once;
+/// the caller holds a write transaction.
+pub(crate) fn take_orphaned(conn: &Connection, table: &str, column: &str) -> Result<bool, DbError> {
+    if !has_table(conn, ORPHANED)? {
+        return Ok(false);
+    }
+    let sql = format!("DELETE FROM {ORPHANED} WHERE table_name = ?1 AND instr(trigger_sql, ?2)");
+    let found = conn.run(WHAT, &sql, [table, &format!(" UPDATE OF {} ON ", ident(column))])? > 0;
+    drop_orphaned_if_empty(conn)?;
+    Ok(found)
+}
+
+fn drop_orphaned_if_empty(conn: &Connection) -> Result<(), DbError> {
+    if conn.has(WHAT, &format!("SELECT 1 FROM {ORPHANED}"), [])? {
+        return Ok(());
+    }
+    conn.execute_batch(&format!("DROP TABLE {ORPHANED}")).doing(WHAT)
+}
+
+enum Damage {
+    /// The record is gone; these objects, each with its type, are not.
+    Leftovers(Vec<(String, String)>),
+    /// Some tables of these parts are missing.
+    Incomplete(Vec<Part>),
+}
+
+impl Damage {
+    fn find(conn: &Connection) -> Result<Option<Self>, DbError> {
+        let sql = "SELECT type, name FROM sqlite_schema WHERE name GLOB '_dotfill_*' \
+                   AND type <> 'index' AND name NOT GLOB '_dotfill_kept_*' ORDER BY type = 'table'";
+        let mut objects: Vec<(String, String)> = conn.all(WHAT, sql, [], |row| row.try_into())?;
+        if objects.is_empty() {
+            return Ok(None);
+        }
+        // This also refuses the tables of a later release, which may be complete in their own way.
+        let version = compat::state::version(conn)?;
+        let exists = |table: &str| objects.iter().any(|(_, name)| name == table);
+        if RECORD.into_iter().all(exists) {
+            let is_partial = |part: &Part| part.tables().any(exists) && !part.tables().all(exists);
+            let parts: Vec<Part> = Part::ALL.into_iter().filter(is_partial).collect();
+            let is_current = version == Some(compat::marker::VERSION);
+            return Ok((is_current && !parts.is_empty()).then_some(Self::Incomplete(parts)));
+        }
+        let in_use = tables_in_use(conn)?;
+        objects.retain(|(_, name)| !INDEPENDENT.contains(&name.as_str()) && !in_use.contains(name));
+        Ok((!objects.is_empty()).then_some(Self::Leftovers(objects)))
+    }
+}
