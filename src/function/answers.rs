@@ -24,11 +24,11 @@ pub(super) struct Entry {
     pub answer: Option<Answer>,
     /// The pass in which the call was last put on the list of calls to make.
     pub listed_in: u32,
-    /// The pass that `made` and `sites` belong to.
+    /// The query that `made` and `sites` belong to.
     pub counted_in: u32,
-    /// Calls with these arguments whose answers earlier queries have used up.
+    /// Calls with these arguments in earlier queries of that pass.
     pub used: u32,
-    /// Calls with these arguments in this pass.
+    /// Calls with these arguments in that query.
     pub made: u32,
     /// The sites that have had the answer of the latest of those calls, as bits.
     pub sites: u32,

@@ -24,6 +24,7 @@ mod answers;
 mod ask;
 mod builder;
 mod evaluate;
+mod pass;
 mod pending;
 mod pool;
 mod process;
@@ -42,7 +43,8 @@ use rusqlite::Connection;
 
 pub(crate) use ask::AskOptions;
 pub use builder::Builder;
-pub(crate) use evaluate::{Evaluation, Query};
+pub(crate) use evaluate::{Calls, begin_query, discard_query, has_placeholders};
+pub(crate) use sites::restore_names;
 
 use crate::db::{DbError, Doing};
 

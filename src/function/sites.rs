@@ -1,17 +1,20 @@
-//! Finding the calls of the user's functions in a query's text, and giving each call site a name
+//! Finding the calls of the user's functions in a statement's text, and giving each call site a name
 //! of its own. The functions are never registered under their real names, so a view, trigger,
 //! index or constraint in the database cannot call them.
-
-use std::ops::Range;
 
 use super::protocol::Signature;
 use super::{FunctionError, Functions};
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
 
-/// The start of the name of each site; its number follows.
-pub(super) const PREFIX: &str = "_dotfill_call_";
+/// A site's name is this, its number, an underscore, and the function's name.
+const PREFIX: &str = "_dotfill_call_";
 /// Built-in functions whose value differs each time that a query is evaluated.
 const VOLATILE: [&str; 2] = ["random", "randomblob"];
+/// Keywords that can stand before a parenthesis, and that a file may also use as a name.
+const KEYWORDS: [&str; 14] = [
+    "all", "cast", "conflict", "exists", "filter", "glob", "join", "like", "limit", "match",
+    "over", "select", "set", "values",
+];
 /// Tokens after which a name and a parenthesis are a table or a type.
 const BEFORE_OTHER_NAMES: [&str; 8] =
     ["as", "from", "join", "into", "table", "exists", "references", "."];
@@ -19,6 +22,7 @@ const BEFORE_OTHER_NAMES: [&str; 8] =
 /// One place in a query that calls a function.
 #[derive(Clone, Debug)]
 pub(super) struct Site {
+    pub number: usize,
     /// The name under which the site is registered.
     pub name: String,
     /// An index into the pool's functions.
@@ -60,10 +64,12 @@ pub(super) fn rewrite(
     let tokens = tokens(sql);
     let word = |at: usize| tokens.get(at).map_or("", |(token, _)| token.as_str());
     let (mut sites, mut texts) = (Vec::<Site>::new(), Vec::<Option<String>>::new());
-    let mut renamed: Vec<(Range<usize>, usize)> = Vec::new();
+    let mut renamed: Vec<(usize, String)> = Vec::new();
     let (mut scope, mut outer, mut depth) = (Scope::default(), Vec::new(), 0_usize);
+    let mut is_in_upsert = false;
     for (at, (token, place)) in tokens.iter().enumerate() {
         let before = word(at.wrapping_sub(1));
+        is_in_upsert |= before == "do" && token == "update";
         if token == "(" {
             depth += 1;
             if matches!(word(at + 1), "select" | "with" | "values") {
@@ -86,28 +92,50 @@ pub(super) fn rewrite(
             && let Some(call) = call_at(&tokens, at, scope.clause == "from" && depth == scope.depth)
         {
             let text = call.check(signature)?;
+            if is_in_upsert {
+                return Err(FunctionError::Call {
+                    function: signature.name.clone(),
+                    problem: "ON CONFLICT .. DO UPDATE runs under the write lock, where functions \
+                              are never called; call it in the SELECT and use excluded.COLUMN"
+                        .to_owned(),
+                });
+            }
             let twin = texts.iter().position(|other| other.is_some() && *other == text);
-            let is_condition = matches!(scope.clause, "on" | "where");
-            let name = match call {
-                Call::Operator => token.clone(),
-                Call::Function(_) => {
-                    renamed.push((place.clone(), sites.len()));
-                    format!("{PREFIX}{}", sites.len())
-                }
-            };
-            let repeats = text.is_some() && is_condition && scope.repeats;
-            let twin_of = twin.unwrap_or(sites.len());
-            sites.push(Site { name, function, twin_of, repeats, limited: false, recursive: false });
+            let is_operator = matches!(call, Call::Operator);
+            // All uses of an operator call one name, so they are one site.
+            if is_operator && sites.iter().any(|site| site.name == *token) {
+                continue;
+            }
+            let number = sites.len();
+            let prefix = if is_operator { String::new() } else { format!("{PREFIX}{number}_") };
+            let is_quoted = sql[place.start..].starts_with(['"', '`', '[']);
+            sites.push(Site {
+                number,
+                name: format!("{prefix}{}", signature.name.to_ascii_lowercase()),
+                function,
+                twin_of: twin.unwrap_or(number),
+                repeats: text.is_some() && matches!(scope.clause, "on" | "where") && scope.repeats,
+                limited: false,
+                recursive: false,
+            });
+            renamed.push((place.start + usize::from(is_quoted), prefix));
             texts.push(text);
         } else if depth == scope.depth {
             scope.pass(before, token, &mut sites);
         }
     }
     let mut rewritten = sql.to_owned();
-    for (place, site) in renamed.into_iter().rev() {
-        rewritten.replace_range(place, &sites[site].name);
+    for (place, prefix) in renamed.into_iter().rev() {
+        rewritten.insert_str(place, &prefix);
     }
     Ok((rewritten, sites))
+}
+
+/// `text` with the names of functions in place of those of sites.
+pub(crate) fn restore_names(text: &str) -> String {
+    let mut parts = text.split(PREFIX);
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |all, part| all + part.split_once('_').map_or(part, |(_, rest)| rest))
 }
 
 impl<'t> Scope<'t> {
@@ -116,7 +144,8 @@ impl<'t> Scope<'t> {
         let in_from = matches!(self.clause, "from" | "on");
         match token {
             "from" if before == "distinct" => {}
-            "select" | "from" | "on" | "where" | "group" | "having" | "order" => {
+            "from" if self.clause == "set" => (self.clause, self.repeats) = ("from", true),
+            "select" | "set" | "from" | "on" | "where" | "group" | "having" | "order" => {
                 self.clause = token;
             }
             "join" | "," if in_from => (self.clause, self.repeats) = ("from", true),
@@ -152,11 +181,15 @@ fn call_at(tokens: &[Token], at: usize, among_tables: bool) -> Option<Call<'_>> 
     let word = |at: usize| tokens.get(at).map_or("", |(token, _)| token.as_str());
     let before = word(at.wrapping_sub(1));
     let is_comparison = before == "from" && word(at.wrapping_sub(2)) == "distinct";
-    if matches!(word(at), "regexp" | "like" | "glob" | "match") {
+    if word(at) == "regexp" {
         // Operator and function are hard to tell apart, and the name serves both.
-        return (word(at) == "regexp").then_some(Call::Operator);
+        return Some(Call::Operator);
     }
-    if word(at + 1) != "(" || among_tables || BEFORE_OTHER_NAMES.contains(&before) && !is_comparison
+    let is_keyword = KEYWORDS.contains(&word(at));
+    if word(at + 1) != "("
+        || is_keyword
+        || among_tables
+        || BEFORE_OTHER_NAMES.contains(&before) && !is_comparison
     {
         return None;
     }

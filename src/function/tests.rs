@@ -30,16 +30,16 @@ fn rows(conn: &Connection, sql: &str) -> rusqlite::Result<Rows> {
 
 /// The result of `sql`, and the passes that it took.
 fn evaluate(functions: &Functions, conn: &Connection, sql: &str) -> Result<(Rows, u32), String> {
-    let query = Query::new(functions, sql).map_err(|error| error.to_string())?;
-    let evaluation = query.evaluation(AskOptions::default());
-    for passes in 1.. {
-        evaluation.attach(conn).expect("attached");
-        let result = rows(conn, query.sql());
-        if evaluation.resolve(result.is_err()).map_err(|error| error.to_string())? {
-            return result.map(|rows| (rows, passes)).map_err(|error| error.to_string());
-        }
-    }
-    unreachable!()
+    let (sql, calls) = Calls::find(functions, sql).map_err(|error| error.to_string())?;
+    calls.register(conn).expect("registered");
+    let mut passes = 0;
+    let result = calls.evaluate(&AskOptions::default(), || {
+        passes += 1;
+        Ok::<_, Box<dyn std::error::Error>>(
+            begin_query(conn, &sql).and_then(|()| rows(conn, &sql))?,
+        )
+    });
+    result.map(|rows| (rows, passes)).map_err(|error| error.to_string())
 }
 
 /// `f`, `g` and `h` take the remainder by 3, 5 and 2; `f` turns 0 into NULL. Calls are logged.
@@ -132,10 +132,11 @@ fn calls_that_cannot_work_are_refused() {
     let (functions, log) = logging();
     let conn = database();
     conn.execute_batch("CREATE VIEW v AS SELECT f(n) FROM t").expect("a view");
-    conn.execute_batch("CREATE VIEW w AS SELECT _dotfill_call_0(n) FROM t").expect("a view");
+    conn.execute_batch("CREATE VIEW w AS SELECT _dotfill_call_0_f(n) FROM t").expect("a view");
     for (sql, wanted) in [
         ("SELECT f(1, 2)", "it takes 1, and the statement passes 2"),
         ("SELECT f(abs(random()) % 2) FROM t", "random(), which is volatile"),
+        ("INSERT INTO t SELECT * FROM t WHERE 1 ON CONFLICT DO UPDATE SET n = f(n)", "excluded."),
         ("SELECT f(1), * FROM v", "no such function: f"),
         ("SELECT f(1), * FROM w", "unsafe use"),
     ] {

@@ -1,0 +1,239 @@
+//! What one evaluation remembers from pass to pass, and what a call does within a pass. The rules
+//! are explained in `evaluate.rs`.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rusqlite::functions::Context;
+use rusqlite::{Error, ffi};
+
+use super::FunctionError;
+use super::answers::{Answers, Entry};
+use super::ask::{AskOptions, ask};
+use super::evaluate::Found;
+use super::pending::Pending;
+use super::protocol::{Answer, write_arguments};
+use crate::db::Datum;
+
+/// Passes beyond the expected ones, for rows that change meanwhile, before calls are made directly.
+const SPARE_PASSES: usize = 4;
+/// The longest message of a failed call, with its traceback.
+const MESSAGE_BYTES_MAX: usize = 4000;
+/// A key is the site's number, the number of equal calls before, and the arguments as JSON.
+const SITE: Range<usize> = 0..4;
+const ORDINAL: Range<usize> = 4..8;
+
+/// For each site, its first and last instruction in a query: `SQLite` may copy an expression.
+pub(super) type Addresses = Arc<[(u32, u32)]>;
+
+pub(super) struct State {
+    pub found: Arc<Found>,
+    options: AskOptions,
+    answers: Answers,
+    /// Passes that have ended with placeholders, without those that were cut short.
+    rounds: usize,
+    /// For each query so far, whether its answers are used up. Query 0 never ran.
+    kept: Vec<bool>,
+    addresses: Addresses,
+    /// For each site under a LIMIT, how many calls one pass may list.
+    allowance: Vec<u64>,
+    /// For each site NULL, or an earlier answer if NULL may have made a query fail.
+    placeholders: Vec<Datum>,
+    key: Vec<u8>,
+    pass: Pass,
+}
+
+#[derive(Default)]
+struct Pass {
+    /// The number of its first query, which identifies it.
+    first_query: u32,
+    pending: Pending,
+    /// The sites that have returned a placeholder.
+    missed: Vec<usize>,
+    /// For each site, the number of its calls in `pending`.
+    listed: Vec<u64>,
+    has_failed: bool,
+    is_cut_short: bool,
+    fatal: Option<FunctionError>,
+}
+
+impl State {
+    pub fn new(found: Arc<Found>, options: AskOptions) -> Self {
+        let sites = found.sites.len();
+        Self {
+            found,
+            options,
+            answers: Answers::default(),
+            rounds: 0,
+            kept: vec![false],
+            addresses: vec![(0, u32::MAX); sites].into(),
+            allowance: vec![1; sites],
+            placeholders: vec![Datum::Null; sites],
+            key: Vec::new(),
+            pass: Pass { first_query: 1, listed: vec![0; sites], ..Pass::default() },
+        }
+    }
+
+    pub fn begin_query(&mut self, addresses: Addresses) {
+        self.addresses = addresses;
+        self.kept.push(true);
+    }
+
+    pub fn discard_query(&mut self) {
+        self.pass.has_failed = true;
+        self.kept.iter_mut().rev().take(1).for_each(|last| *last = false);
+    }
+
+    pub fn has_placeholders(&self) -> bool {
+        !self.pass.missed.is_empty()
+    }
+
+    /// Returns true if the pass had no placeholder. Otherwise it has the listed calls made.
+    pub fn end_pass(&mut self, has_failed: bool) -> Result<bool, FunctionError> {
+        if let Some(error) = self.pass.fatal.take() {
+            return Err(error);
+        } else if !self.has_placeholders() {
+            return Ok(true);
+        }
+        self.rounds += usize::from(!self.pass.is_cut_short);
+        self.ask_pending((has_failed || self.pass.has_failed) && !self.pass.is_cut_short)?;
+        let (first_query, listed) = (self.query() + 1, vec![0; self.found.sites.len()]);
+        self.pass = Pass { first_query, listed, ..Pass::default() };
+        Ok(false)
+    }
+
+    /// The value of a call at site `number`.
+    pub fn call(&mut self, number: usize, context: &Context<'_>) -> rusqlite::Result<Datum> {
+        // Unlike other errors, this one is not taken for the failure of a row.
+        let abort = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None);
+        let site = self.found.sites.get(number).ok_or_else(abort)?;
+        if site.limited && self.pass.listed[number] == self.allowance[number] {
+            self.allowance[number] *= 2;
+            self.pass.is_cut_short = true;
+            return Err(abort());
+        }
+        let function = site.function;
+        let is_safe = !self.may_depend_on_placeholder(number);
+        match if is_safe { self.answer(number, context) } else { Ok(None) } {
+            Ok(Some(Answer(Ok(value)))) => Ok(value),
+            Ok(Some(Answer(Err(message)))) => {
+                let name = &self.found.functions.get(function).meter.name;
+                let message = format!("function {name} failed: {}", shorten(&message));
+                Err(Error::UserFunctionError(message.into()))
+            }
+            Ok(None) => {
+                if !self.pass.missed.contains(&number) {
+                    self.pass.missed.push(number);
+                }
+                Ok(self.placeholders[number].clone())
+            }
+            Err(error) => {
+                self.pass.fatal = Some(error);
+                Err(abort())
+            }
+        }
+    }
+
+    fn query(&self) -> u32 {
+        u32::try_from(self.kept.len() - 1).unwrap_or(u32::MAX)
+    }
+
+    fn may_depend_on_placeholder(&self, number: usize) -> bool {
+        let last = self.addresses[number].1;
+        self.pass.missed.iter().any(|&other| other != number && self.addresses[other].0 <= last)
+    }
+
+    /// Looks a call up. Without an answer it is listed, or made directly.
+    fn answer(
+        &mut self,
+        number: usize,
+        context: &Context<'_>,
+    ) -> Result<Option<Answer>, FunctionError> {
+        let (pass, query) = (self.pass.first_query, self.query());
+        let Self { found, answers, key, kept, .. } = self;
+        let site = &found.sites[number];
+        key.clear();
+        key.extend(u32::try_from(site.twin_of).unwrap_or(u32::MAX).to_ne_bytes());
+        key.extend(0_u32.to_ne_bytes());
+        let arguments = (0..context.len()).map(|at| context.get_raw(at));
+        let numbers = found.functions.get(site.function).pool.source().numbers();
+        write_arguments(arguments, numbers, key).map_err(io::Error::from)?;
+        let look = |entry: &mut Entry| {
+            (entry.answer.clone(), std::mem::replace(&mut entry.listed_in, pass) == pass)
+        };
+        let (ordinal, first) = answers.update(key, |entry| {
+            let ordinal = if site.repeats { 0 } else { count(entry, number, (pass, query), kept) };
+            (ordinal, (ordinal == 0).then(|| look(entry)))
+        })?;
+        key[ORDINAL].copy_from_slice(&ordinal.to_ne_bytes());
+        let (answer, is_listed) = first.map_or_else(|| answers.update(key, look), Ok)?;
+        if answer.is_some() || is_listed {
+            return Ok(answer);
+        }
+        self.pass.pending.push(&self.key)?;
+        let sites = &self.found.sites;
+        if self.rounds < sites.len() + SPARE_PASSES && !sites.iter().any(|site| site.recursive) {
+            self.pass.listed[number] += 1;
+            return Ok(None);
+        }
+        self.ask_pending(false)?;
+        Ok(self.answers.update(&self.key, |entry| entry.answer.clone())?)
+    }
+
+    /// Has the listed calls made, up to the first failure unless errors are skipped.
+    fn ask_pending(&mut self, replace_placeholders: bool) -> Result<(), FunctionError> {
+        let site_of = |key: &[u8]| key[SITE].try_into().map_or(0, u32::from_ne_bytes) as usize;
+        let mut parts = std::mem::take(&mut self.pass.pending).into_parts()?;
+        loop {
+            let mut keys = parts.read()?;
+            if keys.is_empty() {
+                return Ok(());
+            }
+            keys.sort_by_key(|key| site_of(key));
+            for keys in keys.chunk_by(|a, b| a[SITE] == b[SITE]) {
+                let number = site_of(keys[0]);
+                let function = self.found.functions.get(self.found.sites[number].function);
+                let calls: Vec<&[u8]> = keys.iter().map(|key| &key[ORDINAL.end..]).collect();
+                let mut store = |at: usize, answer: Answer| {
+                    if replace_placeholders && let Ok(value) = &answer.0 {
+                        self.placeholders[number].clone_from(value);
+                    }
+                    Ok(self.answers.store(keys[at], answer)?)
+                };
+                if !ask((&function.pool, &function.meter), &calls, &self.options, &mut store)? {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}
+
+/// Counts a call at site `number`, and returns how many equal calls came before it. A site that
+/// has not had the latest answer shares it with its twin.
+fn count(entry: &mut Entry, number: usize, (pass, query): (u32, u32), kept: &[bool]) -> u32 {
+    if entry.counted_in != query {
+        if entry.counted_in < pass {
+            entry.used = 0;
+        } else if kept[entry.counted_in as usize] {
+            entry.used += entry.made;
+        }
+        (entry.counted_in, entry.made, entry.sites) = (query, 0, u32::MAX);
+    }
+    let site = 1 << (number % 32);
+    if entry.sites & site != 0 {
+        (entry.made, entry.sites) = (entry.made + 1, 0);
+    }
+    entry.sites |= site;
+    entry.used + entry.made - 1
+}
+
+/// Keeps the start and the end of a long message: a traceback has the cause at either.
+fn shorten(message: &str) -> String {
+    if message.len() <= MESSAGE_BYTES_MAX {
+        return message.to_owned();
+    }
+    let start = message.floor_char_boundary(MESSAGE_BYTES_MAX / 2);
+    let end = message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2);
+    format!("{} [...] {}", &message[..start], &message[end..])
+}
