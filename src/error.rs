@@ -4,6 +4,7 @@ use std::path::Path;
 
 use crate::db::DbError;
 use crate::db::quote::shown;
+use crate::function::FunctionError;
 use crate::migration::MigrationError;
 use crate::segment::DeltaError;
 use crate::state::Phase;
@@ -26,6 +27,9 @@ pub enum RunError {
     /// The migration file is wrong.
     #[error(transparent)]
     Migration(#[from] MigrationError),
+    /// The caller's functions cannot be used. The failure of a single call is its row's error.
+    #[error(transparent)]
+    Function(FunctionError),
     /// The migration does not fit the database.
     #[error("{at}: {problem}; {remedy}")]
     Unfit {
@@ -227,6 +231,16 @@ pub(crate) fn apart<T>(result: Result<T>) -> Result<Result<T, Stop>> {
     match result {
         Err(RunError::Stopped(stop)) => Ok(Err(stop)),
         other => other.map(Ok),
+    }
+}
+
+impl From<FunctionError> for RunError {
+    fn from(error: FunctionError) -> Self {
+        match error {
+            FunctionError::Interrupted => Self::Stopped(Stop::Interrupted),
+            FunctionError::Db(error) => Self::Db(error),
+            other => Self::Function(other),
+        }
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::error::Result;
+use crate::function::Functions;
 use crate::kind::May;
 use crate::segment::SegmentSize;
 use crate::throttle::{Limits, Tuning, TuningError};
@@ -43,6 +44,8 @@ pub struct RunOptions {
     pub no_wait: bool,
     /// `run` tries a migration again that has failed for good.
     pub retry: bool,
+    /// The caller's own functions and extensions, for the statements of a `.sql` file.
+    pub functions: Functions,
     /// Set it to true, for example from a signal handler, and the job ends after its batch; the
     /// same call continues.
     pub cancel: Arc<AtomicBool>,
@@ -64,6 +67,7 @@ impl Default for RunOptions {
             segments: SegmentSize::default(),
             no_wait: false,
             retry: false,
+            functions: Functions::default(),
             cancel: Arc::new(AtomicBool::new(false)),
         }
     }
