@@ -123,3 +123,27 @@ fn has_wal(path: &Path) -> bool {
     fs::symlink_metadata(name).is_ok()
         || fs::symlink_metadata(path).is_ok_and(|meta| meta.file_type().is_symlink())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_state_that_was_confirmed_is_recorded() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [quiet, pending, late, list] =
+            ["a", "b", "c", "list"].map(|name| folder.path().join(name));
+        let journal = Journal::open(&list, "work").expect("a journal");
+        for db in [&quiet, &pending, &late] {
+            fs::write(db, "verified").expect("a file");
+        }
+        journal.add(&quiet, || true);
+        journal.add(&pending, || false);
+        journal.add(&late, || fs::write(&late, "written after the check").is_ok());
+        journal.finish().expect("written");
+        let journal = Journal::open(&list, "work").expect("a journal");
+        let recorded =
+            [quiet, pending, late].map(|db| journal.has(&File::at(&db).expect("a file")));
+        assert_eq!(recorded, [true, false, false]);
+    }
+}

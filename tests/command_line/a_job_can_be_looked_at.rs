@@ -1,6 +1,7 @@
 //! While a job runs, and afterwards: a page, numbers for Prometheus, and a program that hears of each phase.
 
-use std::net::TcpListener;
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::Value;
@@ -55,7 +56,22 @@ fn a_page_and_its_numbers_are_served_while_it_runs() {
     eventually("the page says that it pauses", || {
         get("/").is_some_and(|page| page.contains(">paused</p>") && page.contains("http-equiv"))
     });
+    let page = get("/?from=bookmark").unwrap();
+    for part in [&folder.arg("t.db"), "'l-' || a", "Limits in force", "10,000", "--rows-per-second"]
+    {
+        assert!(page.contains(part), "{part}: {page}");
+    }
     assert_eq!(get("/elsewhere"), None);
+    // More clients than the server keeps: with a huge body, with half a body, with half a header.
+    let requests =
+        ["Content-Length: 99999999999999\r\n\r\nab", "Content-Length: 5000\r\n\r\nab", "X"];
+    let connect = |rest: &&str| {
+        let mut client = TcpStream::connect(&address).unwrap();
+        client.write_all(format!("POST / HTTP/1.1\r\nHost: x\r\n{rest}").as_bytes()).unwrap();
+        client
+    };
+    let _stalled: Vec<_> = requests.iter().cycle().take(120).map(connect).collect();
+    assert!(get("/metrics").unwrap().contains("dotfill_paused{migration=\"labels\"} 1"));
     folder.run("resume", &[]).expect(0);
     assert_eq!(running.end().expect(0).json()["outcome"], "done");
     assert_eq!(get("/"), None, "nobody listens any more");

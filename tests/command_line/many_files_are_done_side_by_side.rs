@@ -10,10 +10,10 @@ use crate::common::eventually;
 use crate::tool::{Folder, Output};
 
 /// A folder with a migration of `t.label` and databases of `rows` rows in `tenants/`.
-struct Tenants(Folder);
+pub struct Tenants(pub Folder);
 
 impl Tenants {
-    fn new(files: usize, rows: u32) -> Self {
+    pub fn new(files: usize, rows: u32) -> Self {
         let tenants = Self(Folder::with_rows(rows));
         fs::create_dir_all(tenants.0.path("tenants/more")).unwrap();
         for i in 0..files {
@@ -23,21 +23,21 @@ impl Tenants {
         tenants
     }
 
-    fn conn(&self, name: &str) -> Connection {
+    pub fn conn(&self, name: &str) -> Connection {
         Connection::open(self.0.path(name)).unwrap()
     }
 
     /// Runs a command in the folder, as people do.
-    fn call(&self, command: &str) -> Output {
+    pub fn call(&self, command: &str) -> Output {
         self.0.shell(&format!("dotfill {command}"))
     }
 
-    fn run(&self, flags: &str) -> Output {
+    pub fn run(&self, flags: &str) -> Output {
         self.call(&format!("run m.toml --db 'tenants/**/*.db' {flags}"))
     }
 
     #[track_caller]
-    fn assert_filled(&self, name: &str) {
+    pub fn assert_filled(&self, name: &str) {
         let wrong = "SELECT count(*) FROM t WHERE label IS NOT 'l-' || a";
         let wrong: i64 = self.conn(name).query_row(wrong, [], |row| row.get(0)).unwrap();
         assert_eq!(wrong, 0, "{name}");
@@ -46,14 +46,14 @@ impl Tenants {
 
 /// Panics unless standard output has every one of `words`.
 #[track_caller]
-fn tells(output: &Output, words: &[&str]) {
+pub fn tells(output: &Output, words: &[&str]) {
     for word in words {
         assert!(output.stdout.contains(word), "no {word:?} in {output:#?}");
     }
 }
 
 /// The summary that `--json` ends with.
-fn summary(output: &Output) -> Value {
+pub fn summary(output: &Output) -> Value {
     serde_json::from_str(output.stdout.lines().last().unwrap()).unwrap()
 }
 
@@ -179,7 +179,7 @@ fn a_file_that_others_use_gets_its_turn_later() {
     tenants.assert_filled("tenants/2.db");
 }
 
-fn is_filled(tenants: &Tenants, name: &str) -> bool {
+pub fn is_filled(tenants: &Tenants, name: &str) -> bool {
     let columns = "SELECT count(*) FROM pragma_table_info('t') WHERE name = 'label'";
     let there: rusqlite::Result<i64> = tenants.conn(name).query_row(columns, [], |row| row.get(0));
     there.is_ok_and(|there| there == 1)
