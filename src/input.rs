@@ -11,6 +11,8 @@ use std::time::Duration;
 
 /// How long to wait for a pipe to get a writer.
 const PATIENCE: Duration = Duration::from_secs(1);
+/// The size limit of [`read_settings`].
+const SETTINGS_BYTES_MAX: u64 = 16 << 20;
 
 /// Opens a regular file.
 ///
@@ -62,6 +64,12 @@ pub(crate) fn read_text(from: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> 
     let text = char::decode_utf16(pairs.iter().copied().map(decode)).collect::<Result<String, _>>();
     let text = text.ok().filter(|_| odd.is_empty()).map(String::into_bytes);
     text.ok_or_else(|| Error::new(ErrorKind::InvalidData, "it is invalid UTF-16; save it as UTF-8"))
+}
+
+/// Reads a configuration file or a similar small document as [`read_text`] does.
+pub(crate) fn read_settings(from: impl Read) -> io::Result<String> {
+    String::from_utf8(read_text(from, SETTINGS_BYTES_MAX)?)
+        .map_err(|_| Error::new(ErrorKind::InvalidData, "it is not UTF-8; save it as UTF-8"))
 }
 
 /// Drops the UTF-8 byte order mark from the start of a text or a line.

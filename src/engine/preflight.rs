@@ -18,7 +18,9 @@ use crate::state::{self, ChangeRow, MigrationRow, Phase};
 /// Returns the refusal that `run` would give with these options. Writes nothing.
 pub(crate) fn check_runnable(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
     let (mut conn, id) = (reader(db)?, migration.id.as_str());
-    if is_correction(&conn, migration)? {
+    let phase = Phase::of(&conn, id)?;
+    // In these two cases a run replaces the stored file.
+    if phase == Some(Phase::RolledBack) || is_correction(&conn, migration)? {
         return Ok(());
     }
     match check(&mut conn, db, migration, Purpose::Derive, options) {
@@ -26,7 +28,7 @@ pub(crate) fn check_runnable(db: &Path, migration: &Migration, options: &RunOpti
         Ok(_) | Err(RunError::Db(DbError::Sql { .. })) => {}
         Err(error) => return Err(error),
     }
-    check_may_run(id, Phase::of(&conn, id)?, options.close)
+    check_may_run(id, phase, options.close)
 }
 
 /// With `retry`, replaces the stored file of a failed migration by its corrected version.

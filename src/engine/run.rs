@@ -56,6 +56,7 @@ pub fn run(
 ) -> Result<RunReport> {
     let clock = SystemClock::new();
     let began = Instant::now();
+    super::preflight::accept_correction(db, migration, options)?;
     let options = &begin_again_after_rollback(db, migration, options)?;
     if let Some(report) = at_once::run(db, migration, options, monitor)? {
         return Ok(report);
@@ -376,6 +377,7 @@ impl Run<'_, '_> {
         }
         self.report.batches = self.job.pace.batches();
         self.report.paused_seconds = self.job.pace.paused().as_secs_f64();
+        self.report.throttled_seconds = self.job.pace.throttled().as_secs_f64();
         if self.report.change_records_written > 0 {
             self.report.wire_bytes = self.wire_bytes(prepared)?;
         }

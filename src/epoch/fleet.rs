@@ -82,7 +82,7 @@ fn failed<'p>(path: &'p Path, doing: &'static str) -> impl FnOnce(io::Error) -> 
 }
 
 fn read(path: &Path) -> io::Result<String> {
-    io::read_to_string(input::open(path)?)
+    input::read_settings(input::open(path)?)
 }
 
 /// The replicas of a fleet, in the order of the list; at least one.

@@ -12,8 +12,6 @@ use crate::input;
 
 /// The names of a migration file that has a folder to itself.
 const IN_OWN_FOLDER: [&str; 2] = ["up.sql", "migration.sql"];
-/// A TOML file above this size is not examined here; loading it reports the error.
-const TOML_BYTES_MAX: u64 = 1 << 20;
 
 /// Lists the migration files of a folder, in order.
 pub(crate) fn in_folder(folder: &Path) -> Result<Vec<PathBuf>, DbError> {
@@ -109,9 +107,8 @@ fn is_down(path: &Path) -> bool {
 
 /// Whether it is valid TOML of another tool, such as Prisma's `migration_lock.toml`.
 fn is_other_toml(path: &Path) -> bool {
-    let text = input::open(path).and_then(|file| input::read_text(file, TOML_BYTES_MAX));
-    let table =
-        text.ok().and_then(|text| String::from_utf8(text).ok()?.parse::<toml::Table>().ok());
+    let text = input::open(path).and_then(input::read_settings);
+    let table = text.ok().and_then(|text| text.parse::<toml::Table>().ok());
     table.is_some_and(|table| {
         !["id", "change", "changes"].iter().any(|key| table.contains_key(*key))
     })

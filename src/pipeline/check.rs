@@ -98,7 +98,11 @@ pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<
         id,
         format!("this database {}", another_file(known, migration)),
         match known.phase {
-            Phase::Failed => format!("that one has failed: {forget}"),
+            Phase::Failed => format!(
+                "that one has failed. If you edited only the change that failed, repeat the \
+                 command with --retry; otherwise, or if that is refused too, run `dotfill rollback \
+                 {id} --db FILE`, {forget}"
+            ),
             Phase::RolledBack => format!("that one was rolled back: {forget}"),
             Phase::Closed => format!(
                 "use the file that was run, and a new id for other columns; or {forget}, with \

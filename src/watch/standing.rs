@@ -6,6 +6,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use crate::db::{self, Access, DbError, Doing};
+use crate::engine;
 use crate::epoch::rows_waiting;
 use crate::pipeline::settings::Settings;
 use crate::state::lease::Holder;
@@ -37,7 +38,9 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
     let is_current = match (row.phase, recorded(&row)) {
         (Phase::Closed, _) => true,
         (Phase::Following, Some(proof)) => {
-            rows_waiting(conn, id)? == 0 && is_unchanged(conn, id, &proof)?
+            // A later migration may have altered the table. That is harmless while the triggers work.
+            rows_waiting(conn, id)? == 0
+                && (is_unchanged(conn, id, &proof)? || engine::problem(conn, &row)?.is_none())
         }
         _ => false,
     };

@@ -148,7 +148,7 @@ fn files_are_named_by_lists_too() {
     none.says(&["nowhere/*.db", "no database is there"]);
     let one = tenants.call("run m.toml --db t.db --first 3").expect(2);
     one.says(&["--first", "several databases"]);
-    tenants.0.shell("mkfifo pipe; cat list >pipe & dotfill status --db @pipe").expect(0);
+    tenants.0.shell("mkfifo pipe; head -2 list >pipe & dotfill status --db @pipe").expect(0);
     tenants.0.shell("echo gone.db | dotfill run m.toml --db -").expect(2).says(&["none of its"]);
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::unprivileged::unprivileged;
+use crate::common::without_read_override;
 use crate::many_files_are_done_side_by_side::{Tenants, is_filled, summary, tells};
 use crate::tool::eventually;
 
@@ -22,8 +22,8 @@ fn whatever_cannot_be_found_or_read_is_named_and_fails_the_run() {
         tells(&said, &[named]);
     }
     let tenants = Tenants::new(2, 3);
-    tenants.0.shell("chmod 000 tenants/more").expect(0);
-    let said = unprivileged(|| tenants.run(""));
+    tenants.0.shell("cp \"$(command -v dotfill)\" .; chmod 000 tenants/more").expect(0);
+    let said = without_read_override(|| tenants.0.shell("./dotfill run m.toml --db tenants"));
     tenants.0.shell("chmod 755 tenants/more").expect(0);
     tells(&said.expect(1), &["cannot list the folder", "tenants/more"]);
 }

@@ -24,4 +24,4 @@ pub use plain::{PlainDb, plain_db};
 pub use records::{ChangeRecord, Records, versions};
 pub use replica::{Client, Clock, Replica};
 pub use shell::sqlite_shell;
-pub use unprivileged::unprivileged;
+pub use unprivileged::{unprivileged, without_read_override};

@@ -16,6 +16,14 @@ pub fn unprivileged<T: Send>(look: impl FnOnce() -> T + Send) -> T {
         .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
+/// As [`unprivileged`], and what is unreadable cannot be read either.
+pub fn without_read_override<T: Send>(look: impl FnOnce() -> T + Send) -> T {
+    unprivileged(|| {
+        give_up(CapabilitySet::DAC_READ_SEARCH);
+        look()
+    })
+}
+
 fn give_up(right: CapabilitySet) {
     let mut sets = capabilities(None).unwrap();
     if !sets.permitted.contains(right) {

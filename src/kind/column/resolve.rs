@@ -11,7 +11,7 @@ use super::{Target, default_of};
 use crate::crdt::{Environment, Layout, crsqlite};
 use crate::db::expr::{self, never_fails};
 use crate::db::quote::ident;
-use crate::db::{Datum, DbError, Table, clock};
+use crate::db::{Affinity, Datum, DbError, Table, clock};
 use crate::error::Result;
 use crate::kind::resolve::{At, Origin, known_environment};
 use crate::migration::{ColumnChange, OnError};
@@ -245,7 +245,7 @@ fn check_target(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<bool
             "a key cannot be backfilled: choose another column",
         );
     }
-    if !column.type_name.eq_ignore_ascii_case(&change.type_name) {
+    if !stores_alike(&column.type_name, &change.type_name, table.strict) {
         return refused(
             "type",
             format!(
@@ -264,6 +264,17 @@ fn check_target(table: &Table, change: &ColumnChange, at: At<'_>) -> Result<bool
         );
     }
     Ok(true)
+}
+
+/// Whether columns of two declared types store every value in the same way, as `varchar(200)` and
+/// `TEXT` do.
+fn stores_alike(one: &str, other: &str, strict: bool) -> bool {
+    let storage = |name: &str| match Affinity::of(name, strict) {
+        // These two differ only in CAST.
+        Affinity::Numeric => (Affinity::Integer, false),
+        affinity => (affinity, strict && name.eq_ignore_ascii_case("ANY")),
+    };
+    storage(one) == storage(other)
 }
 
 struct Expressions {
