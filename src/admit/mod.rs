@@ -27,6 +27,9 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "a former name")]
+pub use crate::compat::library::{AdmitError, RegistryError};
 pub use admission::{Admission, AdmitLimits, Admitted, Settled};
 pub use decide::admit;
 pub use decision::{Decision, FormOfData, Missing, Reason, Rejection};

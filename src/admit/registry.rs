@@ -103,7 +103,7 @@ pub struct PlainEntry {
 /// ASCII case; sets, kinds and epochs exactly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registry {
-    pub(super) sets: Vec<SetEntry>,
+    pub(crate) sets: Vec<SetEntry>,
     plain: Vec<PlainEntry>,
 }
 
@@ -177,7 +177,7 @@ impl Registry {
 
     /// What the migrations of a database say; nothing when it has none of sets. One that has failed
     /// or was rolled back says nothing of a set that another one describes.
-    pub(super) fn of_database(conn: &Connection) -> Result<Self, DbError> {
+    pub fn of_database(conn: &Connection) -> Result<Self, DbError> {
         let mut registry = Self::new();
         let mut rows = MigrationRow::all(conn)?;
         let is_taken_back =

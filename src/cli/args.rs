@@ -34,6 +34,7 @@ impl Cli {
         let mut all = GROUPS.iter().flat_map(|(_, commands)| commands());
         let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
         let program = named.map_or_else(Self::command, |one| program().subcommand(typed(one)));
+        let program = program.mut_subcommands(crate::compat::cli::with_flags);
         let mut args = program.try_get_matches_from(args)?;
         let mut words = Vec::new();
         while let Some((word, rest)) = args.remove_subcommand() {

@@ -16,7 +16,7 @@ mod log;
 mod many;
 mod modes;
 pub mod outcome;
-mod output;
+pub(crate) mod output;
 mod part;
 mod plan;
 mod progress;
@@ -39,8 +39,8 @@ use args::Cli;
 use indicatif::MultiProgress;
 use outcome::Outcome;
 
-use crate::db;
 use crate::watch::doctor::shell::word;
+use crate::{compat, db};
 
 pub use context::Context;
 pub use failure::Failure;
@@ -66,7 +66,7 @@ pub fn parse() -> Result<Cli, u8> {
             let text = error.to_string();
             let failure = Failure::refused(text.trim_start_matches("error: ").trim_end());
             // Nothing is left to say where this fails.
-            let _ = failure.json().and_then(|line| output::print(&line));
+            let _ = compat::cli::json::failure(&failure).and_then(|line| output::print(&line));
         }
         let _ = error.print();
         if refused { Outcome::Refused.code() } else { Outcome::Done.code() }
@@ -78,6 +78,7 @@ pub fn run(cli: &Cli) -> u8 {
     let bars = MultiProgress::new();
     log::start(cli, &bars);
     let result = signals::flags().and_then(|(cancel, terminate)| {
+        compat::cli::begin(&cli.verb)?;
         db::end_waits_with(&cancel);
         let db = cli.get("db").cloned().unwrap_or_default();
         let part = part::Part::whole();
@@ -102,6 +103,9 @@ pub fn run(cli: &Cli) -> u8 {
 fn dispatch(context: &Context) -> Result<Outcome, Failure> {
     if let Some(skipped) = ramp::skip(context)? {
         return Ok(skipped);
+    }
+    if let Some(outcome) = compat::cli::before(context)? {
+        return Ok(outcome);
     }
     if let Some(sequence) = &context.part.sequence {
         return sequence::run(sequence, context);
@@ -158,7 +162,7 @@ fn report(failure: &Failure, cli: &Cli) -> u8 {
     }
     if cli.flag("json") {
         // The message follows on standard error in any case.
-        let _ = failure.json().and_then(|line| {
+        let _ = compat::cli::json::failure(&failure).and_then(|line| {
             if cli.streams() { output::explain(&line) } else { output::print(&line) }
         });
     }

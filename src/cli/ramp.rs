@@ -4,7 +4,6 @@
 use std::path::Path;
 
 use rusqlite::Connection;
-use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure};
@@ -22,9 +21,10 @@ pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {
     let id = context.id_if_any()?;
     let reason =
         format!("this replica is at {place:.2} % of the ramp, and --nodes-percent is {percent}");
-    let ending = Ending { id: id.as_deref(), outcome: Outcome::Stopped, reason: Some(&reason) };
+    let (outcome, about) = crate::compat::cli::outside_ramp(&context.cli.verb);
+    let ending = Ending { id: id.as_deref(), outcome, reason: Some(&reason) };
     let name = ending.id.map(|id| format!("{id}: ")).unwrap_or_default();
-    context.tell(&ending, &json!({}), || format!("{name}nothing done: {reason}\n")).map(Some)
+    context.tell(&ending, &about, || format!("{name}nothing done: {reason}\n")).map(Some)
 }
 
 /// What names a replica: its site id, or host and path where it has none.

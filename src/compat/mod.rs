@@ -8,10 +8,13 @@
 //!
 //! The guide's page `upgrading` describes the result for users.
 
+pub(crate) mod cli;
 pub(crate) mod deltas;
 pub(crate) mod documents;
 pub(crate) mod file;
+pub(crate) mod library;
 pub(crate) mod marker;
+pub(crate) mod options;
 mod rows;
 pub(crate) mod self_view;
 pub(crate) mod state;

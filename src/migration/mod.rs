@@ -14,6 +14,9 @@ mod term;
 mod tests;
 mod text;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "a former name")]
+pub use crate::compat::library::Delivery;
 pub use change::{
     Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,
     OrSetChange, SetFormat, SetSource, Strategy,

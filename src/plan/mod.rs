@@ -11,6 +11,9 @@ mod schema;
 mod scratch;
 mod set;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "a former name")]
+pub use crate::compat::library::PlanError;
 pub use crate::kind::column::triggers::UserTrigger;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};

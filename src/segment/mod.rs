@@ -53,7 +53,8 @@ pub use place::{DirectorySink, Sink, StreamSink};
 pub(crate) use rows::CELL_BYTES;
 pub use rows::{Column, Rows};
 pub use set::{set_elements, set_value};
-pub(crate) use survey::{ChangeSurvey, Survey, survey};
+#[doc(hidden)]
+pub use survey::{ChangeSurvey, ColumnSurvey, Example, Survey, survey};
 
 /// Bytes that the rows of one block take, at most: [`Rows::byte_size`] of what is encoded, and of
 /// what decoding produces.

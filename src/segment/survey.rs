@@ -1,5 +1,6 @@
 //! What a chain holds and what it costs, for people: every file verified, every block decoded, and
 //! the first thing that is wrong. Prints nothing.
+#![expect(missing_docs, reason = "the fields are the keys of `inspect --json`")]
 
 use std::path::Path;
 
@@ -13,7 +14,7 @@ use crate::db::{Datum, hex};
 /// What a folder, a saved stream, or one file of a folder holds. Counts are of sound files, header and
 /// manifests included.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct Survey {
+pub struct Survey {
     /// Sound and complete: a chain to its manifest, or the one file that was asked for.
     pub whole: bool,
     /// What is wrong, if it is not whole.
@@ -40,7 +41,7 @@ pub(crate) struct Survey {
 
 /// What a chain holds of one change of the migration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
-pub(crate) struct ChangeSurvey {
+pub struct ChangeSurvey {
     pub table: String,
     pub column: String,
     pub segments: u64,
@@ -59,14 +60,14 @@ pub(crate) struct ChangeSurvey {
 
 /// What one column takes, compressed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct ColumnSurvey {
+pub struct ColumnSurvey {
     pub name: String,
     pub bytes: u64,
 }
 
 /// A row as people write it: SQL literals; a set as `{1, 'vip'}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct Example {
+pub struct Example {
     /// The index of its change.
     pub change: usize,
     /// The ordinal of its segment.
@@ -78,7 +79,7 @@ pub(crate) struct Example {
 /// Looks at a folder, a saved stream, or one file of a folder; `examples` rows of each change are
 /// returned. What is wrong is part of the result. `go_on` is asked after each block, with what was
 /// found so far; `None` is returned if it says no.
-pub(crate) fn survey(
+pub fn survey(
     path: &Path,
     examples: u64,
     go_on: &mut dyn FnMut(&Survey) -> bool,

@@ -1,0 +1,91 @@
+//! Command lines and JSON of release 2026-11.
+//!
+//! Its flags and JSON keys always work, hidden from help. Where it contradicts later releases, the
+//! later answer is the default, and `DOTFILL_COMPAT=2026-11` selects the earlier one.
+
+pub mod json;
+mod keys;
+mod tree;
+
+use std::path::PathBuf;
+use std::sync::OnceLock;
+
+use clap::{Arg, ArgAction, Command, value_parser};
+use serde_json::{Value, json};
+
+use super::options::EarlierOptions;
+use crate::cli::outcome::Outcome;
+use crate::cli::{Context, Failure};
+
+const VARIABLE: &str = "DOTFILL_COMPAT";
+/// The first is the only one whose answers differ from today's.
+const RELEASES: [&str; 2] = ["2026-11", "2026-12"];
+
+const JOBS: &[&str] = &["run", "close", "advance", "rollback", "apply"];
+
+/// Hidden flags: the commands that have one, its name, and whether it takes a path.
+const FLAGS: [(&[&str], &str, bool); 6] = [
+    (JOBS, "pause-file", true),
+    (JOBS, "limits", true),
+    // It was hidden, for benchmarks. It lifts nothing any more.
+    (JOBS, "lift-limits", false),
+    (&["wait"], "recheck", false),
+    (&["digest"], "keys", false),
+    (&["export"], "keys-of", true),
+];
+
+/// The command that this process runs.
+static VERB: OnceLock<String> = OnceLock::new();
+
+/// Whether the answers of 2026-11 were asked for.
+fn is_selected() -> bool {
+    std::env::var_os(VARIABLE).is_some_and(|release| release == RELEASES[0])
+}
+
+/// Adds the hidden flags of a command. Manual pages and completions are made without them.
+pub fn with_flags(command: Command) -> Command {
+    let name = command.get_name().to_owned();
+    let flags = FLAGS.iter().filter(|(verbs, ..)| verbs.contains(&name.as_str()));
+    command.args(flags.map(|&(_, name, takes_path)| {
+        let flag = Arg::new(name).long(name).hide(true);
+        if takes_path {
+            flag.value_name("FILE").value_parser(value_parser!(PathBuf))
+        } else {
+            flag.action(ArgAction::SetTrue)
+        }
+    }))
+}
+
+/// Remembers the command, and refuses an unknown release in the environment.
+pub fn begin(verb: &str) -> Result<(), Failure> {
+    VERB.get_or_init(|| verb.to_owned());
+    match std::env::var_os(VARIABLE) {
+        Some(given) if !given.is_empty() && !RELEASES.iter().any(|release| given == *release) => {
+            let (given, known) = (given.display(), RELEASES.join(" or "));
+            Err(Failure::refused(format!("{VARIABLE} is {given}; set it to {known}, or unset it")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The options that hidden flags give a job.
+pub fn options(context: &Context) -> EarlierOptions {
+    EarlierOptions { limits: context.get("limits"), pause_file: context.get("pause-file") }
+}
+
+/// Does what hidden flags ask for before a command; returns its outcome if that was all of it.
+pub fn before(context: &Context) -> Result<Option<Outcome>, Failure> {
+    if let Some(path) = context.get::<PathBuf>("keys-of") {
+        keys::check(&path, context)?;
+    }
+    (context.get("keys") == Some(true)).then(|| keys::print(context)).transpose()
+}
+
+/// The outcome and the JSON keys of a replica that `--nodes-percent` has not reached.
+pub fn outside_ramp(verb: &str) -> (Outcome, Value) {
+    if is_selected() && matches!(verb, "run" | "apply") {
+        (Outcome::Done, json!({ "skipped": true }))
+    } else {
+        (Outcome::Stopped, json!({}))
+    }
+}

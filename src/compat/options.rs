@@ -1,0 +1,89 @@
+//! `--limits FILE` and `--pause-file FILE` of release 2026-11: files that steer a running job, as
+//! `dotfill tune` and `dotfill pause` do today.
+
+use std::io::{ErrorKind, Read};
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use crate::input;
+use crate::migration::parse_bytes;
+use crate::throttle::{Limits, Tuning, TuningError};
+
+const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// The options of earlier releases.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EarlierOptions {
+    /// A TOML file with the names of the tuning flags, read again while the job runs.
+    pub limits: Option<PathBuf>,
+    /// The job pauses while this file exists.
+    pub pause_file: Option<PathBuf>,
+}
+
+impl EarlierOptions {
+    /// Whether a file may pause or limit the job.
+    pub(crate) fn steers(&self) -> bool {
+        *self != Self::default()
+    }
+
+    /// Refuses a limits file that cannot be used, before a job starts. Returns the threads that it
+    /// asks for, which cannot change later.
+    pub(crate) fn check(&self) -> Result<Option<usize>, TuningError> {
+        let limits =
+            self.read().map_err(|problem| TuningError::Flag { flag: "limits", problem })?;
+        let threads = limits.0.get("threads").and_then(Value::as_u64);
+        Ok(threads.and_then(|threads| usize::try_from(threads).ok()))
+    }
+
+    /// What the files ask for now, overridden by what operators have `asked`. A limits file that has
+    /// become unusable pauses the job.
+    pub(crate) fn under(&self, asked: Limits) -> Limits {
+        let mut limits = self.read().unwrap_or_else(|problem| {
+            Limits(
+                [("paused".to_owned(), json!(format!("--limits {problem}")))].into_iter().collect(),
+            )
+        });
+        let named = limits.0.remove("pause-file").and_then(|path| path.as_str().map(PathBuf::from));
+        // A file in a folder that cannot be searched may exist.
+        let exists = |path: &&PathBuf| {
+            !path.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        };
+        if let Some(path) = named.as_ref().or(self.pause_file.as_ref()).filter(exists) {
+            limits.0.insert("paused".to_owned(), json!(format!("the file {}", path.display())));
+        }
+        limits.0.extend(asked.0);
+        limits
+    }
+
+    fn read(&self) -> Result<Limits, String> {
+        let Some(path) = &self.limits else { return Ok(Limits::default()) };
+        parse(path).map_err(|problem| format!("{}: {problem}; correct the file", path.display()))
+    }
+}
+
+fn parse(path: &Path) -> Result<Limits, String> {
+    let mut text = String::new();
+    let read =
+        input::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text));
+    if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
+        return Err("it is larger than 64 KiB".to_owned());
+    }
+    let mut limits: Limits = toml::from_str(text.trim_start_matches('\u{feff}'))
+        .map_err(|error| format!("not valid TOML: {}", error.message()))?;
+    let known = json!(Tuning::default());
+    for (key, value) in &mut limits.0 {
+        match (key.as_str(), value.as_str()) {
+            ("pause-file", Some(_)) => {}
+            ("bytes-per-second" | "wal-bytes-max", Some(size)) => {
+                *value = json!(parse_bytes(size)?)
+            }
+            (key, _) if key != "paused" && known.get(key).is_some() => {}
+            (key, _) => return Err(format!("{key:?} is not a tuning flag with a valid value")),
+        }
+    }
+    match limits.over(&Tuning::default()) {
+        Err(TuningError::Unknown(error)) => Err(error.to_string()),
+        checked => checked.map(|_| limits).map_err(|error| error.to_string()),
+    }
+}
