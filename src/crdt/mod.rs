@@ -2,6 +2,7 @@
 
 pub(crate) mod corrosion;
 pub(crate) mod crsqlite;
+pub(crate) mod positions;
 
 use std::path::Path;
 

@@ -150,6 +150,24 @@ pub fn gaps(conn: &Connection) -> Result<Vec<Gap>, DbError> {
     Ok(found)
 }
 
+/// For each site, in hexadecimal digits, the first version that is missing and the first that is incomplete.
+pub fn first_missing(conn: &Connection) -> Result<Vec<(String, i64)>, DbError> {
+    let mut found = Vec::new();
+    for (table, site, version) in [(GAPS, "actor_id", "\"start\""), (SEQS, "site_id", "db_version")]
+    {
+        if table.is_here(conn)? {
+            let sql = format!(
+                "SELECT lower(hex({site})), min({version}) FROM {} GROUP BY {site}",
+                table.name
+            );
+            found.extend(conn.all("read the agent's missing versions", &sql, [], |row| {
+                Ok((row.get(0)?, row.get(1)?))
+            })?);
+        }
+    }
+    Ok(found)
+}
+
 /// A site id as Corrosion prints it: a UUID with dashes.
 fn actor(site: &[u8]) -> String {
     let hex = hex(site);
