@@ -1,6 +1,6 @@
-//! `fleet`: what operators want of a migration on every node of a cluster, and how far the nodes are.
+//! `fleet`: gives an order for a migration to every node of a cluster, and shows how far the nodes are.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -9,177 +9,266 @@ use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
 use crate::cluster::{Cluster, Report};
-use crate::db::{self, Access};
-use crate::error::{Result, RunError};
-use crate::fleet::{self, End, Fleet, Wanted};
+use crate::error::Result;
+use crate::fleet::{self, End, Fleet, Hints, ModeRequest, Order, Request, Rows, Standing};
 use crate::migration::Migration;
 use crate::state::Mode;
-use crate::throttle::Tuning;
-use crate::watch::doctor::shell::dotfill;
+use crate::throttle::{Limits, Tuning};
 
-/// Time between two looks at the reports.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// How long a failure that was reported before the order may stand.
+/// The interval at which a waiting command reads the reports.
+const POLL_EVERY: Duration = Duration::from_millis(250);
+/// A report of format 1 names no order, so its failure may be about an earlier one for this long.
 const STALE: Duration = Duration::from_secs(5);
+/// After this time a waiting command says what to do about a node that has not answered.
+const SILENT: Duration = Duration::from_secs(10);
 
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let (db, id) = (&context.db, context.id()?);
-    let order = context.cli.verb.strip_prefix("fleet ").unwrap_or_default();
-    if order == "status" {
-        return tell(&id, &fleet::look(db, &id)?, false, context);
+    let verb = context.cli.verb.strip_prefix("fleet ").unwrap_or_default();
+    if verb == "status" {
+        let fleet = fleet::look(db, &id)?;
+        return tell(&id, &fleet, judge(&fleet), &Hints::new(&id, db, &fleet.flags), context);
     }
-    let file = if order == "start" { Some(context.migration()?) } else { None };
-    if order == "mode" && context.get("to") == Some(Mode::CompactOld) {
-        let missing = context.readiness().missing();
-        if !missing.is_empty() {
-            return Err(Failure::refused(format!(
-                "{id}: compact-old removes the old form on every node, and there is no way back; once all of this \
-                 is true, repeat the command with {}",
-                missing.join(" ")
-            )));
-        }
-    }
+    let request = request(verb, &id, context)?;
     let (agent, library) = (context.get::<PathBuf>("agent"), context.get::<PathBuf>("crsqlite"));
     let cluster = Cluster::of(db, agent.as_deref(), library.as_deref())?;
-    fleet::order(&cluster, &id, |wanted| match &file {
-        Some(file) => start(wanted, file, context),
-        None if wanted.file.is_empty() => Err(fleet::not_started(&id)),
-        None => change(&id, wanted, order, context),
-    })?;
-    // The others are done once they are given.
-    let waits = ["start", "mode", "close", "remove"].contains(&order) && !context.flag("no-wait");
-    let fleet = if waits { wait(&id, context)? } else { fleet::look(db, &id)? };
-    tell(&id, &fleet, !waits, context)
+    let hints = Hints::new(&id, db, &Hints::flags(agent.as_deref(), library.as_deref()));
+    if let Some(request) = request {
+        let order = fleet::give(&cluster, &id, request, &hints, &context.cancel)?;
+        if !context.flag("no-wait") {
+            let (fleet, verdict) = wait(&id, &order, &hints, context)?;
+            return tell(&id, &fleet, verdict, &hints, context);
+        }
+    } else {
+        fleet::amend(&cluster, &id, |wanted| match verb {
+            "drop" => {
+                fleet::drop_node(wanted, &id, context.get("node").unwrap_or_default(), &hints)
+            }
+            _ => change_limits(&mut wanted.limits, verb, &cluster, context),
+        })?;
+    }
+    tell(&id, &fleet::look(db, &id)?, (Outcome::Done, None), &hints, context)
 }
 
-fn start(wanted: &mut Wanted, file: &Migration, context: &Context) -> Result<()> {
-    let id = file.id.as_str();
-    let known = Migration::parse(&wanted.file, Path::new(id)).ok();
-    let is_other = known.is_some_and(|known| known.digest != file.digest);
-    if is_other && wanted.end != Some(End::Remove) {
-        let problem = "the cluster has started another file under that id";
-        let remedy =
-            "give the changed migration a new id, or end the old one with `dotfill fleet remove`";
-        return Err(RunError::refused(id, problem, remedy));
-    }
-    let nodes = context.cli.args.get_many::<String>("nodes").unwrap_or_default();
-    wanted.nodes.extend(nodes.cloned());
-    wanted.nodes.sort_unstable();
-    wanted.nodes.dedup();
-    wanted.dropped.retain(|node| !wanted.nodes.contains(node));
-    wanted.file.clone_from(&file.text);
-    wanted.end = None;
-    Ok(())
-}
-
-/// Changes what is wanted of a migration that was started.
-fn change(id: &str, wanted: &mut Wanted, order: &str, context: &Context) -> Result<()> {
-    if order == "mode" && !wanted.migration(id)?.has_sets() {
-        let remedy = "`dotfill fleet close MIGRATION --db FILE` ends it";
-        return Err(RunError::refused(id, "it has no set, and only sets have modes", remedy));
-    }
-    let limits = &mut wanted.limits.0;
-    match order {
+/// The request of a command that the nodes have to answer.
+fn request(verb: &str, id: &str, context: &Context) -> Result<Option<Request>, Failure> {
+    Ok(Some(match verb {
+        "start" => {
+            let nodes = context.cli.args.get_many::<String>("nodes").unwrap_or_default();
+            Request::Start {
+                file: Box::new(file_to_start(id, context)?),
+                nodes: nodes.cloned().collect(),
+            }
+        }
         "mode" => {
-            (wanted.mode, wanted.percent, wanted.end) =
-                (context.get("to"), context.get("percent"), None);
-            (wanted.export, wanted.readiness) = (context.get("export"), context.readiness());
-            wanted.oldest_client = context.get("oldest-client").or(wanted.oldest_client.take());
-        }
-        "pause" => drop(limits.insert("paused".to_owned(), Value::from("fleet pause"))),
-        "resume" => drop(limits.remove("paused")),
-        "tune" => {
-            if context.flag("reset") {
-                limits.clear();
+            let (to, readiness) = (context.get("to").unwrap_or_default(), context.readiness());
+            let missing = readiness.missing();
+            if to == Mode::CompactOld && !missing.is_empty() {
+                return Err(Failure::refused(format!(
+                    "{id}: compact-old removes the old form on every node, and there is no way back; once all of this \
+                     is true, repeat the command with {}",
+                    missing.join(" ")
+                )));
             }
-            limits.extend(settings::asked(context));
-            if let Some(sql) = wanted.limits.over(&Tuning::default())?.pause_when {
-                crate::pipeline::ask::check(&db::open(&context.db, Access::Read)?, &sql)?;
-            }
+            let (percent, export) = (context.get("percent"), context.get("export"));
+            Request::Mode(ModeRequest {
+                to,
+                percent,
+                export,
+                oldest_client: context.get("oldest-client"),
+                readiness,
+            })
         }
-        "close" => wanted.end = Some(End::Close),
-        "remove" => wanted.end = Some(End::Remove),
+        "close" => Request::Close,
+        "remove" => Request::Remove,
+        _ => return Ok(None),
+    }))
+}
+
+/// The file that the argument names. An id stands for the file of the present order, if there is one.
+fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
+    let is_id = context.name() == id && !std::path::Path::new(id).is_file();
+    match fleet::look(&context.db, id).ok().filter(|_| is_id) {
+        Some(fleet) => Ok(fleet.order.wanted.migration(id)?),
+        None => context.migration(),
+    }
+}
+
+fn change_limits(
+    limits: &mut Limits,
+    verb: &str,
+    cluster: &Cluster,
+    context: &Context,
+) -> Result<()> {
+    match verb {
+        "pause" => drop(limits.0.insert("paused".to_owned(), Value::from("fleet pause"))),
+        "resume" => drop(limits.0.remove("paused")),
         _ => {
-            let node: String = context.get("node").unwrap_or_default();
-            if wanted.nodes == [node.as_str()] {
-                let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` names others";
-                return Err(RunError::refused(id, format!("{node} is its last node"), remedy));
+            if context.flag("reset") {
+                limits.0.clear();
             }
-            if !wanted.nodes.contains(&node) && !wanted.dropped.contains(&node) {
-                let remedy = format!("there are {}", wanted.nodes.join(", "));
-                return Err(RunError::refused(id, format!("it has no node {node}"), remedy));
+            limits.0.extend(settings::asked(context));
+            if let Some(sql) = limits.over(&Tuning::default())?.pause_when {
+                crate::pipeline::ask::check(&cluster.reader()?, &sql)?;
             }
-            wanted.nodes.retain(|one| *one != node);
-            wanted.dropped.retain(|one| *one != node);
-            wanted.dropped.push(node);
         }
     }
     Ok(())
 }
 
-/// Waits until every node has done what is wanted, one has failed, or a signal comes.
-fn wait(id: &str, context: &Context) -> Result<Fleet, Failure> {
+/// The outcome of a command, and its reason.
+type Verdict = (Outcome, Option<String>);
+
+/// Waits until every node has carried out the order, a node fails, the order is replaced, or a signal arrives.
+fn wait(
+    id: &str,
+    order: &Order,
+    hints: &Hints,
+    context: &Context,
+) -> Result<(Fleet, Verdict), Failure> {
     let began = Instant::now();
     context.watch(|show| {
         loop {
             let fleet = fleet::look(&context.db, id)?;
-            let has_failed = |report: &Report| report.phase == "failed" && began.elapsed() > STALE;
-            if fleet.is_done() || fleet.reports.iter().any(has_failed) || context.is_cancelled() {
-                return Ok::<_, Failure>(fleet);
+            if !fleet.order.wanted.has_goal_of(&order.wanted) {
+                let reason =
+                    format!("{} replaced this order with another one", fleet.order.wanted.by);
+                return Ok((fleet, (Outcome::Failed, Some(reason))));
             }
-            progress(show, &fleet);
-            std::thread::sleep(LOOK_EVERY);
+            let has_failed = |report: &Report| {
+                matches!(fleet.standing(report), Standing::Failed(_))
+                    && (report.answer.is_some() || began.elapsed() > STALE)
+            };
+            if fleet.is_done() || fleet.reports.iter().any(has_failed) || context.is_cancelled() {
+                let verdict = judge(&fleet);
+                return Ok::<_, Failure>((fleet, verdict));
+            }
+            show_progress(show, &fleet, (began.elapsed() > SILENT).then_some(hints));
+            std::thread::sleep(POLL_EVERY);
         }
     })
 }
 
-/// `2 of 3 nodes done; edge-3: filling 61 %`.
-fn progress(show: &Show, fleet: &Fleet) {
-    let (done, open): (Vec<_>, Vec<_>) =
-        fleet.reports.iter().partition(|report| fleet.wanted.is_done(report));
-    let open = open.iter().map(|report| match (report.phase.as_str(), report.says.as_str()) {
-        ("", "") => format!("{}: has heard of it", report.node),
-        ("", says) => format!("{}: {says}", report.node),
-        ("following", "") if fleet.wanted.mode.is_some() => {
-            format!("{}: in {}", report.node, report.mode)
-        }
-        (phase, "") => format!("{}: {phase} {} %", report.node, report.percent),
-        (phase, says) => format!("{}: {phase}, {says}", report.node),
+fn judge(fleet: &Fleet) -> Verdict {
+    let failed = fleet.reports.iter().find_map(|report| match fleet.standing(report) {
+        Standing::Failed(reason) => Some(format!("{}: {reason}", report.node)),
+        _ => None,
     });
-    let open = open.collect::<Vec<_>>().join("; ");
-    let (some, all) = (done.len(), fleet.reports.len());
+    let differing = fleet.reports.iter().find(|report| fleet.rows(report) == Some(Rows::Differs));
+    let open = open_nodes(fleet);
+    if failed.is_some() {
+        (Outcome::Failed, failed)
+    } else if let Some(first) = open.first() {
+        let (some, all) = (open.len(), fleet.reports.len());
+        (
+            Outcome::InProgress,
+            Some(format!("{some} of {all} nodes are not done; {}", activity(first))),
+        )
+    } else if let Some(Report { node, .. }) = differing {
+        (
+            Outcome::Diverged,
+            Some(format!(
+                "{node} holds other values than the other nodes, and no write is in flight"
+            )),
+        )
+    } else {
+        (Outcome::Done, None)
+    }
+}
+
+/// The nodes that are not done; first those that the others may be waiting for.
+fn open_nodes(fleet: &Fleet) -> Vec<&Report> {
+    let mut open: Vec<_> =
+        fleet.reports.iter().filter(|report| fleet.standing(report) != Standing::Done).collect();
+    open.sort_by_key(|report| fleet.standing(report) != Standing::Silent);
+    open
+}
+
+/// `edge-3: filling, 610412 of 1000000 rows`.
+fn activity(report: &Report) -> String {
+    let Report { node, phase, mode, says, percent, .. } = report;
+    match (phase.as_str(), says.as_str()) {
+        ("", "") => format!("{node}: starting"),
+        ("following", "") if !mode.is_empty() => format!("{node}: working, in {mode}"),
+        ("following", "") => format!("{node}: working"),
+        (_, "") => format!("{node}: {phase} {percent} %"),
+        ("filling", _) => format!("{node}: {phase}, {says}"),
+        _ => format!("{node}: {says}"),
+    }
+}
+
+/// `2 of 3 nodes done; edge-3: filling 61 %`.
+fn show_progress(show: &Show, fleet: &Fleet, hints: Option<&Hints>) {
+    let open = open_nodes(fleet);
+    let (all, done) = (fleet.reports.len(), fleet.reports.len() - open.len());
+    let mut topic = open.iter().map(|report| activity(report)).collect::<Vec<_>>().join("; ");
+    if let Some((silent, hints)) = first_silent(fleet).zip(hints) {
+        topic = format!(
+            "{topic}; start the service on {silent}, or if that node is gone: {}",
+            hints.drop_node(silent)
+        );
+    }
     show.show(Told {
-        steps: STEPS * some as u64 / all.max(1) as u64,
-        line: format!("{some} of {all} nodes done; {open}"),
-        topic: open,
+        steps: STEPS * done as u64 / all.max(1) as u64,
+        line: format!("{done} of {all} nodes done; {topic}"),
+        topic,
         waits: true,
         ..Told::default()
     });
 }
 
-/// Says how far each node is; an order that nobody waits for is done once it is given.
-fn tell(id: &str, fleet: &Fleet, at_once: bool, context: &Context) -> Result<Outcome, Failure> {
-    let open = || fleet.reports.iter().filter(|report| !fleet.wanted.is_done(report));
-    let failed = open().find(|report| report.phase == "failed");
-    let (outcome, reason) = match (failed, open().next()) {
-        _ if at_once => (Outcome::Done, None),
-        (Some(report), _) => (Outcome::Failed, Some(format!("{}: {}", report.node, report.says))),
-        (None, Some(Report { node, phase, says, .. })) => {
-            let (some, all) = (open().count(), fleet.reports.len());
-            let why = if says.is_empty() { phase } else { says };
-            let reason = format!("{some} of {all} nodes are not done; {node}: {why}");
-            (Outcome::InProgress, Some(reason))
-        }
-        (None, None) => (Outcome::Done, None),
-    };
-    let ending = Ending::new(id, outcome, reason.as_deref());
-    let about = json!({ "wanted": fleet.wanted, "nodes": fleet.reports });
-    context.tell(&ending, &about, || table(id, fleet, &context.db))
+/// A node that has not answered, if there is another one that could go on without it.
+fn first_silent(fleet: &Fleet) -> Option<&str> {
+    let is_silent = |report: &&Report| fleet.standing(report) == Standing::Silent;
+    let has_answers = fleet.reports.iter().any(|report| !is_silent(&report));
+    fleet.reports.iter().find(is_silent).filter(|_| has_answers).map(|report| report.node.as_str())
 }
 
-fn table(id: &str, fleet: &Fleet, db: &Path) -> String {
-    let wanted = &fleet.wanted;
+fn tell(
+    id: &str,
+    fleet: &Fleet,
+    (outcome, reason): Verdict,
+    hints: &Hints,
+    context: &Context,
+) -> Result<Outcome, Failure> {
+    let node = |report: &Report| {
+        let mut node = json!(report);
+        let answer = report.answer.as_ref();
+        node["format"] = json!(report.format());
+        node["order"] = json!(answer.map(|answer| &answer.order));
+        node["file"] = json!(answer.map(|answer| &answer.file));
+        node["done"] = json!(fleet.standing(report) == Standing::Done);
+        node["rows"] = json!(fleet.rows(report));
+        node
+    };
+    let Order { wanted, stamp } = &fleet.order;
+    let nodes: Vec<Value> = fleet.reports.iter().map(node).collect();
+    let about =
+        json!({ "wanted": wanted, "order": stamp.order, "format": stamp.format, "nodes": nodes });
+    context.tell(&Ending::new(id, outcome, reason.as_deref()), &about, || {
+        // A node's own reason is in its row.
+        let is_told = |reason: &&String| {
+            fleet
+                .reports
+                .iter()
+                .any(|report| reason.ends_with(&report.says) && !report.says.is_empty())
+        };
+        let reason =
+            reason.as_ref().filter(|reason| outcome != Outcome::InProgress && !is_told(reason));
+        let mut lines: Vec<_> =
+            reason.map(|reason| ("problem", reason.clone())).into_iter().collect();
+        lines.extend(
+            next(id, fleet, outcome, hints)
+                .into_iter()
+                .flat_map(|(command, what)| output::next(command, &what)),
+        );
+        table(id, fleet) + &output::aligned(&lines)
+    })
+}
+
+fn table(id: &str, fleet: &Fleet) -> String {
+    let wanted = &fleet.order.wanted;
     let what = match (wanted.end, wanted.mode) {
         (Some(End::Close), _) => "closed".to_owned(),
         (Some(End::Remove), _) => "removed".to_owned(),
@@ -188,41 +277,61 @@ fn table(id: &str, fleet: &Fleet, db: &Path) -> String {
     };
     let limits = wanted.limits.to_string();
     let limits = if limits.is_empty() { limits } else { format!("; {limits}") };
-    let digest =
-        fleet.reports.iter().map(|report| &report.digest).find(|digest| !digest.is_empty());
     let mut rows =
         vec![["node", "phase", "done", "mode", "digest", "heard", ""].map(str::to_owned)];
     rows.extend(fleet.reports.iter().map(|report| {
         let percent =
             if report.updated_at == 0 { String::new() } else { format!("{} %", report.percent) };
-        let equal = match &report.digest {
-            none if none.is_empty() => "",
-            one if Some(one) == digest => "equal",
-            _ => "differs",
-        };
-        let Report { node, phase, mode, says, .. } = report.clone();
-        [node, phase, percent, mode, equal.to_owned(), heard(report), says]
+        let digest = fleet.rows(report).map(|rows| rows.to_string()).unwrap_or_default();
+        let Report { node, phase, mode, mut says, .. } = report.clone();
+        if report.format() == 1 {
+            says = format!("(earlier release) {says}");
+        }
+        [node, phase, percent, mode, digest, heard(report), says]
     }));
-    let rows = output::table("  ", &rows, 0..0);
-    let text = format!("{id}: wanted {what}{limits} (by {})\n{rows}", wanted.by);
-    if !fleet.is_done() || wanted.end.is_some() {
-        return text;
-    }
-    let mode = fleet.reports.iter().find_map(|report| Mode::named(&report.mode));
-    let (next, what) = match mode.and_then(Mode::next) {
-        Some(next) => (
-            format!("{} {next}", dotfill("fleet mode", id, db)),
-            "takes every node there, as soon as the gates open",
-        ),
-        None => (
-            dotfill("fleet close", id, db),
-            "ends it on every node, when no old client writes any more",
-        ),
-    };
-    text + &output::aligned(&output::next(next, what))
+    format!("{id}: wanted {what}{limits} (by {})\n{}", wanted.by, output::table("  ", &rows, 0..0))
 }
 
-/// How long ago a node has reported.
+/// The command that helps now, and what it does.
+fn next(id: &str, fleet: &Fleet, outcome: Outcome, hints: &Hints) -> Option<(String, String)> {
+    let wanted = &fleet.order.wanted;
+    if fleet.reports.iter().any(|report| matches!(fleet.standing(report), Standing::Failed(_))) {
+        return Some((hints.repeat(wanted), "tries again, once the cause is corrected".to_owned()));
+    }
+    if wanted.limits.0.contains_key("paused") {
+        return Some((hints.command("resume", &[]), "ends the pause on every node".to_owned()));
+    }
+    if let Some(node) = first_silent(fleet).filter(|_| outcome == Outcome::InProgress) {
+        return Some((
+            hints.drop_node(node),
+            format!("only if {node} is gone permanently; otherwise start its service"),
+        ));
+    }
+    if outcome != Outcome::Done || !fleet.is_done() || wanted.end.is_some() {
+        return None;
+    }
+    let mode = fleet.reports.iter().find_map(Fleet::mode_of);
+    let has_minimum = wanted.migration(id).is_ok_and(|file| file.minimum_client.is_some());
+    Some(match mode.and_then(Mode::next) {
+        Some(to @ Mode::CompactOld) => (
+            hints.mode(wanted, to),
+            "removes the old form permanently; run it once its five statements are true".to_owned(),
+        ),
+        Some(to @ Mode::ReadNewWriteNew) if has_minimum => (
+            hints.mode(wanted, to),
+            "refuses old writes on every node; run it once no older client is in use".to_owned(),
+        ),
+        Some(to) => {
+            (hints.mode(wanted, to), "takes every node there as soon as the gates open".to_owned())
+        }
+        None => (
+            hints.command("close", &[]),
+            "ends it on every node; run it once no old client writes any more".to_owned(),
+        ),
+    })
+}
+
+/// The time since a node's last report.
 pub(super) fn heard(report: &Report) -> String {
     let seconds = jiff::Timestamp::now().as_second().saturating_sub(report.updated_at).max(0);
     match report.updated_at {

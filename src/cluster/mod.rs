@@ -1,25 +1,29 @@
-//! What a cluster carries for dotfill: orders and reports, as rows of two small replicated tables.
-//! The cluster that replicates the data is all there is between its nodes.
+//! The orders and reports of a fleet, stored in two small replicated tables. The cluster that replicates the data is
+//! the only connection between nodes.
 //!
 //! # Definitions
-//! - `dotfill_migrations(id, wanted)`: what operators want of a migration, as JSON
-//!   ([`crate::fleet::Wanted`]). It is one cell, so that of two operators at once one wins whole.
-//! - `dotfill_replicas`: the last report of each node, under the name that `run --node` gives it.
-//!   `ack` is the acknowledgement that the gates of sets read, `digest` that of the verified rows,
-//!   `updated_at` in seconds since 1970.
+//! - `dotfill_migrations(id, wanted)`: the current order of a migration, as JSON ([`crate::fleet::Wanted`]). It is
+//!   one cell, so if two operators give an order at once, one order wins as a whole.
+//! - `dotfill_replicas`: the last [`Report`] of each node, under the name that `run --node` gives it.
+//!
+//! # Formats
+//! Orders and reports have a format number, [`FORMAT`]. Format 1 has no marker, and its readers refuse unknown keys.
+//! Format 2 therefore adds its fields to cells that those readers treat as free text: a [`Stamp`] ends an order's
+//! `by`, and an [`Answer`] follows the site id in `node_site`. Nodes of both formats can work in one fleet. A higher
+//! number is refused.
 //!
 //! # Invariants
-//! Everybody reads the tables in the file beside him. They are written as applications write:
-//! through the API of the Corrosion agent of this machine, or by cr-sqlite's extension. So what is
-//! written here is sent to the others.
+//! Each process reads the tables in its local database. It writes them as an application would: through the API of
+//! the local Corrosion agent, or with cr-sqlite's extension. Every write is therefore replicated.
 
 mod agent;
+mod report;
+mod stamp;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rusqlite::{Connection, Row};
-use serde::Serialize;
 
 use crate::crdt::crsqlite::{finalize, load_extension};
 use crate::crdt::environment;
@@ -29,8 +33,13 @@ use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 use crate::threads;
 
 pub(crate) use agent::Agent;
+pub use report::{Answer, AtRest, Refusing, Report, RowDigests};
+pub use stamp::Stamp;
 
-/// The tables, as schema files have them: an agent wants key columns without quotes.
+/// The format of the orders and reports that this release writes. It also reads format 1.
+pub const FORMAT: u32 = 2;
+
+/// The two tables, as written in schema files. An agent requires key columns without quotes.
 pub(crate) const TABLES: [(&str, &str); 2] = [
     (
         "dotfill_migrations",
@@ -48,33 +57,10 @@ pub(crate) const TABLES: [(&str, &str); 2] = [
     ),
 ];
 
-/// The longest sleep between two looks whether an agent has answered.
+/// The interval at which a request to the agent is polled.
 const SLICE: Duration = Duration::from_millis(20);
 
-/// What one node has reported of one migration.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Report {
-    pub node: String,
-    /// The site id of its database, as hexadecimal digits.
-    pub site: String,
-    /// The mode of a migration of sets; empty for columns.
-    pub mode: String,
-    /// The phase: `filling`, `following`, `closed` and so on; `removed` once nothing is left.
-    pub phase: String,
-    /// How many of its rows are done, from 0 to 100.
-    pub percent: u8,
-    /// Of the verified rows; equal on replicas that hold the same.
-    pub digest: String,
-    /// JSON.
-    #[serde(skip)]
-    pub ack: String,
-    /// What it is doing or waiting for, in words.
-    pub says: String,
-    /// When it has reported last, in seconds since 1970 by its own clock.
-    pub updated_at: i64,
-}
-
-/// How what the cluster is to hear of gets written.
+/// How replicated writes are made.
 #[derive(Clone, Debug)]
 enum Way {
     Agent(Agent),
@@ -135,7 +121,7 @@ impl Cluster {
         }
     }
 
-    /// Makes the tables that are absent, unless an agent makes them from its schema files.
+    /// Creates missing tables. With an agent they must come from its schema files.
     fn check_tables(&self) -> Result<(), DbError> {
         let conn = db::open(&self.db, Access::Read)?;
         for (name, sql) in TABLES {
@@ -145,7 +131,9 @@ impl Cluster {
             if let Way::Agent(_) = self.way {
                 return Err(DbError::unusable(
                     &self.db,
-                    format!("it has no table {name}, through which the nodes hear of each other"),
+                    format!(
+                        "it has no table {name}, which carries the orders and reports of a fleet"
+                    ),
                     "add what `dotfill schema MIGRATION --db FILE` prints to the schema files of every \
                      node, and reload every agent",
                 ));
@@ -157,13 +145,13 @@ impl Cluster {
         Ok(())
     }
 
-    /// Writes something as applications write, in one transaction.
+    /// Executes statements as an application would, in one transaction.
     pub fn write(&self, statements: &[String]) -> Result<(), DbError> {
         let library = match &self.way {
             Way::Agent(agent) => return agent.execute(statements),
             Way::Extension(library) => library,
         };
-        let what = "write what the cluster is to hear of";
+        let what = "write to the tables of the fleet";
         let conn = db::open(&self.db, Access::Write)?;
         load_extension(&conn, library)?;
         // As an application's connection: what it writes is recorded.
@@ -174,25 +162,44 @@ impl Cluster {
         done
     }
 
-    /// What operators want of each migration: its id, and the JSON.
+    /// The id and the order, as JSON, of each migration.
     pub fn orders(conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
         let sql = "SELECT id, wanted FROM dotfill_migrations ORDER BY id";
-        conn.all("read what is wanted", sql, [], |row| Ok((row.get(0)?, row.get(1)?)))
+        conn.all("read the orders of the fleet", sql, [], |row| Ok((row.get(0)?, row.get(1)?)))
     }
 
     /// The nodes that have to agree on a migration.
     pub fn nodes(&self, migration: &str) -> Result<Vec<String>, DbError> {
-        let sql = "SELECT n.value FROM dotfill_migrations AS m, json_each(m.wanted, '$.nodes') AS n WHERE m.id = ?1";
-        self.reader()?.all("read which nodes there are", sql, [migration], |row| row.get(0))
+        Ok(Self::reports(&self.reader()?, migration)?
+            .into_iter()
+            .map(|report| report.node)
+            .collect())
     }
 
-    /// Has the cluster hear what is wanted of a migration.
+    /// The last report of each node that takes part in a migration. It is empty for a node that has not reported,
+    /// or that still has the state of a migration that was removed and started again since.
+    pub fn reports(conn: &Connection, migration: &str) -> Result<Vec<Report>, DbError> {
+        let sql = "SELECT n.value, coalesce(json_extract(m.wanted, '$.by'), '') \
+                   FROM dotfill_migrations AS m, json_each(m.wanted, '$.nodes') AS n WHERE m.id = ?1";
+        let nodes: Vec<(String, String)> =
+            conn.all("read the nodes of the fleet", sql, [migration], |row| row.try_into())?;
+        let reports = Report::all(conn, migration)?;
+        let member = |(node, by): (String, String)| {
+            let run = Stamp::split(&by).1.map(|stamp| stamp.run).unwrap_or_default();
+            let report =
+                reports.iter().find(|report| report.node == node && report.is_of_run(&run));
+            report.cloned().unwrap_or(Report { node, ..Report::default() })
+        };
+        Ok(nodes.into_iter().map(member).collect())
+    }
+
+    /// Replaces the order of a migration.
     pub fn order(&self, migration: &str, wanted: &str) -> Result<(), DbError> {
         let cells = [("wanted", Datum::Text(wanted.into()))];
         self.write(&[upsert(TABLES[0].0, &[("id", migration)], &cells)])
     }
 
-    /// Has the cluster hear how far a node is; cells that hold the same already cost nothing.
+    /// Writes cells of a node's report. Unchanged cells are not replicated.
     pub fn report(
         &self,
         migration: &str,
@@ -202,26 +209,12 @@ impl Cluster {
         self.write(&[upsert(TABLES[1].0, &[("migration", migration), ("node", node)], cells)])
     }
 
-    /// What every node has reported of a migration, by name.
-    pub fn reports(conn: &Connection, migration: &str) -> Result<Vec<Report>, DbError> {
-        let sql = "SELECT node, node_site, mode, phase, percent, digest, ack, says, updated_at \
-                   FROM dotfill_replicas WHERE migration = ?1 ORDER BY node";
-        conn.all("read what the nodes have reported", sql, [migration], |row| {
-            Ok(Report {
-                node: row.get(0)?,
-                site: row.get(1)?,
-                mode: row.get(2)?,
-                phase: row.get(3)?,
-                percent: row.get(4)?,
-                digest: row.get(5)?,
-                ack: row.get(6)?,
-                says: row.get(7)?,
-                updated_at: row.get(8)?,
-            })
-        })
+    /// The local database.
+    pub fn db(&self) -> &Path {
+        &self.db
     }
 
-    /// A connection that reads what has arrived here.
+    /// Opens the local database for reading.
     pub fn reader(&self) -> Result<Connection, DbError> {
         db::open(&self.db, Access::Read)
     }

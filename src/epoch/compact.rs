@@ -18,6 +18,7 @@ use rusqlite::{Connection, params_from_iter};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::old_writes::has_elements;
 use super::parameters;
 use super::settle::event;
 use crate::crdt::crsqlite::CrTable;
@@ -59,7 +60,7 @@ pub(super) fn compact(
     done.export = export.map(Path::to_owned);
     for set in sets {
         let mut passes = 1..PASSES;
-        while remove(job, set, &mut keeper, done)? > 0 {
+        while remove(job, set, &mut keeper, done)? > 0 && is_left(job.conn(), set)? {
             if passes.next().is_none() {
                 return Err(RunError::refused(
                     job.id(),
@@ -88,10 +89,15 @@ fn holds_something(old: &OldForm) -> String {
     }
 }
 
-/// Whether something is left of the old form of a set.
+/// Whether something is left of the old form of a set. An empty set is nothing: clients may still insert one, and
+/// it may be the column's default.
 pub(crate) fn is_left(conn: &Connection, set: &EpochSet) -> Result<bool, DbError> {
     let (table, something) = (ident(set.old_table()), holds_something(&set.target.old));
-    let sql = format!("SELECT 1 FROM {table} WHERE {something} LIMIT 1");
+    let has_elements = match &set.target.old {
+        OldForm::Column { column, .. } => has_elements(set, &ident(column)),
+        OldForm::Rows { .. } => "true".to_owned(),
+    };
+    let sql = format!("SELECT 1 FROM {table} WHERE {something} AND {has_elements} LIMIT 1");
     conn.has("look for what is left of the old form", &sql, [])
 }
 

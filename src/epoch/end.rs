@@ -11,6 +11,7 @@
 use rusqlite::Connection;
 
 use super::gate::quarantined;
+use super::old_writes::old_values_of;
 use super::settle::settle;
 use super::{is_left, old_writes_of, sets_in};
 use crate::db::quote::ident;
@@ -75,27 +76,29 @@ pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
         return Ok(());
     }
     let mut sets = sets_in(job.conn(), job.migration)?;
+    // The scan comes first, so that few new objects are noted between settling and closing.
+    let mut left = None;
+    for set in &sets {
+        if left.is_none() && is_left(job.conn(), set)? {
+            left = Some(ident(set.old_table()));
+        }
+    }
     settle(job, &mut sets, true, false)?;
     let (conn, db) = (job.conn(), job.db.display());
     let refused = |problem, remedy| Err(RunError::refused(id, problem, remedy));
-    let (pending, quarantined) = (old_writes_of(conn, id)?, quarantined(conn, id)?);
+    let (pending, quarantined) = (old_values_of(conn, &sets)?, quarantined(conn, id)?);
     if pending + quarantined > 0 {
         return refused(
             format!("{pending} old writes are undecided, {quarantined} in quarantine"),
             format!("`dotfill quarantine list {id} --db {db}` shows them; replay or drop each"),
         );
     }
-    for set in &sets {
-        if is_left(conn, set)? {
-            return refused(
-                format!("table {} still has something of the old form", ident(set.old_table())),
-                format!(
-                    "`dotfill advance {id} --to compact-old --export FILE --db {db}` removes it"
-                ),
-            );
-        }
-    }
-    Ok(())
+    left.map_or(Ok(()), |table| {
+        refused(
+            format!("table {table} still has something of the old form"),
+            format!("`dotfill advance {id} --to compact-old --export FILE --db {db}` removes it"),
+        )
+    })
 }
 
 /// Puts back the triggers that refuse old writes after a closed epoch has ended, if they were lost.

@@ -9,6 +9,9 @@
 //! The digest of a form is the sum modulo 2^128 of the dots of its elements ([`crate::digest::dot`]). So it
 //! does not depend on the order of rows, nor on objects without elements. Malformed elements of the old
 //! form are left out.
+//!
+//! While a job follows the set, a dirty object is *in flight*: its new form is about to be derived, so it counts as
+//! if it showed its old form. Under steady writes some object is always dirty.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,7 +20,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::parameters;
 use crate::db::keys::same;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, rows_of};
+use crate::db::{Datum, DbError, Doing, Pick, Splitter, Sql, cells, rows_of};
 use crate::digest::dot::DotDeriver;
 use crate::error::{Result, RunError, Stop};
 use crate::kind::Kind;
@@ -44,6 +47,9 @@ pub(super) struct Agreement {
     pub added: u64,
     /// Malformed elements of the old form.
     pub flaws: u64,
+    /// In a closed epoch, elements of the old form that were never added and never removed here. Writes of the new
+    /// form cannot change this number, so it can be judged at any moment.
+    pub unaccounted: u64,
     /// How the first objects differ.
     pub examples: Vec<String>,
     old: u128,
@@ -104,6 +110,8 @@ pub(super) struct Forms<'s> {
     visible: String,
     /// One row if the object `?1..` is left out.
     left_out: Option<String>,
+    /// Whether dirty objects are in flight.
+    dirty_is_in_flight: bool,
 }
 
 impl<'s> Forms<'s> {
@@ -118,7 +126,7 @@ impl<'s> Forms<'s> {
         });
         let visible =
             format!("SELECT DISTINCT element {} ORDER BY element", visible_adds(target, &key));
-        Self { set, store: SetStore::new(target), visible, left_out }
+        Self { set, store: SetStore::new(target), visible, left_out, dirty_is_in_flight: false }
     }
 
     fn object(
@@ -135,11 +143,41 @@ impl<'s> Forms<'s> {
             return Ok(());
         }
         let old: Vec<Datum> = elements.sound.iter().map(Element::to_datum).collect();
-        let new = conn.all("read the new form", &self.visible, key_is(), |row| row.get(0))?;
+        let mut new = conn.all("read the new form", &self.visible, key_is(), |row| row.get(0))?;
+        if old != new {
+            if !self.set.target.is_followed() {
+                found.unaccounted += self.count_unaccounted(conn, key, &old, &new)?;
+            } else if self.dirty_is_in_flight
+                && conn.has("look for a dirty object", &self.store.is_noted, key_is())?
+            {
+                new.clone_from(&old);
+            }
+        }
         found.flaws += elements.flaws.len() as u64;
         let target = &self.set.target;
         found.add(&target.table.name, target.dots.clone(), key, &old, &new);
         Ok(())
+    }
+
+    /// Counts the elements of an object's old form that are not shown, although nothing has removed them.
+    fn count_unaccounted(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        old: &[Datum],
+        new: &[Datum],
+    ) -> Result<u64> {
+        let target = &self.set.target;
+        let is_removed = format!("SELECT 1 FROM {} WHERE dot = ?1", ident(&target.removes));
+        let (mut dots, mut count) = (target.dots.clone(), 0);
+        dots.object(key.iter().map(Datum::as_ref));
+        for element in old.iter().filter(|element| !new.contains(element)) {
+            let dot = dots.element(element.as_ref());
+            let is_gone = conn.has("look for a remove", &is_removed, [Datum::from(dot)])?
+                || self.store.is_clocked(conn, key, (element.as_ref(), dot))?;
+            count += u64::from(!is_gone);
+        }
+        Ok(count)
     }
 
     /// Compares the objects of at most `limit` notes again, and lists those that differ; returns
@@ -191,21 +229,23 @@ impl<'s> Forms<'s> {
     }
 }
 
-/// Compares the forms of every object.
+/// Compares the forms of every object. `has_follower` says whether a job derives dirty objects now.
 pub(super) fn compare(
     conn: &Connection,
     sets: &[EpochSet],
     all: bool,
+    has_follower: bool,
     cancel: &AtomicBool,
 ) -> Result<Agreement> {
     let mut found = Agreement::default();
     for set in sets {
-        let forms = Forms::new(set, all);
+        let forms = Forms { dirty_is_in_flight: has_follower, ..Forms::new(set, all) };
         let mut splitter = Splitter::new(&set.target.table, RANGE_OBJECTS, None);
         while let Some(range) = splitter.next_range(conn)? {
             if cancel.load(Ordering::Relaxed) {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
+            let _snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
             forms.store.each_object(conn, Pick::Range(&range), &mut |key, old| {
                 forms.object(conn, key, &old.elements(), &mut found)
             })?;

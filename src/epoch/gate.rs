@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::fleet::Reports;
 use super::forms::{Agreement, compare};
+use super::old_writes::old_values_of;
 use super::old_writes::{NEW_ELEMENT, NOTHING_NEW, REMOVED_ELEMENT};
 use super::{Ack, old_writes_of};
 use crate::cluster::Cluster;
@@ -18,6 +19,7 @@ use crate::db::{DbError, Sql, hex};
 use crate::error::Result;
 use crate::kind::set::mode::EpochSet;
 use crate::migration::Migration;
+use crate::state::lease::Holder;
 use crate::state::{
     self, ChangeRow, ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase, orphans,
     rows_dirty,
@@ -98,13 +100,17 @@ pub(super) struct Facts {
     /// Whether another site of cr-sqlite has written here.
     pub others_seen: bool,
     pub phase: Phase,
-    /// Dirty objects and orphans.
+    /// Orphans, and dirty objects unless a job is deriving them.
     pub waiting: u64,
     /// Old writes that dotfill has not looked at.
     pub pending: u64,
     /// Refusals that wait for an operator.
     pub quarantined: u64,
     pub agreement: Agreement,
+    /// Whether the new form was written since this replica's last acknowledgement.
+    pub view_is_moving: bool,
+    /// Whether replication positions show that every old write has arrived that the others accepted.
+    pub has_accepted_writes: bool,
 }
 
 impl Facts {
@@ -119,13 +125,20 @@ impl Facts {
         cancel: &AtomicBool,
     ) -> Result<Self> {
         let id = migration.id.as_str();
-        let agreement = compare(conn, sets, all, cancel)?;
+        // Read first: an acknowledgement must not claim a later mode than the one that was compared.
+        let ModeRow { mode, round, is_closing, .. } = ModeRow::read(conn, id)?;
+        let has_follower = Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free());
+        let agreement = compare(conn, sets, all, has_follower, cancel)?;
         let phase = MigrationRow::read(conn, id)?.map_or(Phase::Filling, |row| row.phase);
-        let [waiting, pending] = [waiting(conn, id)?, old_writes_of(conn, id)?];
+        let [waiting, pending] = if has_follower {
+            let orphans = sets.iter().map(|set| orphans(conn, set.target.n));
+            [orphans.sum::<Result<u64, DbError>>()?, old_values_of(conn, sets)?]
+        } else {
+            [waiting(conn, id)?, old_writes_of(conn, id)?]
+        };
         let quarantined = quarantined(conn, id)?;
         let (replica, others_seen) = called(conn, id)?;
         let [sources_digest, view_digest] = agreement.digests();
-        let ModeRow { mode, round, is_closing, .. } = ModeRow::read(conn, id)?;
         let now = "SELECT strftime('%Y-%m-%dT%H:%M:%fZ', 'now')";
         let own = Ack {
             format: Ack::FORMAT,
@@ -157,7 +170,26 @@ impl Facts {
             pending,
             quarantined,
             agreement,
+            view_is_moving: false,
+            has_accepted_writes: false,
         })
+    }
+
+    /// The facts as a replica's acknowledgement states them, without reading any row.
+    pub fn acknowledged(own: Ack, migration: &Migration) -> Self {
+        Self {
+            own,
+            minimum_client: migration.minimum_client.clone(),
+            db: "FILE".to_owned(),
+            others_seen: true,
+            phase: Phase::Following,
+            waiting: 0,
+            pending: 0,
+            quarantined: 0,
+            agreement: Agreement::default(),
+            view_is_moving: true,
+            has_accepted_writes: true,
+        }
     }
 }
 
@@ -186,6 +218,12 @@ impl Others {
             }
         }
         self
+    }
+
+    /// Whether the new form differs from the one that this replica acknowledged last.
+    pub fn is_view_moving(&self, facts: &Facts) -> bool {
+        let is_own = |ack: &&Ack| ack.replica.eq_ignore_ascii_case(&facts.own.replica);
+        self.acks().find(is_own).is_some_and(|ack| ack.view_digest != facts.own.view_digest)
     }
 
     /// What they have acknowledged.
@@ -310,6 +348,12 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
     let (own, id, db) = (&facts.own, &facts.own.migration, &facts.db);
     let holds_other = |ack: &Ack| ack.sources_digest != own.sources_digest;
     let has_compacted = |ack: &Ack| closes && ack.mode == Mode::CompactOld;
+    // In a closed epoch applications write the new form alone. Digests of different moments then prove nothing,
+    // and each replica checks for itself that no element of the old form is lost.
+    let is_in_flight = |ack: &Ack| {
+        let is_moving = facts.view_is_moving || ack.mode == Mode::CompactOld;
+        own.is_ahead() && is_moving && facts.agreement.unaccounted == 0
+    };
     let known = || acks.iter().filter_map(|(_, ack)| ack.as_ref());
     let alike = match known().filter(|ack| holds_other(ack)).count() {
         0 => "hold the same data".to_owned(),
@@ -331,10 +375,11 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
             ack if has_compacted(ack) => {
                 "has removed the old form, so that nobody here can derive from it"
             }
-            ack if holds_other(ack) && closes && ack.has_closed() => {
+            ack if holds_other(ack) && closes && ack.has_closed() && !facts.has_accepted_writes => {
                 "has closed the epoch with another old form than this one"
             }
-            ack if !holds_other(ack) && ack.view_digest != own.view_digest && !joins => {
+            ack if holds_other(ack) || joins || is_in_flight(ack) => return None,
+            ack if ack.view_digest != own.view_digest => {
                 "has the same old form and shows another new one"
             }
             _ => return None,
@@ -433,7 +478,7 @@ pub(super) fn back(from: ModeRow, facts: &Facts, others: &Reports) -> Gate {
 /// The numbers of a version such as `4.8.0` or `v4.8`, by which it is ordered: 4.8 and 4.8.0 are
 /// the same. Anything else, such as `4.8.0-rc.1`, is refused: whether it is older than `4.8.0` is
 /// for people to say.
-pub(super) fn version(text: &str) -> Result<Vec<u64>, String> {
+pub(crate) fn version(text: &str) -> Result<Vec<u64>, String> {
     let trimmed = text.trim();
     let number = |part: &str| {
         let digits = part.bytes().all(|byte| byte.is_ascii_digit());

@@ -2,7 +2,9 @@
 //! what becomes of old writes. The triggers that refuse or note those are part of a set's schema, in
 //! [`crate::kind::set::epoch`]; the modes themselves are in [`crate::state`].
 
+mod catch_up;
 pub(crate) mod chain;
+mod cluster;
 mod compact;
 mod end;
 mod fleet;
@@ -27,13 +29,14 @@ use crate::kind::set::resolve::resolve_set;
 use crate::migration::Migration;
 use crate::state::{ChangeRow, Phase, rows_dirty};
 
+pub(crate) use cluster::{blocks_going_back, waits_for_others};
 pub use compact::Compaction;
 pub(crate) use compact::is_left;
 pub(crate) use end::{Ending, check_may_end, end_epochs, refuse_again, refuse_undecided};
 pub use fleet::{Ack, AckOptions, AckReport, Readiness, acknowledge};
 pub(crate) use forms::disagreements;
 pub use gate::Condition;
-pub(crate) use gate::{site, undecided, waiting};
+pub(crate) use gate::{site, undecided, version, waiting};
 pub use held::{HeldSettled, HeldVerdict, settle_held};
 pub use old_writes::OutcomeCount;
 pub(crate) use old_writes::{old_write_count, old_writes_of, outcomes};

@@ -51,7 +51,7 @@ use crate::kind::set::epoch::{GONE, SHIPPED, WRITTEN};
 use crate::kind::set::mode::{EpochSet, add_columns};
 use crate::kind::set::sql::SetStore;
 use crate::kind::set::write::Difference;
-use crate::migration::OldWrites;
+use crate::migration::{OldWrites, SetFormat};
 use crate::state::{self, ChangeRow, QuarantineSource, Refusal, side_table};
 
 /// The reasons of old writes, by what they brought.
@@ -90,6 +90,31 @@ pub(crate) fn old_write_count(conn: &Connection, n: i64) -> Result<u64, DbError>
 /// The same of all changes of a migration.
 pub(crate) fn old_writes_of(conn: &Connection, id: &str) -> Result<u64, DbError> {
     ChangeRow::of(conn, id)?.iter().map(|change| old_write_count(conn, change.n)).sum()
+}
+
+/// The undecided old writes that hold an element. The other notes are about objects that were inserted or deleted,
+/// of which a busy database always has some.
+pub(super) fn old_values_of(conn: &Connection, sets: &[EpochSet]) -> Result<u64, DbError> {
+    let count = |set: &EpochSet| {
+        let notes = set.side("oldwrite");
+        if !has_table(conn, &notes)? {
+            return Ok(0);
+        }
+        let sql = format!("SELECT count(*) FROM {notes} WHERE {}", has_elements(set, "source"));
+        conn.value::<u64>("count old writes", &sql, [])
+    };
+    sets.iter().map(count).sum()
+}
+
+/// The SQL condition that a value of the old form is not an empty set.
+pub(super) fn has_elements(set: &EpochSet, value: &str) -> String {
+    match set.target.old {
+        OldForm::Column { format: SetFormat::Json, .. } => {
+            format!("{value} COLLATE BINARY NOT IN ('', '[]')")
+        }
+        OldForm::Column { .. } => format!("{value} COLLATE BINARY <> ''"),
+        OldForm::Rows { .. } => format!("{value} IS NOT NULL"),
+    }
 }
 
 /// The statements that publish a row of a table of the new form, whose columns are the parameters: one that

@@ -8,6 +8,10 @@
 //! 3. Once every replica has reported the same old form, or one has found that they did, nothing is under way
 //!    any more: what is marked counts, and `old_writes` decides the rest.
 //!
+//! In a cluster the old forms may never be equal at one moment, because objects are deleted all the time. Its nodes
+//! report replication positions instead of step 2. A node that has reached the position of every other node has
+//! every old write that was accepted: all that it has noted counts, and `old_writes` decides what arrives later.
+//!
 //! Whoever goes back reports that before it accepts old writes again, in a new round: the others then let
 //! wait what arrives, until they have gone back too, or all have agreed anew.
 //!
@@ -21,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Row, params_from_iter};
 
+use super::cluster::AcceptedWrites;
 use super::fleet::Meeting;
 use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
@@ -62,7 +67,7 @@ pub(super) fn enter(
     row: ModeRow,
     is_compared: bool,
     why: &str,
-    may: impl Fn(&Connection) -> Result<bool, DbError>,
+    may: impl Fn(&Connection) -> Result<bool>,
 ) -> Result<bool> {
     let id = job.id();
     let entered = job.session.transact_again(|conn| {
@@ -255,13 +260,14 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<()> {
     let touched = sets.first().map(|set| set.side("touched"));
     let is_compared = touched.map_or(Ok(false), |table| has_table(conn, &table))?;
     let meeting = Meeting::at(&job.db, &fleet.place);
-    let mut others = match meeting.and_then(|meeting| meeting.reports(id)) {
-        Ok(all) => all,
-        Err(error) => {
-            job.monitor.warn(&format!("the epoch stays as it is: {error}"));
-            return Ok(());
-        }
-    };
+    let (mut others, meeting) =
+        match meeting.and_then(|meeting| Ok((meeting.reports(id)?, meeting))) {
+            Ok(read) => read,
+            Err(error) => {
+                job.monitor.warn(&format!("the epoch stays as it is: {error}"));
+                return Ok(());
+            }
+        };
     others.retain(|(one, _)| !one.is(&fleet.replica));
     let acks = || others.iter().filter_map(|(_, ack)| ack.as_ref());
     let newest = acks().map(|ack| ack.round).max().unwrap_or(0);
@@ -273,7 +279,15 @@ fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<()> {
     if !row.is_closing {
         return Ok(());
     }
-    if !acks().any(|ack| ack.has_closed() && ack.round == row.round) {
+    let has_closed = acks().any(|ack| ack.has_closed() && ack.round == row.round);
+    let accepted = meeting.accepted_writes(id, &fleet.replica, row.round)?;
+    if row.is_late && has_closed {
+        // Its gate has made sure that it has what the others accepted.
+    } else if accepted == AcceptedWrites::InFlight {
+        return Ok(());
+    } else if accepted == AcceptedWrites::Received {
+        job.session.transact_again(|conn| Ok(mark(conn, sets)?))?;
+    } else if !has_closed {
         let Some(old_form) = report(job, sets, &fleet, row)? else { return Ok(()) };
         let agrees =
             |ack: &Ack| ack.is_closing && ack.round == row.round && ack.sources_digest == old_form;

@@ -3,19 +3,21 @@
 //! What belongs to a mode is in [`EpochSet::schema`]: a step makes that stand, and writes the mode
 //! down, in one transaction.
 
+use std::cell::Cell;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use rusqlite::Connection;
 use serde::Serialize;
 
+use super::catch_up::{CatchUp, Caught};
 use super::compact::{Keeper, check_export, compact};
 use super::fleet::{Meeting, Reports, absolute};
 use super::gate::{Facts, Gate, Others, back, called, forward};
+use super::old_writes::old_values_of;
 use super::settle::{enter, event, grow, settle, tell};
 use super::{Ack, Compaction, Condition, TRIES, check_has_sets, sets_in};
 use crate::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::crdt::environment;
-use crate::db::rows_of;
 use crate::error::{Result, RunError, apart};
 use crate::kind::Kind;
 use crate::kind::set::OldForm;
@@ -29,6 +31,9 @@ use crate::pipeline::job::{Job, Planned};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::report::Outcome;
 use crate::state::{ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
+
+/// The time that other writers get between two transactions that catch up with them.
+const BETWEEN_BATCHES: Duration = Duration::from_millis(20);
 
 /// What `advance` is asked for.
 #[derive(Clone, Debug)]
@@ -232,6 +237,8 @@ struct Walk<'r, 'a> {
     /// The conditions that were evaluated last.
     gate: Gate,
     advanced: bool,
+    /// Whether objects were derived or compared after the gate was evaluated.
+    caught_up: bool,
     joined: u64,
     compaction: Option<Compaction>,
 }
@@ -244,7 +251,17 @@ impl<'r, 'a> Walk<'r, 'a> {
         let (conn, gate) = (job.conn(), Gate::default());
         let row = ModeRow::read(conn, job.id())?;
         let is_over = MigrationRow::read(conn, job.id())?.is_some_and(|m| m.phase == Phase::Closed);
-        Ok(Self { job, sets, row, is_over, gate, advanced: false, joined: 0, compaction: None })
+        Ok(Self {
+            job,
+            sets,
+            row,
+            is_over,
+            gate,
+            advanced: false,
+            caught_up: false,
+            joined: 0,
+            compaction: None,
+        })
     }
 
     fn refused<T>(&self, problem: String, remedy: String) -> Result<T> {
@@ -326,7 +343,13 @@ impl<'r, 'a> Walk<'r, 'a> {
             None => None,
         };
         let taken = self.step(after, false, fleet.as_ref(), |job, facts| {
-            let gate = forward(to, facts, &others(job, asked)?.beside(facts));
+            let others = others(job, asked)?;
+            let mut facts = Facts { view_is_moving: others.is_view_moving(facts), ..facts.clone() };
+            if let Some(fleet) = fleet.as_ref().filter(|_| after.is_late) {
+                let meeting = Meeting::at(&job.db, &fleet.place)?;
+                facts.has_accepted_writes = meeting.has_writes_of_closed(&id, &others)?;
+            }
+            let gate = forward(to, &facts, &others.beside(&facts));
             if let Some(path) = asked.export.as_ref().filter(|_| gate.holds()) {
                 // What cannot be kept is told before the mode changes.
                 Keeper::open(path, &job.db)?;
@@ -340,8 +363,10 @@ impl<'r, 'a> Walk<'r, 'a> {
             return event(self.job, "cohort", &detail);
         }
         if let Some(fleet) = fleet.filter(|_| to.is_after(Mode::ReadNewWriteBoth)) {
-            // What was compared is what stands: nothing was noted until the step was taken.
-            tell(self.job, &fleet, after, Some(facts.own))?;
+            // If objects were written after the comparison, settling compares again and reports that.
+            if !self.caught_up {
+                tell(self.job, &fleet, after, Some(facts.own))?;
+            }
             self.settle(false)?;
         }
         if to == Mode::CompactOld { self.compact(asked) } else { Ok(()) }
@@ -473,36 +498,45 @@ impl<'r, 'a> Walk<'r, 'a> {
         )
     }
 
-    /// The transaction of a step. If nothing may come between, it does nothing if something was
-    /// noted since the gate was evaluated, and returns false.
+    /// The transaction of a step. Returns false, without the step, if the gate has to be evaluated again.
     fn enter(&mut self, to: ModeRow, is_back: bool, fleet: Option<&FleetRow>) -> Result<bool> {
         let (id, from) = (self.job.id(), self.row);
         if let Some(fleet) = fleet.filter(|_| is_back) {
             // The others have to know before the first old write is accepted.
             tell(self.job, fleet, to, None)?;
         }
-        let unless_noted = is_back || to.mode == Mode::ReadNewWriteNew;
-        let notes = self.sets.iter().filter(|_| unless_noted);
-        let notes = notes.flat_map(|set| ["dirty", "touched", "oldwrite"].map(|it| set.side(it)));
-        let notes: Vec<String> = notes.collect();
-        let may = |conn: &Connection| {
-            for table in &notes {
-                if rows_of(conn, table)? > 0 {
-                    return Ok(false);
-                }
-            }
-            fleet.map_or(Ok(()), |fleet| fleet.save(conn, id))?;
-            Ok(true)
-        };
         let why = format!(
             "{} ({} %) to {} ({} %)",
             from.mode, from.cohort_percent, to.mode, to.cohort_percent
         );
         let is_compared = to.mode == Mode::ReadNewWriteBoth;
-        if !enter(self.job, &mut self.sets, to, is_compared, &why, may)? {
-            return Ok(false);
+        // These steps rely on the forms being equal when they are taken.
+        let relies_on_forms = is_back || to.mode == Mode::ReadNewWriteNew;
+        let must_agree = is_back || self.gate.0.iter().any(|one| one.name == "no-disagreements");
+        let sets = if relies_on_forms { self.sets.clone() } else { Vec::new() };
+        let catch_up = CatchUp { sets: &sets, compares_all: is_back, must_agree };
+        for _ in 0..catch_up.transactions_max(self.job.conn())? {
+            let caught = Cell::new(Caught::Nothing);
+            let entered = enter(self.job, &mut self.sets, to, is_compared, &why, |conn| {
+                caught.set(catch_up.take_batch(conn)?);
+                let may = matches!(caught.get(), Caught::Nothing | Caught::All);
+                fleet.filter(|_| may).map_or(Ok(()), |fleet| fleet.save(conn, id))?;
+                Ok(may)
+            })?;
+            self.caught_up |= caught.get() != Caught::Nothing;
+            if entered {
+                (self.row, self.advanced) = (to, true);
+                return Ok(true);
+            }
+            match caught.get() {
+                Caught::Disagreement => break,
+                Caught::OldWrites if old_values_of(self.job.conn(), &sets)? > 0 => break,
+                Caught::OldWrites => self.settle(is_back)?,
+                Caught::Nothing | Caught::All | Caught::Some => {
+                    self.job.pace.idle(&mut self.job.session, BETWEEN_BATCHES)?;
+                }
+            }
         }
-        (self.row, self.advanced) = (to, true);
-        Ok(true)
+        Ok(false)
     }
 }

@@ -1,13 +1,20 @@
-//! A fleet that steers itself. An operator writes down what is wanted of a migration; the cluster that replicates the
-//! data carries that to every node (`cluster`), where `run --follow --node NAME` does it and reports.
+//! A fleet that steers itself. An operator gives an order for a migration, and the cluster that replicates the data
+//! carries it to every node ([`crate::cluster`]). There `run --follow --node NAME` carries it out and reports.
 //!
 //! # Invariants
-//! Nobody coordinates. Each node reads what is wanted in its own file, and judges the gates of sets from the reports of
-//! the others. What a node does is what `run`, `advance`, `rollback`, `close` and `forget` do, so it can be killed at any
-//! moment, and goes on from what the database says.
+//! - There is no coordinator. Each node reads the order and the other nodes' reports in its own database.
+//! - A node does only what `run`, `advance`, `rollback`, `close` and `forget` do. It can be killed at any moment, and
+//!   continues from its database and its last report.
+//! - A report answers one order. A report about an earlier order satisfies nothing.
 
-mod node;
+mod hints;
 mod orders;
+mod requests;
+mod service;
+mod view;
 
-pub use node::serve;
-pub use orders::{End, Fleet, Wanted, look, not_started, order};
+pub use hints::Hints;
+pub use orders::{End, Order, amend};
+pub use requests::{ModeRequest, Request, drop_node, give};
+pub use service::serve;
+pub use view::{Fleet, Rows, Standing, look};

@@ -1,4 +1,4 @@
-//! What operators want of a migration, and what the nodes say to it.
+//! The order of a migration: its contents, and how it is read and written.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,169 +6,186 @@ use std::time::Duration;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::{Cluster, Report};
-use crate::db::{self, Access};
-use crate::epoch::{Ack, Readiness};
+use crate::cluster::{Cluster, FORMAT, Stamp};
+use crate::db::has_table;
+use crate::epoch::Readiness;
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::pipeline::settings::asker;
-use crate::state::{Mode, Phase};
+use crate::state::Mode;
 use crate::throttle::Limits;
 
-/// How long two operators may need to hear of each other: what one writes is seen elsewhere after
-/// 15 to 28 ms.
+/// How long an operator's command waits for a competing order. A write reaches other nodes in 15 to 28 ms.
 const SETTLES: Duration = Duration::from_millis(300);
+
+/// The phase that a node reports once nothing is left of a migration.
+pub(super) const REMOVED: &str = "removed";
 
 words! {
     /// How a migration ends on every node.
     pub enum End {
         /// Its values stay.
         Close = "close",
-        /// What it has written goes.
+        /// Its values are rolled back.
         Remove = "remove",
     }
 }
 
-/// What is wanted of one migration, on every node of a fleet.
+/// The state that every node is to reach. Readers of format 1 refuse any further key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Wanted {
+    /// The text of the migration file.
     pub file: String,
-    /// The nodes that carry it out, and have to agree.
+    /// The nodes that carry the order out, and have to agree.
     pub nodes: Vec<String>,
-    /// Nodes that nobody waits for any more. One that returns is waited for again.
+    /// Nodes that are no longer waited for. One that returns takes part again.
     pub dropped: Vec<String>,
     pub end: Option<End>,
     /// The mode that the sets are to reach, step by step.
     pub mode: Option<Mode>,
-    /// The share of the objects, in percent, of which old writes are refused first.
+    /// The share of the objects, in percent, whose old writes are refused first.
     pub percent: Option<u8>,
-    /// Where each node keeps what compaction removes.
+    /// The file in which each node keeps what compaction removes.
     pub export: Option<PathBuf>,
-    /// The limits that every node keeps to; a pause is one of them.
+    /// The limits of every node. A pause is one of them.
     pub limits: Limits,
     /// The oldest client that is in use anywhere.
     pub oldest_client: Option<String>,
-    /// What is said of the time after the old form.
+    /// The operator's statements about compaction.
     pub readiness: Readiness,
-    /// Who wants it, and since when.
+    /// The operator, and the time.
     pub by: String,
 }
 
 impl Wanted {
-    fn read(conn: &Connection, id: &str) -> Result<Option<Self>> {
-        let text = Cluster::orders(conn)?.into_iter().find(|(one, _)| one == id);
-        text.map(|(_, text)| Self::parse(id, &text)).transpose()
-    }
-
-    /// Reads an order that has arrived.
-    pub(super) fn parse(id: &str, text: &str) -> Result<Self> {
-        let refused =
-            |error| unreadable(id, format!("what is wanted of it cannot be read: {error}"));
-        serde_json::from_str(text).map_err(refused)
-    }
-
+    /// Parses the migration file.
     pub fn migration(&self, id: &str) -> Result<Migration> {
-        Migration::parse(&self.file, Path::new(id)).map_err(|e| unreadable(id, e.to_string()))
+        Migration::parse(&self.file, Path::new(id)).map_err(|error| {
+            RunError::refused(id, error.to_string(), "use the same release on every node")
+        })
     }
 
-    /// The share of the objects at which the nodes stay, one step before the mode that is wanted.
+    /// The share of the objects at which the nodes stop, one step before the wanted mode.
     pub(super) fn share(&self) -> Option<u8> {
         self.percent.filter(|n| self.mode == Some(Mode::ReadNewWriteNew) && (1..100).contains(n))
     }
 
-    /// Whether a node has done what is wanted.
-    pub fn is_done(&self, report: &Report) -> bool {
-        let phase = Phase::named(&report.phase);
-        match self.end {
-            Some(End::Remove) => report.phase == REMOVED,
-            Some(End::Close) => phase == Some(Phase::Closed),
-            None => {
-                let ack: Option<Ack> = serde_json::from_str(&report.ack).ok();
-                let in_mode = |mode| ack.is_some_and(|ack| ack.mode == mode && !ack.is_closing);
-                let in_share = self.share().is_some_and(|share| report.says == refusing(share));
-                matches!(phase, Some(Phase::Following | Phase::Closed))
-                    && (in_share || self.mode.is_none_or(in_mode))
-            }
-        }
+    /// Whether both ask the same of each node, apart from limits.
+    pub fn has_goal_of(&self, other: &Self) -> bool {
+        let Self { nodes, dropped, limits, by, .. } = other.clone();
+        Self { nodes, dropped, limits, by, ..self.clone() } == *other
     }
 }
 
-/// Says that the cluster has no order for a migration.
-pub fn not_started(id: &str) -> RunError {
-    let remedy = "`dotfill fleet start MIGRATION --nodes NAMES --db FILE` starts it on the nodes that it names";
-    RunError::refused(id, "nobody has started it in this cluster", remedy)
-}
-
-/// What a node says that has reached a share; the others know it by these words.
-pub(super) fn refusing(share: u8) -> String {
-    format!("{share} % refuse old writes")
-}
-
-fn unreadable(id: &str, problem: String) -> RunError {
-    RunError::refused(id, problem, "use the same release on every node")
-}
-
-/// The phase of a migration of which nothing is left.
-pub(super) const REMOVED: &str = "removed";
-
-/// What is wanted of a migration, and how far the nodes are.
-#[derive(Clone, Debug)]
-pub struct Fleet {
+/// The current order of a migration.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Order {
     pub wanted: Wanted,
-    /// The last report of each node; one that has never reported has no phase.
-    pub reports: Vec<Report>,
+    pub stamp: Stamp,
 }
 
-impl Fleet {
-    /// Whether every node has done what is wanted.
-    pub fn is_done(&self) -> bool {
-        self.reports.iter().all(|report| self.wanted.is_done(report))
+impl Order {
+    /// The order that this database has received, if any.
+    pub(super) fn read(conn: &Connection, id: &str) -> Result<Option<Self>> {
+        if !has_table(conn, "dotfill_migrations")? {
+            return Ok(None);
+        }
+        let text = Cluster::orders(conn)?.into_iter().find(|(one, _)| one == id);
+        text.map(|(_, text)| Self::parse(id, &text)).transpose()
+    }
+
+    /// Parses the JSON of an order. One of format 1 is identified by its text.
+    pub(super) fn parse(id: &str, text: &str) -> Result<Self> {
+        let json: serde_json::Value = serde_json::from_str(text).unwrap_or_default();
+        let (by, stamp) = Stamp::split(json["by"].as_str().unwrap_or_default());
+        let stamp =
+            stamp.unwrap_or_else(|| Stamp { format: 1, order: new_id(text), ..Stamp::default() });
+        if stamp.format > FORMAT {
+            return Err(later_release(id, "its order", &format!("format {}", stamp.format)));
+        }
+        let wanted: Wanted = serde_json::from_str(text).map_err(|error| {
+            if error.to_string().starts_with("unknown ") {
+                let what = error.to_string();
+                return later_release(id, "its order", what.split(',').next().unwrap_or_default());
+            }
+            let remedy = "correct or delete its row in dotfill_migrations";
+            RunError::refused(id, format!("its order cannot be read: {error}"), remedy)
+        })?;
+        Ok(Self { wanted: Wanted { by: by.to_owned(), ..wanted }, stamp })
+    }
+
+    /// Signs the order with this operator's name and the time.
+    pub(super) fn sign(&mut self, conn: &Connection) -> Result<()> {
+        let (by, at) = asker(conn)?;
+        self.wanted.by = format!("{by} at {at}");
+        Ok(())
+    }
+
+    /// Replaces the migration's order.
+    pub(super) fn write(&self, cluster: &Cluster, id: &str) -> Result<()> {
+        let stamped = Wanted { by: self.stamp.append_to(&self.wanted.by), ..self.wanted.clone() };
+        let text = serde_json::to_string(&stamped).map_err(|error| {
+            RunError::refused(id, error.to_string(), "name another file with --export")
+        })?;
+        Ok(cluster.order(id, &text)?)
+    }
+
+    /// Replaces the migration's order, and fails if another operator's order wins at the same moment.
+    pub(super) fn publish(&self, cluster: &Cluster, id: &str) -> Result<()> {
+        self.write(cluster, id)?;
+        std::thread::sleep(SETTLES);
+        let now = Self::read(&cluster.reader()?, id)?.unwrap_or_default();
+        // A node that returns adds itself to the list, and changes nothing else.
+        if (&now.wanted.by, &now.wanted.limits) == (&self.wanted.by, &self.wanted.limits)
+            && now.stamp.order == self.stamp.order
+        {
+            return Ok(());
+        }
+        let problem = format!(
+            "{} gave another order at the same moment, and that one applies",
+            now.wanted.by
+        );
+        let remedy =
+            format!("check it with `dotfill fleet status {id} --db FILE`, then repeat the command");
+        Err(RunError::refused(id, problem, remedy))
     }
 }
 
-/// Looks at a fleet, as far as the node with `db` has heard of it.
-pub fn look(db: &Path, id: &str) -> Result<Fleet> {
-    let conn = db::open(db, Access::Read)?;
-    let known =
-        if db::has_table(&conn, "dotfill_migrations")? { Wanted::read(&conn, id)? } else { None };
-    let wanted = known.ok_or_else(|| not_started(id))?;
-    let known = Cluster::reports(&conn, id)?;
-    let report = |node: &String| {
-        let silent = || Report {
-            node: node.clone(),
-            says: "has not reported".to_owned(),
-            ..Report::default()
-        };
-        known.iter().find(|report| report.node == *node).cloned().unwrap_or_else(silent)
-    };
-    let reports = wanted.nodes.iter().map(report).collect();
-    Ok(Fleet { wanted, reports })
-}
-
-/// Changes what is wanted of a migration on every node. It is an error if
-/// another operator has ordered something else at the same moment.
-pub fn order(
+/// Changes the limits or the nodes of an order. The reports that answer the order stay valid.
+pub fn amend(
     cluster: &Cluster,
     id: &str,
     change: impl FnOnce(&mut Wanted) -> Result<()>,
 ) -> Result<()> {
     let conn = cluster.reader()?;
-    let mut wanted = Wanted::read(&conn, id)?.unwrap_or_default();
-    change(&mut wanted)?;
-    let (by, at) = asker(&conn)?;
-    wanted.by = format!("{by} at {at}");
-    let text = serde_json::to_string(&wanted).map_err(|error| {
-        RunError::refused(id, error.to_string(), "name another file with --export")
-    })?;
-    cluster.order(id, &text)?;
-    std::thread::sleep(SETTLES);
-    let now = Wanted::read(&cluster.reader()?, id)?.unwrap_or_default();
-    if now != wanted {
-        let problem =
-            format!("{} has ordered something else at the same moment, and that stands", now.by);
-        let remedy = "look at it with `dotfill fleet status`, then repeat the command";
-        return Err(RunError::refused(id, problem, remedy));
-    }
-    Ok(())
+    let mut order = Order::read(&conn, id)?.ok_or_else(|| not_started(id))?;
+    change(&mut order.wanted)?;
+    order.sign(&conn)?;
+    order.publish(cluster, id)
+}
+
+/// A short identifier, derived from `text`.
+pub(super) fn new_id(text: &str) -> String {
+    blake3::hash(text.as_bytes()).to_hex()[..12].to_owned()
+}
+
+/// The error for a migration without an order.
+pub(super) fn not_started(id: &str) -> RunError {
+    let remedy =
+        "`dotfill fleet start MIGRATION.toml --nodes NAMES --db FILE` starts it on those nodes";
+    RunError::refused(id, "nobody has started it in this cluster", remedy)
+}
+
+/// The error for an order or a report that this release cannot read.
+pub(super) fn later_release(id: &str, what: &str, sign: &str) -> RunError {
+    let problem = format!(
+        "{what} was written by a later release of dotfill ({sign}; this release reads format {FORMAT})"
+    );
+    RunError::refused(id, problem, "upgrade dotfill on this node")
+}
+
+/// The `says` of a node that has reached a share. Readers of format 1 recognise the state by these words.
+pub(super) fn refusing(share: u8) -> String {
+    format!("{share} % refuse old writes")
 }

@@ -1,106 +1,10 @@
 //! An operator orders something of a migration on one node, the rows of two small tables carry it to the others, and
 //! the service of every node does it. Here cr-sqlite's extension writes them; `tools/fleet test` has live agents.
 
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
 use dotfill::status::StatusReader;
 
-use crate::common::{Output, Replica, dotfill, extension, merge, migration_file};
-
-const COLUMN: &str = "id = \"owner\"\n[[change]]\nkind = \"column\"\ntable = \"machines\"\ncolumn = \"owner\"\n\
-                      type = \"TEXT\"\nvalue = \"'o-' || app\"\n";
-const SET: &str = "id = \"tags\"\nepoch = \"tags-v2\"\nminimum_client = \"2.0\"\n[[change]]\nkind = \"or_set\"\n\
-                   table = \"projects\"\nsource = \"tags\"\nformat = \"json\"\nadds = \"adds\"\n\
-                   removes = \"removes\"\nview = \"shown\"\nold_writes = \"translate\"\n";
-const SCHEMA: &str = "CREATE TABLE machines(id INTEGER NOT NULL PRIMARY KEY, app TEXT);
-    CREATE TABLE projects(id TEXT NOT NULL PRIMARY KEY, tags TEXT);";
-
-/// `dotfill run --follow --node NAME`, killed at the end.
-struct Service(Child);
-
-impl Service {
-    fn of(node: &str, replica: &Replica) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_dotfill"));
-        command.args(["run", "--follow", "--quiet", "--node", node, "--db", replica.db()]);
-        command.args(["--lease-seconds", "1", "--crsqlite"]).arg(extension());
-        let service = Self(command.stdout(Stdio::null()).spawn().unwrap());
-        // Nothing may be sent to a node before it has the tables.
-        let tables = "SELECT count(*) FROM sqlite_schema WHERE name LIKE 'dotfill\\_%\\_\\_crsql\\_clock' ESCAPE '\\'";
-        let began = Instant::now();
-        while replica.value::<i64>(tables, []) < 2 {
-            assert!(began.elapsed() < Duration::from_secs(30), "node {node} does not begin");
-            std::thread::sleep(Duration::from_millis(10));
-        }
-        // A connection of cr-sqlite that has read its changes learns of new tables once it commits.
-        replica.run("PRAGMA user_version = 1", []);
-        service
-    }
-}
-
-impl Drop for Service {
-    fn drop(&mut self) {
-        self.0.kill().unwrap();
-        self.0.wait().unwrap();
-    }
-}
-
-struct Scene {
-    nodes: [Replica; 2],
-    folder: tempfile::TempDir,
-}
-
-impl Scene {
-    fn new() -> Self {
-        let node = || Replica::with_tables(SCHEMA, &["machines", "projects"]);
-        let nodes = [node(), node()];
-        nodes[0].run("INSERT INTO machines VALUES (1, 'web'), (2, 'db')", []);
-        nodes[0].run("INSERT INTO projects VALUES ('P1', '[\"a\",\"b\"]')", []);
-        let scene = Self { nodes, folder: tempfile::tempdir().unwrap() };
-        scene.replicate();
-        scene
-    }
-
-    fn replicate(&self) {
-        let [a, b] = &self.nodes;
-        merge(a, b);
-        merge(b, a);
-    }
-
-    /// Replicates until something holds.
-    #[track_caller]
-    fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        let began = Instant::now();
-        while !holds() {
-            assert!(began.elapsed() < Duration::from_mins(1), "{what}: {}", self.orders());
-            self.replicate();
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    fn order(&self, node: usize, words: &[&str]) -> Output {
-        let extension = extension().display().to_string();
-        let more = ["--db", self.nodes[node].db(), "--crsqlite", &extension, "--no-wait", "--json"];
-        let ordered = dotfill(&[&["fleet"], words, &more].concat()).expect_code(0);
-        // Of two orders that know nothing of each other one would be lost.
-        self.replicate();
-        ordered
-    }
-
-    fn orders(&self) -> String {
-        let all = |id| [0, 1].map(|node| self.status(node, id).json.to_string()).join("\n");
-        format!("{}\n{}", all("owner"), all("tags"))
-    }
-
-    fn status(&self, node: usize, id: &str) -> Output {
-        dotfill(&["fleet", "status", id, "--db", self.nodes[node].db(), "--json"])
-    }
-
-    #[track_caller]
-    fn until_done(&self, id: &str) {
-        self.until(id, || (0..2).all(|node| self.status(node, id).json["outcome"] == "done"));
-    }
-}
+use crate::common::{Replica, dotfill, extension, migration_file};
+use crate::fleet::{COLUMN, SET, Scene, Service};
 
 #[test]
 fn a_column_takes_one_order_to_start_and_one_to_end() {

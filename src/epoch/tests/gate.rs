@@ -82,6 +82,8 @@ fn facts() -> Facts {
         pending: 0,
         quarantined: 0,
         agreement: agreement(false),
+        view_is_moving: false,
+        has_accepted_writes: false,
     }
 }
 
@@ -302,6 +304,23 @@ fn who_joins_others_that_close_the_epoch_need_not_agree_with_them() {
     let gone = fleet_of(Mode::CompactOld, |_| {});
     let words = ["has removed the old form", "dotfill apply DIR --db r.db"];
     fails(step, &facts(), &gone, "same-data", words);
+}
+
+#[test]
+fn a_new_form_that_is_being_written_blocks_compaction_only_if_it_lacks_an_old_element() {
+    let step = Mode::CompactOld;
+    let others = fleet_of(before(step), |ack| ack.view_digest = "a moment earlier".to_owned());
+    let mut moving = Facts { view_is_moving: true, ..facts() };
+    assert!(holds(&evaluate(step, &moving, &others)));
+    moving.agreement.unaccounted = 1;
+    fails(step, &moving, &others, "same-data", ["b (edge-3) has the same old form", "dotfill ack"]);
+}
+
+#[test]
+fn a_late_replica_that_has_every_accepted_write_joins_with_any_old_form() {
+    let step = Mode::ReadNewWriteNew;
+    let others = fleet_of(step, |ack| ack.sources_digest = "other".to_owned());
+    assert!(holds(&evaluate(step, &Facts { has_accepted_writes: true, ..facts() }, &others)));
 }
 
 #[test]

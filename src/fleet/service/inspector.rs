@@ -1,0 +1,187 @@
+//! The thread that reads a migration's rows without the lease: it acknowledges the mode of sets, renews the digests,
+//! and checks a closed migration for late rows.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::Node;
+use super::closing::{LateRows, missing};
+use super::digests::{Digests, Mark};
+use super::job::{Job, Local, State};
+use crate::crdt::positions::Position;
+use crate::engine::{self, AckOptions, LookOptions};
+use crate::error::Result;
+use crate::migration::Migration;
+use crate::state::{Mode, Phase};
+use crate::threads;
+
+const POLL_EVERY: Duration = Duration::from_millis(300);
+/// The time before the inspector tries again after an error.
+const RETRY_AFTER: Duration = Duration::from_secs(2);
+
+/// Limits how often a scan is repeated: a few times in quick succession, then at a steady rate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Pacer {
+    /// The steady interval.
+    every: Duration,
+    /// A scan rests at least this many times as long as it took.
+    rest_factor: u32,
+    /// When the scans so far would have been spread at the steady interval.
+    paid_at: Instant,
+    rests_until: Instant,
+}
+
+impl Pacer {
+    const BURST: u32 = 5;
+
+    pub fn new(every: Duration, rest_factor: u32) -> Self {
+        Self { every, rest_factor, paid_at: Instant::now(), rests_until: Instant::now() }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        let now = Instant::now();
+        now >= self.rests_until && self.paid_at <= now + self.every * Self::BURST
+    }
+
+    pub fn run<T>(&mut self, scan: impl FnOnce() -> T) -> T {
+        let began = Instant::now();
+        let found = scan();
+        self.paid_at = self.paid_at.max(began) + self.every;
+        self.rests_until =
+            Instant::now() + (began.elapsed() * self.rest_factor).max(Duration::from_secs(1));
+        found
+    }
+}
+
+/// What the inspector remembers between polls.
+struct Memory {
+    acks: Pacer,
+    checks: Pacer,
+    /// The tables as the last check for late rows found them.
+    checked: Option<Mark>,
+    digests: Digests,
+}
+
+impl Node<'_> {
+    pub(super) fn inspect(&self, job: &Job) {
+        let mut memory = Memory {
+            acks: Pacer::new(Duration::from_secs(5), 5),
+            checks: Pacer::new(Duration::from_secs(30), 20),
+            checked: None,
+            digests: Digests::new(),
+        };
+        let mut logged = None;
+        while !job.is_over.load(Ordering::Relaxed) {
+            let trouble =
+                self.inspect_once(job, &mut memory).err().and_then(|error| self.trouble_of(&error));
+            let message = trouble.map(|trouble| trouble.message);
+            if let Some(message) = message.as_ref().filter(|_| message != logged) {
+                self.monitor.warn(message);
+            }
+            job.state.lock().inspector_error.clone_from(&message);
+            threads::rest(if message.is_some() { RETRY_AFTER } else { POLL_EVERY }, &job.is_over);
+            logged = message;
+        }
+    }
+
+    pub(super) fn look_options(&self, job: &Job) -> LookOptions {
+        LookOptions { threads: 1, cancel: Arc::clone(&job.is_over), ..LookOptions::default() }
+    }
+
+    fn inspect_once(&self, job: &Job, memory: &mut Memory) -> Result<()> {
+        let (state, conn) = (job.snapshot(), self.cluster.reader()?);
+        let is_verified =
+            |local: &Local| matches!(local.row.phase, Phase::Following | Phase::Closed);
+        let local =
+            state.local(&conn, &job.id)?.filter(|local| is_verified(local) && !state.removes());
+        let (Some(local), Some(migration)) = (local, &state.migration) else {
+            memory.digests = Digests::new();
+            job.state.lock().rows = None;
+            return Ok(());
+        };
+        if local.row.phase == Phase::Closed {
+            self.check_late_rows(job, &conn, &state, migration, memory)?;
+        } else if migration.has_sets() {
+            self.acknowledge(job, &conn, &state, &local, &mut memory.acks)?;
+        }
+        self.renew_digests(job, &conn, migration, &local, &mut memory.digests)
+    }
+
+    /// Acknowledges a new mode at once. Repeats an acknowledgement, at a limited rate, while it blocks a gate.
+    fn acknowledge(
+        &self,
+        job: &Job,
+        conn: &Connection,
+        state: &State,
+        local: &Local,
+        pacer: &mut Pacer,
+    ) -> Result<()> {
+        let wanted = &state.order.wanted;
+        let is_due = match self.current_ack(conn, &job.id, state, local.mode)? {
+            None => true,
+            Some(ack) => {
+                let blocks = !ack.verified
+                    || ack.undecided > 0
+                    || (ack.disagreements > 0 && !ack.mode.is_after(Mode::ReadNewWriteBoth));
+                (blocks || state.attempt.wants_ack) && pacer.is_ready()
+            }
+        };
+        let (Some(migration), Some(_stepping)) =
+            (&state.migration, is_due.then(|| job.stepping.try_lock()).flatten())
+        else {
+            return Ok(());
+        };
+        let asked = AckOptions {
+            fleet: PathBuf::from(self.cluster.place()),
+            replica: Some(self.name.to_owned()),
+            oldest_client: wanted.oldest_client.clone(),
+            readiness: wanted.readiness,
+        };
+        job.update(state, |attempt| attempt.wants_ack = false);
+        pacer.run(|| engine::acknowledge(self.db, migration, &asked, &job.is_over)).map(drop)
+    }
+
+    /// Checks at once if closing waits for the result, and otherwise at a limited rate whenever rows were written.
+    fn check_late_rows(
+        &self,
+        job: &Job,
+        conn: &Connection,
+        state: &State,
+        migration: &Migration,
+        memory: &mut Memory,
+    ) -> Result<()> {
+        if state.attempt.may_reopen {
+            return Ok(());
+        }
+        let needed = self.needed_after_closing(conn, &job.id, state)?;
+        // The position is read first, so that the check covers at least that much.
+        let position = Position::received(conn)?;
+        let mark = Mark::read(conn, &job.id)?;
+        let known = state.attempt.checked.as_ref();
+        let is_awaited = known.is_none_or(|(checked, _)| {
+            missing(checked, &needed).is_some() && missing(&position, &needed).is_none()
+        });
+        let failure = match known.filter(|_| memory.checked.as_ref() == Some(&mark)) {
+            Some((_, failure)) => failure.clone(),
+            None if is_awaited || memory.checks.is_ready() => {
+                let late = memory
+                    .checks
+                    .run(|| LateRows::find(self.db, migration, &self.look_options(job)))?;
+                late.describe(&job.id, self.db)
+            }
+            None => return Ok(()),
+        };
+        if let Some(failure) =
+            failure.as_ref().filter(|_| known.is_none_or(|(_, known)| *known != failure))
+        {
+            self.monitor.warn(&format!("{}: {failure}", job.id));
+        }
+        memory.checked = Some(mark);
+        job.update(state, |attempt| attempt.checked = Some((position, failure)));
+        Ok(())
+    }
+}
