@@ -138,6 +138,21 @@ pub fn wrong(db: &Path) -> Outcome<u64> {
     )
 }
 
+/// The site id of a node, and its last version.
+pub fn own_version(db: &Path) -> Outcome<(Vec<u8>, i64)> {
+    let sql = "SELECT site_id, db_version FROM crsql_db_versions JOIN crsql_site_id USING (site_id) \
+               WHERE ordinal = 0";
+    Ok(open(db)?.query_row(sql, [], |row| row.try_into())?)
+}
+
+/// Whether a node has applied every version of a site up to this one.
+pub fn has_versions(db: &Path, (site, version): &(Vec<u8>, i64)) -> Outcome<bool> {
+    let sql = "SELECT EXISTS (SELECT 1 FROM crsql_db_versions WHERE site_id = ?1 AND db_version >= ?2) \
+               AND NOT EXISTS (SELECT 1 FROM __corro_bookkeeping_gaps WHERE actor_id = ?1 AND start <= ?2) \
+               AND NOT EXISTS (SELECT 1 FROM __corro_seq_bookkeeping WHERE site_id = ?1 AND db_version <= ?2)";
+    Ok(open(db)?.query_row(sql, (site, version), |row| row.get(0))?)
+}
+
 /// Objects of dotfill in the schema.
 pub fn traces(db: &Path) -> Outcome<u64> {
     count(db, "SELECT count(*) FROM sqlite_schema WHERE name LIKE '\\_dotfill\\_%' ESCAPE '\\'")

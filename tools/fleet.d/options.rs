@@ -27,6 +27,9 @@ pub struct Options {
     /// Seconds that a way may take until it is given up
     #[arg(long, global = true, default_value_t = 180)]
     pub patience: u64,
+    /// The seed of the random trial
+    #[arg(long, global = true, default_value_t = 1)]
+    pub seed: u64,
     /// Where the databases are made (the loaded ones are kept for the next call)
     #[arg(long, global = true, value_name = "DIR", default_value = "target/fleet")]
     pub work: PathBuf,

@@ -46,16 +46,21 @@ pub fn key(row: u64) -> String {
     format!("m{row:07}")
 }
 
+/// The application and the region of a row that was loaded.
+pub fn app_and_region(row: u64) -> (String, &'static str) {
+    let regions = ["ams", "fra", "iad", "lhr", "nrt", "ord", "sin", "syd"];
+    (format!("app-{}", row % 4000), regions[usize::try_from(row % 8).unwrap_or_default()])
+}
+
 /// The statement that inserts row number `row`.
 pub fn insert(row: u64) -> Value {
-    let regions = ["ams", "fra", "iad", "lhr", "nrt", "ord", "sin", "syd"];
-    let region = regions[usize::try_from(row % 8).unwrap_or_default()];
+    let (app, region) = app_and_region(row);
     let mixed = row.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     json!([
         "INSERT INTO machines (id, app, region, state, note) VALUES (?, ?, ?, ?, ?)",
         [
             key(row),
-            format!("app-{}", row % 4000),
+            app,
             region,
             if row.is_multiple_of(3) { "stopped" } else { "started" },
             format!("created by the loader {mixed:016x}"),

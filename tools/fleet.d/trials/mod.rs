@@ -1,13 +1,16 @@
 //! The trials of `tools/fleet test`: what must hold on a cluster of real agents. Each starts from the
 //! loaded files, on agents of its own, and fails with a sentence.
 
+mod application;
 mod backlog;
 mod cost;
 mod fault;
 mod gate;
 mod joiner;
 mod proof;
+mod random;
 mod scene;
+mod services;
 mod steered;
 mod users;
 
@@ -37,6 +40,7 @@ const TRIALS: &[Trial] = &[
     ("digests tell equal, in flight and diverged apart", proof::against),
     ("a column is steered from one node, whatever is killed meanwhile", steered::column),
     ("a set is steered from one node, and waits for one that is cut off", steered::set),
+    ("a fleet ends equal under steady writes and random faults", random::column_and_set),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];
 

@@ -1,11 +1,12 @@
 //! Migrations that one node steers, while services, agents, links and operators fail.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::scene::{ROWS, agree, ensure, no_records};
+use super::services::{SET, scene};
 use crate::census;
 use crate::failed::{Outcome, fail};
 use crate::fleet::Fleet;
@@ -16,72 +17,6 @@ use crate::schema;
 
 /// How long the fleet may take to do what is wanted.
 const PATIENCE: Duration = Duration::from_mins(2);
-
-/// Regions as a set; every machine has one.
-const SET: &str = "\
-id = \"machines-regions\"
-minimum_client = \"2.0\"
-
-[[change]]
-kind = \"or_set\"
-table = \"machines\"
-source = \"region\"
-format = \"csv\"
-adds = \"region_adds\"
-removes = \"region_removes\"
-view = \"machine_regions\"
-old_writes = \"reject\"
-";
-
-/// The services of the nodes, as whoever keeps them running sees them.
-struct Services(Vec<Option<Child>>);
-
-impl Services {
-    fn start(&mut self, fleet: &Fleet, number: usize) -> Outcome<()> {
-        let node = &fleet.nodes[number];
-        let mut service = node.command(&fleet.dotfill);
-        service.args(["run", "--follow", "--node", &node.name(), "--db"]).arg(node.db());
-        let log = std::fs::File::options()
-            .create(true)
-            .append(true)
-            .open(node.dir.join("service.log"))?;
-        service.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        self.0[number] = Some(service.spawn()?);
-        Ok(())
-    }
-
-    fn kill(&mut self, number: usize) -> Outcome<()> {
-        if let Some(mut service) = self.0[number].take() {
-            service.kill()?;
-            service.wait()?;
-        }
-        Ok(())
-    }
-}
-
-impl Drop for Services {
-    fn drop(&mut self) {
-        for number in 0..self.0.len() {
-            // One that has ended is what we want.
-            let _ = self.kill(number);
-        }
-    }
-}
-
-/// A fleet whose schema files have what `dotfill schema` prints, and its services, which are to be started.
-fn scene(options: &Options, migration: &str) -> Outcome<(Fleet, Services)> {
-    let mut fleet = Fleet::loaded(options, ROWS)?;
-    std::fs::write(&fleet.migration, migration)?;
-    let printed = program::run(&fleet, &fleet.nodes[0], "schema", &[])?.expect(0)?.stdout;
-    let beats = "CREATE TABLE beats (id INTEGER NOT NULL PRIMARY KEY);\n";
-    for node in &fleet.nodes {
-        node.write_schema(&format!("{printed}{beats}"))?;
-        node.tell(&["reload"])?;
-    }
-    fleet.wait_until_joined()?;
-    let services = Services(fleet.nodes.iter().map(|_| None).collect());
-    Ok((fleet, services))
-}
 
 /// `dotfill fleet WHAT MIGRATION` on a node.
 fn command(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Command {
@@ -95,7 +30,7 @@ fn order(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Outcome<Ended
     Ok(command(fleet, node, what, more).output()?.into())
 }
 
-fn names(fleet: &Fleet) -> String {
+pub fn names(fleet: &Fleet) -> String {
     fleet.nodes.iter().map(Node::name).collect::<Vec<_>>().join(",")
 }
 
@@ -124,7 +59,7 @@ fn sent_meanwhile(fleet: &Fleet, work: &mut dyn FnMut() -> Outcome<()>) -> Outco
 
 /// The trial: a column from its file to the end, with a node that is away, and everything else killed.
 pub fn column(options: &Options) -> Outcome<String> {
-    let (mut fleet, mut services) = scene(options, schema::MIGRATION)?;
+    let (mut fleet, mut services) = scene(options, ROWS, schema::MIGRATION)?;
     let last = fleet.nodes.len() - 1;
     let bytes = fleet.bytes_sent()?;
     let records = fleet.records()?;
@@ -184,7 +119,7 @@ pub fn column(options: &Options) -> Outcome<String> {
 
 /// The trial: a set goes over to the new form while a node is cut off; no gate opens without it.
 pub fn set(options: &Options) -> Outcome<String> {
-    let (mut fleet, mut services) = scene(options, SET)?;
+    let (mut fleet, mut services) = scene(options, ROWS, SET)?;
     if !fleet.network.is_real() {
         return fail("a link can only be cut as root, between network namespaces");
     }

@@ -1,0 +1,74 @@
+//! A fleet with a dotfill service on each node, for the trials of `dotfill fleet`.
+
+use std::process::{Child, Stdio};
+
+use crate::failed::Outcome;
+use crate::fleet::Fleet;
+use crate::options::Options;
+use crate::program;
+
+/// Regions as a set; every machine has one.
+pub const SET: &str = "\
+id = \"machines-regions\"
+minimum_client = \"2.0\"
+
+[[change]]
+kind = \"or_set\"
+table = \"machines\"
+source = \"region\"
+format = \"csv\"
+adds = \"region_adds\"
+removes = \"region_removes\"
+view = \"machine_regions\"
+old_writes = \"reject\"
+";
+
+/// The services of the nodes, as a supervisor would run them.
+pub struct Services(Vec<Option<Child>>);
+
+impl Services {
+    pub fn start(&mut self, fleet: &Fleet, number: usize) -> Outcome<()> {
+        let node = &fleet.nodes[number];
+        let mut service = node.command(&fleet.dotfill);
+        service.args(["run", "--follow", "--node", &node.name(), "--db"]).arg(node.db());
+        let log = std::fs::File::options()
+            .create(true)
+            .append(true)
+            .open(node.dir.join("service.log"))?;
+        service.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
+        self.0[number] = Some(service.spawn()?);
+        Ok(())
+    }
+
+    pub fn kill(&mut self, number: usize) -> Outcome<()> {
+        if let Some(mut service) = self.0[number].take() {
+            service.kill()?;
+            service.wait()?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Services {
+    fn drop(&mut self) {
+        for number in 0..self.0.len() {
+            // A service that has already ended is no error.
+            let _ = self.kill(number);
+        }
+    }
+}
+
+/// A fleet whose schema files have what `dotfill schema` prints, and its services, which are to be started.
+pub fn scene(options: &Options, rows: u64, migration: &str) -> Outcome<(Fleet, Services)> {
+    let mut fleet = Fleet::loaded(options, rows)?;
+    std::fs::write(&fleet.migration, migration)?;
+    let printed = program::run(&fleet, &fleet.nodes[0], "schema", &[])?.expect(0)?.stdout;
+    let beats = "CREATE TABLE beats (id INTEGER NOT NULL PRIMARY KEY);\n";
+    for node in &fleet.nodes {
+        node.write_schema(&format!("{printed}{beats}"))?;
+        node.tell(&["reload"])?;
+    }
+    fleet.wait_until_joined()?;
+    let services = Services(fleet.nodes.iter().map(|_| None).collect());
+    Ok((fleet, services))
+}
