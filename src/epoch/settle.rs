@@ -241,7 +241,8 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
                 }
                 Ok(joined)
             })?;
-            joined += job.pace.after_batch(done, range.rows, 0);
+            let written = done.value;
+            joined += job.pace.after_scan(done, range.rows, written);
         }
     }
     Ok(joined)

@@ -372,6 +372,19 @@ impl<'a> Pace<'a> {
         self.leave_turn(done, rows, bytes)
     }
 
+    /// As [`Self::after_batch`], for a transaction that read `rows` rows and wrote only `written` of them. A limit on
+    /// rows per second counts the written ones.
+    pub(crate) fn after_scan<T>(&mut self, done: Committed<T>, rows: u64, written: u64) -> T {
+        let value = self.after_batch(done, rows, 0);
+        self.refund(rows.saturating_sub(written));
+        value
+    }
+
+    /// Exempts rows of the last batch from the limit on rows per second, because they were read but not written.
+    pub(crate) fn refund(&mut self, rows: u64) {
+        self.work.rows -= rows.min(self.work.rows);
+    }
+
     /// As [`Self::after_batch`], for a transaction that was sized by [`Self::share`]: what its rows
     /// cost says nothing of those of other batches.
     pub(crate) fn after_share<T>(&mut self, done: Committed<T>, rows: u64) -> T {

@@ -49,7 +49,7 @@ fn seed_rows(
     while let Some(range) = splitter.next_range(job.conn())? {
         job.turn()?;
         let done = job.session.transact(|conn| Ok(seeder.note(conn, &range)?))?;
-        job.pace.after_batch(done, range.rows, 0);
+        job.pace.after_scan(done, range.rows, 0);
         job.pace.passed(range.rows);
     }
     Ok(())
@@ -75,7 +75,7 @@ fn seed_clock(
             let done = job.session.transact_change(change, |conn, change| {
                 seeder.seed_slice(conn, cr, slice, change)
             })?;
-            job.pace.after_batch(done, rows, 0);
+            job.pace.after_scan(done, rows, 0);
         }
         job.pace.passed(rows);
         after = slice.1;

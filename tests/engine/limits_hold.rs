@@ -110,6 +110,17 @@ fn rows_per_second() {
     assert!(report.paused_seconds > 0.5, "{report:?}");
 }
 
+#[test]
+fn rows_per_second_does_not_slow_the_ownership_scan() {
+    let (db, mut job) = plain(3_000);
+    let app = rusqlite::Connection::open(db.db()).unwrap();
+    app.execute_batch("ALTER TABLE t ADD COLUMN target TEXT").unwrap();
+    (job.options.tuning.rows_per_second, job.options.tuning.stage_percent) = (Some(200), Some(0.1));
+    let report = job.run_to(Outcome::Interrupted, &dotfill::monitor::Quiet);
+    // The limit would hold the scan of 3,000 rows for 15 s.
+    assert!(report.rows_written > 0 && report.paused_seconds < 2.0, "{report:?}");
+}
+
 /// Pauses a job by itself after some commits, and has it go on once it says that it pauses.
 struct Operator<'a> {
     job: &'a Job,
