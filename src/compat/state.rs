@@ -64,7 +64,9 @@ const STEPS: &[Step] = &[
                 AND t.name IN ('_dotfill_' || c.n || '_source', '_dotfill_' || c.n || '_rows_update')
                 AND instr(substr(t.sql, instr(t.sql, ' UPDATE OF '),
                         instr(t.sql, '\" ON \"') - instr(t.sql, ' UPDATE OF ') + 1),
-                    '\"' || replace(x.name, '\"', '\"\"') || '\"')) AS reads FROM {} AS c",
+                    '\"' || replace(x.name, '\"', '\"\"') || '\"')) AS reads,
+            NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = c.table_name || '__crsql_clock')
+                AS was_plain FROM {} AS c",
     },
 ];
 

@@ -59,6 +59,7 @@ impl Ready {
         }
         let mut ready = prepare(job, index, true)?;
         if is_followed(job.conn(), &ready.change)? {
+            marks::converted::resolve(job, &mut ready)?;
             marks::put_back(job, &mut ready)?;
         }
         Ok(Self::Values(ready))

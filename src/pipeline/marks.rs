@@ -2,6 +2,8 @@
 //! that note what others write or refuse what a closed epoch does not allow. An application that builds
 //! a table anew takes them along, so whoever relies on them looks first.
 
+pub(crate) mod converted;
+
 use rusqlite::Connection;
 
 use super::job::Job;
@@ -17,7 +19,11 @@ use crate::state::{self, ChangeRow, is_followed, is_noted};
 /// The kind of the event that says that triggers were put back.
 const LOST: &str = "triggers-lost";
 
-/// The names of what should stand for a change and does not.
+/// Precedes a table's name in the result of [`lost`].
+const CONVERTED: &str = "the ownership record of ";
+
+/// The names of the triggers and side tables that a change lacks. A table that has become a CRR lacks a valid record
+/// of which cells are managed.
 pub(crate) fn lost(
     conn: &Connection,
     migration: &Migration,
@@ -26,6 +32,9 @@ pub(crate) fn lost(
 ) -> Result<Vec<String>, DbError> {
     if !is_followed(conn, change)? {
         return Ok(Vec::new());
+    }
+    if converted::is_converted(change, subject) {
+        return Ok(vec![format!("{CONVERTED}{}", change.table)]);
     }
     let schema = subject.marks(conn, migration, change)?;
     let lost = standing::lost(conn, &schema)?;
@@ -72,11 +81,18 @@ pub(crate) fn must_stand(id: &str, lost: &[String]) -> Result<()> {
 
 /// The refusal of whoever relies on triggers that are gone.
 pub(crate) fn refused(id: &str, lost: &[String]) -> RunError {
+    if let Some(table) = converted_table(lost) {
+        return RunError::refused(id, converted::describe(table), converted::remedy(id));
+    }
     RunError::refused(
         id,
         why(lost),
         format!("`dotfill run {id} --db FILE` puts them back and verifies again"),
     )
+}
+
+fn converted_table(lost: &[String]) -> Option<&str> {
+    lost.iter().find_map(|name| name.strip_prefix(CONVERTED))
 }
 
 /// True for the name of a side table or its index: a trigger's has the change's number first.
@@ -86,6 +102,9 @@ pub(crate) fn is_table(name: &str) -> bool {
 
 /// Why nothing is verified while triggers are gone.
 pub(crate) fn why(lost: &[String]) -> String {
+    if let Some(table) = converted_table(lost) {
+        return converted::describe(table);
+    }
     let more = match lost.len() {
         0 | 1 => String::new(),
         n => format!(" and {} more", n - 1),

@@ -58,7 +58,7 @@ pub fn create(
 ) -> Result<(ChangeRow, String)> {
     let n = state::next_change_number(conn)?;
     let mut change = ChangeRow::new(n, id, position, &subject.table().name, subject.name());
-    change.kind = subject.kind();
+    (change.kind, change.was_plain) = (subject.kind(), !subject.is_replicated());
     if derives {
         change.reads = subject.reads();
     }

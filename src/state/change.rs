@@ -207,6 +207,8 @@ pub struct ChangeRow {
     pub phase: Phase,
     /// Whether we added the column.
     pub column_added: bool,
+    /// Whether its values were written to a plain table. If that is a CRR now, the operator has to decide.
+    pub was_plain: bool,
     /// True once the cells that users wrote before us are known.
     pub seeded: bool,
     /// True once the fill has passed the last row.
@@ -225,7 +227,7 @@ pub struct ChangeRow {
 
 const CHANGE_COLUMNS: &str = "n, migration, position, table_name, column_name, strategy, phase, \
     column_added, seeded, filled, null_clocks, checkpoint, checkpoint_schema, rows_total, \
-    rows_passed, rows_written, rows_skipped, change_records_written, kind, reads";
+    rows_passed, rows_written, rows_skipped, change_records_written, kind, reads, was_plain";
 
 impl ChangeRow {
     /// A new change of kind [`ChangeKind::Column`], without dependencies.
@@ -241,6 +243,7 @@ impl ChangeRow {
             strategy: Strategy::Derive,
             phase: Phase::Filling,
             column_added: false,
+            was_plain: false,
             seeded: true,
             filled: false,
             null_clocks: false,
@@ -279,6 +282,7 @@ impl ChangeRow {
             strategy: row.get(5)?,
             phase: row.get(6)?,
             column_added: row.get(7)?,
+            was_plain: row.get(20)?,
             seeded: row.get(8)?,
             filled: row.get(9)?,
             null_clocks: row.get(10)?,
@@ -298,8 +302,8 @@ impl ChangeRow {
     pub fn insert(&self, conn: &Connection) -> Result<(), DbError> {
         conn.execute(
             "INSERT INTO _dotfill_changes (n, migration, position, table_name, column_name, \
-             strategy, phase, column_added, seeded, filled, rows_total, kind, reads) \
-             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13)",
+             strategy, phase, column_added, seeded, filled, rows_total, kind, reads, was_plain) \
+             VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11, ?12, ?13, ?14)",
             rusqlite::params![
                 self.n,
                 self.migration,
@@ -314,6 +318,7 @@ impl ChangeRow {
                 self.rows_total,
                 self.kind,
                 self.reads_json(),
+                self.was_plain,
             ],
         )
         .doing("record the change")?;
@@ -349,7 +354,8 @@ impl ChangeRow {
             "write the checkpoint",
             "UPDATE _dotfill_changes SET phase = ?2, seeded = ?3, filled = ?4, null_clocks = ?5, \
              checkpoint = ?6, checkpoint_schema = ?7, rows_passed = ?8, rows_written = ?9, \
-             rows_skipped = ?10, change_records_written = ?11, rows_total = ?12 WHERE n = ?1",
+             rows_skipped = ?10, change_records_written = ?11, rows_total = ?12, was_plain = ?13 \
+             WHERE n = ?1",
             rusqlite::params![
                 self.n,
                 self.phase,
@@ -363,6 +369,7 @@ impl ChangeRow {
                 counters.rows_skipped,
                 counters.change_records_written,
                 self.rows_total,
+                self.was_plain,
             ],
         )?;
         Ok(())

@@ -38,7 +38,8 @@ CREATE TABLE _dotfill_changes (
   rows_skipped INTEGER DEFAULT 0,
   change_records_written INTEGER DEFAULT 0,
   kind TEXT DEFAULT 'column',
-  reads TEXT DEFAULT '[]'
+  reads TEXT DEFAULT '[]',
+  was_plain INTEGER DEFAULT 0
 );
 ";
 

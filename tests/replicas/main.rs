@@ -16,6 +16,7 @@ mod a_late_joiner_is_fed_by_deltas;
 mod a_ramp_grows_over_corrosion_nodes;
 mod a_row_noted_twice_harms_no_write;
 mod a_stuck_corrosion_agent_is_told_by_doctor;
+mod a_table_that_becomes_a_crr_is_noticed;
 mod an_interrupt_is_heard_while_others_hold_the_write_lock;
 mod change_of_a_primary_key_ends_equal;
 mod close_drains_and_stops_following;

@@ -118,8 +118,10 @@ impl Node<'_> {
         if job.wake.load(Ordering::Relaxed) {
             return Ok(());
         }
-        let id = &job.id;
-        let migration = match state.local(&self.cluster.reader()?, id)? {
+        let (id, local) = (&job.id, state.local(&self.cluster.reader()?, &job.id)?);
+        let has_failed = local.as_ref().is_some_and(|local| local.row.phase == Phase::Failed);
+        let retry = has_failed && !state.attempt.has_retried;
+        let migration = match local {
             Some(Local { row, .. }) if row.phase == Phase::Following => {
                 Migration::parse(&row.text, Path::new(id))?
             }
@@ -139,8 +141,7 @@ impl Node<'_> {
         job.update(state, |attempt| {
             (attempt.has_retried, attempt.follows_since) = (true, Some(Instant::now()))
         });
-        let options =
-            RunOptions { follow: true, retry: !state.attempt.has_retried, ..self.run_options(job) };
+        let options = RunOptions { follow: true, retry, ..self.run_options(job) };
         let report = engine::run(self.db, &migration, &options, self.monitor)?;
         match report.reason.filter(|_| !job.wake.load(Ordering::Relaxed)) {
             Some(reason) => Err(RunError::Stopped(Stop::Window(reason))),

@@ -18,7 +18,10 @@ use crate::kind::set::mode::EpochSet;
 use crate::kind::set::resolve::resolve_set;
 use crate::kind::set::view::{ViewStage, view_schema};
 use crate::migration::{Change, ColumnChange, Migration};
-use crate::state::{ChangeRow, ClosedObjects, IndexRow, Mode, Phase, Strategy, rows_dirty};
+use crate::pipeline::marks::converted;
+use crate::state::{
+    ChangeRow, ClosedObjects, IndexRow, Mode, Phase, Strategy, is_noted, rows_dirty,
+};
 
 /// A change, and what the migration file says of it.
 pub(super) struct Case<'c, 'd> {
@@ -34,6 +37,13 @@ impl Case<'_, '_> {
         let position = self.change.position;
         let Some(change) = self.migration.changes.get(position) else { return Ok(()) };
         if self.change.phase == Phase::RolledBack {
+            return Ok(());
+        }
+        if self.is_converted()? {
+            let (id, db) =
+                (&self.change.migration, shell::word(&self.doctor.db.display().to_string()));
+            let remedy = converted::remedy(id).replace("--db FILE", &format!("--db {db}"));
+            self.wrong(self.what("ownership of"), converted::describe(&self.change.table), remedy);
             return Ok(());
         }
         if let Change::Column(wanted) = change
@@ -92,6 +102,16 @@ impl Case<'_, '_> {
 
     fn command(&self, verb: &str) -> String {
         self.doctor.command(verb, &self.change.migration)
+    }
+
+    /// Whether its table became a CRR while its values were derived.
+    fn is_converted(&self) -> Result<bool, DbError> {
+        let (conn, change) = (&self.doctor.conn, self.change);
+        let is_open = matches!(change.phase, Phase::Filling | Phase::Following);
+        Ok(change.was_plain
+            && is_open
+            && is_noted(conn, change.n)?
+            && CrTable::exists(conn, &change.table)?)
     }
 
     /// Whether its values came from deltas: nothing is followed then.
