@@ -218,6 +218,22 @@ pub enum RunError {
         /// Whether rows hold other values than the derived ones because of it.
         diverged: bool,
     },
+    /// A statement of a SQL file has failed. After a correction, the same call continues.
+    #[error("{at}: {problem}")]
+    Statement {
+        /// File and line of the statement.
+        at: String,
+        /// The row, the cause and the remedy.
+        problem: String,
+    },
+    /// A statement of a SQL file has not run, because it would lose writes of the application.
+    #[error("{at}: {problem}")]
+    Blocked {
+        /// File and line of the statement.
+        at: String,
+        /// What would be lost, and what helps.
+        problem: String,
+    },
     /// A thread of dotfill panicked: a defect. What was committed is sound.
     #[error("a thread of dotfill panicked while {doing}; please report this with the log")]
     Panicked {
@@ -287,6 +303,15 @@ impl RunError {
             problem: problem.into(),
             remedy: remedy.into(),
         }
+    }
+
+    /// The command is for changes that replicas derive, and the migration is a SQL file.
+    pub(crate) fn not_for_sql(migration: &str) -> Self {
+        Self::refused(
+            migration,
+            "it is a SQL file, which runs once on one database, and this works only for the changes of a TOML file",
+            "use `dotfill plan`, `run` and `verify` with --db FILE",
+        )
     }
 
     /// The migration does not fit the database.

@@ -80,6 +80,7 @@ mod replicas;
 pub mod segment;
 #[doc(hidden)]
 pub mod state;
+mod statement;
 mod threads;
 #[doc(hidden)]
 pub mod throttle;

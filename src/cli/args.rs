@@ -197,7 +197,7 @@ fn typed(command: Command) -> Command {
 fn one() -> [Arg; 2] {
     [
         arg!(migration: <MIGRATION>
-            "The migration file (TOML), or the id of a migration that the database knows"),
+            "The migration file (SQL or TOML), or the id of a migration that the database knows"),
         db(),
     ]
 }
@@ -327,6 +327,20 @@ fn begin() -> Vec<Command> {
     ]
 }
 
+fn left() -> Arg {
+    arg!(--left <FILE> "List the rows that a SQL file has left alone in this file, as JSON lines")
+}
+
+fn sql_files() -> [Arg; 5] {
+    [
+        arg!(--"no-undo" "Keep no copy of old values; the file cannot be rolled back"),
+        arg!(--"skip-errors" "Leave a row as it is if a statement fails for it, and continue"),
+        arg!(--"run-again" "Run statements that have already run under another file name"),
+        arg!(--"drop-anyway" "Drop a table or column although the application has written it since it was read"),
+        left(),
+    ]
+}
+
 fn run() -> Command {
     let [migration, db] = several();
     let looking_on = [
@@ -360,6 +374,7 @@ fn run() -> Command {
                 "Also write the values into a folder for `apply`; - for standard output"),
             arg!(--retry "Try again what has failed for good"),
         ])
+        .args(sql_files().map(|arg| arg.help_heading("SQL files")))
         .args(looking_on.map(|arg| arg.help_heading("Looking on")))
         .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
@@ -400,6 +415,7 @@ fn end() -> Vec<Command> {
                 arg!(--to <MODE> "Take a set back to this mode only, if nothing is lost by it")
                     .hide_possible_values(true),
             )
+            .arg(left())
             .args(tuning())
             .after_help(MODES_HELP),
         Command::new("forget")
@@ -422,6 +438,7 @@ fn replicas() -> Vec<Command> {
             .args(several())
             .args([
                 threads(),
+                left(),
                 arg!(--integrity "Look up every row in each index, instead of counting the entries"),
                 arg!(--against <"FILE|DIGEST">
                     "Compare with another replica: its database file, or what `digest` printed there"),

@@ -54,6 +54,10 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
         Verdict::Inconclusive => Outcome::Failed,
     };
     let ending = Ending::new(&report.migration, outcome, report.reason.as_deref());
+    if migration.script().is_some() {
+        super::script::list_left(context, &report.migration)?;
+        return context.tell(&ending, &report, || super::script::verified(&report));
+    }
     context.tell(&ending, &report, || render(&report))
 }
 

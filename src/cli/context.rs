@@ -89,6 +89,17 @@ impl Context {
 
     /// The migration; for an id, the file as it was when the database first ran it.
     pub fn migration(&self) -> Result<Migration, Failure> {
+        let migration = self.load_migration()?;
+        let verb = self.cli.verb.split(' ').next().unwrap_or_default();
+        let is_for_replicas =
+            ["digest", "schema", "export", "advance", "ack", "fleet"].contains(&verb);
+        if migration.script().is_some() && is_for_replicas {
+            return Err(RunError::not_for_sql(migration.id.as_str()).into());
+        }
+        Ok(migration)
+    }
+
+    fn load_migration(&self) -> Result<Migration, Failure> {
         let (name, path) = (self.name(), Path::new(self.name()));
         if !is_id(name) {
             return Ok(Migration::load(path)?);
@@ -166,6 +177,7 @@ impl Context {
             user_triggers_allowed: self.get::<String>("user-triggers").is_some(),
             lease: Duration::from_secs(self.get("lease-seconds").unwrap_or_default()),
             no_wait: self.flag("no-wait"),
+            sql: super::script::options(self),
             cancel: Arc::clone(&self.cancel),
             ..RunOptions::default()
         })

@@ -46,6 +46,10 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.options()?);
     let report = context.watch(|show| engine::rollback(&context.db, &migration, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
+    if migration.script().is_some() {
+        super::script::list_left(context, &report.migration)?;
+        return context.tell(&ending, &report, || super::script::rolled_back(&report, context));
+    }
     context.tell(&ending, &report, || rolled_back(&report, &migration, context))
 }
 

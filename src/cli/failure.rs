@@ -105,6 +105,7 @@ fn outcome(error: &RunError) -> Outcome {
         | RunError::Migration(_)
         | RunError::Tuning(_)
         | RunError::Refused { .. } => Outcome::Refused,
+        RunError::Blocked { .. } => Outcome::Blocked,
         RunError::Held { .. } | RunError::Replaced => Outcome::InProgress,
         RunError::Stopped(_) | RunError::Interrupted { .. } | RunError::Altered { .. } => {
             Outcome::Stopped

@@ -23,6 +23,7 @@ mod progress;
 mod quarantine;
 mod ramp;
 mod run;
+mod script;
 mod sequence;
 mod settings;
 mod signals;

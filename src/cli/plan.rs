@@ -17,6 +17,9 @@ const WIDTH: usize = 100;
 /// Runs `plan`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
+    if migration.script().is_some() {
+        return super::script::plan(context, &migration, &run_options(context)?);
+    }
     engine::check_runnable(&context.db, &migration, &run_options(context)?)?;
     let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };

@@ -32,13 +32,19 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
             engine::run_with_deltas(db, &migration, deltas::destination(to), &options, show)
         }
     })?;
+    super::script::list_left(context, &report.migration)?;
     tell(&report, context)
 }
 
 /// Tells what a run did.
 pub(super) fn tell(report: &RunReport, context: &Context) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    context.tell(&ending, report, || render(report, context))
+    match &report.script {
+        Some(script) => {
+            context.tell(&ending, report, || super::script::ran(report, script, context))
+        }
+        None => context.tell(&ending, report, || render(report, context)),
+    }
 }
 
 fn render(report: &RunReport, context: &Context) -> String {

@@ -14,7 +14,7 @@ use super::sql_tokens::{items, tokens};
 use super::{DbError, Doing};
 
 /// The date functions, with the first of their arguments that is a time, and the first modifier.
-pub(super) const CLOCKS: [(&str, usize, usize); 7] = [
+pub(crate) const CLOCKS: [(&str, usize, usize); 7] = [
     ("date", 0, 1),
     ("time", 0, 1),
     ("datetime", 0, 1),

@@ -129,7 +129,7 @@ pub struct Table {
     pub(crate) scan: ScanKey,
     pub(crate) strict: bool,
     /// Whether a constraint may declare an ON CONFLICT clause.
-    resolves_conflicts: bool,
+    pub(crate) resolves_conflicts: bool,
 }
 
 /// The names of the rowid, unless a column has them.

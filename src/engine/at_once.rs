@@ -145,6 +145,9 @@ pub(crate) fn may_run_at_once(bytes: u64) -> bool {
 
 /// Whether the file and what is asked for are of the kind that the short way is for.
 fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
+    if migration.script().is_some() {
+        return false;
+    }
     let is_column = |change: &Change| matches!(change, Change::Column(_));
     let Tuning {
         hold_ms,

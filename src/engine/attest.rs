@@ -94,6 +94,10 @@ fn attest_with(
         return Err(RunError::never_run(id, db));
     };
     check_same(&row, migration)?;
+    let is_sql = migration.script().is_some();
+    if is_sql {
+        crate::statement::check_unedited(&row, migration)?;
+    }
     let (proof, phase) = match (recorded(&row), row.phase) {
         (Some(proof), phase @ (Phase::Following | Phase::Closed | Phase::Applied)) => {
             (proof, phase)
@@ -105,6 +109,8 @@ fn attest_with(
     let stands = match phase {
         // Nobody promised that rows stay as they were when it was closed.
         Phase::Applied | Phase::Closed => true,
+        // Nor that they stay as a SQL file has left them.
+        _ if is_sql => true,
         _ => is_unchanged(&conn, id, &proof)?,
     };
     if stands && !recheck {

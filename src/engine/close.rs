@@ -79,6 +79,10 @@ pub fn close(
 /// Counts the rows that were verified until it ended.
 fn close_known(job: &mut Job<'_>, rows: &mut u64) -> Result<()> {
     let id = job.id();
+    if job.migration.script().is_some() {
+        *rows = crate::statement::close(job)?;
+        return Ok(());
+    }
     let phase = job.phase()?;
     match phase {
         Some(Phase::Following) => {}

@@ -64,7 +64,11 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
     gone::drop_broken(&conn)?;
     let mut unfit = None;
     if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
-        unfit = gone::unfit(&mut conn, id)?;
+        let text = MigrationRow::read(&conn, id)?.map(|row| row.text).unwrap_or_default();
+        unfit = match Migration::parse(&text, Path::new(id)) {
+            Ok(file) if file.script().is_some() => crate::statement::why_only_forget(&conn, &file)?,
+            _ => gone::unfit(&mut conn, id)?,
+        };
     }
     let unfit = unfit.as_deref();
     let forgettable = check_forgettable(&conn, db, id, unfit);
@@ -135,6 +139,7 @@ fn remove(
     for change in changes {
         gone::remove(&tx, migration.as_ref(), &change)?;
     }
+    crate::statement::forget(&tx, id)?;
     AppliedRow::remove(&tx, id)?;
     state::forget_refusals(&tx, id)?;
     ShippedRow::remove(&tx, id)?;

@@ -10,11 +10,12 @@ mod preflight;
 mod revert;
 mod rollback;
 mod run;
+mod script;
 
 pub use crate::compare::against::{Against, CompareOptions, Comparison, verify_against};
 pub use crate::compare::difference::{Difference, RowVerdict};
 pub use crate::compare::digest::digest;
-pub use crate::compare::verify::{ChangeVerdict, IndexVerdict, Verdict, VerifyReport, verify};
+pub use crate::compare::verify::{ChangeVerdict, IndexVerdict, Verdict, VerifyReport};
 pub use crate::pipeline::gone::problem;
 pub use crate::pipeline::progress::LookOptions;
 pub use crate::pipeline::settings::{Settings, ask, asked};
@@ -32,6 +33,7 @@ pub(crate) use preflight::check_runnable;
 pub use revert::failure;
 pub use rollback::{RollbackReport, rollback};
 pub use run::{run, run_with_deltas};
+pub use script::verify;
 
 pub use crate::epoch::Compaction;
 pub use crate::epoch::Condition;
@@ -42,6 +44,10 @@ pub use crate::epoch::{HeldSettled, HeldVerdict, settle_held};
 pub use crate::error::{RunError, Stop};
 
 pub use crate::kind::contents::Held;
-pub use crate::pipeline::options::RunOptions;
+pub use crate::pipeline::options::{RunOptions, SqlOptions};
 pub use crate::pipeline::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
+pub use crate::pipeline::report::{ScriptReport, StatementReport};
 pub use crate::segment::SegmentSize;
+pub use crate::statement::{
+    LeftRow, SampleRow, ScriptPlan, StatementPlan, plan as plan_script, rows_left,
+};

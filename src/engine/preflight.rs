@@ -17,6 +17,9 @@ use crate::state::{self, ChangeRow, MigrationRow, Phase};
 
 /// Returns the refusal that `run` would give with these options. Writes nothing.
 pub(crate) fn check_runnable(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
+    if migration.script().is_some() {
+        return crate::statement::check(db, migration, options);
+    }
     let (mut conn, id) = (reader(db)?, migration.id.as_str());
     let phase = Phase::of(&conn, id)?;
     // In these two cases a run replaces the stored file.
@@ -56,7 +59,11 @@ pub(super) fn accept_correction(
 fn is_correction(conn: &Connection, migration: &Migration) -> Result<bool, DbError> {
     let id = migration.id.as_str();
     let Some(row) = MigrationRow::read(conn, id)? else { return Ok(false) };
-    if row.phase != Phase::Failed || row.proof.is_some() || row.digest == migration.digest {
+    if migration.script().is_some()
+        || row.phase != Phase::Failed
+        || row.proof.is_some()
+        || row.digest == migration.digest
+    {
         return Ok(false);
     }
     let Ok(before) = Migration::parse(&row.text, &migration.path) else { return Ok(false) };

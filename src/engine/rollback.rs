@@ -63,6 +63,9 @@ pub fn rollback(
 }
 
 fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    if job.migration.script().is_some() {
+        return crate::statement::rollback(job, cleared);
+    }
     let id = job.id();
     match job.phase()? {
         Some(Phase::RolledBack) => return Ok(()),

@@ -58,7 +58,9 @@ pub fn run(
     let began = Instant::now();
     super::preflight::accept_correction(db, migration, options)?;
     let options = &begin_again_after_rollback(db, migration, options)?;
-    if let Some(report) = at_once::run(db, migration, options, monitor)? {
+    if migration.script().is_some() {
+        crate::statement::check(db, migration, options)?;
+    } else if let Some(report) = at_once::run(db, migration, options, monitor)? {
         return Ok(report);
     }
     // What is settled is told also of a file that cannot be written.
@@ -157,7 +159,9 @@ fn settled(
     }
     let is_over = row.proof.is_none() && outstanding(conn, migration)?.is_empty();
     match row.phase {
-        Phase::Failed if is_over && !options.retry => Err(failed(conn, id)?),
+        Phase::Failed if is_over && !options.retry && migration.script().is_none() => {
+            Err(failed(conn, id)?)
+        }
         Phase::Closed if options.close => {
             Ok(Some(told(attest(db, migration, &looking(options), monitor)?)))
         }
@@ -181,6 +185,9 @@ pub fn run_with_deltas(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
+    if migration.script().is_some() {
+        return Err(RunError::not_for_sql(migration.id.as_str()));
+    }
     let options = &begin_again_after_rollback(db, migration, options)?;
     let planned = Planned::new(Purpose::Derive, db, migration, options)?;
     let ship = ship::open(&planned, destination, monitor)?;
@@ -189,6 +196,9 @@ pub fn run_with_deltas(
 
 /// Runs a migration as the one who has its lease: fills, verifies, and leaves it open or closed.
 fn run_job<'a>(mut job: Job<'a>, ship: Option<Ship<'a>>) -> Result<RunReport> {
+    if job.migration.script().is_some() {
+        return super::script::run_job(job);
+    }
     job.ships = ship.is_some();
     let report = RunReport::new(job.id());
     let result = (Run { job: &mut job, report, verified: Vec::new(), ship }).run();

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 mod change;
 mod parse;
+pub(crate) mod script;
 mod section;
 mod term;
 #[cfg(test)]
@@ -21,6 +22,7 @@ pub use change::{
     Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,
     OrSetChange, SetFormat, SetSource, Strategy,
 };
+pub use script::Script;
 pub(crate) use term::Term;
 pub use text::{MigrationId, parse_bytes};
 pub(crate) use text::{nearest, one_spelling};
@@ -39,7 +41,7 @@ pub struct Migration {
     pub minimum_client: Option<String>,
     /// What the run may cost before it stops, resumable.
     pub budget: Budget,
-    /// The changes, 1 to 64, in the order in which they run.
+    /// The changes, 1 to 64, in the order in which they run; none of a SQL file.
     pub changes: Vec<Change>,
     /// The file, as the caller named it; for messages.
     pub path: PathBuf,
@@ -50,6 +52,7 @@ pub struct Migration {
     pub digest: [u8; 32],
     /// What each section says, the top of the file first.
     said: Vec<Vec<section::Said>>,
+    script: Option<Script>,
 }
 
 /// What a run may cost. A limit that is `None` is not enforced.
@@ -90,9 +93,18 @@ impl Migration {
         Self::parse(&text, path)
     }
 
-    /// Validates `text`; `path` is only named in messages.
+    /// Validates `text`. It is SQL if `path` ends in `.sql`, and then gets its id from that name; else it is TOML.
     pub fn parse(text: &str, path: &Path) -> Result<Self, MigrationError> {
-        parse::migration(text, path)
+        if script::is_sql(text, path) {
+            script::migration(text, path)
+        } else {
+            parse::migration(text, path)
+        }
+    }
+
+    /// Its statements, if it is a SQL file.
+    pub fn script(&self) -> Option<&Script> {
+        self.script.as_ref()
     }
 
     /// `FILE:LINE` of `key` in the change with index `change`, for messages of later stages.

@@ -64,6 +64,7 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         text: text.to_owned(),
         digest: blake3::derive_key("dotfill 2026-11 migration digest v1", &encoded),
         said,
+        script: None,
     })
 }
 

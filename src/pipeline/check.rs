@@ -46,6 +46,10 @@ pub(crate) fn check(
     options: &RunOptions,
 ) -> Result<(Vec<ResolvedChange>, Order)> {
     gone::drop_broken(conn)?;
+    if migration.script().is_some() {
+        // Its statements are judged by `crate::statement`.
+        return Ok((Vec::new(), Order::of_file(0)));
+    }
     let mut resolved = resolve_all(conn, migration, purpose)
         .map_err(|error| gone::or_forget(conn, migration, error))?;
     if let Some(known) = MigrationRow::read(conn, migration.id.as_str())? {
@@ -88,7 +92,10 @@ pub(crate) fn check(
 
 /// Refuses a file that is not the one that `known` was begun with, naming what differs.
 pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<()> {
-    if known.digest == migration.digest {
+    // Some statements of a SQL file may be edited; `crate::statement` knows which.
+    let both_are_sql =
+        migration.script().is_some() && crate::migration::script::is_stored_sql(&known.text);
+    if known.digest == migration.digest || both_are_sql {
         return Ok(());
     }
 
@@ -255,6 +262,9 @@ pub fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> 
 /// The row of a migration whose rows were verified here; refuses any other.
 pub fn check_verified(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
     let id = migration.id.as_str();
+    if migration.script().is_some() {
+        return Err(RunError::not_for_sql(id));
+    }
     let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
     if row.digest != migration.digest {
         let problem = format!("{} {}", db.display(), another_file(&row, migration));

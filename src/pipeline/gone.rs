@@ -147,7 +147,7 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
     let Some(row) = MigrationRow::read(conn, id)? else { return Ok(fit) };
     let Ok(migration) = Migration::parse(&row.text, Path::new(id)) else { return Ok(fit) };
     for change in ChangeRow::of(conn, id)? {
-        if change.phase == Phase::RolledBack {
+        if change.phase == Phase::RolledBack || migration.script().is_some() {
             continue;
         }
         fit.unfit = gone(conn, &change)?;

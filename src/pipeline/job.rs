@@ -266,7 +266,7 @@ pub(crate) fn readers(db: &Path, asked: usize) -> usize {
 }
 
 /// `asked` threads, or one per core for 0.
-fn threads(asked: usize) -> usize {
+pub(crate) fn threads(asked: usize) -> usize {
     match asked {
         0 => std::thread::available_parallelism().map_or(2, std::num::NonZero::get),
         n => n,

@@ -46,9 +46,26 @@ pub struct RunOptions {
     pub retry: bool,
     /// The caller's own functions and extensions, for the statements of a `.sql` file.
     pub functions: Functions,
+    /// Choices that only a SQL file has.
+    pub sql: SqlOptions,
     /// Set it to true, for example from a signal handler, and the job ends after its batch; the
     /// same call continues.
     pub cancel: Arc<AtomicBool>,
+}
+
+/// Choices that only a SQL file has.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent choices")]
+pub struct SqlOptions {
+    /// Keeps no copy of old values, so the file cannot be rolled back.
+    pub no_undo: bool,
+    /// Leaves a row as it is if the statement fails for it, and continues.
+    pub skip_errors: bool,
+    /// Runs a file although the same statements have run under another id.
+    pub run_again: bool,
+    /// Drops a table or a column although it holds writes that the file has not carried over.
+    pub drop_anyway: bool,
 }
 
 impl Default for RunOptions {
@@ -67,6 +84,7 @@ impl Default for RunOptions {
             segments: SegmentSize::default(),
             no_wait: false,
             retry: false,
+            sql: SqlOptions::default(),
             functions: Functions::default(),
             cancel: Arc::new(AtomicBool::new(false)),
         }

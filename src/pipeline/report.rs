@@ -1,11 +1,14 @@
 //! What a run did.
 
+mod script;
+
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use rusqlite::Connection;
 use serde::{Serialize, Serializer};
 
+pub use self::script::{ScriptReport, StatementReport};
 use super::verify::range::RangeProof;
 use crate::db::{DbError, Position};
 use crate::kind::Subject;
@@ -89,6 +92,9 @@ pub struct RunReport {
     pub digest: Option<String>,
     /// The changes, one by one.
     pub changes: Vec<ChangeReport>,
+    /// More about a SQL file; absent for other migrations.
+    #[serde(flatten)]
+    pub script: Option<ScriptReport>,
 }
 
 /// What a run did for one change.

@@ -204,6 +204,11 @@ impl<'a> Session<'a> {
         &self.conn
     }
 
+    /// The connection, to set its hooks.
+    pub fn conn_mut(&mut self) -> &mut Connection {
+        &mut self.conn
+    }
+
     /// What `status` shows as the reason of a pause, from the next transaction on.
     pub fn set_throttle(&mut self, reason: Option<String>) {
         self.throttle = reason;

@@ -1,0 +1,199 @@
+//! A migration that is a file of SQL: its id, the part that migrates up, and its statements.
+//!
+//! Looks at no database. Whether a statement compiles is judged by `SQLite`, before the first write.
+
+mod action;
+pub(crate) mod clauses;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tokens;
+
+use std::path::Path;
+
+pub(crate) use self::action::{Action, Ddl};
+use self::action::{Meaning, Pragmas};
+use self::tokens::{Span, Tokens};
+use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
+
+/// The first line of the text that a database stores of a SQL file: tells it from TOML, and names its version.
+const MARKER: &str = "-- dotfill sql 1\n";
+
+/// The most statements in one file.
+const STATEMENTS_MAX: usize = 10_000;
+
+/// The statements of a SQL file that do something, in order.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Script {
+    pub(crate) statements: Vec<Statement>,
+}
+
+/// One statement, with the pragmas that are in force for it.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Statement {
+    /// As written, without the semicolon.
+    pub text: String,
+    /// The line on which it begins, from 1.
+    pub line: usize,
+    pub action: Action,
+    pub foreign_keys: bool,
+    pub legacy_alter_table: bool,
+    /// A hash of its tokens: comments, white space and the case of words do not change it.
+    pub digest: String,
+}
+
+impl Statement {
+    /// Its beginning on one line, for people.
+    pub fn summary(&self) -> String {
+        let line = self.text.split_whitespace().take(80).collect::<Vec<_>>().join(" ");
+        let line = match line.char_indices().nth(72) {
+            Some((end, _)) => format!("{}...", &line[..end]),
+            None => line,
+        };
+        line.replace(char::is_control, " ")
+    }
+}
+
+/// Whether a migration is SQL and not TOML.
+pub(super) fn is_sql(text: &str, path: &Path) -> bool {
+    is_stored_sql(text) || path.extension().is_some_and(|end| end.eq_ignore_ascii_case("sql"))
+}
+
+/// Whether the text that a database has stored of a migration is that of a SQL file.
+pub(crate) fn is_stored_sql(text: &str) -> bool {
+    text.starts_with(MARKER)
+}
+
+/// Reads a SQL file.
+pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationError> {
+    let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
+    let text = text.strip_prefix(MARKER).unwrap_or(text);
+    if text.len() > FILE_BYTES_MAX {
+        let problem = format!("a migration file has at most {FILE_BYTES_MAX} bytes; split it up");
+        return Err(refused(None, problem));
+    }
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let line_of = |text: &str, offset: usize| text[..offset].matches('\n').count() + 1;
+    if let Some(offset) = text.find('\0') {
+        let problem = "the file has a NUL byte; save it as UTF-8".to_owned();
+        return Err(refused(Some(line_of(&text, offset)), problem));
+    }
+    let id = id(path).map_err(|problem| refused(None, problem))?;
+    let up = way_up(&text);
+    let tokens = Tokens::new(&up).map_err(|error| {
+        let problem = format!("{}; correct the statement", error.problem);
+        refused(Some(line_of(&up, error.offset)), problem)
+    })?;
+    let (mut statements, mut pragmas) = (Vec::new(), Pragmas::default());
+    let (mut line, mut counted) = (1, 0);
+    for span in split(&tokens) {
+        let start = tokens.bytes(&span).start;
+        line += up[counted..start].matches('\n').count();
+        counted = start;
+        match action::read(&tokens, span.clone(), &mut pragmas) {
+            Meaning::Refused(problem) => return Err(refused(Some(line), problem)),
+            Meaning::Setting => {}
+            Meaning::Does(action) => statements.push(Statement {
+                text: tokens.text(span.clone()).to_owned(),
+                line,
+                action,
+                foreign_keys: pragmas.foreign_keys,
+                legacy_alter_table: pragmas.legacy_alter_table,
+                digest: digest(&tokens, span),
+            }),
+        }
+    }
+    if statements.len() > STATEMENTS_MAX {
+        let problem = format!("a file has at most {STATEMENTS_MAX} statements; split it up");
+        return Err(refused(None, problem));
+    }
+    let digests: String = statements.iter().map(|statement| statement.digest.as_str()).collect();
+    Ok(Migration {
+        id,
+        epoch: None,
+        minimum_client: None,
+        budget: Budget::default(),
+        changes: Vec::new(),
+        path: path.to_owned(),
+        text: format!("{MARKER}{text}"),
+        digest: blake3::derive_key("dotfill 2026-12 sql file digest v1", digests.as_bytes()),
+        said: Vec::new(),
+        script: Some(Script { statements }),
+    })
+}
+
+/// The file's name, or its folder's for `up.sql` and `migration.sql`: in lower case, other characters as `-`.
+fn id(path: &Path) -> Result<MigrationId, String> {
+    let lower = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let mut name = lower(path);
+    if name == "down.sql" || name.ends_with(".down.sql") {
+        return Err(
+            "this file is the way down of another migration tool, which dotfill never runs; \
+                    use `dotfill rollback` on the file that was run, or rename this one"
+                .to_owned(),
+        );
+    }
+    if name == "up.sql" || name == "migration.sql" {
+        let real = path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        name = real.parent().map(lower).filter(|folder| !folder.is_empty()).unwrap_or(name);
+    }
+    let stem = name.strip_suffix(".sql").unwrap_or(&name);
+    let mut id: String =
+        stem.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    // Two names must not share an id because they are long, or differ only in letters outside of ASCII.
+    if id.len() > 64 || !stem.is_ascii() {
+        id.truncate(55);
+        id = format!("{id}-{}", &blake3::hash(stem.as_bytes()).to_hex()[..8]);
+    }
+    MigrationId::new(&id).map_err(|_| "the file has no name to take the id from; rename it".into())
+}
+
+/// The text with the lines blanked that dbmate, goose and sql-migrate run only on the way down.
+fn way_up(text: &str) -> String {
+    let mut up = String::with_capacity(text.len());
+    let (mut is_down, mut checked) = (false, 0);
+    for line in text.split_inclusive('\n') {
+        let comment = line.trim_start().strip_prefix("--").unwrap_or_default().to_ascii_lowercase();
+        let words: Vec<&str> = comment.split_whitespace().take(2).collect();
+        let marker = match words[..] {
+            ["migrate:up", ..] => "up",
+            ["migrate:down", ..] => "down",
+            ["+goose" | "+migrate", word @ ("up" | "down" | "statementend")] => word,
+            _ => "",
+        };
+        // A line inside a string or a block comment is no marker.
+        if !marker.is_empty() && Tokens::new(&up[checked..]).is_ok() {
+            is_down = if marker == "statementend" { is_down } else { marker == "down" };
+            up.push_str(";\n");
+            checked = up.len();
+        } else {
+            up.push_str(if is_down { "\n" } else { line });
+        }
+    }
+    up
+}
+
+/// The statements. A trigger ends at the `END` that follows the semicolon of its last statement.
+fn split(tokens: &Tokens<'_>) -> Vec<Span> {
+    let (mut spans, mut start) = (Vec::new(), 0);
+    for at in tokens.all().filter(|at| tokens.is(*at, ";")) {
+        let kind = tokens.skip(tokens.skip(start + 1, "temp"), "temporary");
+        let is_trigger = tokens.is(start, "create") && tokens.is(kind, "trigger");
+        if !is_trigger || tokens.is(at - 1, "end") && tokens.is(at - 2, ";") {
+            spans.push(start..at);
+            start = at + 1;
+        }
+    }
+    spans.push(start..tokens.all().end);
+    spans.retain(|span| !span.is_empty());
+    spans
+}
+
+fn digest(tokens: &Tokens<'_>, span: Span) -> String {
+    let mut hasher = blake3::Hasher::new();
+    for word in span.map(|at| tokens.word(at)) {
+        let is_text = word.starts_with('\'');
+        hasher.update(if is_text { word.to_owned() } else { word.to_ascii_lowercase() }.as_bytes());
+        hasher.update(&[0]);
+    }
+    hasher.finalize().to_hex()[..32].to_owned()
+}

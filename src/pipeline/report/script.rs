@@ -1,0 +1,49 @@
+//! The report of a run of a SQL file.
+
+use serde::Serialize;
+
+/// What the statements of a SQL file have done, over all runs.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ScriptReport {
+    /// The statements, in order.
+    pub statements: Vec<StatementReport>,
+    /// Rows that were left alone because of the application's writes, summed over the statements.
+    pub rows_left: u64,
+    /// Of these, rows that still matched their statement when it ended.
+    pub rows_left_matching: u64,
+    /// The size of the undo log.
+    pub undo_bytes: u64,
+    /// Whether `rollback` is possible.
+    pub can_roll_back: bool,
+    /// The line of the first statement that has dropped a table or a column.
+    pub dropped_at_line: Option<usize>,
+    /// Whether its updates are applied again to rows that the application writes.
+    pub is_followed: bool,
+}
+
+/// What one statement has done, over all runs.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct StatementReport {
+    /// The line on which it begins.
+    pub line: usize,
+    /// Its beginning.
+    pub sql: String,
+    /// `update`, `delete` or `insert` if it runs in batches; `None` if it runs in one transaction.
+    pub verb: Option<String>,
+    /// Whether it is done and verified.
+    pub is_done: bool,
+    /// The rows that it goes through.
+    pub rows_total: u64,
+    /// The rows that it has gone through.
+    pub rows_visited: u64,
+    /// The rows that it has updated, deleted or inserted.
+    pub rows_written: u64,
+    /// Rows for which it failed, and that were skipped.
+    pub rows_skipped: u64,
+    /// Rows that it left alone because of the application's writes.
+    pub rows_left: u64,
+    /// Of these, rows that still matched it when it ended.
+    pub rows_left_matching: u64,
+}

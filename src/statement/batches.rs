@@ -1,0 +1,379 @@
+//! Runs one statement in batches, from its checkpoint to its verified end: the threads, and the channels between them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use super::connection::{Equipment, enforce_foreign_keys};
+use super::constants::constants;
+use super::ledger::{Current, Ledger};
+use super::marks::{Marks, Pass};
+use super::proposal::{Key, Piece};
+use super::propose::{Evaluation, PIECE_BYTES};
+use super::rehearse::{Step, cut, refused, run_to_end, scratch};
+use super::run::Runner;
+use super::verify::verifying;
+use super::write::{Source, Writer};
+use super::{capture, recheck, staged, stragglers, watch};
+use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
+use crate::error::{Result, RunError};
+use crate::migration::script::tokens::Tokens;
+use crate::monitor::Stage;
+use crate::pipeline::cancellable::run_cancellable;
+use crate::pipeline::ordered::{Cut, ordered};
+use crate::pipeline::readers::Readers;
+use crate::pipeline::wal::checkpointing;
+use crate::state::{ChangeRow, Counters, Phase};
+
+/// The rows of the first ranges, and of the largest.
+const GRAIN_FIRST: u64 = 16;
+const GRAIN_MAX: u64 = 2000;
+/// How long a reader should take for one range.
+const RANGE_TIME: Duration = Duration::from_millis(20);
+/// Ranges that may wait for the writer, whatever the number of threads: bounds the memory.
+const AHEAD_MAX: usize = 48;
+/// Instructions of `SQLite` between two looks at the flags that end a reader.
+const INSTRUCTIONS: i32 = 10_000;
+
+/// How the readers of a statement get at the database.
+#[derive(Clone)]
+pub(super) struct Reading {
+    readers: Arc<Readers>,
+    equipment: Equipment,
+    cancel: Arc<AtomicBool>,
+    /// Ends what is being read.
+    pub leave: Arc<AtomicBool>,
+}
+
+impl Reading {
+    pub fn new(runner: &Runner<'_, '_>) -> Self {
+        let (readers, cancel) =
+            (Arc::clone(&runner.job.pace.readers), Arc::clone(&runner.job.options.cancel));
+        Self { readers, equipment: runner.ledger.equipment(), cancel, leave: Arc::default() }
+    }
+
+    /// Does `work` in one short snapshot.
+    pub fn snapshot<T>(&self, work: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+        self.readers.read(|conn| self.within(conn, work))
+    }
+
+    /// Does `work` in one snapshot of any length, on another thread, while the job hears the operator.
+    pub fn long_snapshot<T: Send>(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        work: impl FnOnce(&Connection) -> Result<T> + Send,
+    ) -> Result<T> {
+        run_cancellable(runner.job, &self.leave, &mut |_| Ok(()), |_| {
+            self.readers.read_long(|conn| self.within(conn, work))
+        })
+    }
+
+    fn within<T>(
+        &self,
+        conn: &mut Connection,
+        work: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        let what = "begin a snapshot";
+        self.equipment.equip(conn)?;
+        let flags = [Arc::clone(&self.cancel), Arc::clone(&self.leave)];
+        let ends = move || flags.iter().any(|flag| flag.load(Ordering::Relaxed));
+        conn.progress_handler(INSTRUCTIONS, Some(ends)).doing(what)?;
+        let done = conn
+            .unchecked_transaction()
+            .doing(what)
+            .map_err(RunError::from)
+            .and_then(|snapshot| work(&snapshot));
+        conn.progress_handler(0, None::<fn() -> bool>).doing(what)?;
+        done
+    }
+}
+
+/// Runs the first of `steps`, whose rehearsal is `rehearsed`.
+pub(super) fn run(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    rehearsed: &Batched,
+    create: Option<&str>,
+) -> Result<()> {
+    let step = &steps[0];
+    enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
+    let batched = begin(runner, steps, rehearsed, create)?;
+    let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
+    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
+    let mut writer = Writer::new(
+        runner,
+        step,
+        &batched,
+        changes,
+        if is_whole { Source::Staged } else { Source::Ranges },
+    )?;
+    let reading = Reading::new(runner);
+    let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
+    checkpointing(&db, &kicked, || {
+        verifying(runner, &mut writer, |runner, writer| {
+            if is_whole {
+                staged::run(runner, writer, &reading)
+            } else {
+                walk(runner, writer, &reading)
+            }?;
+            stragglers::visit(runner, writer, &reading)
+        })
+    })?;
+    capture::uninstall(runner.job.conn())?;
+    stragglers::list_left(runner, &writer, &reading)?;
+    let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
+    runner.transact_drained(writer.pass.as_ref(), |conn, ledger| {
+        ledger.note_reads(&rehearsed.reads());
+        ledger.done.push(step.statement.digest.clone());
+        (ledger.current, ledger.verified) = (None, ledger.last_record(conn)?);
+        Ok(change.save(conn)?)
+    })
+}
+
+/// Fixes the text of a statement and decides how it is evaluated, unless an earlier run has.
+fn begin(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    rehearsed: &Batched,
+    create: Option<&str>,
+) -> Result<Batched> {
+    let (step, id) = (&steps[0], runner.job.id());
+    let known = runner.ledger.current.clone();
+    if let Some(known) = known.as_ref().filter(|known| known.digest == step.statement.digest) {
+        let batched = reanalyse(runner, step, rehearsed, &known.sql, None)?;
+        accept_correction(runner, step, &batched, known)?;
+        return Ok(batched);
+    }
+    runner.job.pace.stage(Stage::Preparing, 0, 0);
+    let sql = with_constants(runner, step, rehearsed)?;
+    let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
+    let driver = batched.driver().map(|driver| driver.name.clone());
+    let is_whole = batched.why_whole(runner.job.conn())?.is_some();
+    let change = ChangeRow::of(runner.job.conn(), id)?
+        .into_iter()
+        .find(|change| change.position == step.position);
+    let mut change = change.ok_or(RunError::SchemaChanged)?;
+    if change.counters.rows_written == 0 {
+        let rows_total = batched
+            .driver()
+            .map_or(Ok(0), |driver| count(runner.job.conn(), driver, change.rows_total))?;
+        change =
+            ChangeRow { checkpoint: None, counters: Counters::default(), rows_total, ..change };
+    } else if known.as_ref().is_some_and(|known| {
+        (known.verb, &known.driver, false) != (batched.verb, &driver, is_whole)
+    }) {
+        let problem = format!(
+            "the corrected statement cannot continue where the old one failed, because it goes through other rows or reads what that \
+             has written; run `dotfill rollback {id} --db FILE`, then the file"
+        );
+        return Err(refused(runner.job.migration, &step.statement, Refusal(problem)));
+    }
+    let mut others: Reads = rehearsed.other_reads.clone();
+    others.retain(|table, _| Some(table) != driver.as_ref());
+    let current = Current {
+        digest: step.statement.digest.clone(),
+        sql,
+        verb: batched.verb,
+        driver,
+        is_whole,
+        staged: None,
+        failed_row: None,
+    };
+    let pass = known.and_then(|_| Writer::pass(step, &batched, &change, None));
+    runner.transact_drained(pass.as_ref(), |conn, ledger| {
+        if let Some(create) = create {
+            super::plain::change_schema(
+                conn,
+                ledger,
+                step,
+                Some(&batched.clauses.table),
+                &|conn| run_to_end(conn, create),
+            )?;
+            ledger.watch_all(conn, &watch::wanted(steps))?;
+        }
+        super::plain::note_unrecorded(conn, ledger, step, &batched.clauses.table)?;
+        ledger.note_reads(&others);
+        ledger.current = Some(current.clone());
+        Ok(change.save(conn)?)
+    })?;
+    Ok(batched)
+}
+
+/// The rows of a table; `counted` unless that is 0, as it is for a table that the file has filled.
+fn count(conn: &Connection, table: &Table, counted: u64) -> Result<u64, DbError> {
+    if counted > 0 { Ok(counted) } else { table.count_rows(conn) }
+}
+
+/// The text of a statement with the value of each uncorrelated subquery in its place.
+fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched) -> Result<String> {
+    let Some(tokens) =
+        Tokens::new(&step.sql).ok().filter(|tokens| tokens.all().any(|at| tokens.is_subquery(at)))
+    else {
+        return Ok(step.sql.clone());
+    };
+    let scratch = scratch(runner.job.conn(), &runner.ledger.equipment())?;
+    let constants = constants(&scratch, &tokens, &rehearsed.clauses.with);
+    let edits = Reading::new(runner).long_snapshot(runner, |conn| {
+        let mut edits = Vec::new();
+        for constant in &constants {
+            match conn.value::<Datum>("evaluate a subquery", &constant.select, []) {
+                Ok(value) => edits.extend(constant.edit(&value)),
+                // The statement may never need it. If it does, it fails there.
+                Err(error) if error.is_row_error() => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(edits)
+    })?;
+    Ok(tokens.replaced(edits))
+}
+
+/// The analysis of `sql`, which is the statement of `step` with its constants.
+fn reanalyse(
+    runner: &Runner<'_, '_>,
+    step: &Step,
+    rehearsed: &Batched,
+    sql: &str,
+    create: Option<&str>,
+) -> Result<Batched> {
+    if sql == step.sql {
+        return Ok(rehearsed.clone());
+    }
+    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment())?;
+    enforce_foreign_keys(&scratch, step.statement.foreign_keys)?;
+    create.map_or(Ok(()), |create| run_to_end(&scratch, create)).doing("copy the schema")?;
+    let batched = analyse(&mut scratch, cut(sql), sql)
+        .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    Ok(batched.unwrap_or_else(|| rehearsed.clone()))
+}
+
+/// Has the row that failed judged by its present values: what was written to it since is its correction.
+fn accept_correction(
+    runner: &mut Runner<'_, '_>,
+    step: &Step,
+    batched: &Batched,
+    known: &Current,
+) -> Result<()> {
+    let position = known.failed_row.as_deref().and_then(Position::from_text);
+    let marks = known.driver.as_ref().and_then(|driver| Marks::of(&runner.marks, driver)).cloned();
+    let (Some(position), Some(marks), false) =
+        (position, marks, known.is_whole || known.verb == Verb::Delete)
+    else {
+        return Ok(());
+    };
+    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
+    let pass = changes
+        .iter()
+        .find(|change| change.position == step.position)
+        .and_then(|change| Writer::pass(step, batched, change, None));
+    runner.transact_drained(pass.as_ref(), |conn, ledger: &mut Ledger| {
+        let key = Key::at(&position);
+        if let Some(mark) = marks.get(conn, &key)? {
+            marks.put(conn, &key, &super::marks::Mark { is_held: false, ..mark })?;
+        }
+        ledger.current.iter_mut().for_each(|current| current.failed_row = None);
+        Ok(())
+    })
+}
+
+/// What the readers of a walk share.
+struct Walk<'w> {
+    batched: &'w Batched,
+    pass: Pass,
+    marks: Vec<Marks>,
+    feed: Option<super::feed::Feed>,
+    skips_errors: bool,
+    keeps_undo: bool,
+    /// The rows of the next range, and their limit.
+    grain: AtomicU64,
+    grain_max: AtomicU64,
+}
+
+impl Walk<'_> {
+    /// Proposes the changes of a range, and learns how large the next one should be.
+    fn propose(&self, reading: &Reading, range: Range) -> Result<Piece> {
+        let (began, rows) = (Instant::now(), range.rows.max(1));
+        let mut piece = reading.snapshot(|conn| {
+            let driver =
+                self.batched.driver().and_then(|driver| Marks::of(&self.marks, &driver.name));
+            let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
+            let skipped =
+                driver.filter(|_| seen > 0).map(|marks| marks.skipped(conn, &self.pass, &range));
+            let skipped = skipped.transpose()?.unwrap_or_default();
+            let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
+            let evaluation = Evaluation { query: &self.batched.query, skipped: &skipped };
+            Ok(Piece { seen, others_seen, ..evaluation.range(conn, range, self.skips_errors)? })
+        })?;
+        let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
+        let by_time = u128::from(read) * RANGE_TIME.as_nanos() / began.elapsed().as_nanos().max(1);
+        let by_size = read * (PIECE_BYTES / 2) as u64 / (piece.proposals.size() as u64).max(1);
+        self.grain.store(
+            u64::try_from(by_time).unwrap_or(u64::MAX).min(by_size).clamp(1, 8 * rows),
+            Ordering::Relaxed,
+        );
+        if let Some(feed) = self.feed.as_ref().filter(|_| {
+            !piece.proposals.is_inexact && piece.verdicts.is_empty() && piece.waiting() > 0
+        }) {
+            piece.block =
+                Some(feed.block(&piece.proposals, 0..piece.waiting(), self.keeps_undo)?);
+        }
+        Ok(piece)
+    }
+
+    fn grain(&self) -> u64 {
+        self.grain.load(Ordering::Relaxed).min(self.grain_max.load(Ordering::Relaxed)).max(1)
+    }
+}
+
+/// Goes through the driver range by range, from the checkpoint to the row that is the last now.
+fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
+    let (batched, Some(pass)) = (writer.batched, writer.pass.clone()) else { return Ok(()) };
+    let Some(table) = batched.driver() else { return Ok(()) };
+    let start = writer.change.checkpoint.as_deref().and_then(Position::from_text);
+    let walk = &Walk {
+        batched,
+        pass,
+        marks: runner.marks.clone(),
+        feed: writer.feed.clone(),
+        skips_errors: runner.job.options.sql.skip_errors,
+        keeps_undo: runner.ledger.keeps_undo,
+        grain: GRAIN_FIRST.into(),
+        grain_max: writer.range_rows_max(runner, GRAIN_MAX).into(),
+    };
+    let cut: Cut<'_, Range> = &|hand_out| {
+        let mut after = start.clone();
+        while let Some(range) = reading.snapshot(|conn| {
+            Ok(Splitter::new(table, walk.grain(), after.take()).next_range(conn)?)
+        })? {
+            after = Some(range.through.clone());
+            if !hand_out(range) {
+                break;
+            }
+        }
+        Ok(())
+    };
+    let propose = |range| walk.propose(reading, range);
+    let threads = runner.job.threads();
+    std::thread::scope(|scope| {
+        let mut pieces =
+            ordered(scope, (threads.min(AHEAD_MAX), (8 * threads).min(AHEAD_MAX)), cut, &propose)?;
+        let mut rest = None;
+        let done = writer.write_all(runner, &mut |rows| {
+            // A range that fits into one transaction keeps the block that its reader has made.
+            walk.grain_max.store(rows.clamp(1, GRAIN_MAX), Ordering::Relaxed);
+            let Some(piece) =
+                rest.take().map_or_else(|| pieces.next(), |range| Some(propose(range)))
+            else {
+                return Ok(None);
+            };
+            let mut piece = piece?;
+            rest = piece.rest.take();
+            Ok(Some(piece))
+        });
+        reading.leave.store(done.is_err(), Ordering::Relaxed);
+        done
+    })
+}

@@ -1,0 +1,390 @@
+//! What a SQL file will do and cost: runs it on a [`Sample`] of the rows, and scales the result. Writes nothing.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use rusqlite::{Connection, params_from_iter};
+use serde::Serialize;
+
+use super::analyse::{Batched, Verb};
+use super::capture::{self, Capture};
+use super::feed::Feed;
+use super::left::shown;
+use super::proposal::{Proposals, bind, values};
+use super::propose::{Evaluation, row_error};
+use super::query::Rows;
+use super::rehearse::{How, Step, run_to_end};
+use super::sample::{Sample, indexed_table, ratio};
+use crate::crdt::reader;
+use crate::db::effects::describe_writes;
+use crate::db::quote::ident;
+use crate::db::{self, Datum, DbError, Doing, Range, Sql};
+use crate::error::Result;
+use crate::migration::Migration;
+use crate::migration::script::Ddl;
+use crate::pipeline::options::RunOptions;
+
+/// The rows that are shown of each statement.
+const SHOWN: usize = 3;
+/// How long a statement is evaluated on the sample.
+const EVALUATION_TIME: Duration = Duration::from_secs(2);
+
+/// What a SQL file will do, also the JSON of `plan --json`.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ScriptPlan {
+    /// The migration.
+    #[serde(skip)]
+    pub migration: String,
+    /// The database, as it was named.
+    pub database: String,
+    /// How many statements earlier runs have finished.
+    pub statements_done: usize,
+    /// The statements that are left.
+    pub statements: Vec<StatementPlan>,
+    /// The time that they take without other users of the database.
+    pub seconds: f64,
+    /// The longest time for which one of them holds the write lock while the application uses the database.
+    pub lock_seconds: f64,
+    /// The size of the undo log.
+    pub undo_bytes: u64,
+    /// The line of the first statement that drops a table or a column: the file cannot be rolled back after it.
+    pub point_of_no_return: Option<usize>,
+    /// Whether a run switches the database to WAL mode.
+    pub switches_to_wal: bool,
+}
+
+/// What one statement will do.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct StatementPlan {
+    /// The line on which it begins.
+    pub line: usize,
+    /// Its beginning.
+    pub sql: String,
+    /// `update`, `delete` or `insert` if it runs in batches; `None` if it runs in one transaction.
+    pub verb: Option<String>,
+    /// Why it is evaluated whole before its first write, if it is.
+    pub evaluated_whole: Option<String>,
+    /// The rows that it goes through.
+    pub rows_total: u64,
+    /// The rows that it writes.
+    pub rows_matching: u64,
+    /// Whether these numbers were counted, and not scaled from a sample.
+    pub is_exact: bool,
+    /// A few of the rows that it writes.
+    pub sample: Vec<SampleRow>,
+    /// The first row of the sample for which it fails, and why.
+    pub failure: Option<String>,
+    /// The time that it takes.
+    pub seconds: f64,
+    /// The longest time for which it holds the write lock.
+    pub lock_seconds: f64,
+    /// Its part of the undo log.
+    pub undo_bytes: u64,
+    /// The application's triggers that it fires, and what each writes.
+    pub triggers: Vec<String>,
+    /// What foreign key actions do for it.
+    pub cascades: Vec<String>,
+    /// Indexes that would spare a subquery its scan.
+    pub indexes_advised: Vec<String>,
+}
+
+/// One row before and after a statement.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct SampleRow {
+    /// The key of the row that is updated or deleted, or that an inserted row comes from; as SQL literals.
+    pub key: Option<String>,
+    /// The columns of `before`, and of `after` unless the row is inserted.
+    pub columns: Vec<String>,
+    /// Their values now; none for an inserted row.
+    pub before: Vec<Datum>,
+    /// Their values afterwards; none for a deleted row.
+    pub after: Vec<Datum>,
+}
+
+/// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
+///
+/// # Errors
+/// [`crate::engine::RunError`] if the file cannot run on this database.
+pub fn plan(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    is_exact: bool,
+) -> Result<ScriptPlan> {
+    let conn = reader(db)?;
+    let (ledger, steps) = super::check::judge(&conn, migration, options)?;
+    let mut sample = Sample::take(&conn, db, &steps, &ledger.equipment(), is_exact)?;
+    let mut plan = ScriptPlan {
+        migration: migration.id.to_string(),
+        database: db.display().to_string(),
+        statements_done: ledger.done.len(),
+        point_of_no_return: ledger.dropped_at,
+        switches_to_wal: !db::is_in_wal_mode(db),
+        ..ScriptPlan::default()
+    };
+    for step in &steps {
+        let dropped = step
+            .dropped_table()
+            .map(|table| db::relation(&sample.conn, table))
+            .transpose()?
+            .flatten();
+        if dropped.is_some() || matches!(step.ddl(), Some(Ddl::DropColumn { .. })) {
+            plan.point_of_no_return.get_or_insert(step.statement.line);
+        }
+        let mut planned = describe(step);
+        let limit = if is_exact { Duration::MAX } else { EVALUATION_TIME };
+        let tried = match &step.how {
+            How::Batched { batched, create } => {
+                try_batched(&mut sample, (batched, create.as_deref()), options, limit, &mut planned)
+            }
+            How::Plain { .. } => try_plain(&mut sample, step, &mut planned),
+            How::CheckForeignKeys => Ok(()),
+        };
+        planned.failure = planned.failure.or(tried.err().map(row_error).transpose()?);
+        plan.seconds += planned.seconds;
+        plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
+        plan.undo_bytes += planned.undo_bytes;
+        plan.statements.push(planned);
+    }
+    Ok(plan)
+}
+
+fn describe(step: &Step) -> StatementPlan {
+    let mut planned = StatementPlan {
+        line: step.statement.line,
+        sql: step.statement.summary(),
+        is_exact: true,
+        ..StatementPlan::default()
+    };
+    let Some(effects) = step.effects() else { return planned };
+    planned.triggers = effects
+        .triggers
+        .iter()
+        .map(|(name, writes)| format!("{name} {}", describe_writes(writes)))
+        .collect();
+    if let Some(batched) = step.batched() {
+        let mut cascades = effects.direct.clone();
+        cascades.retain(|table, _| !table.eq_ignore_ascii_case(&batched.clauses.table));
+        planned.cascades.extend((!cascades.is_empty()).then(|| describe_writes(&cascades)));
+    }
+    planned
+}
+
+fn try_plain(sample: &mut Sample, step: &Step, planned: &mut StatementPlan) -> Result<(), DbError> {
+    sample
+        .conn
+        .pragma_update(None, "legacy_alter_table", step.statement.legacy_alter_table)
+        .doing("try a statement")?;
+    let began = Instant::now();
+    run_to_end(&sample.conn, &step.sql).doing("try a statement")?;
+    // These go through every row of their table.
+    let table = match step.ddl() {
+        Some(Ddl::DropColumn { table, .. } | Ddl::Alter { table }) => Some(table.clone()),
+        Some(Ddl::RenameTable { from, to }) => {
+            sample.set_scale(to, sample.scale(from));
+            None
+        }
+        _ => indexed_table(step).or(step.dropped_table().map(str::to_owned)),
+    };
+    planned.seconds =
+        began.elapsed().as_secs_f64() * table.map_or(1.0, |table| sample.scale(&table));
+    planned.lock_seconds = planned.seconds;
+    Ok(())
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    clippy::cast_precision_loss,
+    reason = "an estimate"
+)]
+fn scaled(count: u64, scale: f64) -> u64 {
+    (count as f64 * scale).round() as u64
+}
+
+fn try_batched(
+    sample: &mut Sample,
+    (batched, create): (&Batched, Option<&str>),
+    options: &RunOptions,
+    limit: Duration,
+    planned: &mut StatementPlan,
+) -> Result<(), DbError> {
+    let conn = &sample.conn;
+    planned.verb = Some(batched.verb.to_string());
+    create.map_or(Ok(()), |create| run_to_end(conn, create)).doing("try a statement")?;
+    planned.evaluated_whole = batched.why_whole(conn)?.map(str::to_owned);
+    planned.indexes_advised = advise_indexes(conn, batched)?;
+    let (began, mut proposals) = (Instant::now(), Proposals::default());
+    let evaluation = Evaluation { query: &batched.query, skipped: &HashSet::new() };
+    let is_all = match (
+        evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit)),
+        batched.driver(),
+    ) {
+        (Err(error), Some(driver)) if error.is_row_error() => {
+            let failed = super::staged::failing_rows(conn, evaluation, false)?.pop();
+            let failed = failed
+                .map(|(key, why)| Ok(format!("row ({}): {why}", shown(conn, Some(driver), &key)?)));
+            planned.failure = Some(failed.unwrap_or_else(|| row_error(error))?);
+            false
+        }
+        (done, _) => done?,
+    };
+    let evaluating = began.elapsed().as_secs_f64();
+    let widest = batched.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
+    let mut scale = batched.driver().map_or(widest, |driver| sample.scale(&driver.name));
+    let sampled = batched
+        .driver()
+        .map_or(Ok(proposals.rows.len() as u64), |driver| driver.count_rows(conn))?;
+    planned.rows_total = scaled(sampled, scale);
+    if let Some((driver, last)) = batched.driver().zip(proposals.rows.last()).filter(|_| !is_all) {
+        let range = Range { after: None, through: last.key.position(), rows: 0 };
+        let sql = format!("SELECT count(*) FROM {}", driver.rows(&range));
+        scale *=
+            ratio(sampled, conn.value("count rows", &sql, params_from_iter(range.parameters()))?);
+    }
+    planned.is_exact = is_all && widest <= 1.0;
+    planned.rows_matching = scaled(proposals.rows.len() as u64, scale);
+    planned.sample = shown_rows(conn, batched, &proposals)?;
+    let (writing, undo_bytes) = try_storing(conn, batched, &proposals, planned)?;
+    let readers = if planned.evaluated_whole.is_some() {
+        1
+    } else {
+        crate::pipeline::job::threads(options.tuning.threads)
+    };
+    planned.seconds = scale * (writing + evaluating * ratio(1, readers as u64));
+    planned.undo_bytes = scaled(undo_bytes, scale);
+    let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
+    planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
+    if batched.verb == Verb::Insert {
+        sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
+    }
+    Ok(())
+}
+
+fn shown_rows(
+    conn: &Connection,
+    batched: &Batched,
+    proposals: &Proposals,
+) -> Result<Vec<SampleRow>, DbError> {
+    let changes = |row: &&super::proposal::Proposal| {
+        proposals.old(row) != proposals.new_values(row) || batched.verb == Verb::Delete
+    };
+    let rows: Vec<_> = proposals.rows.iter().filter(changes).take(SHOWN).collect();
+    let mut sample = Vec::new();
+    for row in rows {
+        let mut one = SampleRow {
+            key: batched.driver().map(|driver| shown(conn, Some(driver), &row.key)).transpose()?,
+            columns: batched.query.sets.clone(),
+            before: values(proposals.old(row)).map(Datum::from).collect(),
+            after: values(proposals.new_values(row)).map(Datum::from).collect(),
+        };
+        if let Some(table) = batched.driver().filter(|_| batched.verb == Verb::Delete) {
+            let sql = format!("SELECT * FROM {} WHERE {}", table.sql(), table.scan.is_at());
+            one.columns = table.columns.iter().map(|column| column.name.clone()).collect();
+            one.before = conn
+                .first("read a row", &sql, params_from_iter(row.key.position().0), db::cells)?
+                .unwrap_or_default();
+        }
+        sample.push(one);
+    }
+    Ok(sample)
+}
+
+/// Stores the proposals in the sample, so that later statements see them. Returns the seconds, and the bytes of undo log.
+fn try_storing(
+    conn: &Connection,
+    batched: &Batched,
+    proposals: &Proposals,
+    planned: &mut StatementPlan,
+) -> Result<(f64, u64), DbError> {
+    let what = "try a statement";
+    let feed = Feed::of(batched).filter(|_| !proposals.is_inexact);
+    let colliding = batched.may_replace().then_some(batched.clauses.table.as_str());
+    let mut capture = feed
+        .is_none()
+        .then(|| Capture::install(conn, &batched.effects.direct, colliding))
+        .transpose()?;
+    let (began, mut events) = (Instant::now(), Vec::new());
+    conn.execute_batch("BEGIN").doing(what)?;
+    let mut statement = conn.prepare(&batched.query.store_sql(&batched.clauses)).doing(what)?;
+    for row in &proposals.rows {
+        let first = if batched.verb == Verb::Insert { Ok(1) } else { row.key.bind(&mut statement) };
+        let stored = first
+            .and_then(|first| bind(&mut statement, first, proposals.new_values(row)))
+            .and_then(|_| statement.raw_execute());
+        if let Err(error) = stored.doing(what) {
+            let failure = format!(
+                "row ({}): {}",
+                shown(conn, batched.driver(), &row.key)?,
+                row_error(error)?
+            );
+            planned.failure.get_or_insert(failure);
+        }
+        events.extend(capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.settle(conn))?);
+    }
+    let blocks = match (&feed, &mut capture) {
+        (Some(feed), _) => vec![feed.block(proposals, 0..proposals.rows.len(), true)?],
+        (None, capture) => {
+            capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.blocks(conn, events, true))?
+        }
+    };
+    if !conn.is_autocommit() {
+        conn.execute_batch("COMMIT").doing(what)?;
+    }
+    capture::uninstall(conn)?;
+    Ok((began.elapsed().as_secs_f64(), blocks.iter().map(|block| block.len() as u64).sum()))
+}
+
+/// The indexes on one column that turn a scan, which is repeated for each row, into a search.
+fn advise_indexes(conn: &Connection, batched: &Batched) -> Result<Vec<String>, DbError> {
+    let Some(driver) = batched.driver() else { return Ok(Vec::new()) };
+    let scans = |batched: &Batched, conn: &Connection| {
+        let is_scan = |step: &str| {
+            step.starts_with("SCAN") && !step.contains("VIRTUAL TABLE")
+                || step.contains("AUTOMATIC")
+        };
+        batched
+            .query_plan(conn)
+            .map(|steps| steps.iter().filter(|(.., step)| is_scan(step)).count())
+    };
+    let mut left = scans(batched, conn)?;
+    let mut advised = Vec::new();
+    if left == 0 {
+        return Ok(advised);
+    }
+    // The sample may read a table in place, where nothing can be indexed.
+    let trial = super::rehearse::scratch(conn, &super::connection::Equipment::default())?;
+    let attached = "SELECT sql FROM _dotfill_source.sqlite_schema WHERE type IN ('table', 'index') AND sql IS NOT NULL";
+    for sql in
+        conn.all("copy the schema", attached, [], |row| row.get::<_, String>(0)).unwrap_or_default()
+    {
+        let _ = db::absent::imitate(&trial, &sql);
+    }
+    for (table, column) in batched
+        .other_reads
+        .iter()
+        .flat_map(|(table, columns)| columns.iter().map(move |column| (table, column)))
+    {
+        let create = format!(
+            "CREATE INDEX {} ON {}({})",
+            ident(&format!("{table}_{column}")),
+            ident(table),
+            ident(column)
+        );
+        trial.execute_batch("SAVEPOINT trial").doing("try an index")?;
+        let with = trial.execute_batch(&create).ok().and_then(|()| scans(batched, &trial).ok());
+        if let Some(fewer) = with
+            .filter(|with| *with < left && (driver.name != *table || batched.verb != Verb::Delete))
+        {
+            left = fewer;
+            advised.push(create);
+        } else {
+            trial.execute_batch("ROLLBACK TO trial").doing("try an index")?;
+        }
+    }
+    Ok(advised)
+}
