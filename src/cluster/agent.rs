@@ -1,21 +1,33 @@
-//! The Corrosion agent of this machine, which is asked through its HTTP API, as applications ask
-//! it.
+//! The Corrosion agent of this machine: how it is configured, and requests to its HTTP API.
+//!
+//! Corrosion reads a TOML file and then lets environment variables override its keys, with `__`
+//! between the parts of a key (`API__ADDR`). Relative paths start at its working directory.
 
-use std::ffi::OsStr;
+mod process;
+
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use process::{Process, is_same_file};
 use serde_json::Value;
 use toml::Table;
 
 use crate::db::DbError;
 
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const REQUEST_MAX: Duration = Duration::from_secs(30);
+
+/// Keys of the configuration, each in every spelling that Corrosion accepts.
+const DB_PATH: &[&str] = &["db.path"];
+const ADDRESS: &[&str] = &["api.addr", "api.bind_addr"];
+const TOKEN: &[&str] = &[
+    "api.authz.bearer-token",
+    "api.authz.bearer",
+    "api.authorization.bearer-token",
+    "api.authorization.bearer",
+];
 
 /// An agent, as its configuration describes it.
 #[derive(Clone, Debug)]
@@ -28,46 +40,57 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// The agent that has this configuration file.
-    pub fn configured(config: &Path) -> Result<Self, DbError> {
-        let io = DbError::io(config, "read the agent's configuration");
-        let text = crate::input::open_stream(config).and_then(io::read_to_string).map_err(io)?;
+    /// The agent of `db` that has this configuration file. If its process is visible, the overrides
+    /// from that process's environment apply.
+    pub fn configured(config: &Path, db: &Path) -> Result<Self, DbError> {
+        let uses_config = |agent: &Self| is_same_file(&agent.config, config);
+        Self::running(db).find(uses_config).map_or_else(|| Self::read(config, None), Ok)
+    }
+
+    /// The agent of `db`, if it runs here and its configuration can be read.
+    pub fn beside(db: &Path) -> Option<Self> {
+        Self::running(db).next()
+    }
+
+    /// The running agents that are configured for `db`, the most likely one first.
+    fn running(db: &Path) -> impl Iterator<Item = Self> {
+        let agents = Process::agents(db).into_iter().flat_map(|process| {
+            let configs = process.configs.iter();
+            configs.filter_map(|file| Self::read(file, Some(&process)).ok()).collect::<Vec<_>>()
+        });
+        agents.filter(move |agent| is_same_file(&agent.db, db))
+    }
+
+    fn read(config: &Path, process: Option<&Process>) -> Result<Self, DbError> {
+        let text = crate::input::open_stream(config)
+            .and_then(crate::input::read_settings)
+            .map_err(DbError::io(config, "read the agent's configuration"))?;
         let unusable = |problem: &str| {
             let remedy =
                 "give the configuration file of this machine's Corrosion agent with --agent";
             DbError::unusable(config, problem, remedy)
         };
-        let all: Table = text.parse().map_err(|error: toml::de::Error| {
-            unusable(&error.message().lines().collect::<Vec<_>>().join(" "))
-        })?;
-        let of = |section: &str, names: &[&str]| {
-            let section = all.get(section)?;
-            names.iter().find_map(|name| section.get(name)).cloned()
+        let file =
+            toml::Value::Table(text.parse::<Table>().map_err(|error| {
+                unusable(&error.message().lines().collect::<Vec<_>>().join(" "))
+            })?);
+        let in_file = |key: &&str| {
+            let value = key.split('.').try_fold(&file, |table, part| table.get(part))?;
+            value.get(0).unwrap_or(value).as_str()
         };
-        let address = of("api", &["addr", "bind_addr"]);
-        let address =
-            address.as_ref().and_then(|one| one.get(0).unwrap_or(one).as_str()?.parse().ok());
+        let setting = |keys: &[&str]| {
+            let overridden = keys.iter().find_map(|key| process?.overrides.get(*key));
+            overridden.map(String::as_str).or_else(|| keys.iter().find_map(in_file))
+        };
+        let address = setting(ADDRESS).and_then(|address| address.parse().ok());
         let address = address.ok_or_else(|| unusable("it names no api.addr"))?;
-        let db = of("db", &["path"]).and_then(|path| path.as_str().map(PathBuf::from));
-        let db = db.ok_or_else(|| unusable("it names no db.path"))?;
-        let token = of("api", &["authz", "authorization"]).and_then(|authz| {
-            let names = ["bearer-token", "bearer"];
-            names.iter().find_map(|name| authz.get(name)?.as_str().map(str::to_owned))
-        });
-        Ok(Self { config: config.to_owned(), db, url: url(address), token })
-    }
-
-    /// The agent of `db`, if it runs here and its configuration can be read.
-    pub fn beside(db: &Path) -> Option<Self> {
-        let file = std::fs::metadata(db).ok()?;
-        let is_same = |agent: &Self| {
-            let theirs = std::fs::metadata(&agent.db);
-            theirs.is_ok_and(|theirs| (theirs.dev(), theirs.ino()) == (file.dev(), file.ino()))
-        };
-        let agents = std::fs::read_dir("/proc")
-            .ok()?
-            .filter_map(|process| Self::configured(&configuration_of(&process.ok()?.path())?).ok());
-        agents.into_iter().find(is_same)
+        let db = Path::new(setting(DB_PATH).ok_or_else(|| unusable("it names no db.path"))?);
+        Ok(Self {
+            config: config.to_owned(),
+            db: process.map_or_else(|| db.to_owned(), |process| process.resolve(db)),
+            url: url(address),
+            token: setting(TOKEN).map(str::to_owned),
+        })
     }
 
     /// Executes statements in one transaction, which the agent sends to the other nodes.
@@ -85,12 +108,7 @@ impl Agent {
     }
 
     fn post(&self, statements: &[String]) -> Result<String, ureq::Error> {
-        let agent: ureq::Agent = ureq::Agent::config_builder()
-            .timeout_global(Some(PATIENCE))
-            .http_status_as_error(false)
-            .build()
-            .into();
-        let mut request = agent.post(&self.url).header("content-type", "application/json");
+        let mut request = client().post(&self.url).header("content-type", "application/json");
         if let Some(token) = &self.token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
@@ -98,7 +116,13 @@ impl Agent {
     }
 }
 
-/// Where an agent answers that listens at `address`.
+/// The agent is local and requests carry its token, so they follow neither a proxy nor a redirect.
+fn client() -> ureq::Agent {
+    let config = ureq::Agent::config_builder().proxy(None).max_redirects(0);
+    config.timeout_global(Some(REQUEST_MAX)).http_status_as_error(false).build().into()
+}
+
+/// The URL for transactions of an agent that listens at `address`.
 fn url(mut address: SocketAddr) -> String {
     match address.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.set_ip(Ipv4Addr::LOCALHOST.into()),
@@ -108,24 +132,6 @@ fn url(mut address: SocketAddr) -> String {
     format!("http://{address}/v1/transactions")
 }
 
-/// The configuration file that a process was started with, if it is an agent.
-fn configuration_of(process: &Path) -> Option<PathBuf> {
-    let line = std::fs::read(process.join("cmdline")).ok()?;
-    let words: Vec<&[u8]> = line.split(|byte| *byte == 0).collect();
-    if !words.contains(&&b"agent"[..]) {
-        return None;
-    }
-    let mut named: &[u8] = b"corrosion.toml";
-    for (at, word) in words.iter().enumerate() {
-        if matches!(*word, b"-c" | b"--config") {
-            named = words.get(at + 1)?;
-        } else if let Some(name) = word.strip_prefix(b"--config=") {
-            named = name;
-        }
-    }
-    Some(std::fs::read_link(process.join("cwd")).ok()?.join(OsStr::from_bytes(named)))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -133,7 +139,46 @@ mod tests {
     fn load(text: &str) -> Result<Agent, DbError> {
         let file = tempfile::NamedTempFile::new().expect("a file");
         std::fs::write(file.path(), text).expect("written");
-        Agent::configured(file.path())
+        Agent::read(file.path(), None)
+    }
+
+    #[test]
+    fn a_running_agent_is_read_with_its_folder_and_its_environment() {
+        use std::io::Read;
+        use std::process::{Command, Stdio};
+        let folder = tempfile::tempdir().expect("a folder");
+        let config = "[db]\npath = 'other.db'\n[api]\naddr = '127.0.0.1:1'\n";
+        for (name, text) in [("c.toml", config), ("state.db", ""), ("wait", "echo; read line")] {
+            std::fs::write(folder.path().join(name), text).expect("written");
+        }
+        let mut command = Command::new("sh");
+        command.args(["wait", "agent", "--config=c"]).current_dir(&folder);
+        command.env("DB__PATH", "state.db").env("API__ADDR", "127.0.0.1:2");
+        command.env("API__AUTHZ__BEARER", "t").stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = command.spawn().expect("sh starts");
+        process.stdout.take().expect("a pipe").read_exact(&mut [0]).expect("it runs");
+        let db = folder.path().join("state.db");
+        let found = Agent::beside(&db).expect("an agent");
+        let named = Agent::configured(&folder.path().join("c.toml"), &db).expect("an agent");
+        for agent in [found, named] {
+            assert_eq!(agent.url, "http://127.0.0.1:2/v1/transactions");
+            assert_eq!(agent.token.as_deref(), Some("t"));
+        }
+        process.wait().expect("it ends with its input");
+    }
+
+    #[test]
+    fn a_proxy_in_the_environment_is_not_used() {
+        const NAME: &str = "cluster::agent::tests::a_proxy_in_the_environment_is_not_used";
+        if std::env::var_os("DOTFILL_TEST_HAS_PROXY").is_some() {
+            assert!(ureq::Proxy::try_from_env().is_some());
+            return assert!(client().config().proxy().is_none());
+        }
+        // Only a new process can have another environment. Nothing connects to this proxy.
+        let mut again = std::process::Command::new(std::env::current_exe().expect("a path"));
+        again.arg(NAME).env("DOTFILL_TEST_HAS_PROXY", "1").env("ALL_PROXY", "http://127.0.0.1:1");
+        let output = again.output().expect("it starts");
+        assert!(String::from_utf8_lossy(&output.stdout).contains(" 1 passed"), "{output:?}");
     }
 
     #[test]

@@ -83,7 +83,7 @@ impl Cluster {
     pub fn of(db: &Path, agent: Option<&Path>, extension: Option<&Path>) -> Result<Self, DbError> {
         let absolute = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let way = match (agent, extension) {
-            (Some(config), _) => Way::Agent(Agent::configured(&absolute(config))?),
+            (Some(config), _) => Way::Agent(Agent::configured(&absolute(config), db)?),
             (None, Some(library)) => Way::Extension(absolute(library)),
             (None, None) => Way::Agent(Agent::beside(db).ok_or_else(|| {
                 let remedy = "name its configuration file with --agent FILE, or cr-sqlite's extension with \
@@ -99,7 +99,7 @@ impl Cluster {
     /// The cluster that [`Self::place`] names; `None` if it is the folder of a fleet without one.
     pub fn named(db: &Path, place: &str) -> Result<Option<Self>, DbError> {
         let way = if let Some(config) = place.strip_prefix(AGENT) {
-            Way::Agent(Agent::configured(Path::new(config))?)
+            Way::Agent(Agent::configured(Path::new(config), db)?)
         } else if let Some(library) = place.strip_prefix(EXTENSION) {
             Way::Extension(PathBuf::from(library))
         } else {
@@ -278,7 +278,7 @@ pub(crate) fn wake_agent(
 /// The Corrosion agent of a database, as its configuration file or its open file tells.
 pub(crate) fn agent_of(db: &Path, config: Option<&Path>) -> Result<Option<Agent>, DbError> {
     match config {
-        Some(config) => Agent::configured(config).map(Some),
+        Some(config) => Agent::configured(config, db).map(Some),
         None => Ok(Agent::beside(db)),
     }
 }
