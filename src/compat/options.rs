@@ -1,8 +1,10 @@
 //! `--limits FILE` and `--pause-file FILE` of release 2026-11: files that steer a running job, as
-//! `dotfill tune` and `dotfill pause` do today.
+//! `dotfill tune` and `dotfill pause` do today. And `--recheck`. Only the command line has them, so they
+//! hold for the whole process.
 
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use serde_json::{Value, json};
 
@@ -13,27 +15,37 @@ use crate::throttle::{Limits, Tuning, TuningError};
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The options of earlier releases.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct EarlierOptions {
     /// A TOML file with the names of the tuning flags, read again while the job runs.
     pub limits: Option<PathBuf>,
     /// The job pauses while this file exists.
     pub pause_file: Option<PathBuf>,
+    /// Compares the rows again instead of trusting a recorded verification.
+    pub recheck: bool,
+}
+
+static GIVEN: OnceLock<EarlierOptions> = OnceLock::new();
+
+/// The options of this process.
+pub fn given() -> &'static EarlierOptions {
+    static NONE: EarlierOptions = EarlierOptions { limits: None, pause_file: None, recheck: false };
+    GIVEN.get().unwrap_or(&NONE)
 }
 
 impl EarlierOptions {
     /// Whether a file may pause or limit the job.
     pub(crate) fn steers(&self) -> bool {
-        *self != Self::default()
+        self.limits.is_some() || self.pause_file.is_some()
     }
 
-    /// Refuses a limits file that cannot be used, before a job starts. Returns the threads that it
-    /// asks for, which cannot change later.
-    pub(crate) fn check(&self) -> Result<Option<usize>, TuningError> {
-        let limits =
+    /// Makes these the options of the process. Refuses a limits file that cannot be used.
+    pub(crate) fn install(self) -> Result<(), TuningError> {
+        if GIVEN.get().is_none() {
             self.read().map_err(|problem| TuningError::Flag { flag: "limits", problem })?;
-        let threads = limits.0.get("threads").and_then(Value::as_u64);
-        Ok(threads.and_then(|threads| usize::try_from(threads).ok()))
+            GIVEN.get_or_init(|| self);
+        }
+        Ok(())
     }
 
     /// What the files ask for now, overridden by what operators have `asked`. A limits file that has

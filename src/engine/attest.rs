@@ -67,26 +67,6 @@ pub fn attest(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<Attested> {
-    attest_with(false, db, migration, options, monitor)
-}
-
-/// As [`attest`], and compares the rows whatever was recorded.
-pub(crate) fn attest_again(
-    db: &Path,
-    migration: &Migration,
-    options: &LookOptions,
-    monitor: &dyn Monitor,
-) -> Result<Attested> {
-    attest_with(true, db, migration, options, monitor)
-}
-
-fn attest_with(
-    recheck: bool,
-    db: &Path,
-    migration: &Migration,
-    options: &LookOptions,
-    monitor: &dyn Monitor,
-) -> Result<Attested> {
     let conn = reader(db)?;
     let id = migration.id.as_str();
     let row = MigrationRow::read(&conn, id)?;
@@ -113,7 +93,7 @@ fn attest_with(
         _ if is_sql => true,
         _ => is_unchanged(&conn, id, &proof)?,
     };
-    if stands && !recheck {
+    if stands && !crate::compat::options::given().recheck {
         make_durable(db)?;
         return Ok(Attested::recorded(id, phase, proof, pending));
     }

@@ -51,6 +51,7 @@ pages! {
     sets: "convert a list column into a replicated set: a complete example",
     modes: "the five rollout stages of a set, and late writes from old clients",
     operations: "admit: for systems that replicate operations instead of rows",
+    upgrading: "move to a new release; scripts and programs written for an earlier one",
     trust: "what is guaranteed, and what is not",
     design: "why dotfill works the way it does",
     measurements: "benchmark results, with commands and hardware",

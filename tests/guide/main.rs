@@ -55,7 +55,7 @@ macro_rules! pages {
 
 pages! {
     clusters columns deltas design development files fleets glossary indexes measurements modes operations results
-    servers sets trust tuning
+    servers sets trust tuning upgrading
 }
 
 #[test]

@@ -60,10 +60,10 @@ pub fn files(context: &Context) -> Result<Option<Files>, Failure> {
         |flag: &&str| context.cli.args.value_source(flag) == Some(ValueSource::CommandLine);
     if several.is_none()
         && context.cli.verb == "run"
-        && ["first", "max-failures", "recheck"].iter().any(is_given)
+        && ["first", "max-failures"].iter().any(is_given)
     {
         return Err(Failure::refused(
-            "--first, --max-failures and --recheck are for several databases: name them with --db \
+            "--first and --max-failures are for several databases: name them with --db \
              as a pattern, a folder or @LIST",
         ));
     }

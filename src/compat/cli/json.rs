@@ -65,6 +65,7 @@ const KEYS: &[(&str, &str, &str, Source)] = &[
     ("inspect", "changes", "blocks_implied", Unused),
     ("inspect", "changes", "rows_implied", Unused),
     ("inspect", "changes", "bytes_implied", Unused),
+    ("inspect", "changes", "implied", With(|_| Some(Tree::Array(Vec::new())))),
     ("inspect", "examples", "implied", With(|_| Some(Tree::of(false)))),
     ("ack", "ack", "proven", Key("verified")),
     ("quarantine list", "", "buffered", Key("operations_buffered")),
@@ -87,9 +88,12 @@ const WORDS: &[(&str, &str, &str)] = &[
     ("phase", "following", "open"),
     ("phase", "verified", "proven"),
     ("state", "verified", "proven"),
-    ("name", "verified", "proven"),
+    ("name", "verified", "backfill-proven"),
+    ("name", "no-dirty-rows", "nothing-noted"),
+    ("name", "no-disagreements", "validator-clean"),
     ("kind", "verified", "proven"),
     ("kind", "change-prepared", "change-opened"),
+    ("kind", "old-writes", "settled"),
     ("way", "update", "naive"),
     ("way", "update-everywhere", "naive-everywhere"),
     ("way", "generated", "virtual"),
@@ -189,7 +193,8 @@ fn convert(object: &mut Object, verb: &str, within: &str, selected: bool) {
 
 fn delivery(change: &Object) -> Option<Tree> {
     let strategy = change.get("strategy")?;
-    STRATEGY.words.iter().find(|(_, new)| strategy.is(*new)).map(|(old, _)| Tree::of(*old))
+    let renamed = STRATEGY.words.iter().find(|(_, new)| strategy.is(*new));
+    Some(renamed.map_or_else(|| strategy.clone(), |(old, _)| Tree::of(*old)))
 }
 
 fn is_done(all: &Object) -> Option<Tree> {

@@ -16,6 +16,7 @@ use serde_json::{Value, json};
 use super::options::EarlierOptions;
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure};
+use crate::error::RunError;
 
 const VARIABLE: &str = "DOTFILL_COMPAT";
 /// The first is the only one whose answers differ from today's.
@@ -68,13 +69,14 @@ pub fn begin(verb: &str) -> Result<(), Failure> {
     }
 }
 
-/// The options that hidden flags give a job.
-pub fn options(context: &Context) -> EarlierOptions {
-    EarlierOptions { limits: context.get("limits"), pause_file: context.get("pause-file") }
-}
-
 /// Does what hidden flags ask for before a command; returns its outcome if that was all of it.
 pub fn before(context: &Context) -> Result<Option<Outcome>, Failure> {
+    let is_only_database =
+        || context.cli.args.get_many::<PathBuf>("db").is_some_and(|dbs| dbs.eq([&context.db]));
+    // For many databases `--recheck` has a meaning of its own.
+    let recheck = context.get("recheck") == Some(true) && is_only_database();
+    let (limits, pause_file) = (context.get("limits"), context.get("pause-file"));
+    EarlierOptions { limits, pause_file, recheck }.install().map_err(RunError::from)?;
     if let Some(path) = context.get::<PathBuf>("keys-of") {
         keys::check(&path, context)?;
     }

@@ -1,0 +1,189 @@
+#!/usr/bin/env python3
+"""Records what a release of dotfill stores and answers, for `cargo test --test releases`.
+
+    tools/fixtures.py PROGRAM RELEASE
+
+PROGRAM is that release's build. The result is the folder tests/releases/fixtures/RELEASE, all text:
+database dumps, delta streams in hexadecimal, a digest, an acknowledgement, the flags of each command,
+and the exit codes and JSON keys of the commands in script.txt. Record each release once.
+"""
+
+import json
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+FIXTURES = ROOT / "tests/releases/fixtures"
+
+# The application's writes after the last command: a value of its own, a changed source, a new row.
+WRITES = (
+    "UPDATE people SET loud = 'mine' WHERE id = 2; UPDATE people SET name = 'Al' WHERE id = 1;"
+    "INSERT INTO people(id, name) VALUES (7, 'Gus');"
+)
+BOTH = [f"advance labels --alone --to read-new-write-{form}" for form in ("old", "both")]
+CLOSE = "advance labels --alone --to read-new-write-new"
+READY = "--writers-on-new-form --old-clients-blocked --repair-tools-moved --snapshots-moved --dashboards-moved"
+
+
+def merged(sql: str) -> str:
+    """A write that arrives by replication."""
+    return f"BEGIN; INSERT INTO _dotfill_merging VALUES (1); {sql}; DELETE FROM _dotfill_merging; COMMIT;"
+
+
+# Each step is SQL if it ends in a semicolon, else a command for app.db.
+DATABASES = {
+    "half": ["run upper.toml --stage 50 --batch-rows-max 2", WRITES],
+    "following": ["run upper.toml", WRITES],
+    "crsqlite": ["SELECT crsql_as_crr('people');", "run upper.toml", WRITES],
+    "nulls": ["run nulls.toml", "UPDATE people SET loud = NULL WHERE id = 3;"],
+    "applied": ["run upper.toml --db other.db", "export upper --db other.db --deltas out", "apply out", WRITES],
+    "closed": ["run indexed.toml", WRITES, "close upper"],
+    "set-both": ["run labels.toml", *BOTH, """UPDATE posts SET labels = '["d"]' WHERE id = 3;"""],
+    "set-cohort": [
+        "run labels.toml",
+        *BOTH,
+        f"{CLOSE} --percent 99",
+        merged("""UPDATE posts SET labels = '["d"]' WHERE id = 3"""),
+    ],
+    "set-held": [
+        "run labels.toml",
+        *BOTH,
+        CLOSE,
+        merged("""UPDATE posts SET labels = '["a","b","held"]' WHERE id = 1"""),
+        "run labels.toml",
+        merged("""UPDATE posts SET labels = '["d"]' WHERE id = 3"""),
+    ],
+    "set-rows": ["run rows.toml", *BOTH, CLOSE, merged("INSERT INTO post_labels VALUES (3, 'd')")],
+    "set-forgotten": [
+        "run labels.toml",
+        *BOTH,
+        CLOSE,
+        f"ack labels --fleet fleet --replica a --oldest-client 2.0 {READY}",
+        "advance labels --fleet fleet --to compact-old --no-export",
+        "close labels",
+        "forget labels",
+    ],
+}
+
+# Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
+WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
+
+
+class Scene:
+    """A temporary folder with the migration files and three new databases."""
+
+    def __init__(self, program: Path, folder: Path) -> None:
+        self.program, self.folder = program, folder
+        self.crsqlite = False
+        for file in FIXTURES.glob("*.toml"):
+            shutil.copy(file, folder)
+        (folder / "fleet").mkdir()
+        (folder / "fleet/fleet.toml").write_text('[[replica]]\nid = "a"\n')
+        for db in ("app.db", "other.db", "late.db"):
+            self.sql((FIXTURES / "app.sql").read_text(), db)
+
+    def sql(self, text: str, db: str = "app.db") -> str:
+        self.crsqlite |= "crsql_as_crr" in text
+        if self.crsqlite and text != ".dump":
+            extension = subprocess.check_output([ROOT / "tools/crsqlite"], text=True).strip()
+            text = f".load '{extension}' sqlite3_crsqlite_init\n{text}\nSELECT crsql_finalize();"
+        return subprocess.check_output(["sqlite3", "-bail", db], input=text, text=True, cwd=self.folder)
+
+    def call(self, line: str) -> subprocess.CompletedProcess[bytes]:
+        return subprocess.run([self.program, *line.split()], cwd=self.folder, capture_output=True, check=False)
+
+    def step(self, line: str) -> bytes:
+        if line.endswith(";"):
+            return self.sql(line).encode()
+        done = self.call(line if "--db" in line else f"{line} --db app.db")
+        if done.returncode != (4 if "--stage" in line else 0):
+            sys.exit(f"{line}: exit code {done.returncode}\n{done.stdout.decode()}{done.stderr.decode()}")
+        return done.stdout
+
+
+@contextmanager
+def scene(program: Path) -> Iterator[Scene]:
+    with tempfile.TemporaryDirectory() as folder:
+        yield Scene(program, Path(folder))
+
+
+def record_databases(program: Path, out: Path) -> None:
+    for name, steps in DATABASES.items():
+        with scene(program) as here:
+            for step in steps:
+                here.step(step)
+            dump = here.sql(".dump").replace(f'"{socket.gethostname()}:', '"host:')
+            (out / f"{name}.sql").write_text(dump)
+
+
+def record_documents(program: Path, out: Path) -> None:
+    def stream(name: str, data: bytes) -> None:
+        (out / f"{name}.hex").write_text("\n".join(re.findall(".{1,120}", data.hex())) + "\n")
+
+    with scene(program) as here:
+        for db in ("app.db", "late.db"):
+            here.sql((FIXTURES / "wide.sql").read_text(), db)
+        for name in ("wide", "labels", "upper"):
+            here.step(f"run {name}.toml")
+        for name in ("wide", "labels"):
+            stream(name, here.step(f"export {name} --deltas -"))
+        (out / "digest.json").write_bytes(here.step("digest upper"))
+        here.step("ack labels --fleet fleet --replica a --oldest-client 2.0")
+        shutil.copy(here.folder / "fleet/labels/a.json", out / "ack.json")
+        if b"--keys" in here.call("digest --help").stdout:
+            keys = here.step("digest wide.toml --db late.db --keys")
+            for folder in (here.folder, out):
+                (folder / "keys.json").write_bytes(keys)
+            stream("wide-without-keys", here.step("export wide --deltas - --keys-of keys.json"))
+
+
+def paths(value: object, path: str = "") -> set[str]:
+    """The path of every member, with the value if it is a word."""
+    if isinstance(value, list):
+        return {found for item in value for found in paths(item, path + "[]")}
+    if isinstance(value, dict):
+        return {found for key, item in value.items() for found in paths(item, f"{path}.{key}") | {f"{path}.{key}"}}
+    is_word = path.rsplit(".")[-1] in WORDS and isinstance(value, str) and " " not in value
+    return {f"{path}={value}"} if is_word else set()
+
+
+def flags(here: Scene, command: str) -> Iterator[str]:
+    """One line for the command and for each of its subcommands."""
+    text = here.call(f"{command} --help").stdout.decode()
+    own = re.findall(r"^ {2,6}(?:-\w, )?(--[a-z-]+)", text, re.MULTILINE)
+    if command:
+        yield f"{command}: {' '.join(own)}\n"
+    if "<COMMAND>" in text:
+        for name in re.findall(r"^  ([a-z]+)  ", text.split("Options:")[0], re.MULTILINE):
+            if name != "help":
+                yield from flags(here, f"{command} {name}".strip())
+
+
+def record_commands(program: Path, out: Path) -> None:
+    with scene(program) as here:
+        (out / "flags.txt").write_text("".join(flags(here, "")))
+        answers = []
+        for line in (FIXTURES / "script.txt").read_text().splitlines():
+            done = here.call(line)
+            answers.append(f"{line}\n{done.returncode} {' '.join(sorted(paths(json.loads(done.stdout))))}\n")
+        (out / "answers.txt").write_text("".join(answers))
+
+
+def main() -> None:
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    program, out = Path(sys.argv[1]).resolve(), FIXTURES / sys.argv[2]
+    out.mkdir(exist_ok=True)
+    for record in (record_databases, record_documents, record_commands):
+        record(program, out)
+
+
+if __name__ == "__main__":
+    main()
