@@ -145,7 +145,7 @@ fn conflict(change: &ColumnChange) -> Option<(&'static str, &'static str)> {
         ),
         Strategy::Generated if change.writable => (
             "strategy",
-            "makes a column that nobody can write; add writable = false, or use strategy = \"derive\"",
+            "creates a read-only column; add writable = false, or use strategy = \"derive\"",
         ),
         Strategy::Generated if no_value => {
             ("strategy", "has no \"value\" to compute; add value = \"an SQL expression\"")
@@ -186,7 +186,7 @@ fn set_source(s: &mut Section<'_>) -> SetSource {
         if let Some(key) = of_column {
             s.refuse(
                 key,
-                "is about a column, and \"source_table\" about rows; keep one of the two",
+                "names a column, and \"source_table\" a child table; keep one of the two",
             );
         }
         s.say_text("source", "table");
@@ -197,7 +197,7 @@ fn set_source(s: &mut Section<'_>) -> SetSource {
         };
     }
     if let Some(key) = of_rows {
-        s.refuse(key, "is about \"source_table\", which is absent; add that, or remove this");
+        s.refuse(key, "needs \"source_table\", which is absent; add that, or remove this");
     }
     s.say_text("source", "column");
     let column = s.name(

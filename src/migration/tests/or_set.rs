@@ -103,7 +103,7 @@ fn what_is_wrong_in_a_set_is_named_by_line() {
         (
             "format",
             "source_table = 't'",
-            "7: \"source\" names a column, and \"source_table\" about rows; keep one of the two",
+            "7: \"source\" names a column, and \"source_table\" a child table; keep one of the two",
         ),
         (
             "format",
