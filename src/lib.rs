@@ -9,16 +9,7 @@
 //!
 //! use dotfill::{Migration, Options};
 //!
-//! const EMAIL_LOWER: &str = r#"
-//!     id = "users-email-lower"
-//!
-//!     [[change]]
-//!     kind = "column"
-//!     table = "users"
-//!     column = "email_lower"
-//!     type = "TEXT"
-//!     value = "lower(email)"
-//! "#;
+//! const BACKFILL: &str = "UPDATE users SET email = lower(email);";
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # let folder = tempfile::tempdir()?;
@@ -28,22 +19,36 @@
 //! #     "CREATE TABLE users(id INTEGER PRIMARY KEY, email TEXT);
 //! #      INSERT INTO users(email) VALUES ('Ann@example.com')",
 //! # )?;
-//! let migration = Migration::parse(EMAIL_LOWER, Path::new("users-email-lower.toml"))?;
+//! let migration = Migration::parse(BACKFILL, Path::new("lower-emails.sql"))?;
 //! dotfill::run(db, &migration, &Options::new().rows_per_second(50_000))?;
 //!
-//! let email: String = app.query_row("SELECT email_lower FROM users", [], |row| row.get(0))?;
+//! let email: String = app.query_row("SELECT email FROM users", [], |row| row.get(0))?;
 //! assert_eq!(email, "ann@example.com");
 //! # Ok(())
 //! # }
 //! ```
 //!
+//! # Cargo features
+//!
+//! | feature | adds | default |
+//! |---|---|---|
+//! | `cli` | the `dotfill` program, with its argument parser and HTTP server; implies `postgres` | yes |
+//! | `postgres` | the module `ensure`, with tokio and rustls | yes |
+//!
+//! A service that only migrates `SQLite` files sets `default-features = false`.
+//!
 //! Modules that are hidden from this documentation serve the command line, tests and programs written against
 //! earlier releases. Their paths keep working.
+#![cfg_attr(
+    not(feature = "cli"),
+    allow(dead_code, unused_imports, reason = "parts of the engine are only called by commands")
+)]
 
 #[macro_use]
 mod words;
 
 pub mod admit;
+#[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
 mod cluster;
@@ -58,6 +63,7 @@ pub mod demo;
 pub mod digest;
 #[doc(hidden)]
 pub mod engine;
+#[cfg(feature = "postgres")]
 pub mod ensure;
 mod epoch;
 mod error;
@@ -92,6 +98,8 @@ pub use db::Datum as Value;
 pub use engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
 pub use error::{Result, RunError as Error, Stop};
 pub use facade::{Options, close, forget, plan, rollback, run, status, verify};
+#[doc(inline)]
+pub use function::Functions;
 #[doc(inline)]
 pub use migration::{Migration, MigrationError};
 #[doc(inline)]

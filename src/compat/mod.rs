@@ -8,6 +8,7 @@
 //!
 //! The guide's page `upgrading` describes the result for users.
 
+#[cfg(feature = "cli")]
 pub(crate) mod cli;
 pub(crate) mod deltas;
 pub(crate) mod documents;
