@@ -1,13 +1,15 @@
-//! What `dotfill demo` works on: a migration file, and two replicas of one table. They are of cr-sqlite
-//! if its extension is at hand, else two plain databases.
+//! The second part of `dotfill demo` (the first is in `shop`): a derived column, and two replicas of one
+//! table. They use cr-sqlite if its extension is available, and are plain databases otherwise.
 //!
 //! Both replicas hold rows of a third site, as if they had merged them: bulk SQL writes the rows, and
 //! their clock rows as the extension would have (for an insert one for each column outside of the key,
 //! at version 1, one `db_version` per transaction). The second database is a copy of the first with a
 //! site id of its own.
 
+pub(crate) mod shop;
+
 use std::fs::File;
-use std::io::{ErrorKind, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -33,6 +35,9 @@ value = "'o-' || app"
 
 /// The name of its file.
 pub const FILE: &str = "machines-owner.toml";
+
+/// The files that [`make`] creates.
+pub(crate) const FILES: [&str; 3] = ["a.db", "b.db", FILE];
 
 const ROWS_PER_TRANSACTION: u64 = 10_000;
 
@@ -69,17 +74,8 @@ pub fn make(
 ) -> Result<[Replica; 2]> {
     let [a, b] = ["a.db", "b.db"]
         .map(|name| Replica { path: folder.join(name), extension: extension.map(Path::to_owned) });
-    let remedy = "give --folder an empty or a new folder";
-    let occupied = |path: &Path| DbError::unusable(path, "is there already", remedy);
-    if let Some(replica) = [&a, &b].into_iter().find(|replica| replica.path.exists()) {
-        return Err(occupied(&replica.path).into());
-    }
-    let file = folder.join(FILE);
-    let written = File::create_new(&file).and_then(|mut out| out.write_all(MIGRATION.as_bytes()));
-    written.map_err(|source| match source.kind() {
-        ErrorKind::AlreadyExists => occupied(&file),
-        _ => DbError::io(&file, "write it")(source),
-    })?;
+    refuse_existing(folder, &FILES)?;
+    write_new(&folder.join(FILE), MIGRATION)?;
     a.with(|conn| {
         let table = "CREATE TABLE machines (id INTEGER NOT NULL PRIMARY KEY, app TEXT, region TEXT, \
                      note TEXT);";
@@ -96,6 +92,19 @@ pub fn make(
         )?;
     }
     Ok([a, b])
+}
+
+/// Refuses a folder that already contains one of the demo's files.
+pub(crate) fn refuse_existing(folder: &Path, names: &[&str]) -> Result<(), DbError> {
+    let mut paths = names.iter().map(|name| folder.join(name));
+    paths.find(|path| path.symlink_metadata().is_ok()).map_or(Ok(()), |path| {
+        Err(DbError::unusable(path, "already exists", "give --folder an empty or a new folder"))
+    })
+}
+
+fn write_new(path: &Path, text: &str) -> Result<(), DbError> {
+    let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));
+    written.map_err(DbError::io(path, "write it"))
 }
 
 /// Calls a function of the extension for its effect.

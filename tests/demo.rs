@@ -35,11 +35,32 @@ fn demo(crsqlite: Option<&Path>, flags: &[&str]) -> Output {
     output
 }
 
+/// How many writes `tools/chart` draws for a measurement.
+fn dots_in_chart(measurement: &[u8]) -> usize {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, measurement).unwrap();
+    let mut chart = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/chart"));
+    let output = chart.stdin(file.reopen().unwrap()).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().matches("h0").count()
+}
+
+fn writes(sql: &Value) -> usize {
+    ["plain", "dotfill"].iter().map(|trial| sql[trial]["waits"].as_array().unwrap().len()).sum()
+}
+
 fn all_held(crsqlite: Option<&Path>) {
     let output = demo(crsqlite, &["--json"]);
     let told: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(output.status.success() && told["outcome"] == "done", "{told:#}");
     assert_eq!(told["checks"].as_array().unwrap().len(), 5);
+    assert_eq!(told["sql"]["checks"].as_array().unwrap().len(), 2);
+    for trial in [&told["sql"]["plain"], &told["sql"]["dotfill"]] {
+        let waits = trial["waits"].as_array().unwrap().iter();
+        let longest = waits.map(|write| write[1].as_f64().unwrap()).reduce(f64::max);
+        assert_eq!(longest, trial["wait_max_seconds"].as_f64());
+    }
+    assert_eq!(dots_in_chart(&output.stdout), writes(&told["sql"]));
     for run in told["runs"].as_array().unwrap() {
         assert_eq!(
             (&run["rows_written"], &run["change_records_written"]),
@@ -69,7 +90,7 @@ fn on_plain_databases_all_that_it_promises_holds() {
 fn it_ends_with_the_commands_for_ones_own_database() {
     let output = demo(None, &[]);
     let text = String::from_utf8(output.stdout).unwrap();
-    assert!(text.starts_with("Making two plain databases with 20,000 rows each"), "{text}");
+    assert!(text.starts_with("Creating a database with 20,000 orders"), "{text}");
     let end = text.split("== Your own database").nth(1).unwrap();
     for command in ["dotfill init TABLE.COLUMN --db FILE", "dotfill plan ", "dotfill run "] {
         assert!(end.contains(command), "{end}");
@@ -78,7 +99,7 @@ fn it_ends_with_the_commands_for_ones_own_database() {
 
 #[test]
 fn a_file_that_is_there_is_never_overwritten() {
-    for name in ["a.db", "b.db", demo::FILE] {
+    for name in ["a.db", "b.db", demo::FILE, "shop.db", "order-totals.sql"] {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join(name);
         std::fs::write(&path, "mine").unwrap();

@@ -1,4 +1,6 @@
-//! `demo`: a whole migration on databases that it makes, and the commands for one's own.
+//! `demo`: a SQL backfill and a derived column on generated databases, then the commands to try next.
+
+mod sql;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -10,7 +12,7 @@ use serde_json::{Value, json};
 use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
-use super::{Context, Failure, many, output, plan, units};
+use super::{Context, Failure, many, output, units};
 use crate::db::DbError;
 use crate::demo::{self, FILE, MIGRATION, Replica, find_extension};
 use crate::engine;
@@ -22,10 +24,12 @@ use crate::plan::{PlanOptions, plan as estimate};
 /// What one types for a database of one's own.
 const YOUR_OWN: &str = "
 == Your own database
-  dotfill init TABLE.COLUMN --db FILE     writes a migration file to start from
-  dotfill plan MIGRATION.toml --db FILE   estimates what it will cost; writes nothing
-  dotfill run MIGRATION.toml --db FILE    fills the column and verifies every row
+  dotfill plan backfill.sql --db FILE    previews a SQL file; writes nothing
+  dotfill run backfill.sql --db FILE     runs it in batches, and verifies every row
+  dotfill init TABLE.COLUMN --db FILE    writes a migration for a derived column
 ";
+
+const INTERRUPTED: &str = "the demo was interrupted; run it again to start over";
 
 /// Rows of each of many small databases.
 const SMALL_ROWS: u64 = 1000;
@@ -44,16 +48,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let (files, folder) = (context.get("files"), context.get::<PathBuf>("folder"));
     // Many small databases are shown as plain ones.
     let extension = if files.is_none() { find_extension() } else { None };
-    let shown = units::count(rows);
-    let mut demo = Demo { context, began: Instant::now(), checks: Vec::new() };
-    demo.say(&match &extension {
-        _ if files.is_some() => "Making small databases ..\n".to_owned(),
-        Some(_) => format!("Making two cr-sqlite replicas with {shown} rows each ..\n"),
-        None => format!(
-            "Making two plain databases with {shown} rows each ..\n\
-             (To see cr-sqlite replicas, run tools/crsqlite of dotfill's source first.)\n"
-        ),
-    })?;
+    let mut demo = Demo { context, began: Instant::now(), checks: Vec::new(), broken: None };
     let temporary = std::env::temp_dir().join(format!("dotfill-demo-{}", std::process::id()));
     let place = folder.as_ref().unwrap_or(&temporary);
     let io = |source| DbError::Io { path: place.clone(), doing: "use this folder", source };
@@ -76,8 +71,10 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 struct Demo<'d> {
     context: &'d Context,
     began: Instant,
-    /// What was promised, and whether it held.
+    /// The checks of the current part, and whether each passed.
     checks: Vec<(&'static str, bool)>,
+    /// The first check of either part that failed.
+    broken: Option<&'static str>,
 }
 
 impl Demo<'_> {
@@ -87,6 +84,7 @@ impl Demo<'_> {
 
     fn check(&mut self, what: &'static str, held: bool) -> Result<(), Failure> {
         self.checks.push((what, held));
+        self.broken = self.broken.or((!held).then_some(what));
         self.say(&format!("  {}  {what}\n", if held { "ok    " } else { "FAILED" }))
     }
 
@@ -96,17 +94,15 @@ impl Demo<'_> {
         folder: &Path,
         library: Option<&Path>,
     ) -> Result<Outcome, Failure> {
+        demo::refuse_existing(folder, &demo::FILES)?;
+        let sql = self.run_sql(rows, folder)?;
+
+        let kind = if library.is_some() { "cr-sqlite replicas" } else { "plain databases" };
+        self.say(&format!("\n== A derived column on two {kind}: {FILE}\n{MIGRATION}\n"))?;
         let replicas = demo::make(folder, rows, library, &self.context.cancel)?;
-        let path = folder.join(FILE);
-        let (migration, [a, b]) = (Migration::load(&path)?, &replicas);
-        let (file, db) = (path.display(), a.path.display());
-        let took = units::seconds(self.began.elapsed().as_secs_f64());
-        self.say(&format!("done in {took}\n\n== The migration file, {FILE}\n{MIGRATION}"))?;
+        let (migration, [a, b]) = (Migration::load(&folder.join(FILE))?, &replicas);
         let options = PlanOptions { replicas: 2, ..PlanOptions::default() };
         let plan = estimate(&a.path, &migration, &options)?;
-        self.say(&format!("\n== dotfill plan {file} --db {db}\n{}", plan::render(&plan)))?;
-
-        self.say(&format!("\n== dotfill run {file} --db {db}, then the same on b.db\n"))?;
         let records = a.change_records()? + b.change_records()?;
         let runs = self.fill(&replicas, &migration)?;
         for (name, run) in ["a.db", "b.db"].into_iter().zip(&runs) {
@@ -121,13 +117,14 @@ impl Demo<'_> {
         self.check("every row of both databases was filled and verified", filled)?;
         self.check("both databases have the same digest", alike(&runs))?;
         let none = a.change_records()? + b.change_records()? == records;
-        self.check("not one change record was written: nothing is left to replicate", none)?;
+        self.check("no change record was written: there is nothing to replicate", none)?;
         self.users_write(&replicas, &migration, rows)?;
-        self.end(&json!(plan), &json!(runs))
+        self.end(&sql, &json!(plan), &json!(runs))
     }
 
     /// One database for each customer, and one command for all.
     fn run_many(&self, files: u64, folder: &Path) -> Result<Outcome, Failure> {
+        self.say("Creating small databases ..\n")?;
         let [a, _] = demo::make(folder, SMALL_ROWS, None, &self.context.cancel)?;
         let tenants = folder.join("tenants");
         let io = |source| DbError::Io { path: tenants.clone(), doing: "fill it", source };
@@ -157,7 +154,7 @@ impl Demo<'_> {
         migration: &Migration,
         rows: u64,
     ) -> Result<(), Failure> {
-        self.say("\n== Users write meanwhile, and both run again\n")?;
+        self.say("\n== The application writes to both, and dotfill runs again\n")?;
         let writes = || WRITES.into_iter().filter(|(_, id, ..)| *id <= rows);
         for (on, id, set, _) in writes() {
             let sql = format!("UPDATE machines SET {set} WHERE id = {id}");
@@ -170,7 +167,10 @@ impl Demo<'_> {
                 right &= replica.owner(id)?.as_deref() == Some(owner);
             }
         }
-        self.check("what users wrote was kept, and a changed row was derived again", right)?;
+        self.check(
+            "the application's values were kept, and a changed row was derived again",
+            right,
+        )?;
         self.check("both databases have the same digest again", alike(&runs))
     }
 
@@ -187,8 +187,7 @@ impl Demo<'_> {
             let run = |show: &Show| engine::run(&replica.path, migration, &options, show);
             let report = self.context.watch(run)?;
             if report.outcome != engine::Outcome::Complete {
-                let message = "the demo was interrupted; the next one begins anew";
-                return Err(Failure::new(Outcome::Stopped, message));
+                return Err(Failure::new(Outcome::Stopped, INTERRUPTED));
             }
             runs.push(report);
         }
@@ -196,18 +195,22 @@ impl Demo<'_> {
     }
 
     /// The verdict, and what comes next for people.
-    fn end(&self, plan: &Value, runs: &Value) -> Result<Outcome, Failure> {
-        let broken = self.checks.iter().find(|(_, held)| !held).map(|(what, _)| *what);
+    fn end(&self, sql: &Value, plan: &Value, runs: &Value) -> Result<Outcome, Failure> {
+        let broken = self.broken;
         let outcome = if broken.is_none() { Outcome::Done } else { Outcome::Failed };
-        let checks: Vec<Value> =
-            self.checks.iter().map(|(what, held)| json!({"what": what, "held": held})).collect();
+        let checks = checks_json(&self.checks);
         let seconds = self.began.elapsed().as_secs_f64();
-        let about = json!({"checks": checks, "plan": plan, "runs": runs, "seconds": seconds});
+        let about =
+            json!({"sql": sql, "checks": checks, "plan": plan, "runs": runs, "seconds": seconds});
         self.context.tell(&Ending::new("machines-owner", outcome, broken), &about, || {
-            let verdict = if broken.is_none() { "Everything held" } else { "NOT everything held" };
+            let verdict = if broken.is_none() { "All checks passed" } else { "A check FAILED" };
             format!("\n{verdict}, in {}.\n{YOUR_OWN}", units::seconds(seconds))
         })
     }
+}
+
+fn checks_json(checks: &[(&str, bool)]) -> Value {
+    checks.iter().map(|(what, held)| json!({"what": what, "held": held})).collect()
 }
 
 fn alike(runs: &[RunReport]) -> bool {
