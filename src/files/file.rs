@@ -1,7 +1,7 @@
 //! A database file as the file system describes it: which file it is, and whether it has changed.
 
 use std::fs::Metadata;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -55,6 +55,14 @@ impl File {
     /// A hash of the path: a stable order that is independent of the content.
     pub fn place(&self) -> [u8; 32] {
         *blake3::hash(self.path.as_os_str().as_encoded_bytes()).as_bytes()
+    }
+
+    /// The header's count of commits. `None` in WAL mode, where it is not kept up. This process must
+    /// not have the database open.
+    pub fn commit_count(&self) -> Option<u32> {
+        let mut head = [0; 28];
+        crate::input::open(&self.path).and_then(|file| file.read_exact_at(&mut head, 0)).ok()?;
+        (head[18] == 1).then(|| u32::from_be_bytes([head[24], head[25], head[26], head[27]]))
     }
 
     /// The current look of the database and its WAL together. `None` if either was written so

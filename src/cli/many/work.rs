@@ -188,11 +188,11 @@ impl<'w> Work<'w> {
         let _only_job =
             (has_rate(&tuning) && turn != Turn::Following).then(|| self.rate_turn.lock());
         let began = Instant::now();
+        let is_counted = self.journal.is_some() && self.single_step(file, turn).is_some();
+        let commits_before = is_counted.then(|| file.commit_count()).flatten();
         let answer = self.answer_unless_idle(file, turn);
-        if let (Some(Outcome::Done), Some(journal)) =
-            (answer.as_ref().map(|one| one.outcome), &self.journal)
-        {
-            journal.add(&file.path, || self.is_current(&file.path));
+        if let Some(done) = answer.as_ref().filter(|answer| answer.outcome == Outcome::Done) {
+            self.add_to_journal(file, done, commits_before);
         }
         db::let_go(&file.path);
         let Some(answer) = answer else {
@@ -271,17 +271,32 @@ impl<'w> Work<'w> {
         context.part.limits = self.gate.limits();
         context.capture(|context| {
             context.check_names(&file.path)?;
-            match &self.migrations[..] {
-                [only]
-                    if turn == Turn::First
-                        && context.part.sequence.is_none()
-                        && engine::may_run_at_once(file.size) =>
-                {
-                    run_at_once(only, context)
-                }
-                _ => dispatch(context).map(drop),
+            match self.single_step(file, turn) {
+                Some(migration) => run_at_once(migration, context),
+                None => dispatch(context).map(drop),
             }
         })
+    }
+
+    /// The migration, if this turn tries to run it in one transaction.
+    fn single_step(&self, file: &File, turn: Turn) -> Option<&Migration> {
+        let is_tried = turn == Turn::First
+            && self.context.part.sequence.is_none()
+            && engine::may_run_at_once(file.size);
+        self.migrations.first().filter(|_| is_tried)
+    }
+
+    /// Records a finished database, unless the application has written rows since it was verified.
+    fn add_to_journal(&self, file: &File, done: &Answer, commits_before: Option<u32>) {
+        let Some(journal) = &self.journal else { return };
+        // Counting commits spares most small databases a second connection.
+        let has_only_our_commits = || {
+            let commits = file.commit_count()?.wrapping_sub(commits_before?);
+            Some(done.value()["batches"] == commits)
+        };
+        journal.add(&file.path, || {
+            has_only_our_commits() == Some(true) || self.is_current(&file.path)
+        });
     }
 
     /// The standing of the migrations in a database that no job has open; `None` if it cannot be

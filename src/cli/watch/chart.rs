@@ -146,7 +146,11 @@ fn ticks(step: f64, end: f64) -> impl Iterator<Item = f64> {
 /// The unit of the time axis, and its seconds.
 fn time_unit(seconds: f64) -> (&'static str, f64) {
     let units = [("d", 86_400.0), ("h", 3600.0), ("min", 60.0), ("s", 1.0)];
-    units.into_iter().find(|(_, unit)| seconds >= 3.0 * unit).unwrap_or(("ms", 0.001))
+    units.into_iter().find(|(_, unit)| seconds >= 3.0 * unit).unwrap_or(if seconds < 0.9 {
+        ("ms", 0.001)
+    } else {
+        ("s", 1.0)
+    })
 }
 
 /// `0.5`, `200`, `20k`, `1.5M`.

@@ -263,6 +263,9 @@ impl Story {
                 units::count(self.change_records),
             ),
         ];
+        // Plain tables have no change records.
+        let records = self.estimate.map_or(0, |plan| plan.change_records) + self.change_records;
+        let shown = rows.len() - usize::from(records == 0);
         let refused = status
             .old_writes
             .iter()
@@ -278,8 +281,8 @@ impl Story {
         html! {
             h2 { "Numbers" }
             div.scroll { table {
-                tr { th {} th.number { "estimated" } th.number { "measured" } }
-                @for (what, expected, measured) in rows {
+                tr { th {} th.number { "estimated, without limits" } th.number { "measured" } }
+                @for (what, expected, measured) in rows.into_iter().take(shown) {
                     tr { td { (what) } td.number { (expected.unwrap_or_default()) } td.number { (measured) } }
                 }
                 @for (what, count) in counts { tr { td { (what) } td {} td.number { (units::count(count)) } } }
