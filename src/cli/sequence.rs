@@ -120,25 +120,31 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     if verb == "status" {
         return status::run(context);
     }
-    let standings = standing::read(&context.db, &sequence.ids)?;
-    let mut steps: Vec<_> =
-        (0..standings.len()).map(|at| Step::new(sequence, &standings, at, context)).collect();
+    let mut standings = standing::read(&context.db, &sequence.ids)?;
+    let mut order: Vec<usize> = (0..standings.len()).collect();
     if matches!(verb, "rollback" | "forget") {
-        steps.reverse();
+        order.reverse();
     }
     let (mut answers, mut not_started) = (Vec::<Answer>::new(), Vec::new());
-    for step in &steps {
+    let mut is_stale = false;
+    for at in order {
         let has_failed = answers.last().is_some_and(|last| last.outcome != Outcome::Done);
         if has_failed && verb != "verify" || context.is_cancelled() {
-            not_started.push(step.migration.id.as_str());
-        } else {
-            answers.extend(step.context.capture(|context| step.run(context)));
+            not_started.push(sequence.ids[at].as_str());
+            continue;
         }
+        if matches!(verb, "run" | "wait") && is_stale {
+            // The previous step, or another process, may have changed what this one has to do.
+            standings[at] = standing::read(&context.db, &sequence.ids[at..=at])?.pop().flatten();
+        }
+        let step = Step::new(sequence, &standings, at, context);
+        is_stale |= step.reason_to_skip().is_none();
+        answers.extend(step.context.capture(|context| step.run(context)));
     }
     summarize(&answers, &not_started, context)
 }
 
-/// One migration of the sequence, as the database had it when the command started.
+/// One migration of the sequence, with its standing and those of the others.
 struct Step<'s> {
     migration: &'s Migration,
     standing: Option<&'s Standing>,

@@ -131,7 +131,7 @@ fn malformed_migration_files() {
     let nowhere = folder.arg("nowhere.toml");
     refused(&folder, &["run", &nowhere, "--db", &db], &[&nowhere, "no such migration file"]);
     let here = folder.arg("");
-    refused(&folder, &["run", &here, "--db", &db], &["directory"]);
+    refused(&folder, &["schema", &here, "--db", &db], &["directory"]);
 }
 
 #[test]

@@ -6,8 +6,11 @@ use std::time::{Duration, Instant};
 use super::gate::PAUSE_DELAY;
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure, settings};
+use crate::crdt::reader;
+use crate::error::RunError;
 use crate::files::File;
 use crate::files::control::Control;
+use crate::pipeline::ask;
 use crate::throttle::{Limits, Tuning};
 use crate::watch::standing::{self, Standing};
 use crate::{db, threads};
@@ -66,9 +69,7 @@ pub(super) fn send(
         "resume" if is_real() => control.resume()?,
         "tune" if control.has_run() => {
             let (limits, reset) = (settings::asked(context), context.flag("reset"));
-            Limits(limits.clone())
-                .over(&Tuning::default())
-                .map_err(crate::error::RunError::from)?;
+            check_limits(&Limits(limits.clone()), files)?;
             control.request_limits(limits, reset)?;
             if reset {
                 control.resume()?;
@@ -86,6 +87,15 @@ pub(super) fn send(
 pub(super) fn await_pause(control: &Control, sent: Instant, context: &Context) {
     if control.has_run() {
         threads::rest((2 * PAUSE_DELAY).saturating_sub(sent.elapsed()), &context.cancel);
+    }
+}
+
+/// Refuses limits with which every remaining database would fail.
+fn check_limits(limits: &Limits, files: &[File]) -> Result<(), RunError> {
+    let query = limits.over(&Tuning::default())?.pause_when;
+    match query.zip(files.first()) {
+        Some((sql, file)) => Ok(ask::check(&reader(&file.path)?, &sql)?),
+        None => Ok(()),
     }
 }
 

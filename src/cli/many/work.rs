@@ -211,7 +211,7 @@ impl<'w> Work<'w> {
             let due = Duration::from_millis(rows.saturating_mul(1000) / rate.max(1));
             threads::rest(due.saturating_sub(began.elapsed()), &self.context.cancel);
         }
-        if answer.outcome == Outcome::Stopped && self.tuning.window.is_some() {
+        if answer.outcome == Outcome::Stopped && tuning.window.is_some() {
             self.context.cancel.store(true, Ordering::Relaxed);
         }
         true
@@ -267,7 +267,10 @@ impl<'w> Work<'w> {
     /// Runs the command on one database as if it had been named alone.
     fn answer(&self, mut context: Context, file: &File, turn: Turn) -> Option<Answer> {
         context.part.is_one_of_many = true;
-        context.part.follow = Some(turn == Turn::Following);
+        // A chain of deltas needs one uninterrupted follower, and has only one database.
+        if context.get::<String>("deltas").is_none() {
+            context.part.follow = Some(turn == Turn::Following);
+        }
         context.part.limits = self.gate.limits();
         context.capture(|context| {
             context.check_names(&file.path)?;
