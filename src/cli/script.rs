@@ -26,6 +26,8 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         skip_errors: is_set("skip-errors"),
         run_again: is_set("run-again"),
         drop_anyway: is_set("drop-anyway"),
+        // Over many databases `--follow` is a series of short runs.
+        tracks_writes: is_set("follow"),
     }
 }
 

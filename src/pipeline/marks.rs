@@ -13,8 +13,9 @@ use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql, standing};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
+use crate::kind::set::view::ViewStage;
 use crate::migration::Migration;
-use crate::state::{self, ChangeRow, is_followed, is_noted};
+use crate::state::{self, ChangeRow, Phase, is_followed, is_noted};
 
 /// The kind of the event that says that triggers were put back.
 const LOST: &str = "triggers-lost";
@@ -135,6 +136,11 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
         job.session.transact_again(|conn| {
             if standing::lost(conn, &schema)?.is_empty() {
                 triggers::replace(conn, &schema, change.n)?;
+            }
+            // The view repeats how the old form is parsed, which can change with a release too.
+            let is_open = change.phase == Phase::Following && subject.is_followed();
+            if let Some(set) = subject.as_set().filter(|_| is_open) {
+                set.update_view(conn, ViewStage::Following)?;
             }
             Ok(())
         })?;

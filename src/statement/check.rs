@@ -42,7 +42,7 @@ pub(super) fn judge(
         check_is_local(conn, step)
             .map_err(|refusal| refused(migration, &step.statement, refusal))?;
     }
-    if options.follow || ledger.follows {
+    if options.follow || options.sql.tracks_writes || ledger.follows {
         follow::check(migration)?;
     }
     Ok((ledger, steps))
@@ -291,7 +291,7 @@ pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         let is_finished = ledger.done.len() == statements(migration).len();
         // A file that is finished keeps its undo log.
         ledger.keeps_undo &= !options.sql.no_undo || is_finished;
-        ledger.follows |= options.follow;
+        ledger.follows |= options.follow || options.sql.tracks_writes;
         ledger.save(conn)?;
         let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
         conn.run("record the file", sql, (id, migration.digest, &migration.text))?;

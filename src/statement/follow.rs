@@ -9,6 +9,7 @@ use super::analyse::{Refusal, analyse};
 use super::batches::Reading;
 use super::connection::enforce_foreign_keys;
 use super::constants::with_one_instant;
+use super::ledger::Ledger;
 use super::left::shown;
 use super::marks::Marks;
 use super::proposal::Key;
@@ -18,7 +19,7 @@ use super::run::Runner;
 use super::stragglers::store_picked;
 use super::verify::verifying;
 use super::write::{Source, Writer};
-use crate::db::{self, Pick, Sql};
+use crate::db::{self, DbError, Pick, Sql};
 use crate::error::{Result, RunError};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::{Action, Statement};
@@ -149,6 +150,25 @@ fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
     Ok(steps)
 }
 
+/// Whether the application has written rows that a followed file has yet to see. False for any
+/// other migration.
+pub(crate) fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.follows) else {
+        return Ok(false);
+    };
+    is_any_pending(conn, &Marks::all(conn, &ledger)?)
+}
+
+fn is_any_pending(conn: &Connection, all: &[Marks]) -> Result<bool, DbError> {
+    for marks in all {
+        let (last, read) = marks.watch.last_notes(conn)?;
+        if last > read || marks.any(conn, "1")? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Applies a followed file to the rows that were written since; if `waits`, also to later ones, until the job is stopped.
 pub(super) fn catch_up(runner: &mut Runner<'_, '_>, waits: bool) -> Result<()> {
     if !runner.ledger.follows {
@@ -157,11 +177,7 @@ pub(super) fn catch_up(runner: &mut Runner<'_, '_>, waits: bool) -> Result<()> {
     let (steps, reading) = (steps(runner)?, Reading::new(runner));
     runner.job.pace.stage(Stage::Following, 0, 0);
     loop {
-        let mut is_pending = false;
-        for marks in &runner.marks {
-            let (last, read) = marks.watch.last_notes(runner.job.conn())?;
-            is_pending |= last > read || marks.any(runner.job.conn(), "1")?;
-        }
+        let is_pending = is_any_pending(runner.job.conn(), &runner.marks)?;
         let is_behind = is_pending && apply_again(runner, &steps, &reading)?;
         if runner.job.session.schema_changed()? {
             return Err(RunError::SchemaChanged);

@@ -50,6 +50,7 @@ mod write;
 
 pub(crate) use check::{check, check_unedited};
 pub(crate) use end::{close, forget, why_only_forget};
+pub(crate) use follow::has_pending_rows;
 pub use left::{LeftRow, rows_left};
 pub use plan::{SampleRow, ScriptPlan, StatementPlan, plan};
 pub(crate) use rollback::rollback;

@@ -6,12 +6,12 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use crate::db::{self, Access, DbError, Doing};
-use crate::engine;
 use crate::epoch::rows_waiting;
 use crate::pipeline::settings::Settings;
 use crate::state::lease::Holder;
 use crate::state::proof::{is_unchanged, recorded};
 use crate::state::{MigrationRow, Phase};
+use crate::{engine, statement};
 
 /// A migration that the database knows.
 #[derive(Clone, Debug)]
@@ -40,6 +40,8 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
         (Phase::Following, Some(proof)) => {
             // A later migration may have altered the table. That is harmless while the triggers work.
             rows_waiting(conn, id)? == 0
+                // If its table is gone, a run reports that.
+                && !statement::has_pending_rows(conn, id).unwrap_or(true)
                 && (is_unchanged(conn, id, &proof)? || engine::problem(conn, &row)?.is_none())
         }
         _ => false,

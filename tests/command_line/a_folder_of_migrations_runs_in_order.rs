@@ -83,3 +83,30 @@ fn an_id_is_not_taken_for_a_folder_of_the_same_name() {
     folder.run("run", &[]).expect(0);
     folder.shell("mkdir labels; dotfill close labels --db t.db").expect(0);
 }
+
+#[test]
+fn sql_files_of_other_tools_run_once_on_each_database() {
+    let tenants = Tenants::new(2, 5);
+    tenants.0.shell("mkdir -p steps/2_double steps/3_note").expect(0);
+    for (name, text) in [
+        ("1_add.up.sql", "ALTER TABLE t ADD n INTEGER; UPDATE t SET n = id;"),
+        ("1_add.down.sql", "DROP TABLE t;"),
+        ("2_double/up.sql", "UPDATE t SET n = n * 2;"),
+        ("2_double/down.sql", "DROP TABLE t;"),
+        ("3_note/migration.sql", "UPDATE t SET n = n + 1;"),
+    ] {
+        tenants.0.write(&format!("steps/{name}"), text);
+    }
+    let sums = || {
+        let sum = |db| tenants.conn(db).query_row("SELECT sum(n) FROM t", [], |row| row.get(0));
+        ["tenants/0.db", "tenants/more/1.db"].map(|db| sum(db).unwrap_or(-1))
+    };
+    assert_eq!(summary(&tenants.call("plan steps --db tenants --json").expect(0))["rows"], 10.0);
+    tenants.call("run steps/1_add.up.sql --db tenants/0.db").expect(0);
+    for command in ["run", "run --recheck", "status", "wait", "verify"] {
+        tells(&tenants.call(&format!("{command} steps --db tenants")).expect(0), &["2 files"]);
+        assert_eq!(sums(), [35, 35], "{command}");
+    }
+    tenants.call("rollback steps/[23]* --db tenants").expect(0);
+    assert_eq!(sums(), [15, 15]);
+}

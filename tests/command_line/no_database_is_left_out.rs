@@ -111,3 +111,22 @@ fn follow_needs_few_descriptors_and_takes_in_new_databases() {
         running.join().unwrap().expect(4);
     });
 }
+
+#[test]
+fn a_sql_file_is_followed_on_every_database() {
+    let tenants = Tenants::new(3, 3);
+    tenants.0.write("mark.sql", "UPDATE t SET a = '#' || a WHERE a NOT LIKE '#%';");
+    let marked = || {
+        let sql = "SELECT group_concat(a) FROM t";
+        tenants.conn("tenants/2.db").query_row(sql, [], |row| row.get::<_, String>(0)).unwrap()
+    };
+    std::thread::scope(|scope| {
+        let run = "timeout 100 dotfill run mark.sql --db tenants --follow --threads 1";
+        let running = scope.spawn(|| tenants.0.shell(run));
+        eventually("the first pass is over", || tenants.call("status mark --db tenants").code == 0);
+        tenants.conn("tenants/2.db").execute("INSERT INTO t (a) VALUES ('late')", []).unwrap();
+        eventually("the new row is updated", || marked() == "#1,#2,#3,#late");
+        tenants.call("stop mark --db tenants").expect(0);
+        running.join().unwrap().expect(4);
+    });
+}

@@ -296,7 +296,7 @@ impl Tally {
     }
 }
 
-/// The rows, bytes of disk and seconds of each change and index in the JSON of a plan.
+/// The rows, bytes of disk and seconds of each change, index and statement in the JSON of a plan.
 fn planned(about: &Value) -> impl Iterator<Item = [f64; 3]> {
     let each = |key| about[key].as_array().into_iter().flatten();
     let changes = each("changes").filter_map(|change| {
@@ -305,7 +305,10 @@ fn planned(about: &Value) -> impl Iterator<Item = [f64; 3]> {
     });
     let indexes =
         each("indexes").map(|one| [&one["rows"], &one["file_bytes"], &one["lock_seconds"]]);
-    changes.chain(indexes).map(|numbers| numbers.map(|number| number.as_f64().unwrap_or(0.0)))
+    let statements =
+        each("statements").map(|one| [&one["rows_total"], &one["undo_bytes"], &one["seconds"]]);
+    let all = changes.chain(indexes).chain(statements);
+    all.map(|numbers| numbers.map(|number| number.as_f64().unwrap_or(0.0)))
 }
 
 /// Splits a message into the cause that databases can share, and the row if it names one.
