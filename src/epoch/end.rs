@@ -42,7 +42,8 @@ pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
     } else {
         format!("`dotfill rollback {id} --to read-new-write-old --db FILE` goes back first")
     };
-    let onward = |to: Mode| format!("`dotfill advance {id} --to {to} --db FILE` goes on, {back}");
+    let onward =
+        |to: Mode| format!("`dotfill advance {id} --to {to} --db FILE` continues, or {back}");
     let (why, remedy) = match (mode, ending) {
         (Mode::ReadOldWriteOld | Mode::ReadNewWriteOld, _) | (Mode::CompactOld, Ending::Close) => {
             return Ok(());
@@ -55,10 +56,10 @@ pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
             ),
         ),
         (Mode::ReadNewWriteBoth | Mode::ReadNewWriteNew, Ending::RollBack) => {
-            ("its triggers stay with the migration", back)
+            ("applications already rely on the new form", back)
         }
         (Mode::ReadNewWriteBoth, Ending::Close) => (
-            "applications may write both forms, and nobody else compares them",
+            "applications may write both forms, and only dotfill compares them",
             onward(Mode::ReadNewWriteNew),
         ),
         (Mode::ReadNewWriteNew, Ending::Close) => {

@@ -28,7 +28,7 @@ use serde_json::Value;
 
 use super::gate::{Facts, version};
 use super::{check_has_sets, sets_in, site};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Report};
 use crate::crdt::reader;
 use crate::db::output::{NewFile, make_folder};
 use crate::db::{self, Datum, DbError, Doing};
@@ -158,8 +158,18 @@ impl Meeting {
         }
     }
 
-    /// What they have acknowledged.
+    /// Their acknowledgements.
     pub fn reports(&self, migration: &str) -> Result<Reports, DbError> {
+        if let Self::Cluster(cluster) = self {
+            let with_ack = |report: Report| {
+                let ack = Ack::of_report(migration, &report)?;
+                Ok((RequiredReplica::new(report.node), ack))
+            };
+            return Cluster::reports(&cluster.reader()?, migration)?
+                .into_iter()
+                .map(with_ack)
+                .collect();
+        }
         let read = |replica: RequiredReplica| {
             let ack = self.read(migration, &replica.id)?;
             Ok((replica, ack))
@@ -167,43 +177,28 @@ impl Meeting {
         self.required(migration)?.into_iter().map(read).collect()
     }
 
-    /// What one replica has acknowledged, if it has.
+    /// The acknowledgement of one replica, if it has written one.
     pub fn read(&self, migration: &str, replica: &str) -> Result<Option<Ack>, DbError> {
-        let (text, path) = match self {
+        match self {
             Self::Folder(folder) => {
                 let path = file(folder, migration, replica);
                 match read(&path) {
-                    Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-                    text => (text.map_err(failed(&path, "read the acknowledgement"))?, path),
+                    Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+                    text => {
+                        let text = text.map_err(failed(&path, "read the acknowledgement"))?;
+                        Ack::parse(&text, &path, migration, replica).map(Some)
+                    }
                 }
             }
             Self::Cluster(cluster) => {
-                let mut reports = Cluster::reports(&cluster.reader()?, migration)?.into_iter();
-                let said = reports.find(|one| one.node == replica && !one.ack.is_empty());
-                let Some(said) = said else { return Ok(None) };
-                (said.ack, PathBuf::from(said.node))
+                let reports = Cluster::reports(&cluster.reader()?, migration)?;
+                let report = reports.iter().find(|report| report.node == replica);
+                report.map_or(Ok(None), |report| Ack::of_report(migration, report))
             }
-        };
-        let bad = |problem: String| unusable(&path, problem, "let `dotfill ack` write it again");
-        let mut ack: Value = serde_json::from_str(&text).map_err(|error| bad(error.to_string()))?;
-        crate::compat::documents::upgrade_acknowledgement(&mut ack);
-        match ack["format"].as_u64().filter(|format| *format != u64::from(Ack::FORMAT)) {
-            Some(format) if format > u64::from(Ack::FORMAT) => {
-                let problem = format!("a later release wrote it (its format is {format})");
-                return Err(unusable(&path, problem, "upgrade dotfill on this replica"));
-            }
-            Some(format) => return Err(bad(format!("its format is {format}"))),
-            None => {}
         }
-        let ack: Ack = serde_json::from_value(ack).map_err(|error| bad(error.to_string()))?;
-        if !ack.replica.eq_ignore_ascii_case(replica) || ack.migration != migration {
-            let Ack { replica, migration, .. } = &ack;
-            return Err(bad(format!("it is of replica {replica} and migration {migration}")));
-        }
-        Ok(Some(ack))
     }
 
-    /// Has the others know; returns where it is written.
+    /// Publishes an acknowledgement. Returns where it was written.
     pub fn write(&self, ack: &Ack) -> Result<PathBuf, DbError> {
         let cluster = match self {
             Self::Folder(folder) => {
@@ -235,8 +230,7 @@ impl Meeting {
     }
 }
 
-/// What the people of a replica say of the time after the old form. Nothing here can be read from a
-/// database, so it is only ever true because somebody said so.
+/// An operator's statements that a replica is ready for compaction. None of them can be read from a database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[expect(clippy::struct_excessive_bools, reason = "five independent statements")]
@@ -279,9 +273,9 @@ pub struct Ack {
     pub migration: String,
     /// The digest of the migration file's meaning, as hexadecimal digits.
     pub migration_digest: String,
-    /// Where the replica stands.
+    /// The replica's mode.
     pub mode: Mode,
-    /// How often the epoch was begun to be closed, or opened again.
+    /// The number of times that a replica has reopened the epoch.
     pub round: u32,
     /// Whether it refuses old writes, and waits for the others to do so.
     pub is_closing: bool,
@@ -299,7 +293,7 @@ pub struct Ack {
     pub undecided: u64,
     /// The oldest client seen there, if somebody has said so.
     pub oldest_client: Option<String>,
-    /// What its people say of the time after the old form.
+    /// The operator's statements about compaction.
     pub readiness: Readiness,
     /// The release that wrote the file.
     pub dotfill_version: String,
@@ -311,19 +305,48 @@ impl Ack {
     /// The format of an acknowledgement that this build writes and reads.
     pub(super) const FORMAT: u32 = 2;
 
-    /// The same of a replica that stands there.
+    /// Parses the acknowledgement of `replica`. Errors name `path`.
+    fn parse(text: &str, path: &Path, migration: &str, replica: &str) -> Result<Self, DbError> {
+        let bad = |problem: String| unusable(path, problem, "let `dotfill ack` write it again");
+        let mut ack: Value = serde_json::from_str(text).map_err(|error| bad(error.to_string()))?;
+        crate::compat::documents::upgrade_acknowledgement(&mut ack);
+        match ack["format"].as_u64().filter(|format| *format != u64::from(Self::FORMAT)) {
+            Some(format) if format > u64::from(Self::FORMAT) => {
+                let problem = format!("a later release wrote it (its format is {format})");
+                return Err(unusable(path, problem, "upgrade dotfill on this replica"));
+            }
+            Some(format) => return Err(bad(format!("its format is {format}"))),
+            None => {}
+        }
+        let ack: Self = serde_json::from_value(ack).map_err(|error| bad(error.to_string()))?;
+        if !ack.replica.eq_ignore_ascii_case(replica) || ack.migration != migration {
+            let Self { replica, migration, .. } = &ack;
+            return Err(bad(format!("it is of replica {replica} and migration {migration}")));
+        }
+        Ok(ack)
+    }
+
+    /// The acknowledgement in a node's report, if there is one.
+    fn of_report(
+        migration: &str,
+        Report { node, ack, .. }: &Report,
+    ) -> Result<Option<Self>, DbError> {
+        (!ack.is_empty()).then(|| Self::parse(ack, Path::new(node), migration, node)).transpose()
+    }
+
+    /// This acknowledgement, in another mode.
     pub(super) fn in_mode(self, row: ModeRow) -> Self {
         let ModeRow { mode, round, is_closing, .. } = row;
         Self { mode, round, is_closing, ..self }
     }
 
-    /// The same with what the people of the replica have said before.
+    /// This acknowledgement, with the operator's statements of an earlier one.
     pub(super) fn with_words_of(self, said: Option<&Self>) -> Self {
         let Some(Self { oldest_client, readiness, .. }) = said else { return self };
         Self { oldest_client: oldest_client.clone(), readiness: *readiness, ..self }
     }
 
-    /// Whether nobody writes the old form there any more.
+    /// Whether the replica refuses all old writes.
     pub(super) const fn is_ahead(&self) -> bool {
         matches!(self.mode, Mode::ReadNewWriteNew | Mode::CompactOld)
     }
@@ -343,7 +366,7 @@ pub struct AckOptions {
     pub replica: Option<String>,
     /// The oldest client seen there.
     pub oldest_client: Option<String>,
-    /// What is said of the time after the old form.
+    /// The operator's statements about compaction.
     pub readiness: Readiness,
 }
 
@@ -358,7 +381,7 @@ pub struct AckReport {
     pub ack: Ack,
 }
 
-/// Writes down where this replica stands, for the gates of the others. Takes no lease: it may run beside
+/// Records this replica's mode and digests, for the gates of the others. Takes no lease: it may run beside
 /// `run --follow`. Only reads the database, but for the name of a plain one.
 ///
 /// # Errors
@@ -396,7 +419,7 @@ pub fn acknowledge(
     if let Some(before) = before.filter(|before| before.is_closing && before.round == ack.round)
         && ack.is_closing
     {
-        // Of what has arrived since nothing is marked yet.
+        // Old writes that have arrived since are not marked yet.
         ack.sources_digest = before.sources_digest;
     }
     let fleet = FleetRow { place, replica: ack.replica.clone() };
@@ -414,7 +437,7 @@ pub fn acknowledge(
     Ok(AckReport { path, required, ack })
 }
 
-/// A folder as any process finds it.
+/// The absolute path of a folder.
 pub(super) fn absolute(folder: &Path) -> String {
     folder.canonicalize().unwrap_or_else(|_| folder.to_owned()).display().to_string()
 }

@@ -297,7 +297,7 @@ pub(super) fn forward(to: Mode, facts: &Facts, others: &Others) -> Gate {
         }
         Others::Unsaid => {
             let or = ", or say --alone if this database has no other replica";
-            (false, "nobody says which replicas there are", name_it.to_owned() + or)
+            (false, "the other replicas are not named", name_it.to_owned() + or)
         }
         Others::Alone => {
             let evidence = match (facts.others_seen, compacts) {
@@ -318,7 +318,7 @@ pub(super) fn forward(to: Mode, facts: &Facts, others: &Others) -> Gate {
 fn listed(gate: &mut Gate, facts: &Facts, acks: &Reports) {
     let (total, Ack { migration: id, replica, .. }) = (acks.len(), &facts.own);
     if replica.is_empty() {
-        let evidence = "a plain database has no id of its own, and nobody has given it one";
+        let evidence = "a plain database has no id of its own, and has not been given a name";
         let give = format!("`dotfill ack {id} --db {} --fleet DIR --replica NAME`", facts.db);
         return gate.check("listed", false, evidence, format!("{give} gives it one"));
     }
@@ -373,7 +373,7 @@ fn same_data(gate: &mut Gate, closes: bool, facts: &Facts, acks: &Reports, joins
     gate.each(acks, "same-data", [&alike, &remedy], &|ack| {
         let problem = match ack? {
             ack if has_compacted(ack) => {
-                "has removed the old form, so that nobody here can derive from it"
+                "has removed the old form, so this replica cannot derive from it"
             }
             ack if holds_other(ack) && closes && ack.has_closed() && !facts.has_accepted_writes => {
                 "has closed the epoch with another old form than this one"
@@ -429,11 +429,13 @@ fn fleet(gate: &mut Gate, to: Mode, facts: &Facts, acks: &Reports, joins: bool) 
         gate.check("clients", true, "the migration names no minimum_client", "");
     }
     if to == Mode::CompactOld {
-        let remedy =
-            format!("`dotfill run {id} --db FILE` there finds out, once all refuse old writes");
+        let remedy = format!(
+            "`dotfill run {id} --db FILE` there detects that, once all replicas refuse old writes"
+        );
         let texts = ["have found the epoch closed everywhere", &remedy];
         gate.each(acks, "epoch-closed", texts, &|ack| {
-            ack?.is_closing.then(|| "may still let old writes count".to_owned())
+            ack?.is_closing
+                .then(|| "is still waiting for the other replicas to refuse old writes".to_owned())
         });
         let remedy = format!("once they are true, {}, with the flags that are missing", ack(""));
         gate.each(acks, "ready-for-compaction", ["state all five conditions", &remedy], &|ack| {

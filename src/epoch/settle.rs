@@ -31,7 +31,7 @@ use super::forms::{Forms, touch_listed};
 use super::gate::Facts;
 use super::old_writes::{Settled, Take};
 use super::{Ack, TRIES, disagreements, old_writes_of, parameters, sets_in};
-use crate::cluster::agent_of;
+use crate::cluster::{Cluster, agent_of};
 use crate::db::quote::list;
 use crate::db::{Datum, DbError, Pick, Splitter, Sql, cells, has_table, rows_of};
 use crate::digest::cohort::bucket;
@@ -102,7 +102,7 @@ pub(super) fn settle(
     is_back: bool,
 ) -> Result<Settled> {
     let mut all = take(job, sets, Take::Shipped)?;
-    agree(job, sets)?;
+    agree(job, sets, false)?;
     if is_back && sets.iter().any(|set| set.mode.is_closing) {
         job.session.transact_again(|conn| Ok(mark(conn, sets)?))?;
         all += take(job, sets, Take::Counted)?;
@@ -144,7 +144,7 @@ pub(super) fn settle(
     }
     if !all.owed.is_empty() {
         job.monitor.warn(&format!(
-            "an old write stays undecided until this went through the agent's API: {}",
+            "an old write stays undecided until these statements are sent through the agent's API: {}",
             all.owed.join("; ")
         ));
     }
@@ -248,13 +248,15 @@ pub(super) fn grow(job: &mut Job<'_>, sets: &[EpochSet], percent: u8) -> Result<
     Ok(joined)
 }
 
-/// Finds out whether the epoch that this replica closes is closed everywhere, or was opened again.
-fn agree(job: &mut Job<'_>, sets: &mut [EpochSet]) -> Result<()> {
+/// Checks whether the epoch that this replica is closing is closed everywhere, or was reopened. A replica that has
+/// closed it checks only when an old write arrives, or if it `polls` its cluster.
+fn agree(job: &mut Job<'_>, sets: &mut [EpochSet], polls: bool) -> Result<()> {
     let (conn, id) = (job.conn(), job.id());
     let mut row = ModeRow::read(conn, id)?;
     let fleet = FleetRow::read(conn, id)?.filter(|_| row.mode == Mode::ReadNewWriteNew);
     let Some(fleet) = fleet else { return Ok(()) };
-    if !row.is_closing && old_writes_of(conn, id)? == 0 {
+    let polls = polls && Cluster::is_place(&fleet.place);
+    if !row.is_closing && !polls && old_writes_of(conn, id)? == 0 {
         return Ok(());
     }
     // On the way back what is touched is noted, and has to be further on.
@@ -381,13 +383,15 @@ pub(crate) struct Follower {
     looked: bool,
     /// Until when nothing is settled: the agent was told what it has to write, or others do not refuse old writes yet.
     rests: Option<Instant>,
+    /// When the cluster was last checked for a replica that has reopened the epoch.
+    polled: Instant,
 }
 
 impl Follower {
     /// For the sets of a job, all of which have begun.
     pub fn new(job: &Job<'_>) -> Result<Self> {
         let sets = sets_in(job.conn(), job.migration)?;
-        Ok(Self { sets, grown: None, looked: false, rests: None })
+        Ok(Self { sets, grown: None, looked: false, rests: None, polled: Instant::now() })
     }
 
     /// Settles what is noted, and lets new objects join the cohort, at most so often.
@@ -401,6 +405,11 @@ impl Follower {
         }
         if self.rests.is_some_and(|until| Instant::now() < until) {
             return Ok(Settled::default());
+        }
+        if row.mode == Mode::ReadNewWriteNew && !row.is_closing && self.polled.elapsed() >= ASKS {
+            // A replica that went back and forward again waits until this one has joined its round.
+            agree(job, &mut self.sets, true)?;
+            self.polled = Instant::now();
         }
         let settled = settle(job, &mut self.sets, !self.looked, false)?;
         self.looked = true;

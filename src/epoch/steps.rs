@@ -493,7 +493,7 @@ impl<'r, 'a> Walk<'r, 'a> {
             }
         }
         self.refused(
-            "others write faster than their objects can be compared".to_owned(),
+            "the application writes objects faster than they can be compared".to_owned(),
             "repeat the command when the database is less busy".to_owned(),
         )
     }

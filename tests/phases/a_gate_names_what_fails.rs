@@ -41,7 +41,7 @@ fn each_condition_fails_with_its_evidence_and_then_holds() {
     scene.run(&b);
     let to = "read-new-write-old";
 
-    refused(scene.command("advance", &a, &["--to", to]), "fleet-acknowledged", "nobody says");
+    refused(scene.command("advance", &a, &["--to", to]), "fleet-acknowledged", "are not named");
     let alone = scene.command("advance", &a, &["--to", to, "--alone"]);
     refused(alone, "fleet-acknowledged", "another site of cr-sqlite has written here");
     refused(scene.advance(&a, to, &[]), "acknowledged", &site(&b));
@@ -122,7 +122,11 @@ fn people_read_a_table() {
         "{}",
         output.stdout
     );
-    assert!(output.stdout.contains("FAIL  fleet-acknowledged  nobody says"), "{}", output.stdout);
+    assert!(
+        output.stdout.contains("FAIL  fleet-acknowledged  the other replicas are not named"),
+        "{}",
+        output.stdout
+    );
     assert!(output.stdout.contains("        -> name the fleet's folder with --fleet DIR"));
     assert!(output.stdout.contains("tags-or-set: still in read-old-write-old"));
     let output = dotfill(&[&args[..], &["--alone"]].concat()).expect_code(0);

@@ -123,6 +123,21 @@ fn a_set_is_not_closed_midway_and_starts_clean_after_its_removal() {
     scene.nodes[0].run("UPDATE projects SET tags = '[\"a\"]'", []);
 }
 
+#[test]
+fn an_epoch_closes_again_after_one_node_alone_went_back() {
+    let scene = Scene::new();
+    let [_a, b] = scene.start(SET);
+    let closed = ["mode", "tags", "read-new-write-new", "--oldest-client", "2.0"];
+    scene.command(0, &closed).expect_code(0);
+    drop(b);
+    scene.order(0, &["mode", "tags", "read-new-write-both"]);
+    scene.until("a goes back", || scene.status(0, "tags").json["nodes"][0]["done"] == true);
+    scene.order(0, &closed);
+    let _returned = Service::of("b", &scene.nodes[1]);
+    scene.until_done("tags");
+    assert_eq!(scene.on_both("SELECT round || ' ' || closing FROM _dotfill_modes"), ["1 0"; 2]);
+}
+
 /// Inserts objects, adds elements and deletes objects, in the form that is allowed. Returns the elements that stay.
 fn write_steadily(node: &Replica, name: &str, stop: &AtomicBool) -> u64 {
     let mut round = 0;

@@ -361,7 +361,7 @@ fn compaction_needs_all_five_statements_of_each_replica() {
 #[test]
 fn who_is_alone_is_not_taken_on_trust() {
     for step in STEPS {
-        fails(step, &facts(), &Others::Unsaid, "fleet-acknowledged", ["nobody says", "--alone"]);
+        fails(step, &facts(), &Others::Unsaid, "fleet-acknowledged", ["are not named", "--alone"]);
         fails(
             step,
             &facts(),

@@ -83,7 +83,11 @@ impl Node<'_> {
     fn poll<'s>(&'s self, scope: &'s Scope<'s, '_>, jobs: &mut Jobs) -> Result<Vec<String>> {
         let conn = self.cluster.reader()?;
         let mut problems = Vec::new();
-        for (id, text) in Cluster::orders(&conn)? {
+        let orders = Cluster::orders(&conn)?;
+        for (_, job) in jobs.extract_if(|id, _| orders.iter().all(|(one, _)| one != id)) {
+            job.end();
+        }
+        for (id, text) in orders {
             let polled = Order::parse(&id, &text)
                 .and_then(|order| self.poll_one(scope, jobs, &conn, &id, order));
             problems.extend(polled.err().map(|error| error.to_string()));
