@@ -61,6 +61,7 @@ pub fn close(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<CloseReport> {
+    let options = &RunOptions { close: true, ..options.clone() };
     let mut job = Planned::new(Purpose::Tend, db, migration, options)?.begin(monitor)?;
     let mut rows_verified = 0;
     let result = apart(close_known(&mut job, &mut rows_verified));

@@ -48,7 +48,7 @@ fn a_column_is_refused_until_its_values_are_managed_again() {
 #[test]
 fn closing_keeps_the_values_that_were_replicated() {
     let replica = converted_column();
-    command(&replica, &["run", "owner", "--close"]).expect_code(0).expect_words(&["ordinary data"]);
+    command(&replica, &["close", "owner"]).expect_code(0).expect_words(&["ordinary data"]);
     assert_eq!(replica.value::<String>(OWNERS, []), "o-web,ada,o-dns");
     command(&replica, &["doctor"]).expect_code(0);
 }
