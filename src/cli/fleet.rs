@@ -1,6 +1,6 @@
 //! `fleet`: gives an order for a migration to every node of a cluster, and shows how far the nodes are.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
@@ -88,10 +88,15 @@ fn request(verb: &str, id: &str, context: &Context) -> Result<Option<Request>, F
 
 /// The file that the argument names. An id stands for the file of the present order, if there is one.
 fn file_to_start(id: &str, context: &Context) -> Result<Migration, Failure> {
-    let is_id = context.name() == id && !std::path::Path::new(id).is_file();
-    match fleet::look(&context.db, id).ok().filter(|_| is_id) {
-        Some(fleet) => Ok(fleet.order.wanted.migration(id)?),
-        None => context.migration(),
+    let path = Path::new(context.name());
+    if context.name() != id || path.is_file() {
+        let migration = Migration::load(path)?;
+        fleet::check_is_derived(&migration)?;
+        return Ok(migration);
+    }
+    match fleet::look(&context.db, id) {
+        Ok(fleet) => Ok(fleet.order.wanted.migration(id)?),
+        Err(_) => context.migration(),
     }
 }
 

@@ -14,7 +14,7 @@ mod service;
 mod view;
 
 pub use hints::Hints;
-pub use orders::{End, Order, amend};
+pub use orders::{End, Order, amend, check_is_derived};
 pub use requests::{ModeRequest, Request, drop_node, give};
 pub use service::serve;
 pub use view::{Fleet, Rows, Standing, look};

@@ -14,6 +14,7 @@ use crate::migration::Migration;
 use crate::pipeline::settings::asker;
 use crate::state::Mode;
 use crate::throttle::Limits;
+use crate::watch::doctor::shell::word;
 
 /// How long an operator's command waits for a competing order. A write reaches other nodes in 15 to 28 ms.
 const SETTLES: Duration = Duration::from_millis(300);
@@ -61,9 +62,11 @@ pub struct Wanted {
 impl Wanted {
     /// Parses the migration file.
     pub fn migration(&self, id: &str) -> Result<Migration> {
-        Migration::parse(&self.file, Path::new(id)).map_err(|error| {
+        let migration = Migration::parse(&self.file, Path::new(id)).map_err(|error| {
             RunError::refused(id, error.to_string(), "use the same release on every node")
-        })
+        })?;
+        check_is_derived(&migration)?;
+        Ok(migration)
     }
 
     /// The share of the objects at which the nodes stop, one step before the wanted mode.
@@ -163,6 +166,21 @@ pub fn amend(
     change(&mut order.wanted)?;
     order.sign(&conn)?;
     order.publish(cluster, id)
+}
+
+/// Refuses a SQL file: its statements run once, whereas a fleet runs a migration on every node.
+pub fn check_is_derived(migration: &Migration) -> Result<()> {
+    if migration.script().is_none() {
+        return Ok(());
+    }
+    let file = word(&migration.path.display().to_string());
+    Err(RunError::refused(
+        migration.id.as_str(),
+        "a fleet cannot run a SQL file, because every node would repeat its writes",
+        format!(
+            "run it on one node, and let replication carry the changes: `dotfill run {file} --db FILE`"
+        ),
+    ))
 }
 
 /// A short identifier, derived from `text`.

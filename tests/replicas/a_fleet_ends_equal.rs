@@ -222,6 +222,15 @@ fn a_failure_on_one_node_ends_the_command_with_its_reason() {
 }
 
 #[test]
+fn a_sql_file_is_refused_with_the_advice_to_run_it_on_one_node() {
+    let scene = Scene::new();
+    let file = scene.folder.path().join("upper.sql");
+    std::fs::write(&file, "UPDATE machines SET app = upper(app);").unwrap();
+    let refused = scene.command(0, &["start", file.to_str().unwrap(), "--nodes", "a,b"]);
+    refused.expect_code(2).expect_words(&["run it on one node", "upper.sql --db"]);
+}
+
+#[test]
 fn the_first_format_is_read_and_a_later_one_is_refused() {
     let scene = Scene::new();
     let a = &scene.nodes[0];
