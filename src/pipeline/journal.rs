@@ -14,9 +14,7 @@ use super::session::without_waiting;
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing};
 use crate::monitor::Monitor;
-
-/// The size up to which a database counts as small.
-pub(crate) const SMALL_BYTES_MAX: u64 = 8 << 20;
+pub(crate) use crate::plan::SMALL_BYTES_MAX;
 
 const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays so; `PRAGMA \
     journal_mode = DELETE` switches it back while no other program has it open";

@@ -113,8 +113,5 @@ pub(super) fn hints(resolved: &Resolved, row_bytes: u64, failure: Option<&str>) 
             ident(&resolved.target.table.name)
         ));
     }
-    if !resolved.target.triggers.is_empty() {
-        hints.push("these numbers do not include the work of your triggers".to_owned());
-    }
     hints
 }

@@ -7,7 +7,7 @@ use super::cells::scaled;
 use super::cost::{Scale, Trial};
 use super::estimate::{BATCH_ROWS, free_bytes};
 use super::scratch::{Scratch, copy_rows, used_bytes};
-use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice};
+use super::{Cells, ChangePlan, Cost, PlanOptions, Way, advice, preview};
 use crate::crdt::Layout;
 use crate::crdt::crsqlite::record::record_bytes;
 use crate::crdt::crsqlite::{CrTable, Publisher};
@@ -89,7 +89,13 @@ pub(super) fn plan_column(
             Cost { chosen: way.strategy() == Some(target.strategy), ..cost }
         })
         .collect();
+    let examples = if sample.is_generated {
+        Vec::new()
+    } else {
+        preview::examples(&sample.scratch.conn, target)?
+    };
     Ok(ChangePlan {
+        examples,
         table: target.table.name.clone(),
         column: target.column.clone(),
         column_exists,

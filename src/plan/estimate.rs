@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::column::plan_column;
 use super::index::plan_index;
 use super::set::plan_set;
-use super::{Cells, Cost, IndexPlan, SetPlan};
+use super::{Cells, Cost, Example, IndexPlan, SetPlan, application};
 use crate::crdt::reader;
 use crate::db::{DbError, Sql};
 use crate::error::Result;
@@ -59,6 +59,8 @@ pub struct Plan {
     /// The indexes, in the order in which they are built.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexPlan>,
+    /// What the application needs in order to keep working meanwhile.
+    pub application: Vec<String>,
 }
 
 /// What one change will do.
@@ -88,6 +90,8 @@ pub struct ChangePlan {
     pub why: String,
     /// The cells.
     pub cells: Cells,
+    /// Some rows that will be filled, before and after; none for a set.
+    pub examples: Vec<Example>,
     /// What each way costs.
     pub costs: Vec<Cost>,
     /// The application's triggers that will fire.
@@ -144,7 +148,11 @@ pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result
             Change::Index(change) => indexes.push(plan_index(&conn, migration, n, change)?),
         }
     }
+    let adds = |one: &ChangePlan| {
+        one.set.is_none() && !one.column_exists && one.strategy != Strategy::Generated
+    };
     Ok(Plan {
+        application: application::needs(path, changes.iter().any(adds)),
         migration: migration.id.as_str().to_owned(),
         database: path.display().to_string(),
         replicas: options.replicas.max(1),

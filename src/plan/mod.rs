@@ -2,11 +2,13 @@
 //! what `run` executes, with what every way of getting there costs. Writes nothing.
 
 mod advice;
+mod application;
 mod cells;
 mod column;
 mod cost;
 mod estimate;
 mod index;
+mod preview;
 mod schema;
 mod scratch;
 mod set;
@@ -15,9 +17,11 @@ mod set;
 #[allow(deprecated, reason = "a former name")]
 pub use crate::compat::library::PlanError;
 pub use crate::kind::column::triggers::UserTrigger;
+pub(crate) use application::SMALL_BYTES_MAX;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
 pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
 pub use index::{BuildCost, IndexPlan, build_cost};
+pub use preview::Example;
 pub use schema::{SchemaStatement, schema};
 pub use set::SetPlan;

@@ -125,6 +125,7 @@ pub(super) fn plan_set(
         cells: Cells { to_fill: to_write, with_value: elements, ..Cells::default() },
         costs: costs.to_vec(),
         triggers: Vec::new(),
+        examples: Vec::new(),
         to_do: crate::plan::advice::of_derived(replicated, "adds"),
         hints: hints(target, known).into_iter().collect(),
         row_error: None,

@@ -1,0 +1,32 @@
+//! What the application needs in order to keep working beside a migration.
+
+use std::path::Path;
+
+use crate::db::is_in_wal_mode;
+
+/// The size up to which a database that no other program has open keeps its journal mode.
+pub(crate) const SMALL_BYTES_MAX: u64 = 8 << 20;
+
+/// Lists it for the database at `path`, one sentence each.
+pub(super) fn needs(path: &Path, adds_columns: bool) -> Vec<String> {
+    let mut needs = vec![
+        "it needs a busy timeout, and BEGIN IMMEDIATE for transactions that read before they write; \
+         otherwise they can fail with \"database is locked\" while dotfill writes",
+    ];
+    if !is_in_wal_mode(path) {
+        needs.push(if std::fs::metadata(path).is_ok_and(|file| file.len() <= SMALL_BYTES_MAX) {
+            "the database is switched to WAL mode during the run, and back unless another program \
+             has it open"
+        } else {
+            "the database is switched to WAL mode, and stays so"
+        });
+    }
+    if adds_columns {
+        needs.push("an INSERT without a list of columns fails once the new column exists");
+    }
+    needs.push(
+        "exclude the tables _dotfill_* from schema tools (Alembic's autogenerate, drizzle-kit push): \
+         if they are dropped, writes fail until the next `dotfill run`",
+    );
+    needs.into_iter().map(str::to_owned).collect()
+}
