@@ -62,7 +62,15 @@ fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context
     ];
     lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
     let state = if Outcome::from(report.outcome) == Outcome::Done {
-        lines.extend(output::next(context.command("forget"), "removes dotfill's tables"));
+        for kept in &report.columns_kept {
+            let (table, column) = (ident(&kept.table), ident(&kept.column));
+            lines.push((
+                "kept",
+                format!("the new column {table}.{column}; to drop it: {}", kept.drop_sql),
+            ));
+        }
+        let what = "removes dotfill's tables; `run` starts the migration again instead";
+        lines.extend(output::next(context.command("forget"), what));
         "rolled back".to_owned()
     } else {
         lines.extend(output::next(context.command("rollback"), "continues"));
@@ -89,7 +97,9 @@ fn forgotten(report: &ForgetReport) -> String {
         );
     }
     if report.triggers_kept.is_empty() {
-        return format!("{id}: forgotten; dotfill's tables are removed, and the data stays\n");
+        return format!(
+            "{id}: forgotten; dotfill's tables are removed; your columns and their values stay\n"
+        );
     }
     let drops: String =
         report.triggers_kept.iter().map(|name| format!(" DROP TRIGGER {};", ident(name))).collect();

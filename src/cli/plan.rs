@@ -5,10 +5,15 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::db::quote::{ident, list};
+use crate::db::quote::{ident, list, shown};
+use crate::db::{self, from_json};
 use crate::kind::column::triggers::UserTrigger;
 use crate::pipeline::options::RunOptions;
-use crate::plan::{ChangePlan, Cost, Estimate, IndexPlan, Plan, PlanOptions, SetPlan, Way};
+use crate::pipeline::triggers;
+use crate::plan::{
+    ChangePlan, Cost, Estimate, Example, IndexPlan, Plan, PlanOptions, SetPlan, Way,
+};
+use crate::state::Strategy;
 use crate::{engine, plan};
 
 /// Columns of a terminal that the text fits into.
@@ -17,26 +22,40 @@ const WIDTH: usize = 100;
 /// Runs `plan`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
+    let run = run_options(context, migration.id.as_str())?;
     if migration.script().is_some() {
-        return super::script::plan(context, &migration, &run_options(context)?);
+        return super::script::plan(context, &migration, &run);
     }
-    engine::check_runnable(&context.db, &migration, &run_options(context)?)?;
+    engine::check_runnable(&context.db, &migration, &run)?;
     let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
-    let plan = plan::plan(&context.db, &migration, &options)?;
+    let mut plan = plan::plan(&context.db, &migration, &options)?;
+    if run.user_triggers_skipped {
+        plan.changes.iter_mut().for_each(|change| change.triggers.clear());
+    }
     context.tell(&Ending::done(&plan.migration), &plan, || render(&plan))
 }
 
 /// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
 /// no flag would allow.
-fn run_options(context: &Context) -> Result<RunOptions, Failure> {
+fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
+    let user_triggers_skipped = match context.get::<String>("user-triggers") {
+        Some(policy) => policy == "skip",
+        None => triggers::was_skipped(&db::open(&context.db, db::Access::Read)?, id)?,
+    };
     if context.flag("dry-run") {
-        let options = RunOptions { close: context.flag("close"), ..context.options()? };
+        let close = context.flag("close");
+        let options = RunOptions { close, user_triggers_skipped, ..context.options()? };
         options.check()?;
         return Ok(options);
     }
     let crsqlite = Some(std::path::PathBuf::new());
-    Ok(RunOptions { crsqlite, user_triggers_allowed: true, ..RunOptions::default() })
+    Ok(RunOptions {
+        crsqlite,
+        user_triggers_allowed: true,
+        user_triggers_skipped,
+        ..RunOptions::default()
+    })
 }
 
 /// Runs `schema`.
@@ -57,13 +76,50 @@ pub fn schema(context: &Context) -> Result<Outcome, Failure> {
 /// The plan, as lines of at most 100 columns.
 pub fn render(plan: &Plan) -> String {
     let replicas = match plan.replicas {
-        1 => "one replica".to_owned(),
-        n => format!("{} replicas", units::count(n)),
+        1 if !plan.changes.iter().any(|change| change.replicated) => String::new(),
+        1 => " for one replica".to_owned(),
+        n => format!(" for {} replicas", units::count(n)),
     };
-    let head = format!("{} on {}: estimate for {replicas}", plan.migration, plan.database);
+    let head = format!("{} on {}: estimate{replicas}", plan.migration, plan.database);
     let changes = plan.changes.iter().map(|one| change(one, plan.replicas));
     let parts = changes.chain(plan.indexes.iter().map(index));
-    wrap("", &head) + &parts.map(|part| format!("\n{part}")).collect::<String>()
+    wrap("", &head)
+        + &parts.map(|part| format!("\n{part}")).collect::<String>()
+        + &section("your application:", &plan.application)
+}
+
+/// Whether no other replica is involved, so that nothing about replication applies.
+fn is_local(change: &ChangePlan, replicas: u64) -> bool {
+    replicas == 1 && !change.replicated
+}
+
+/// The first rows before and after, as a table of SQL literals.
+fn examples(change: &ChangePlan) -> String {
+    const CELL_WIDTH: usize = 24;
+    const SOURCES_MAX: usize = 4;
+    let Some(first) = change.examples.first() else { return String::new() };
+    let literal = |value: &serde_json::Value, width: usize| {
+        let literal = from_json(value).map_or_else(|| value.to_string(), |datum| datum.to_string());
+        let literal = shown(&literal);
+        match literal.char_indices().nth(width) {
+            Some((end, _)) => format!("{}...", &literal[..end]),
+            None => literal,
+        }
+    };
+    let column = shown(&change.column);
+    let names: Vec<&String> = first.row.keys().take(SOURCES_MAX).collect();
+    let mut head: Vec<String> = names.iter().map(|name| shown(name)).collect();
+    head.extend(change.column_exists.then(|| format!("{column} before")));
+    head.push(format!("{column} after"));
+    let line = |example: &Example| {
+        let mut cells: Vec<_> =
+            names.iter().map(|name| literal(&example.row[*name], CELL_WIDTH)).collect();
+        cells.extend(change.column_exists.then(|| literal(&example.before, CELL_WIDTH)));
+        cells.push(literal(&example.after, 2 * CELL_WIDTH));
+        cells
+    };
+    let lines: Vec<_> = std::iter::once(head).chain(change.examples.iter().map(line)).collect();
+    format!("\n{}", output::table("  ", &lines, 0..0))
 }
 
 fn index(index: &IndexPlan) -> String {
@@ -101,18 +157,27 @@ const fn replicated(replicated: bool) -> &'static str {
 }
 
 fn change(change: &ChangePlan, replicas: u64) -> String {
+    let is_local = is_local(change, replicas);
     let triggers: Vec<String> = change.triggers.iter().map(trigger).collect();
     [
         wrap("", &headline(change)),
-        wrap("  ", &format!("{}: {}", change.strategy, change.why)),
+        if is_local && change.strategy == Strategy::Derive {
+            String::new()
+        } else {
+            wrap("  ", &format!("{}: {}", change.strategy, change.why))
+        },
+        examples(change),
         format!("\n{}\n", costs(change, replicas)),
         wrap("  ", &legend(change, replicas)),
         match &change.set {
             None => section("cells:", &cells(change)),
             Some(set) => section("elements:", &elements(set)),
         },
-        section("to do:", &change.to_do),
-        section("your triggers that would fire:", &triggers),
+        section("to do:", if is_local { &[] } else { &change.to_do }),
+        section(
+            "your triggers that fire for each row (--user-triggers skip fires none):",
+            &triggers,
+        ),
         section("hints:", &change.hints),
     ]
     .concat()
@@ -130,11 +195,7 @@ fn headline(change: &ChangePlan) -> String {
     }
     let is = if change.column_exists { "exists" } else { "new" };
     let key = if key == "integer" { "integer key" } else { key };
-    let ranges = match change.ranges {
-        1 => "1 range".to_owned(),
-        n => format!("{} ranges", units::count(n)),
-    };
-    format!("{table}.{column} ({is}): {rows} rows of {bytes} B, {key}, {ranges}{replicated}")
+    format!("{table}.{column} ({is}): {rows} rows of {bytes} B, {key}{replicated}")
 }
 
 /// A column: its title, a number that shows whether it says anything, and its text.
@@ -159,6 +220,11 @@ fn costs(change: &ChangePlan, replicas: u64) -> String {
         ("WAL", |cost| cost.wal_peak_bytes, |cost| units::bytes(cost.wal_peak_bytes)),
         ("time", |_| 1, |cost| units::seconds(cost.seconds)),
     ];
+    let name = |way| match way {
+        Way::Update if is_local(change, replicas) => "one UPDATE statement",
+        Way::Derive if is_local(change, replicas) => "backfill in batches",
+        way => name(way),
+    };
     let mut lines = vec![vec![" ".repeat(name(Way::UpdateEverywhere).len() + 2)]];
     let way =
         |cost: &&Cost| vec![format!("{} {}", if cost.chosen { '*' } else { ' ' }, name(cost.way))];
@@ -171,7 +237,7 @@ fn costs(change: &ChangePlan, replicas: u64) -> String {
         }
     }
     let text = output::table("", &lines, 1..columns.len() + 1);
-    if not.is_empty() || (replicas == 1 && !change.replicated) {
+    if not.is_empty() || is_local(change, replicas) {
         return text;
     }
     let not = list(not.iter().map(|cost| cost.way.to_string()));
@@ -203,9 +269,10 @@ fn legend(change: &ChangePlan, replicas: u64) -> String {
             units::count(n)
         ),
     };
+    let without = if change.triggers.is_empty() { "" } else { ", without your triggers" };
     let rows = if change.set.is_some() { "objects" } else { "rows" };
     format!(
-        "* is what `run` does. {fleet} Measured on a sample of {} {rows}.",
+        "* is what `run` does. {fleet} Measured on a sample of {} {rows}{without}.",
         units::count(change.sample_rows)
     )
 }
@@ -215,8 +282,16 @@ fn cells(change: &ChangePlan) -> Vec<String> {
     let cells = &change.cells;
     let lines = [
         (true, "to fill", &cells.to_fill),
-        (true, "with a value other than NULL", &cells.with_value),
-        (cells.with_default.max > 0, "of these, holding the declared default", &cells.with_default),
+        (
+            cells.with_value.about != cells.to_fill.about,
+            "with a value other than NULL",
+            &cells.with_value,
+        ),
+        (
+            cells.with_default.about > 0,
+            "of these, holding the declared default",
+            &cells.with_default,
+        ),
         (change.column_exists, "user-owned, kept", &cells.user_owned),
     ];
     let line = |(_, what, cells): (bool, &str, &Estimate)| {
@@ -241,16 +316,12 @@ fn elements(set: &SetPlan) -> Vec<String> {
 }
 
 fn trigger(trigger: &UserTrigger) -> String {
-    let names = |tables: &[String]| list(tables.iter().map(|table| ident(table)));
-    let (name, writes) = (ident(&trigger.name), names(&trigger.writes));
-    match (&trigger.writes[..], &trigger.replicated[..]) {
-        ([], _) => name,
-        (_, []) => format!("{name} writes {writes}"),
-        (_, replicated) => format!(
-            "{name} writes {writes}; {} is replicated: run refuses without --user-triggers allow",
-            names(replicated)
-        ),
+    let what = format!("{} {}", ident(&trigger.name), shown(&trigger.effect));
+    if trigger.replicated.is_empty() {
+        return what;
     }
+    let replicated = list(trigger.replicated.iter().map(|table| ident(table)));
+    format!("{what}; {replicated} is replicated: run refuses without --user-triggers allow")
 }
 
 fn section(title: &str, items: &[String]) -> String {
@@ -311,8 +382,8 @@ mod tests {
         let marked: Vec<&str> = text.lines().filter(|line| line.starts_with("* ")).collect();
         assert_eq!(marked.len(), 1, "{text}");
         assert!(marked[0].starts_with("* derive "), "{text}");
-        assert!(text.contains("(new): 2,000 rows of 306 B, integer key, 1 range\n"), "{text}");
-        assert!(text.contains("    - \"logged\" writes \"log\"\n"), "{text}");
+        assert!(text.contains("(new): 2,000 rows of 306 B, integer key\n"), "{text}");
+        assert!(text.contains("    - \"logged\" inserts into log\n"), "{text}");
         assert!(text.contains("narrow side"), "{text}");
         assert!(text.contains("not possible here: generated"), "{text}");
     }

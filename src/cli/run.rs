@@ -94,7 +94,8 @@ fn render(report: &RunReport, context: &Context) -> String {
     lines.extend(output::next(next, what));
     let state = match outcome {
         Outcome::Done if report.phase == "closed" => "done and verified, closed",
-        Outcome::Done => "done and verified, following",
+        Outcome::Done if indexes_only => "done and verified, following",
+        Outcome::Done => "done and verified, following new writes until `close`",
         Outcome::Stopped if report.attached => "no longer waiting",
         Outcome::Stopped => "stopped",
         Outcome::OverBudget => "stopped, a budget was exceeded",

@@ -108,6 +108,22 @@ pub fn verify_against(
     options: &CompareOptions,
     monitor: &dyn Monitor,
 ) -> Result<VerifyReport> {
+    use crate::db::unlocked::repeat_if_changed;
+    let compare =
+        || repeat_if_changed(db, || compare_once(db, migration, against, options, monitor));
+    match against {
+        Against::Replica(other) => repeat_if_changed(other, compare),
+        Against::Digest { .. } => compare(),
+    }
+}
+
+fn compare_once(
+    db: &Path,
+    migration: &Migration,
+    against: &Against,
+    options: &CompareOptions,
+    monitor: &dyn Monitor,
+) -> Result<VerifyReport> {
     let began = Instant::now();
     if let Some(path) = &options.diff {
         check_output(path, "--diff", |head| head.starts_with(DIFF_BEGINS))?;

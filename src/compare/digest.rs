@@ -23,6 +23,15 @@ pub fn digest(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<DigestReport> {
+    crate::db::unlocked::repeat_if_changed(db, || digest_once(db, migration, options, monitor))
+}
+
+fn digest_once(
+    db: &Path,
+    migration: &Migration,
+    options: &LookOptions,
+    monitor: &dyn Monitor,
+) -> Result<DigestReport> {
     let watch = Watch::new(Stage::Verifying, "reading rows", &options.cancel, monitor);
     let replica = Replica::open(db, migration, &watch)?;
     replica.must_derive()?;

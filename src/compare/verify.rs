@@ -8,6 +8,7 @@ use serde::Serialize;
 use super::against::Comparison;
 use super::replica::Replica;
 use crate::db::make_durable;
+use crate::db::unlocked::repeat_if_changed;
 use crate::digest::RangeDigest;
 use crate::error::Result;
 use crate::kind::Subject;
@@ -119,10 +120,12 @@ pub fn verify(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<VerifyReport> {
-    let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
-    let replica = Replica::open(db, migration, &watch)?;
-    replica.must_derive()?;
-    verify_replica(&replica, migration, options, &watch)
+    repeat_if_changed(db, || {
+        let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
+        let replica = Replica::open(db, migration, &watch)?;
+        replica.must_derive()?;
+        verify_replica(&replica, migration, options, &watch)
+    })
 }
 
 /// As [`verify`], of a replica that was fed; `None` if it cannot derive.

@@ -66,6 +66,12 @@ impl LockWatch {
         self.of_file(FlockType::WriteLock).is_some()
     }
 
+    /// The process that has the whole file locked, so that no other can even read it. In WAL mode
+    /// that lasts longer than a moment only with `locking_mode = EXCLUSIVE`.
+    pub fn exclusive_holder(&self) -> Option<i32> {
+        holder(self.file.as_ref()?, ((1 << 30) + 2, 510), FlockType::ReadLock)
+    }
+
     /// The process that others wait for, in any journal mode.
     pub(super) fn blocker(&self) -> Option<i32> {
         if self.neighbour().is_some() {

@@ -26,6 +26,7 @@ mod sql;
 pub(crate) mod sql_tokens;
 pub(crate) mod standing;
 mod table;
+pub(crate) mod unlocked;
 mod vfs;
 
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};

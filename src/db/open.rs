@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind, Read};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Instant;
@@ -11,7 +10,7 @@ use std::time::Instant;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use super::{DbError, Doing, absent, begin, beside, clock, file, names, vfs};
+use super::{DbError, Doing, absent, begin, beside, clock, file, names, unlocked, vfs};
 
 /// The first bytes of every database.
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -35,11 +34,25 @@ pub enum Access {
 pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
     check_file(path, access)?;
     let began = Instant::now();
-    let error = match connect(path, access) {
+    let is_guest =
+        access == Access::Read && is_in_wal_mode(path) && !unlocked::may_create_wal(path);
+    if is_guest && !unlocked::has_wal(path) {
+        match unlocked::open(path) {
+            // A program has opened the database just now.
+            Err(_) if unlocked::has_wal(path) => {}
+            opened => return configure(opened?, path, access),
+        }
+    }
+    let error = match connect(path, access, is_guest) {
+        Ok(conn) if is_guest && unlocked::has_stray_wal(path) => {
+            drop(conn);
+            unlocked::remove_stray_wal(path)?;
+            return configure(unlocked::open(path)?, path, access);
+        }
+        Ok(conn) => return Ok(conn),
         Err(error) => error,
-        opened => return opened,
     };
-    // `SQLite` may not make the files that it needs beside the database.
+    // `SQLite` may not create the files that it needs beside the database.
     let is_barred = matches!(&error, DbError::Sql { source, .. } if matches!(
         source.sqlite_error_code(),
         Some(ErrorCode::CannotOpen | ErrorCode::ReadOnly)
@@ -47,10 +60,10 @@ pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
     match error {
         _ if access == Access::Read && is_barred => {
             if is_cut_short(path) && writable(path) {
-                drop(connect(path, Access::Write)?);
-                return connect(path, access);
+                drop(connect(path, Access::Write, false)?);
+                return connect(path, access, is_guest);
             }
-            configure(open_unchanging(path, &error)?, path, access)
+            configure(unlocked::open(path)?, path, access)
         }
         error if error.is_busy() => Err(begin::busy(Some(path), &opening(path), began)),
         DbError::Interrupted { .. } => Err(DbError::Interrupted { doing: opening(path) }),
@@ -58,11 +71,13 @@ pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
     }
 }
 
-fn connect(path: &Path, access: Access) -> Result<Connection, DbError> {
-    // A connection that cannot write would leave the log behind that it needs for reading.
+/// `is_guest` says that this user must not leave a WAL of its own beside the database.
+fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, DbError> {
+    // A read-only connection creates the WAL file but cannot delete it, so open read-write with
+    // `query_only`.
     let tidies = access == Access::Read
         && is_in_wal_mode(path)
-        && !beside(path, "-wal").exists()
+        && (is_guest || !beside(path, "-wal").exists())
         && writable(path);
     let flags = match access {
         Access::Read if !tidies => OpenFlags::SQLITE_OPEN_READ_ONLY,
@@ -80,40 +95,10 @@ fn connect(path: &Path, access: Access) -> Result<Connection, DbError> {
     configure(conn, path, access)
 }
 
-/// Opens `path` as a file that does not change, after `error`.
-///
-/// Reading a WAL needs its index, and a journal must be rolled back before anything is read: both
-/// are written beside the file. If neither is there, the file alone holds everything. A WAL
-/// without content says the same only if it has no index that somebody may be using.
-fn open_unchanging(path: &Path, error: &DbError) -> Result<Connection, DbError> {
-    let unusable = |problem: &str| {
-        let remedy = "make the folder writable, or run as the user who owns the database";
-        Err(DbError::unusable(path, format!("{problem} ({error})"), remedy))
-    };
-    if is_cut_short(path) {
-        return unusable("an interrupted transaction must be rolled back first");
-    }
-    let size = |suffix| match std::fs::metadata(beside(path, suffix)) {
-        Ok(meta) => Some(meta.len()),
-        Err(error) if error.kind() == ErrorKind::NotFound => None,
-        // One that cannot be looked at cannot be told from one that holds something.
-        Err(_) => Some(u64::MAX),
-    };
-    if !matches!((size("-wal"), size("-shm")), (None, _) | (Some(0), None)) {
-        return unusable("its write-ahead log cannot be read");
-    }
-    let name: String =
-        path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02X}")).collect();
-    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
-        | OpenFlags::SQLITE_OPEN_URI
-        | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    Connection::open_with_flags(format!("file:{name}?immutable=1"), flags).doing(opening(path))
-}
-
 /// Whether the journal of a transaction lies beside the file: of one that is under way, or of one
 /// that must be undone before anything is read. One that is over can leave a journal that begins
 /// with zeros.
-fn is_cut_short(path: &Path) -> bool {
+pub(super) fn is_cut_short(path: &Path) -> bool {
     let mut first = [0];
     match crate::input::open(&beside(path, "-journal")) {
         Ok(mut journal) => journal.read(&mut first).is_err() || first != [0],
@@ -198,7 +183,10 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
     let has_wal = std::fs::metadata(beside(path, "-wal")).is_ok_and(|meta| meta.len() > 0);
     if !has_wal && !is_cut_short(path) {
         let meta = std::fs::metadata(path).map_err(DbError::io(path, "look at it"))?;
-        if let Err(problem) = check_length(&head, meta.len()) {
+        // A file that shrank after its header was read has another header now.
+        if let Err(problem) = check_length(&head, meta.len())
+            && self::head(path).is_ok_and(|now| now == head)
+        {
             return unusable(&problem, "restore the file from a backup or from another replica");
         }
     }
@@ -240,7 +228,7 @@ fn check_length(head: &[u8], file_bytes: u64) -> Result<(), String> {
     Ok(())
 }
 
-fn writable(path: &Path) -> bool {
+pub(super) fn writable(path: &Path) -> bool {
     use rustix::fs::{Access as Mode, access};
     // Its folder is where the file is, not where a link to it is.
     let real = std::fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());

@@ -31,7 +31,7 @@ pub use close::{CloseReport, close};
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use preflight::check_runnable;
 pub use revert::failure;
-pub use rollback::{RollbackReport, rollback};
+pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::{run, run_with_deltas};
 pub use script::verify;
 

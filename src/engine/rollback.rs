@@ -2,8 +2,12 @@
 
 use std::path::Path;
 
+use rusqlite::Connection;
 use serde::Serialize;
 
+use crate::crdt::crsqlite::CrTable;
+use crate::db::Sql;
+use crate::db::quote::{ident, text};
 use crate::epoch;
 use crate::error::{Result, RunError, Stop, apart};
 use crate::kind::resolve::ResolvedChange;
@@ -33,8 +37,40 @@ pub struct RollbackReport {
     pub rows_cleared: u64,
     /// Tables of ours that were kept, and why; and what became of indexes.
     pub kept: Vec<String>,
+    /// The columns that the migration added. A rollback never drops them.
+    pub columns_kept: Vec<KeptColumn>,
     /// Seconds in all.
     pub seconds: f64,
+}
+
+/// A column that a migration added, and that is still there after its rollback.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct KeptColumn {
+    /// The table.
+    pub table: String,
+    /// The column.
+    pub column: String,
+    /// The SQL that drops it.
+    pub drop_sql: String,
+}
+
+fn kept_columns(conn: &Connection, id: &str) -> Result<Vec<KeptColumn>> {
+    let mut kept = Vec::new();
+    for ChangeRow { table, column, column_added, .. } in ChangeRow::of(conn, id)? {
+        let exists = "SELECT 1 FROM pragma_table_xinfo(?1) WHERE name = ?2 COLLATE NOCASE";
+        if !column_added || !conn.has("look for the column", exists, [&table, &column])? {
+            continue;
+        }
+        let mut drop_sql = format!("ALTER TABLE {} DROP COLUMN {}", ident(&table), ident(&column));
+        if CrTable::exists(conn, &table)? {
+            let name = text(&table);
+            drop_sql = format!(
+                "SELECT crsql_begin_alter({name}); {drop_sql}; SELECT crsql_commit_alter({name})"
+            );
+        }
+        kept.push(KeptColumn { table, column, drop_sql });
+    }
+    Ok(kept)
 }
 
 /// Rolls a migration back that is not closed yet: our cells emptied, users' cells kept, the
@@ -51,6 +87,7 @@ pub fn rollback(
     let mut job = Planned::new(Purpose::TakeBack, db, migration, options)?.begin(monitor)?;
     let mut cleared = Cleared::default();
     let result = apart(roll_back(&mut job, &mut cleared));
+    let columns_kept = kept_columns(job.conn(), job.id());
     let stop = job.end(result)?.err();
     Ok(RollbackReport {
         migration: migration.id.to_string(),
@@ -58,6 +95,7 @@ pub fn rollback(
         reason: stop.as_ref().map(Stop::reason),
         rows_cleared: cleared.removed,
         kept: cleared.kept,
+        columns_kept: columns_kept?,
         seconds: job.started.elapsed().as_secs_f64(),
     })
 }

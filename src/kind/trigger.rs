@@ -3,8 +3,8 @@
 use crate::compat::marker::COMMENT;
 use crate::db::quote::ident;
 
-/// Returns the condition that the write does not come from the migration that owns change `n`.
-/// Such a transaction holds a row without an id, which lists the numbers of its changes. The
+/// Returns the condition that the write does not come from dotfill's work on change `n`.
+/// Such a transaction holds a row without an id, which lists the numbers of the changes it writes. The
 /// condition reads no view, because applications may have views switched off.
 pub fn not_ours(n: i64) -> String {
     format!("NOT EXISTS (SELECT 1 FROM _dotfill_migrations WHERE id = '' AND instr(text, ',{n},'))")

@@ -113,13 +113,18 @@ impl Firing {
     }
 
     /// Inserts the row that [`crate::kind::trigger::not_ours`] looks for. It lists the numbers of
-    /// the migration's changes, and never outlives the transaction.
-    pub(super) fn mark(&self, conn: &Connection, migration: &str) -> Result<(), DbError> {
+    /// the migration's changes, or `only` the one that is written, and never outlives the transaction.
+    pub(super) fn mark(
+        &self,
+        conn: &Connection,
+        migration: &str,
+        only: Option<i64>,
+    ) -> Result<(), DbError> {
         let sql = "INSERT INTO _dotfill_migrations (id, digest, text, phase, sqlite_version, dotfill_version) \
                    SELECT '', x'', ',' || coalesce(group_concat(n), '') || ',', '', '', '' \
-                   FROM _dotfill_changes WHERE migration = ?1";
+                   FROM _dotfill_changes WHERE migration = ?1 AND n = coalesce(?2, n)";
         if self.fire != Fire::None {
-            conn.run("mark our transaction", sql, [migration])?;
+            conn.run("mark our transaction", sql, (migration, only))?;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use super::session::without_waiting;
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing};
 use crate::monitor::Monitor;
-pub(crate) use crate::plan::SMALL_BYTES_MAX;
+use crate::plan::SMALL_BYTES_MAX;
 
 const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays so; `PRAGMA \
     journal_mode = DELETE` switches it back while no other program has it open";

@@ -18,7 +18,7 @@ use crate::error::{Result, RunError};
 use crate::monitor::Monitor;
 use crate::pipeline::progress::listen;
 use crate::state::lease::{Fence, Lease};
-use crate::state::{ChangeRow, Sample};
+use crate::state::{ChangeKind, ChangeRow, Sample};
 
 thread_local! {
     static WAL_PAGES: Cell<u64> = const { Cell::new(0) };
@@ -67,6 +67,8 @@ pub struct Session<'a> {
     schema_version: i64,
     data_version: i64,
     firing: Firing,
+    /// The number of the column change that the next transaction writes, if it writes only that.
+    writes_only: Option<i64>,
     throttle: Option<String>,
     began: Instant,
     /// When it was written down how far the job is, and whether it paused.
@@ -173,6 +175,7 @@ impl<'a> Session<'a> {
     ) -> Result<Self, DbError> {
         let mut session = Self {
             firing: Firing::new(&conn)?,
+            writes_only: None,
             conn,
             lease,
             monitor,
@@ -258,6 +261,7 @@ impl<'a> Session<'a> {
         body: impl FnOnce(&Connection, &mut ChangeRow) -> Result<T>,
     ) -> Result<Committed<T>> {
         let mut after = change.clone();
+        self.writes_only = (change.kind == ChangeKind::Column).then_some(change.n);
         let done = self.transact(|conn| {
             let value = body(conn, &mut after)?;
             after.save(conn)?;
@@ -297,6 +301,7 @@ impl<'a> Session<'a> {
     }
 
     fn transact_all(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+        let only = self.writes_only.take();
         self.firing.prepare(&self.conn, self.schema_version, self.lease.migration())?;
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
@@ -319,7 +324,7 @@ impl<'a> Session<'a> {
             Sample::take(conn, self.lease.migration(), self.throttle.as_deref())?;
             self.sampled = Some((began, pauses));
         }
-        self.firing.mark(conn, self.lease.migration())?;
+        self.firing.mark(conn, self.lease.migration(), only)?;
         let _ = db::absent::has_compared();
         let result = body(conn);
         if db::absent::has_compared() {

@@ -57,8 +57,7 @@ pub(crate) fn skip(resolved: &mut [ResolvedChange]) {
     }
 }
 
-/// Refuses a trigger that cannot run here, or that writes a column which the migration reads, or
-/// one which another of its changes fills.
+/// Refuses a trigger that cannot run here, or that writes a column which the migration reads.
 pub(crate) fn check(migration: &Migration, resolved: &[ResolvedChange]) -> Result<()> {
     let values = || resolved.iter().filter_map(ResolvedChange::values);
     let sources: Vec<_> = values().flat_map(|subject| subject.reads()).collect();
@@ -75,16 +74,12 @@ pub(crate) fn check(migration: &Migration, resolved: &[ResolvedChange]) -> Resul
         }
         for trigger in &target.triggers {
             for written in &trigger.updates {
-                let fills = |other: &Target| written.is(&other.table.name, &other.column);
-                let harm = if sources.iter().any(|read| read.is(&written.table, &written.column)) {
-                    "which the migration reads: the backfill would overwrite its own source"
-                } else if !fills(target) && resolved.iter().filter_map(column).any(fills) {
-                    "which another change of this migration fills"
-                } else {
+                if !sources.iter().any(|read| read.is(&written.table, &written.column)) {
                     continue;
-                };
+                }
                 let problem = format!(
-                    "writing {name} fires trigger {}, and that updates {}.{}, {harm}",
+                    "writing {name} fires trigger {}, and that updates {}.{}, which the \
+                     migration reads: the backfill would overwrite its own source",
                     ident(&trigger.name),
                     written.table,
                     written.column

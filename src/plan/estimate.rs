@@ -131,6 +131,10 @@ pub fn predicted_growth(path: &Path, migration: &Migration) -> Result<u64> {
 
 /// Plans `migration` for the database at `path`, which is only read.
 pub fn plan(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan> {
+    crate::db::unlocked::repeat_if_changed(path, || plan_once(path, migration, options))
+}
+
+fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Result<Plan> {
     let mut conn = reader(path)?;
     let (mut changes, mut indexes) = (Vec::new(), Vec::new());
     for (n, change) in migration.changes.iter().enumerate() {

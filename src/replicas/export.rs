@@ -119,10 +119,15 @@ pub fn export(
     };
     let mut chain = Chain::new(db, writer, EXPORTED, options.segments, monitor);
     let watch = Watch::new(Stage::Exporting, "exporting", &options.cancel, monitor);
-    let done = match &only {
+    let done = crate::db::unlocked::fail_if_changed(db, || match &only {
         Some(only) => only.export(&sources, &mut chain),
         None => chain.all(&sources, crate::pipeline::job::readers(db, options.threads), &watch),
-    };
+    });
+    if let Err(RunError::Db(crate::db::DbError::Changed { .. })) = &done {
+        let problem = "another program wrote the database, and this user cannot lock it";
+        let remedy = "discard these deltas, and export again as the user who owns the database";
+        return Err(RunError::refused(id, problem, remedy));
+    }
     // If somebody closed the migration meanwhile, its marks are gone.
     if let Err(RunError::Db(_)) = &done
         && Phase::of(&conn, id)? != Some(phase)

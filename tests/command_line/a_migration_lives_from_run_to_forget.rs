@@ -55,8 +55,6 @@ fn rollback_takes_the_values_back_and_a_new_run_begins_anew() {
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label IS NOT NULL"), 1);
     folder.run("status", &[]).expect(0);
     folder.run("wait", &[]).expect(1).says(&["rolled back"]);
-    folder.run("run", &[]).expect(2).says(&["rolled back", "dotfill forget labels"]);
-    folder.run("forget", &[]).expect(0);
     let closed = folder.run("run", &["--close", "--json"]).expect(0).json();
     let again = folder.run("run", &["--close", "--json"]).expect(0).json();
     for name in ["outcome", "phase", "digest", "rows_total"] {

@@ -167,7 +167,7 @@ fn what_others_change_behind_and_before_the_fill_is_shipped_again() {
         // What comes later in the chain is not overwritten by what came before, when it is written
         // again because somebody else has lost it.
         b.execute_batch(
-            "INSERT INTO _dotfill_migrations VALUES ('', x'', '', '', '', '', NULL);
+            "INSERT INTO _dotfill_migrations VALUES ('', x'', ',1,', '', '', '', NULL);
              UPDATE t SET target = 'lost' WHERE target LIKE 'v-%';
              DELETE FROM _dotfill_migrations WHERE id = ''",
         )

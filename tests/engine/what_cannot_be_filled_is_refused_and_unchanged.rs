@@ -186,7 +186,7 @@ fn a_file_whose_journal_cannot_be_a_wal() {
     rows.next().unwrap();
     let before = bytes(folder.path());
     let job = Job::new(&path, one_column("t", "c", "TEXT", "src", ""));
-    job.expect_error(&["journal mode", "WAL", "nobody else"]);
+    job.expect_error(&["journal mode", "WAL", "no other program"]);
     assert!(bytes(folder.path()) == before);
     drop(rows);
     drop(statement);

@@ -22,7 +22,9 @@ fn rollback_drops_what_was_built() {
     assert_eq!(report.kept, ["index \"i\" was dropped"]);
     // A second one has nothing left to do.
     assert_eq!(job.rollback().kept, Vec::<String>::new());
-    job.expect_error(&["it was rolled back here"]);
+    job.run();
+    assert!(sql(&db).is_some());
+    job.rollback();
     engine::forget(&job.db, "m").unwrap();
     assert_eq!(objects(&db, "\\_dotfill\\_%"), Vec::<String>::new());
     job.run();

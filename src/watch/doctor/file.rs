@@ -56,6 +56,26 @@ impl Doctor<'_> {
     }
 }
 
+/// Reports a program in exclusive locking mode. Nothing else can be examined then, and opening the
+/// database would only wait.
+pub(super) fn exclusive_lock(db: &std::path::Path) -> Option<Finding> {
+    let (locks, (times, pause)) = (LockWatch::new(db), LOOKS);
+    // Without a WAL every write transaction ends with that lock, so it has to last longer.
+    let times = if crate::db::is_in_wal_mode(db) { 2 * times } else { 10 * times };
+    let holder = locks.exclusive_holder()?;
+    for _ in 1..times {
+        std::thread::sleep(pause);
+        locks.exclusive_holder().filter(|now| *now == holder)?;
+    }
+    let detail = format!(
+        "{} keeps the whole file locked, as `PRAGMA locking_mode = EXCLUSIVE` does: no other \
+         process can read or write it",
+        processes(&[holder])
+    );
+    let next = "stop that program, or have it use `PRAGMA locking_mode = NORMAL`";
+    Some(Finding::wrong("exclusive lock", detail, next))
+}
+
 /// Who is writing. A lock is taken and given back all the time; only one that is never free is a
 /// finding.
 fn writer(locks: &LockWatch) -> Option<Finding> {

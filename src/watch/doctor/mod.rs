@@ -69,6 +69,13 @@ pub fn is_healthy(findings: &[Finding]) -> bool {
 
 /// Looks at everything, worst first.
 pub fn examine(db: &Path) -> Result<Vec<Finding>, DbError> {
+    match file::exclusive_lock(db) {
+        Some(finding) => Ok(vec![finding]),
+        None => db::unlocked::repeat_if_changed(db, || examine_once(db)),
+    }
+}
+
+fn examine_once(db: &Path) -> Result<Vec<Finding>, DbError> {
     let conn = db::open(db, Access::Read)?;
     crsqlite::register(&conn)?;
     let locks = LockWatch::new(db);

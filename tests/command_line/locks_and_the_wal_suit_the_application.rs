@@ -1,0 +1,109 @@
+//! dotfill's use of locks, the WAL and the journal mode does not harm other users of the database.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::common::unprivileged;
+use crate::tool::{Folder, call};
+
+fn journal_mode(folder: &Folder) -> String {
+    folder.conn().query_row("PRAGMA journal_mode", [], |row| row.get(0)).unwrap()
+}
+
+#[test]
+fn a_small_idle_file_keeps_its_journal_mode() {
+    for command in ["run", "close", "rollback"] {
+        let folder = Folder::with_rows(3);
+        folder.conn().pragma_update(None, "journal_mode", "delete").unwrap();
+        folder.run("run", &[]).expect(0);
+        folder.conn().execute("INSERT INTO t (a) VALUES ('new')", []).unwrap();
+        let said = folder.run(command, &[]).expect(0);
+        assert_eq!(journal_mode(&folder), "delete", "{command}: {said:?}");
+        assert!(!folder.path("t.db-wal").exists() && !said.stderr.contains("WAL"), "{said:?}");
+    }
+}
+
+#[test]
+fn a_large_file_stays_in_wal_mode_and_run_says_so() {
+    let folder = Folder::with_rows(3);
+    let sql = "PRAGMA journal_mode = DELETE; CREATE TABLE big AS SELECT zeroblob(9000000)";
+    folder.conn().execute_batch(sql).unwrap();
+    folder.run("run", &[]).expect(0).says(&["switched to WAL mode"]);
+    assert_eq!(journal_mode(&folder), "wal");
+}
+
+#[test]
+fn a_look_at_a_read_only_file_in_a_writable_folder_leaves_nothing() {
+    let folder = Folder::with_rows(3);
+    folder.run("run", &[]).expect(0);
+    fs::set_permissions(folder.path("t.db"), Permissions::from_mode(0o444)).unwrap();
+    for command in ["status", "plan", "verify", "wait", "digest"] {
+        unprivileged(|| folder.run(command, &[])).expect(0);
+        assert!(!folder.path("t.db-wal").exists(), "{command} left a WAL");
+        assert!(!folder.path("t.db-shm").exists(), "{command} left a WAL index");
+    }
+}
+
+#[test]
+fn a_file_that_changes_under_a_look_without_locks_gets_no_verdict() {
+    struct Touch(std::path::PathBuf);
+    impl dotfill::monitor::Monitor for Touch {
+        fn note(&self, _: &str) {}
+        fn progress(&self, _: &dotfill::monitor::Progress) {
+            let file = fs::File::open(&self.0).unwrap();
+            let later = file.metadata().unwrap().modified().unwrap() + Duration::from_secs(1);
+            file.set_modified(later).unwrap();
+        }
+    }
+    let folder = Folder::with_rows(3);
+    folder.run("run", &[]).expect(0);
+    let db = folder.path("t.db");
+    let migration = dotfill::migration::Migration::load(&folder.path("m.toml")).unwrap();
+    fs::set_permissions(&db, Permissions::from_mode(0o444)).unwrap();
+    let options = dotfill::engine::LookOptions { threads: 1, ..Default::default() };
+    let look = || dotfill::engine::verify(&db, &migration, &options, &Touch(db.clone()));
+    let error = unprivileged(look).unwrap_err();
+    assert!(error.to_string().contains("wrote the file while dotfill read it"), "{error}");
+}
+
+/// Litestream keeps a read transaction open, and restarts the WAL once it has 1000 pages.
+#[test]
+fn the_smallest_wal_limit_lets_litestream_restart_the_wal() {
+    let folder = Folder::with_rows(25_000);
+    let (reader, writer) = (folder.conn(), folder.conn());
+    let wide =
+        "ALTER TABLE t ADD pad; UPDATE t SET pad = zeroblob(300); PRAGMA wal_checkpoint(TRUNCATE)";
+    writer.execute_batch(wide).unwrap();
+    reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+    let done = &AtomicBool::new(false);
+    let report = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while !done.load(Ordering::Relaxed) {
+                std::thread::sleep(Duration::from_millis(50));
+                let pages: i64 =
+                    writer.query_row("PRAGMA wal_checkpoint", [], |row| row.get(1)).unwrap();
+                if pages >= 1000 {
+                    reader.execute_batch("COMMIT").unwrap();
+                    writer.execute_batch("PRAGMA wal_checkpoint(RESTART)").unwrap();
+                    reader.execute_batch("BEGIN; SELECT count(*) FROM t").unwrap();
+                }
+            }
+        });
+        let said =
+            folder.shell("timeout 60 dotfill run m.toml --db t.db --wal-bytes-max 4MiB --json");
+        done.store(true, Ordering::Relaxed);
+        said
+    });
+    assert_eq!(report.expect(0).json()["rows_written"], 25_000);
+}
+
+#[test]
+fn doctor_names_exclusive_locking_mode() {
+    let folder = Folder::with_rows(3);
+    let app = folder.conn();
+    app.execute_batch("PRAGMA locking_mode = EXCLUSIVE; UPDATE t SET a = 'x'").unwrap();
+    let said = call(&["doctor", "--db", &folder.arg("t.db")]);
+    assert!(said.code != 0 && said.stdout.contains("locking_mode = EXCLUSIVE"), "{said:?}");
+}
