@@ -92,6 +92,9 @@ mod threads;
 pub mod throttle;
 mod watch;
 
+#[doc(hidden)]
+#[allow(deprecated, reason = "former names")]
+pub use compat::library::{delta, phase, split, transform, verify};
 #[doc(inline)]
 pub use db::Datum as Value;
 #[doc(inline)]

@@ -168,6 +168,7 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
     is_small
         && !is_limited
         && !options.follow
+        && !crate::compat::options::given().steers()
         && !options.user_triggers_skipped
         && options.crsqlite.is_none()
         && migration.changes.iter().all(is_column)

@@ -25,6 +25,8 @@ pub use crate::replicas::apply::{Deltas, apply};
 pub use crate::replicas::export::{Destination, ExportOptions, ExportReport, export};
 pub use crate::replicas::snapshot::Counts as SnapshotCounts;
 pub use crate::replicas::snapshot::{SnapshotReport, SnapshotTo, snapshot};
+#[doc(hidden)]
+pub use crate::state::percent;
 pub(crate) use at_once::{may_run_at_once, run as run_at_once};
 pub use attest::{Attested, attest};
 pub use close::{CloseReport, close};
