@@ -56,7 +56,7 @@ fn or_set(c: &mut Criterion) {
         let conn = common::reader(&fixture.db);
         let adds = |range: &Range| {
             let batch = subject.derive(&conn, range, u64::MAX).expect("adds");
-            batch.expect("no flaw").rows.iter().map(|row| row.writes).sum::<u64>()
+            batch.expect("no flaw").rows.writes().sum::<u64>()
         };
         ranges.iter().map(adds).sum::<u64>()
     };

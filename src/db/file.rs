@@ -79,6 +79,11 @@ pub fn make_durable(db: &Path) -> Result<(), DbError> {
     sync_all().map_err(DbError::io(db, "sync it"))
 }
 
+/// Writes the database's changed pages to the disk, so that `SQLite`'s next sync waits less.
+pub(crate) fn sync_database(db: &Path) -> Result<(), DbError> {
+    open(db).and_then(|file| sync(&file)).map_err(DbError::io(db, "sync it"))
+}
+
 /// As [`make_durable`], once the connection that has committed is closed: the file is on the disk
 /// then, but not that its journal is gone; and if others keep the WAL, that has to be brought
 /// there.

@@ -2,6 +2,7 @@
 //! locks. Owns no policy: who may write, when, and how much is decided elsewhere.
 
 pub(crate) mod absent;
+mod affinity;
 mod begin;
 pub(crate) mod clock;
 mod datum;
@@ -10,6 +11,7 @@ pub(crate) mod effects;
 mod error;
 pub(crate) mod expr;
 mod extension;
+pub(crate) mod feed;
 mod file;
 pub(crate) mod index;
 pub(crate) mod keys;
@@ -36,7 +38,7 @@ pub(crate) use default::default_value;
 pub use error::DbError;
 pub(crate) use error::{Doing, is_busy, is_row_error};
 pub(crate) use extension::load_extension;
-pub(crate) use file::{beside, let_go, make_closed_durable, make_durable};
+pub(crate) use file::{beside, let_go, make_closed_durable, make_durable, sync_database};
 pub(crate) use memory::PagesWritten;
 pub use memory::without_memory_statistics;
 pub(crate) use names::{NamedFile, check_single};

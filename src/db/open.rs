@@ -134,6 +134,9 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
     };
     set_up(&mut conn).doing("configure the connection")?;
     clock::register(&conn)?;
+    if access == Access::Write {
+        super::feed::register(&conn)?;
+    }
     conn.set_prepared_statement_cache_capacity(64);
     absent::name_collations(&conn).doing(format!("read the schema of {}", path.display()))?;
     Ok(conn)

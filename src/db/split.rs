@@ -247,6 +247,16 @@ impl<'a> Splitter<'a> {
         Self { weighs: every, ..self }
     }
 
+    /// Ends at `position`, and not at the last row.
+    pub(crate) fn through(self, position: Position) -> Self {
+        Self { rest: self.rest.map(|rest| Range { through: position, ..rest }), ..self }
+    }
+
+    /// Cuts ranges of `rows` rows from now on.
+    pub(crate) fn resize(&mut self, rows: u64) {
+        self.rows = rows;
+    }
+
     /// Whether it is known that no range follows.
     pub fn is_done(&self) -> bool {
         self.rest.is_none()

@@ -5,21 +5,11 @@ use std::collections::{BTreeMap, HashMap};
 use rusqlite::Connection;
 
 use super::set::elements::Flaw;
-use crate::db::{Datum, DbError, Position, Range, Table, encoded};
+use crate::db::feed::PackedRows;
+use crate::db::{Datum, DbError, Position, Range, Table};
 use crate::digest::RangeCheck;
 use crate::error::Result;
 use crate::state::Counters;
-
-/// What was derived for one row.
-#[derive(Clone, Debug, PartialEq)]
-pub struct DerivedRow {
-    /// The row's scan key.
-    pub key: Position,
-    /// The value for its cell; of a set its adds, as [`super::set::read::encoded_adds`] reads them.
-    pub value: Datum,
-    /// How many rows are written for it.
-    pub writes: u64,
-}
 
 /// The derived values of one range.
 #[derive(Clone, Debug)]
@@ -30,44 +20,44 @@ pub struct ChangeBatch {
     pub whole: (Range, Checked),
     /// The drain's epoch before the snapshot was taken.
     pub epoch: u64,
-    /// The rows that are to be written, in order.
-    pub rows: Vec<DerivedRow>,
+    /// The scan keys and values that are to be written, in order. The value of a set is its adds, as
+    /// [`super::set::read::encoded_adds`] reads them.
+    pub rows: PackedRows,
     /// Elements of sets that are left out.
     pub skipped: u64,
-    /// What the values weighed when they were read.
-    pub bytes: u64,
 }
 
 impl ChangeBatch {
     /// How many rows are written for it.
     pub fn writes(&self) -> u64 {
-        self.rows.iter().map(|row| row.writes).sum()
+        self.rows.writes().sum()
     }
 
     /// The first rows, at least one, for which about `writes` are written, and the rest.
     pub fn split_at(mut self, writes: u64) -> (Self, Option<Self>) {
         let mut sum = 0;
-        let mut fits = |row: &&DerivedRow| {
-            sum += row.writes;
+        let fits = |row: &u64| {
+            sum += row;
             sum <= writes
         };
-        let at = self.rows.iter().take_while(|row| fits(row)).count().max(1);
+        let at = self.rows.writes().take_while(fits).count().max(1);
         if at >= self.rows.len() {
             return (self, None);
         }
         let rows = self.rows.split_off(at);
-        let through = self.rows[at - 1].key.clone();
+        let through = self.rows.iter().next_back().and_then(|row| Position::decode(row.key));
+        let through = through.expect("a packed key is encoded");
         let range;
         (self.range, range) = self.range.split_at(through, at as u64);
         let skipped = std::mem::take(&mut self.skipped);
-        let rest = Self { range, whole: self.whole.clone(), rows, skipped, bytes: 0, ..self };
+        let rest = Self { range, whole: self.whole.clone(), rows, skipped, ..self };
         (self, Some(rest))
     }
 
     /// Takes back what [`Self::split_at`] has cut off.
     pub fn join(&mut self, rest: Self) {
         self.range.join(rest.range);
-        self.rows.extend(rest.rows);
+        self.rows.rejoin(rest.rows);
         self.skipped += rest.skipped;
     }
 }
@@ -76,21 +66,19 @@ impl ChangeBatch {
 #[derive(Debug, Default)]
 pub struct Derived {
     /// The rows that are to be written.
-    pub rows: Vec<DerivedRow>,
+    pub rows: PackedRows,
     /// What is left out of sets.
     pub flaws: Flaws,
     /// Of all sources and values.
     pub check: RangeCheck,
-    /// What the values weigh.
-    pub bytes: u64,
 }
 
 impl Derived {
     /// The batch of `range`; `epoch` was read before its rows were.
     pub fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
-        let Self { rows, mut check, flaws, bytes } = self;
+        let Self { rows, mut check, flaws } = self;
         let (skipped, checked) = (flaws.skipped(), Checked { hash: check.finish(), flaws });
-        ChangeBatch { whole: (range.clone(), checked), range, epoch, rows, skipped, bytes }
+        ChangeBatch { whole: (range.clone(), checked), range, epoch, rows, skipped }
     }
 }
 
@@ -170,9 +158,9 @@ impl Input {
 /// not overwrite them.
 pub type DrainedKeys = HashMap<Vec<u8>, u64>;
 
-/// Whether a row was drained after the snapshot that a batch of `epoch` was read from.
-pub fn is_drained(drained: &DrainedKeys, key: &Position, epoch: u64) -> bool {
-    !drained.is_empty() && drained.get(&encoded(&key.0)).is_some_and(|at| *at > epoch)
+/// Whether the row with this encoded key was drained after the snapshot that a batch of `epoch` was read from.
+pub fn is_drained(drained: &DrainedKeys, key: &[u8], epoch: u64) -> bool {
+    !drained.is_empty() && drained.get(key).is_some_and(|at| *at > epoch)
 }
 
 /// What one drain did.

@@ -1,9 +1,10 @@
 //! The connections by which threads read a database. Each piece of work takes one that is idle, so that no more
 //! are opened than are used at once.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
 
 use crate::crdt::reader;
@@ -14,19 +15,18 @@ use crate::pipeline::ordered::HandOut;
 pub(crate) struct Readers {
     db: PathBuf,
     idle: Mutex<Vec<Connection>>,
-    /// Held by each reader while it holds a short snapshot.
-    gate: RwLock<()>,
+    snapshots: Snapshots,
 }
 
 impl Readers {
     pub fn new(db: &Path) -> Self {
-        Self { db: db.to_owned(), idle: Mutex::default(), gate: RwLock::default() }
+        Self { db: db.to_owned(), idle: Mutex::default(), snapshots: Snapshots::default() }
     }
 
     /// Does a short piece of work, which the writer may wait for.
     pub fn read<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
         self.read_long(|conn| {
-            let _reading = self.gate.read();
+            let _reading = self.snapshots.begin();
             work(conn)
         })
     }
@@ -63,8 +63,45 @@ impl Readers {
         self.idle.lock().clear();
     }
 
-    /// Waits until the short snapshots that are open now have ended.
+    /// Waits until the short snapshots that are open now have ended. Readers begin new ones meanwhile.
     pub fn wait(&self) {
-        drop(self.gate.write());
+        let mut open = self.snapshots.open.lock();
+        let later = open.next;
+        while open.numbers.first().is_some_and(|oldest| *oldest < later) {
+            self.snapshots.ended.wait(&mut open);
+        }
+    }
+}
+
+/// The short snapshots, numbered in the order in which they began.
+#[derive(Default)]
+struct Snapshots {
+    open: Mutex<Open>,
+    ended: Condvar,
+}
+
+#[derive(Default)]
+struct Open {
+    next: u64,
+    numbers: BTreeSet<u64>,
+}
+
+/// Counts as open until it is dropped.
+struct Snapshot<'s>(&'s Snapshots, u64);
+
+impl Snapshots {
+    fn begin(&self) -> Snapshot<'_> {
+        let mut open = self.open.lock();
+        let number = open.next;
+        open.next += 1;
+        open.numbers.insert(number);
+        Snapshot(self, number)
+    }
+}
+
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        self.0.open.lock().numbers.remove(&self.1);
+        self.0.ended.notify_all();
     }
 }

@@ -154,9 +154,7 @@ impl Wal {
         if used < self.max_bytes / 8 * 5 && !crowded {
             return Ok(None);
         }
-        let complete = checkpoint(conn, "PASSIVE")?;
-        // Readers of ours that began before the checkpoint end here; later ones need no WAL.
-        readers.wait();
+        let complete = prepare_restart(conn, readers)?;
         self.is_held = !complete;
         let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
         let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
@@ -198,14 +196,39 @@ impl Wal {
     }
 }
 
+/// Copies all of the WAL and waits for our own readers, so that the next transaction restarts it. Returns false if
+/// another process prevents that. Our readers are never stopped: a snapshot that begins after the last commit does not
+/// hold the checkpoint back, and one that begins after the checkpoint does not use the WAL.
+fn prepare_restart(conn: &Connection, readers: &Readers) -> Result<bool, DbError> {
+    const TRIES: u32 = 400;
+    readers.wait();
+    for _ in 0..TRIES {
+        match try_checkpoint(conn, "PASSIVE")? {
+            Some(true) => {
+                readers.wait();
+                return Ok(true);
+            }
+            Some(false) => break,
+            // Usually our own checkpointer, which is doing this work.
+            None => std::thread::sleep(Duration::from_micros(250)),
+        }
+    }
+    Ok(false)
+}
+
 /// Whether the whole WAL is in the database now.
 fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
+    Ok(try_checkpoint(conn, mode)? == Some(true))
+}
+
+/// As [`checkpoint`]; `None` if another connection holds a lock that the checkpoint needs.
+fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<bool>, DbError> {
     let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
         let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok(busy == 0 && log == done)
+        Ok((busy == 0).then_some(log == done))
     });
     match result {
-        Err(error) if db::is_busy(&error) => Ok(false),
+        Err(error) if db::is_busy(&error) => Ok(None),
         other => other.doing("checkpoint the WAL"),
     }
 }
@@ -225,9 +248,13 @@ pub(crate) fn checkpointer(
     };
     if is_woken() {
         let conn = db::open(db, Access::Write)?;
-        checkpoint(&conn, "PASSIVE")?;
-        while is_woken() {
+        loop {
             checkpoint(&conn, "PASSIVE")?;
+            // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
+            db::sync_database(db)?;
+            if !is_woken() {
+                break;
+            }
         }
     }
     Ok(())

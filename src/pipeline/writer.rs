@@ -4,35 +4,27 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crossbeam::channel::Sender;
 use rusqlite::params_from_iter;
 
 use super::drain::drain;
 use super::job::Job;
 use super::ordered::Ordered;
+use super::read_ahead::RANGES_MAX;
 use super::session::{Committed, Session};
-use super::verify::{Expected, Findings, Task, VerifiedRange};
+use super::verify::Findings;
+use super::verify::trailing::Trailing;
 use crate::db::{Position, Range, Sql};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::Subject;
-use crate::kind::column::Target;
+use crate::kind::column::{Target, together};
 use crate::kind::rows::{Checked, DrainedKeys, Input, Then};
 use crate::state::{ChangeRow, Counters, Strategy, any_dirty};
 
 /// Batches of fewer rows are as large as they are because each of these weighs much.
 const FEW: u64 = 16;
 
-/// Rows that are verified together.
-const PROOF_ROWS: u64 = 8000;
-
-/// Ranges that others may be ahead of the writer.
-pub(crate) const AHEAD: usize = 128;
-
 /// What a change record weighs at least, for the budget: table, key, column, value and clocks.
 const RECORD_BYTES: u64 = 64;
-
-/// Ranges that may wait to be verified.
-pub const VERIFY_QUEUE: usize = 1024;
 
 /// What the writer shares with the threads beside it.
 #[derive(Default)]
@@ -41,19 +33,20 @@ pub struct Shared {
     /// The number of drains that have been committed.
     pub epoch: AtomicU64,
     pub rows_total: AtomicU64,
-    /// Bytes of derived values that wait for the writer.
-    pub waiting_bytes: AtomicU64,
 }
 
 pub struct Writer<'w> {
+    /// The changes that are filled: one, or several columns of one table.
+    subjects: &'w [Subject],
+    /// The first of them.
     subject: &'w Subject,
     shared: &'w Shared,
-    /// The change as it was last committed.
-    change: &'w mut ChangeRow,
+    /// Their states as they were last committed.
+    changes: &'w mut [ChangeRow],
     inputs: Ordered<Input>,
     /// What was taken and not written yet: the last is the next.
     waiting: Vec<Input>,
-    verifying: Option<Verifying>,
+    trailing: Trailing,
     drained: DrainedKeys,
     /// Drains, with the number of the batch after which they were made.
     drains: VecDeque<(u64, u64)>,
@@ -62,51 +55,50 @@ pub struct Writer<'w> {
 
 impl<'w> Writer<'w> {
     pub fn new(
-        subject: &'w Subject,
+        subjects: &'w [Subject],
         shared: &'w Shared,
-        change: &'w mut ChangeRow,
+        changes: &'w mut [ChangeRow],
         inputs: Ordered<Input>,
-        verifying: Option<Verifying>,
+        trailing: Trailing,
     ) -> Self {
-        let (waiting, drained, drains) = Default::default();
-        Self { subject, shared, change, inputs, waiting, verifying, drained, drains, batches: 0 }
+        let (subject, (waiting, drained, drains, batches)) = (&subjects[0], Default::default());
+        Self {
+            subjects,
+            subject,
+            shared,
+            changes,
+            inputs,
+            waiting,
+            trailing,
+            drained,
+            drains,
+            batches,
+        }
     }
 
-    /// Writes until the input ends; returns what was verified.
-    pub fn run(mut self, job: &mut Job<'_>) -> Result<Findings> {
+    /// Writes until the input ends; returns what was verified of each change.
+    pub fn run(mut self, job: &mut Job<'_>) -> Result<Vec<Findings>> {
         loop {
             let rows = job.turn()?.min(records_max(job, self.subject));
             let Some(input) = self.gather(rows)? else { break };
-            // Counted meanwhile: whoever asks how far we are reads it beside the checkpoint.
-            self.change.rows_total = self.shared.rows_total.load(Ordering::Relaxed);
+            // Counted meanwhile: `status` reads it beside the checkpoint.
+            let total = self.shared.rows_total.load(Ordering::Relaxed);
+            self.changes.iter_mut().for_each(|change| change.rows_total = total);
             self.write(job, input, rows)?;
-            self.drain(job)?;
-            job.pace.end_after_stage(self.change.counters.rows_passed, self.change.rows_total);
-            if let Some(why) = over_budget(job, &self.change.counters) {
+            (0..self.changes.len()).try_for_each(|index| self.drain(job, index))?;
+            job.pace.end_after_stage(self.changes[0].counters.rows_passed, total);
+            if let Some(why) = over_budget(job, &self.changes[0].counters) {
                 job.pace.stop(Stop::Budget(why));
             }
         }
         job.pace.wal.copy_now();
-        let Some(mut verifying) = self.verifying else { return Ok(Findings::default()) };
-        verifying.flush()?;
-        if self.subject.store().is_some() {
-            // Values may lie behind the last row.
-            let after = self.change.checkpoint.as_deref().and_then(Position::from_text);
-            verifying.send((Range::beyond(after), Expected::Nothing))?;
-        }
-        verifying.wait(0)?;
-        Ok(verifying.findings)
+        // Values in another table may lie behind the last row.
+        let end = self.changes[0].checkpoint.as_deref().and_then(Position::from_text);
+        self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
     }
 
     fn next(&mut self) -> Result<Option<Input>> {
-        if let Some(input) = self.waiting.pop() {
-            return Ok(Some(input));
-        }
-        let input = self.inputs.next().transpose()?;
-        if let Some(Input::Derived(batch)) = &input {
-            self.shared.waiting_bytes.fetch_sub(batch.bytes, Ordering::Relaxed);
-        }
-        Ok(input)
+        self.waiting.pop().map(Ok).or_else(|| self.inputs.next()).transpose()
     }
 
     /// The next batch: ranges are joined until they have about `rows` rows.
@@ -129,7 +121,7 @@ impl<'w> Writer<'w> {
 
     /// Writes the batch, or as much of it as one transaction may have: the rest waits.
     fn write(&mut self, job: &mut Job<'_>, input: Input, rows: u64) -> Result<()> {
-        let limit = if self.change.strategy == Strategy::Replicate {
+        let limit = if self.subject.strategy() == Strategy::Replicate {
             rows
         } else {
             job.pace.tuning().batch_rows_max
@@ -174,8 +166,11 @@ impl<'w> Writer<'w> {
     /// Writes it, with the checkpoint, in one transaction; in several if the database takes that back because of a row
     /// that it does not name.
     fn commit(&mut self, session: &mut Session<'_>, input: &Input) -> Result<Committed<Counters>> {
+        if self.subjects.len() > 1 {
+            return self.commit_together(session, input.range());
+        }
         let (subject, drained, schema) = (self.subject, &self.drained, session.schema_version());
-        let done = session.transact_change(self.change, |conn, change| {
+        let done = session.transact_change(&mut self.changes[0], |conn, change| {
             let count = subject.fill(conn, change, input, drained)?;
             Ok(advance(change, input.range(), count, schema))
         });
@@ -185,6 +180,32 @@ impl<'w> Writer<'w> {
             }
             done => done,
         }
+    }
+
+    /// Fills a range of all columns, and saves all checkpoints, in one transaction. The failure of a row is reported as
+    /// [`RunError::TakenBack`], because it is not known which column caused it.
+    fn commit_together(
+        &mut self,
+        session: &mut Session<'_>,
+        range: &Range,
+    ) -> Result<Committed<Counters>> {
+        let targets: Vec<_> = self.subjects.iter().filter_map(|one| one.as_column()).collect();
+        let (mut changes, schema) = (self.changes.to_vec(), session.schema_version());
+        let done = session.transact(|conn| {
+            let counts = match together::fill(conn, &targets, &changes, range) {
+                Err(error) if error.is_row_error() => {
+                    return Err(RunError::TakenBack { message: error.to_string() });
+                }
+                counts => counts?,
+            };
+            for (change, count) in changes.iter_mut().zip(&counts) {
+                advance(change, range, *count, schema);
+                change.save(conn)?;
+            }
+            Ok(counts.into_iter().max_by_key(|count| count.rows_written).unwrap_or_default())
+        })?;
+        self.changes.clone_from_slice(&changes);
+        Ok(done)
     }
 
     /// Fills a range whose transaction was taken back, until the row that is the cause is alone.
@@ -212,7 +233,7 @@ impl<'w> Writer<'w> {
             return Err(RunError::Row { table: table.name.clone(), key, message });
         }
         let schema = session.schema_version();
-        session.transact_change(self.change, |conn, change| {
+        session.transact_change(&mut self.changes[0], |conn, change| {
             for (row, skips) in rows.iter().zip(skips) {
                 let at = params_from_iter(&row.through.0);
                 conn.run("remember a refused value", &skips.remember, at)?;
@@ -222,28 +243,19 @@ impl<'w> Writer<'w> {
         })
     }
 
-    /// Hands a committed range to the verifiers: a derived one as it was read, others joined.
+    /// Hands a committed range to the verifiers.
     fn done(&mut self, range: Range, checked: Option<Checked>) -> Result<()> {
         self.batches += 1;
-        let Some(verifying) = &mut self.verifying else { return Ok(()) };
-        if checked.is_some() || verifying.joined.as_ref().is_some_and(|all| all.rows >= PROOF_ROWS)
-        {
-            verifying.flush()?;
-        }
-        match (checked, &mut verifying.joined) {
-            (Some(checked), _) => verifying.send((range, Expected::Derived(checked)))?,
-            (None, Some(joined)) => joined.join(range),
-            (None, joined) => *joined = Some(range),
-        }
-        Ok(())
+        self.trailing.push(range, checked)
     }
 
-    /// Takes some of the keys that others have noted meanwhile.
-    fn drain(&mut self, job: &mut Job<'_>) -> Result<()> {
-        if !any_dirty(job.conn(), self.change.n)? {
+    /// Derives some of the rows of change number `index` that others have made dirty meanwhile.
+    fn drain(&mut self, job: &mut Job<'_>, index: usize) -> Result<()> {
+        let (subject, change) = (&self.subjects[index], &mut self.changes[index]);
+        if !any_dirty(job.conn(), change.n)? {
             return Ok(());
         }
-        let drained = drain(job, self.subject, self.change, Then::Derive, u64::MAX)?;
+        let drained = drain(job, subject, change, Then::Derive, u64::MAX)?;
         let epoch = self.shared.epoch.load(Ordering::Relaxed) + 1;
         if self.shared.by_readers {
             self.drained.extend(drained.keys.into_iter().map(|key| (key, epoch)));
@@ -252,46 +264,11 @@ impl<'w> Writer<'w> {
         self.shared.epoch.store(epoch, Ordering::Release);
         // No batch that was read before a drain can still be on its way after all queues have
         // been emptied once.
-        let queued = (AHEAD * 4) as u64;
+        let queued = (RANGES_MAX * 2) as u64;
         while let Some((epoch, _)) =
             self.drains.pop_front_if(|(_, batch)| *batch + queued < self.batches)
         {
             self.drained.retain(|_, at| *at > epoch);
-        }
-        Ok(())
-    }
-}
-
-/// The writer's ends of the verifiers.
-pub struct Verifying {
-    written: Sender<Task>,
-    verified: Ordered<VerifiedRange>,
-    sent: usize,
-    /// Committed, and not sent yet.
-    joined: Option<Range>,
-    findings: Findings,
-}
-
-impl Verifying {
-    pub fn new(written: Sender<Task>, verified: Ordered<VerifiedRange>) -> Self {
-        Self { written, verified, sent: 0, joined: None, findings: Findings::default() }
-    }
-
-    fn flush(&mut self) -> Result<()> {
-        self.joined.take().map_or(Ok(()), |range| self.send((range, Expected::Nothing)))
-    }
-
-    fn send(&mut self, task: Task) -> Result<()> {
-        self.wait(VERIFY_QUEUE - 1)?;
-        self.sent += 1;
-        self.written.send(task).map_err(|_| RunError::Panicked { doing: "verifying" })
-    }
-
-    /// Takes results until at most so many are outstanding.
-    fn wait(&mut self, most: usize) -> Result<()> {
-        while self.sent - self.findings.ranges.len() > most {
-            let next = self.verified.next().ok_or(RunError::Panicked { doing: "verifying" })?;
-            self.findings.add(next?);
         }
         Ok(())
     }

@@ -31,6 +31,7 @@ mod a_write_is_noticed_by_whatever_name_it_is_made;
 mod an_expression_that_fails_names_the_row;
 mod apply_follows_a_chain_that_grows;
 mod claims_follow_the_rows;
+mod columns_of_one_table_share_a_pass;
 mod concurrent_writers_end_right;
 mod deltas_are_shipped_while_a_run_fills;
 mod deltas_meet_users_and_missing_rows;

@@ -3,6 +3,7 @@
 pub(crate) mod added;
 pub(crate) mod apply;
 pub(crate) mod clock;
+pub(crate) mod cost;
 pub(crate) mod deltas;
 pub(crate) mod drain;
 pub(crate) mod notes;
@@ -15,6 +16,7 @@ pub(crate) mod schema;
 pub(crate) mod seed;
 pub(crate) mod sql;
 pub(crate) mod strategy;
+pub(crate) mod together;
 pub(crate) mod triggers;
 pub(crate) mod write;
 

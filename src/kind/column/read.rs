@@ -1,7 +1,5 @@
 //! Reading the rows of a column: what they derive, what that costs, and what they hold.
 
-use std::time::{Duration, Instant};
-
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
@@ -9,63 +7,16 @@ use super::Target;
 use super::sql::FillSql;
 use crate::crdt::Layout;
 use crate::db::absent::has_compared;
-use crate::db::quote::{ident, list};
-use crate::db::{
-    Datum, DbError, Doing, Pick, Position, Range, Sql, encode, has_table, is_row_error,
-};
+use crate::db::{Affinity, Datum, DbError, Doing, Range, Sql, encode, has_table, is_row_error};
 use crate::digest::tree::shape;
 use crate::error::Result;
 use crate::kind::contents::{Held, contents};
-use crate::kind::rows::{Derived, DerivedRow, Evaluate, Flaws, Holds, ScanOptions, Seen, Visit};
+use crate::kind::deltas::size;
+use crate::kind::rows::{Derived, Evaluate, Flaws, Holds, ScanOptions, Seen, Visit};
 use crate::kind::{Kind, Read, Subject};
 use crate::state::{Phase, Strategy};
 
-/// At most this many rows are evaluated.
-const ROWS_MAX: u32 = 4_000;
-
-/// Each of the three passes ends at the first row after this long.
-const PASS: Duration = Duration::from_millis(12);
-
-/// The time per row of selecting `columns`.
-fn pass(conn: &Connection, target: &Target, columns: &str) -> Result<Duration, DbError> {
-    let what = format!("time the expression on rows of {}", target.table.sql());
-    let all = target.table.select(columns, Pick::Range(&Range::beyond(None)));
-    let sql = format!("{all} LIMIT {ROWS_MAX}");
-    let mut statement = conn.prepare_cached(&sql).doing(&what)?;
-
-    let mut rows = statement.query([]).doing(&what)?;
-    let began = Instant::now();
-    let mut seen = 0_u32;
-    loop {
-        match rows.next().doing(&what) {
-            Ok(Some(_)) => seen += 1,
-            Ok(None) => break,
-            // The run will meet that row and say so; here it is a row that costs nothing.
-            Err(error) if error.is_row_error() || has_compared() => break,
-            Err(error) => return Err(error),
-        }
-        if (seen < 16 || seen.is_multiple_of(16)) && began.elapsed() > PASS {
-            break;
-        }
-    }
-    Ok(began.elapsed().checked_div(seen).unwrap_or_default())
-}
-
 impl Target {
-    /// The time that the expression takes for a row: a pass that evaluates it, less one that only loads its sources.
-    pub fn cost(&self, conn: &Connection) -> Result<Duration, DbError> {
-        let sources = if self.sources.is_empty() {
-            "0".to_owned()
-        } else {
-            list(self.sources.iter().map(|name| ident(name)))
-        };
-        // The first pass brings the rows into the cache.
-        pass(conn, self, &sources)?;
-        let loading = pass(conn, self, &sources)?;
-        let evaluating = pass(conn, self, &format!("{sources}, {}", self.derived()))?;
-        Ok(evaluating.saturating_sub(loading))
-    }
-
     /// The number of user-owned cells, given that `differing` rows differ from their derived value; and how many of
     /// them `overwrite = true` would recompute.
     pub fn user_owned(&self, conn: &Connection, differing: u64) -> Result<(u64, u64), DbError> {
@@ -99,6 +50,7 @@ impl Read for Target {
         let (terms, sources) = (self.table.scan.terms.len(), self.sources.len());
         let mut statement = conn.prepare_cached(&sql.select_derived()).doing(&what)?;
         let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
+        let (affinity, mut key) = (Affinity::of(&self.type_name, self.table.strict), Vec::new());
         loop {
             let row = match rows.next() {
                 Ok(Some(row)) => row,
@@ -111,16 +63,18 @@ impl Read for Target {
             for i in terms..terms + sources {
                 encode(row.get_ref(i).doing(&what)?, checked);
             }
-            encode(value, checked);
-            if let ValueRef::Text(value) | ValueRef::Blob(value) = value {
-                derived.bytes += value.len() as u64;
-                if derived.bytes > bytes_max {
+            // The verifier hashes what the column holds, so the value is hashed as the column will store it.
+            let stored = affinity.convert(conn, value)?;
+            encode(stored.as_ref().map_or(value, Datum::as_ref), checked);
+            if self.overwrite || value != ValueRef::Null {
+                if derived.rows.bytes() + size(value) as u64 > bytes_max {
                     return Ok(None);
                 }
-            }
-            if self.overwrite || value != ValueRef::Null {
-                let key = Position::from_row(row, terms).doing(&what)?;
-                derived.rows.push(DerivedRow { key, value: value.into(), writes: 1 });
+                key.clear();
+                for i in 0..terms {
+                    encode(row.get_ref(i).doing(&what)?, &mut key);
+                }
+                derived.rows.push(&key, value, 1);
             }
         }
     }
@@ -191,39 +145,5 @@ impl Read for Target {
         }
         let is_tracked = copy.strategy.writes_cells();
         (Box::new(copy), is_tracked)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-
-    use std::path::Path;
-
-    use super::*;
-    use crate::kind::resolve::{At, Origin};
-    use crate::migration::Migration;
-
-    fn cost(value: &str) -> Duration {
-        let mut conn = Connection::open_in_memory().expect("memory");
-        conn.execute_batch(
-            "CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT); \
-             WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 5000) \
-             INSERT INTO t SELECT i, 'app-' || i FROM n;",
-        )
-        .expect("rows");
-        let text = format!(
-            "id = \"m\"\n[[change]]\nkind = \"column\"\ntable = \"t\"\ncolumn = \"o\"\n\
-             type = \"TEXT\"\nvalue = \"{value}\"\n"
-        );
-        let migration = Migration::parse(&text, Path::new("m.toml")).expect("a migration");
-        let resolved = At(&migration, 0).resolve(&mut conn, Origin::Rows).expect("resolved");
-        let column = resolved.values().and_then(|subject| subject.as_column());
-        column.expect("a column").cost(&conn).expect("rows")
-    }
-
-    #[test]
-    fn an_expression_that_does_much_costs_more() {
-        let much = "length(hex(zeroblob(20000)) || a) || hex(replace(hex(zeroblob(3000)), '0', a))";
-        assert!(cost(much) > cost("'o-' || a"));
     }
 }

@@ -27,8 +27,8 @@ impl<'a> FillSql<'a> {
         self.target.table.scan.within(self.range)
     }
 
-    /// Rows of the range whose cell is ours and still to be filled.
-    fn unfilled(&self, filter: Filter) -> String {
+    /// The condition that a row's cell is managed and still to be filled.
+    pub(super) fn open_cell(&self, filter: Filter) -> String {
         let target = self.target;
         let empty = target.is_empty(&target.column_sql());
         let open = match &target.filter {
@@ -36,28 +36,46 @@ impl<'a> FillSql<'a> {
             Some(condition) => format!("{empty} AND (\n{condition}\n)"),
             None => empty,
         };
-        format!("{} AND {open}{}", self.within(), target.unclaimed(filter))
+        open + &target.unclaimed(filter)
+    }
+
+    /// The value for a cell that is open.
+    pub(super) fn value(&self) -> String {
+        let target = self.target;
+        if target.overwrite { target.derived() } else { format!("(\n{}\n)", target.value) }
+    }
+
+    fn unfilled(&self, filter: Filter) -> String {
+        format!("{} AND {}", self.within(), self.open_cell(filter))
     }
 
     /// Fills the range.
     pub fn update(&self, filter: Filter) -> String {
-        let target = self.target;
-        let value =
-            if target.overwrite { target.derived() } else { format!("(\n{}\n)", target.value) };
-        target.set(&value, &self.unfilled(filter))
+        self.target.set(&self.value(), &self.unfilled(filter))
+    }
+
+    /// Writes the values of the range that readers have derived, while [`crate::db::feed`] holds them.
+    pub fn update_fed(&self, filter: Filter) -> String {
+        let key = self.target.table.scan.columns();
+        let rows = format!("{} AND dotfill_has({key})", self.within());
+        self.store(&format!("dotfill_value({key})"), &rows, filter)
     }
 
     /// Writes one derived value: parameters are the scan key, then the value.
     pub fn update_one(&self, filter: Filter) -> String {
-        let (target, scan) = (self.target, &self.target.table.scan);
-        let value = format!("?{}", scan.terms.len() + 1);
-        let (empty, differs) = (target.is_empty(&target.column_sql()), target.differs_from(&value));
+        let scan = &self.target.table.scan;
+        self.store(&format!("?{}", scan.terms.len() + 1), &scan.is_at(), filter)
+    }
+
+    fn store(&self, value: &str, rows: &str, filter: Filter) -> String {
+        let target = self.target;
+        let (empty, differs) = (target.is_empty(&target.column_sql()), target.differs_from(value));
         let open = match &target.default {
             _ if target.overwrite => differs,
             Some(_) => format!("{empty} AND {differs}"),
             None => empty,
         };
-        target.set(&value, &format!("{} AND {open}{}", scan.is_at(), target.unclaimed(filter)))
+        target.set(value, &format!("{rows} AND {open}{}", target.unclaimed(filter)))
     }
 
     /// Scan keys, sources and derived values of the rows of a range, in order: of those that are empty, unless others

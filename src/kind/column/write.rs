@@ -9,6 +9,7 @@ use super::owner::Filter;
 use super::seed::Seeder;
 use super::sql::FillSql;
 use crate::crdt::crsqlite::{CrTable, Publisher};
+use crate::db::feed::PackedRows;
 use crate::db::keys::side_keys;
 use crate::db::quote::list;
 use crate::db::{DbError, Doing, Position, Range, Sql, expr, is_row_error};
@@ -153,7 +154,7 @@ impl Batch<'_> {
     }
 
     /// Has what was filled stay managed, if clock rows tell of it.
-    fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
+    pub(super) fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
         let keeps = |cr: &&CrTable| cr.alter_stamps || self.change.null_clocks;
         let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
         let sql = FillSql::new(self.target, range).keep_managed(cr, filter);
@@ -213,31 +214,41 @@ impl Batch<'_> {
         Ok(total)
     }
 
+    /// Stores what readers have derived, with one statement; row by row if the table refuses a value.
     fn apply(&self, batch: &ChangeBatch, drained: &DrainedKeys) -> Result<Counters> {
         let filter = Filter::now(self.conn, self.target)?;
         let sql = FillSql::new(self.target, &batch.range);
+        let current = || batch.rows.filter(|key| !is_drained(drained, key, batch.epoch));
+        let count = match current().feed(|| self.run(&batch.range, &sql.update_fed(filter), &[])) {
+            Err(error) if error.is_row_error() && !self.is_over() => {
+                self.apply_each(&current(), sql, filter)?
+            }
+            written => Counters { rows_written: written?, ..Counters::default() },
+        };
+        self.keep_managed(&batch.range, filter)?;
+        Ok(count)
+    }
+
+    fn apply_each(&self, rows: &PackedRows, sql: FillSql<'_>, filter: Filter) -> Result<Counters> {
         let mut statement =
             self.conn.prepare_cached(&sql.update_one(filter)).doing("prepare a batch")?;
         let mut count = Counters::default();
-        for row in &batch.rows {
-            if is_drained(drained, &row.key, batch.epoch) {
-                continue;
-            }
-            match statement.execute(params_from_iter(row.key.0.iter().chain([&row.value]))) {
+        for row in rows.iter() {
+            let key = Position::decode(row.key).expect("a packed key is encoded");
+            match statement.execute(params_from_iter(key.0.iter().chain([&row.value.into()]))) {
                 Ok(n) => count.rows_written += n as u64,
                 Err(error)
                     if is_row_error(&error) && self.target.skip_errors && !self.is_over() =>
                 {
                     count.rows_skipped += 1;
-                    refuse(self.conn, sql, &row.key)?;
+                    refuse(self.conn, sql, &key)?;
                 }
                 Err(source) => {
                     let error = DbError::Sql { doing: "write a derived value".to_owned(), source };
-                    return Err(row_failed(self.conn, self.target, &row.key, error));
+                    return Err(row_failed(self.conn, self.target, &key, error));
                 }
             }
         }
-        self.keep_managed(&batch.range, filter)?;
         Ok(count)
     }
 }

@@ -57,6 +57,10 @@ impl IndexTarget {
 
     /// The rows that are to have an entry, counted from the table itself.
     pub fn count_rows(&self) -> String {
+        if self.filter.is_none() && self.table.key_kind != KeyKind::WithoutRowid {
+            // Without a WHERE, SQLite adds up the cells of the table's pages and visits no row.
+            return format!("SELECT count(*) FROM {}", self.by_table());
+        }
         format!("SELECT count(*) FROM {} WHERE {}", self.by_table(), self.condition())
     }
 

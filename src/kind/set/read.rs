@@ -13,7 +13,7 @@ use crate::digest::dot::{Dot, DotDeriver};
 use crate::digest::tree::shape;
 use crate::error::{Result, RunError};
 use crate::kind::contents::{self, Held};
-use crate::kind::rows::{Derived, DerivedRow, Flaws, ScanOptions};
+use crate::kind::rows::{Derived, Flaws, ScanOptions};
 use crate::kind::{Kind, Read, Subject};
 use crate::migration::SetFormat;
 use crate::state::Phase;
@@ -48,14 +48,12 @@ impl SetTarget {
             old.encode(checked);
             let start = checked.len();
             encode_adds(&mut dots, &elements, checked);
-            let value = checked[start..].to_vec();
-            derived.bytes += value.len() as u64;
-            if derived.bytes > bytes_max {
-                return Err(RunError::TooMuch);
+            if checked.len() > start {
+                let (adds, writes) = (ValueRef::Blob(&checked[start..]), elements.sound.len());
+                derived.rows.push(&crate::db::encoded(key), adds, writes as u64);
             }
-            if !value.is_empty() {
-                let (key, writes) = (Position(key.to_vec()), elements.sound.len() as u64);
-                derived.rows.push(DerivedRow { key, value: Datum::Blob(value), writes });
+            if derived.rows.bytes() > bytes_max {
+                return Err(RunError::TooMuch);
             }
             Ok::<_, RunError>(())
         })?;

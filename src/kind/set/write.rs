@@ -48,10 +48,13 @@ impl SetStore<'_> {
                 (&now.rows, u64::MAX, now.flaws.skipped())
             }
         };
+        let current = rows.iter().filter(|row| !is_drained(drained, row.key, epoch));
+        let objects: Vec<_> = current
+            .filter_map(|row| Some((Position::decode(row.key)?, row.value.as_blob().ok()?)))
+            .collect();
         let mut adds = Vec::new();
-        for row in rows.iter().filter(|row| !is_drained(drained, &row.key, epoch)) {
-            let Datum::Blob(value) = &row.value else { continue };
-            adds.extend(encoded_adds(value).map(|add| (&row.key.0[..], add)));
+        for (key, value) in &objects {
+            adds.extend(encoded_adds(value).map(|add| (&key.0[..], add)));
         }
         let rows_written = self.insert(conn, &adds).doing(what)?;
         conn.run(what, &self.set_frontier, params_from_iter(&input.range().through.0))?;

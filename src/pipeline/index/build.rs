@@ -19,6 +19,9 @@ use crate::state;
 /// The longest gap that is left to others after the build.
 const GAP_MAX: Duration = Duration::from_secs(1);
 
+/// Threads that sort entries. Each takes as much memory as the page cache.
+const SORTER_THREADS_MAX: usize = 4;
+
 /// How often the build begins again because others changed the schema or a row meanwhile.
 const TRIES: u32 = 20;
 
@@ -28,6 +31,8 @@ const TRIES: u32 = 20;
 /// [`RunError::Index`] naming what stands in the way; nothing was built then.
 pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
     let mut last = None;
+    let threads = format!("PRAGMA threads = {}", job.threads().min(SORTER_THREADS_MAX));
+    job.conn().execute_batch(&threads).doing("configure the sorter")?;
     for _ in 0..TRIES {
         job.session.accept_schema()?;
         match Found::look(job.conn(), &ready.target)? {
@@ -35,7 +40,9 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
             Found::Other(differences) => return Err(taken(job, ready, &differences)),
             Found::Absent => {}
         }
-        ready.change.rows_total = look(job, &ready.target)?;
+        // Alone on the database, a build that fails delays nobody: the rows are examined only after it has.
+        let examine = last.is_some() || job.pace.has_neighbour();
+        ready.change.rows_total = look(job, &ready.target, examine)?;
         announce(job, ready)?;
         job.turn()?;
         job.pace.stage(Stage::Building, 0, ready.change.rows_total);
@@ -52,7 +59,7 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
             Err(RunError::Db(error)) if is_interrupted(&error) => {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
-            // Somebody has written such a row since we looked: the next look names it.
+            // The next look names the row.
             Err(RunError::Db(error)) if error.is_row_error() => last = Some(error.to_string()),
             Err(error) => return Err(error),
         }

@@ -17,13 +17,13 @@ const RANGE_ROWS: u64 = 10_000;
 /// Equal rows that are named.
 const EXAMPLES: u32 = 3;
 
-/// Looks at every row. Returns the rows that the table has, or why it stopped early.
+/// Counts the rows of the table. With `examine`, also searches for rows that the index does not allow.
 ///
 /// # Errors
 /// [`RunError::Index`] naming rows that stand in the way.
-pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64> {
-    let rows = evaluate(job, target)?;
-    if target.unique {
+pub(crate) fn look(job: &mut Job<'_>, target: &IndexTarget, examine: bool) -> Result<u64> {
+    let rows = walk(job, target, examine && target.evaluates)?;
+    if examine && target.unique {
         let find = |conn: &Connection| Ok(equal_rows(conn, target)?);
         match job.pace.readers.read_long(|conn| interruptible(conn, &job.options.cancel, find)) {
             Err(RunError::Db(error)) if is_interrupted(&error) => {
@@ -52,8 +52,8 @@ pub(crate) fn problem(target: &IndexTarget, problem: &str) -> RunError {
     }
 }
 
-/// Walks the table, and evaluates what the index evaluates; returns the table's rows.
-fn evaluate(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64> {
+/// Walks the table, and if asked evaluates the index's expressions; returns the table's rows.
+fn walk(job: &mut Job<'_>, target: &IndexTarget, evaluate: bool) -> Result<u64> {
     job.pace.stage(Stage::Preparing, 0, 0);
     // The build itself looks at what is inserted behind it.
     let mut splitter = Splitter::new(&target.table, RANGE_ROWS, None);
@@ -62,7 +62,7 @@ fn evaluate(job: &mut Job<'_>, target: &IndexTarget) -> Result<u64> {
         job.turn()?;
         let conn = job.conn();
         let Some(range) = splitter.next_range(conn)? else { break };
-        if target.evaluates {
+        if evaluate {
             match count(conn, target, &range) {
                 Err(error) if is_row_error(&error) => {
                     return Err(failing_row(conn, target, &range, &error)?);

@@ -20,6 +20,7 @@ use crate::pipeline::index::look::problem;
 use crate::pipeline::job::Job;
 use crate::pipeline::progress::{Watch, interruptible};
 use crate::pipeline::readers::Readers;
+use crate::pipeline::wal::checkpointing;
 
 /// Rows without an entry that are named.
 const EXAMPLES: usize = 5;
@@ -78,7 +79,10 @@ pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexPr
     job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
     job.turn()?;
     let watch = Watch::new(Stage::Verifying, "counting entries", &job.options.cancel, job.monitor);
-    match verify_on(&job.pace.readers, &ready.target, false, &watch) {
+    // The index is copied out of the WAL while its entries are counted.
+    job.pace.wal.copy_now();
+    let count = || verify_on(&job.pace.readers, &ready.target, false, &watch);
+    match checkpointing(&job.db, &job.pace.wal.kicked(), count) {
         Err(RunError::Interrupted { .. }) => Err(RunError::Stopped(Stop::Interrupted)),
         Err(error) => Err(error),
         Ok(proof) => {

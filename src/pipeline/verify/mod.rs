@@ -3,7 +3,7 @@
 //! # When a row is evaluated, hashed or only counted
 //! | situation | [`Expected`] | what the verifier does |
 //! |---|---|---|
-//! | the writer evaluated the range; `verify`, `close`, a later `run` | `Nothing` | evaluates every row again, and compares |
+//! | the writer or an earlier run filled the range; `verify`, `close`, a later `run` | `Nothing` | evaluates every row again, and compares |
 //! | readers evaluated the range | `Derived` | hashes sources and stored values, and compares with the readers' hash; evaluates only if that differs |
 //! | dirty rows of a verified range were derived since | `Touched` | evaluates the empty cells |
 //! | nothing in a verified range was marked dirty | `Verified` | counts rows and values; evaluates only if a count differs |
@@ -15,6 +15,7 @@
 //! - This file verifies a whole table on several threads ([`Look`]), sums the results ([`Findings`]), and derives
 //!   the rows that are found missing ([`complete`]).
 //! - [`range`] verifies one range in one snapshot, and yields a [`RangeProof`].
+//! - [`trailing`] verifies behind the writer, during the fill.
 //! - [`again`] brings findings up to date after later writes.
 //! - [`index`] verifies an index.
 //!
@@ -24,6 +25,7 @@
 pub(crate) mod again;
 pub(crate) mod index;
 pub(crate) mod range;
+pub(crate) mod trailing;
 
 use std::sync::Arc;
 
