@@ -27,6 +27,7 @@ use crate::pipeline::fill::fill;
 use crate::pipeline::job::{Job, Planned};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::report::{ChangeReport, IndexReport, Outcome, RunReport};
+use crate::pipeline::together::{SharedPass, fill_together};
 use crate::pipeline::verify::Findings;
 use crate::pipeline::{index, seed, session, triggers};
 use crate::replicas::export::Destination;
@@ -250,8 +251,14 @@ impl Run<'_, '_> {
 
     /// Does each change, then what follows.
     fn work(&mut self, order: &[usize], prepared: &mut Vec<Ready>) -> Result<()> {
-        for &index in order {
-            self.change(index, prepared)?;
+        let mut passes = Vec::new();
+        for (at, &index) in order.iter().enumerate() {
+            if passes.is_empty() {
+                passes = fill_together(self.job, &order[at..])?;
+                passes.iter().for_each(|pass| self.count(pass.counters.0, pass.counters.1));
+            }
+            let pass = passes.extract_if(.., |pass| pass.position == index).next();
+            self.change(index, pass, prepared)?;
         }
         self.verify_until_open(prepared)?;
         self.after_proof(prepared)
@@ -307,7 +314,13 @@ impl Run<'_, '_> {
     }
 
     /// One change from where it stands to its proof.
-    fn change(&mut self, index: usize, prepared: &mut Vec<Ready>) -> Result<()> {
+    /// `pass` is what was done for it together with other changes.
+    fn change(
+        &mut self,
+        index: usize,
+        pass: Option<SharedPass>,
+        prepared: &mut Vec<Ready>,
+    ) -> Result<()> {
         let began = Instant::now();
         let mut ready = Ready::prepare(self.job, index)?;
         let change = ready.change();
@@ -322,18 +335,22 @@ impl Run<'_, '_> {
             ..ChangeReport::default()
         };
         let before = change.counters;
-        let result = self.fill_and_verify(&mut ready, &mut report);
+        if let Some(pass) = &pass {
+            report.evaluated(false, Some(pass.cost));
+        }
+        let found = match pass.filter(|pass| pass.is_complete) {
+            Some(pass) => Ok(pass.findings),
+            None => self.fill(&mut ready, &mut report),
+        };
+        let result = found.and_then(|found| {
+            let verified = ready.verify(self.job, found)?;
+            self.record_proof(&mut ready, verified, &mut report)
+        });
         self.count(before, ready.change().counters);
         self.report.rows_total += record::rows_total(&report, &ready);
         self.report.changes.push(report);
         prepared.push(ready);
         result
-    }
-
-    fn fill_and_verify(&mut self, ready: &mut Ready, report: &mut ChangeReport) -> Result<()> {
-        let findings = self.fill(ready, report)?;
-        let verified = ready.verify(self.job, findings)?;
-        self.record_proof(ready, verified, report)
     }
 
     /// Fills what is not filled yet; returns what was verified on the way.

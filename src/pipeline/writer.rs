@@ -150,7 +150,9 @@ impl<'w> Writer<'w> {
         };
         let (passed, bytes) =
             (input.range().rows, done.value.rows_written * self.subject.value_bytes());
+        let unwritten = passed.max(input.writes()).saturating_sub(done.value.rows_written);
         job.pace.after_batch(done, passed.max(input.writes()), bytes);
+        job.pace.refund(unwritten);
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
         job.pace.passed(passed);
         match (input, &rest) {

@@ -39,7 +39,8 @@ fn all_advance_together_and_resume_together() {
     assert_eq!(state(&db, "rows_passed"), "21,21,21");
     assert_eq!(first.rows_written, 21 + 16 + 10);
 
-    db.execute_batch("UPDATE t SET a = -2 WHERE id = 60; UPDATE t SET n = 100 WHERE id = 10").unwrap();
+    db.execute_batch("UPDATE t SET a = -2 WHERE id = 60; UPDATE t SET n = 100 WHERE id = 10")
+        .unwrap();
     job.options.tuning.stage_percent = None;
     let report = job.run();
     assert!(report.changes.iter().all(|change| change.rows_verified == 70));
@@ -58,7 +59,10 @@ fn a_row_that_fails_in_one_column_leaves_the_earlier_column_complete() {
     let db = database();
     let job = job(&db, "abs(n - 40 - 9223372036854775807 - iif(n = 40, 1, -99))");
     job.expect_error(&["40", "integer overflow"]);
-    assert_none(&db, "SELECT count(*) FROM t WHERE a IS NOT n + 1 OR b IS NOT iif(id <= 5, -1, NULL)");
+    assert_none(
+        &db,
+        "SELECT count(*) FROM t WHERE a IS NOT n + 1 OR b IS NOT iif(id <= 5, -1, NULL)",
+    );
     assert_none(&db, "SELECT count(*) FROM pragma_table_info('t') WHERE name = 'c'");
     assert_eq!(state(&db, "column_name"), "a");
 }
