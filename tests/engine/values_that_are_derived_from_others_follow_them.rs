@@ -84,7 +84,7 @@ fn a_circle_is_refused_by_name() {
         "\"g\"",
     ]);
     let circle = two(&c("d || a"), &d("g || a"));
-    Job::new(db.db(), circle).expect_error(&["circle", "\"c\" reads \"d\" reads \"c\""]);
+    Job::new(db.db(), circle).expect_error(&["cycle", "\"c\" reads \"d\" reads \"c\""]);
     assert_none(&db, "SELECT count(*) FROM sqlite_schema WHERE name LIKE '%dotfill%'");
     Job::new(db.db(), migration(&format!("id = \"first\"\n{}", c("d || a")))).run();
     let second = migration(&format!("id = \"second\"\n{}", d("g || a")));

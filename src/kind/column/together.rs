@@ -27,8 +27,12 @@ impl Target {
     /// Whether the two are columns of the same table, and neither reads the other.
     pub fn is_independent_of(&self, other: &Self) -> bool {
         let reads = |one: &Self, other: &Self| {
-            let sources = one.table.with_bases(&one.sources);
-            sources.iter().any(|source| source.eq_ignore_ascii_case(&other.column))
+            // A source that another change has yet to add is not among the bases.
+            let bases = one.table.with_bases(&one.sources);
+            bases
+                .iter()
+                .chain(&one.sources)
+                .any(|source| source.eq_ignore_ascii_case(&other.column))
         };
         self.table.name == other.table.name && !reads(self, other) && !reads(other, self)
     }
