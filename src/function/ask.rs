@@ -11,6 +11,7 @@ use crossbeam::channel::unbounded;
 use parking_lot::Mutex;
 
 use super::FunctionError;
+use super::journal::Journal;
 use super::pool::{Batch, Pool, Reply};
 use super::process::Broken;
 use super::protocol::Answer;
@@ -36,6 +37,8 @@ pub(super) struct Meter {
 #[derive(Debug, Default)]
 struct Measured {
     batch_calls: usize,
+    /// A moving average of the time of one call.
+    call_seconds: f64,
     calls_per_second: Option<u64>,
     next_call: Option<Instant>,
     broken_calls: u32,
@@ -62,6 +65,7 @@ impl Meter {
     }
 
     /// Sizes the next batches by one that was answered.
+    #[expect(clippy::cast_precision_loss, reason = "small counts")]
     pub fn record(&self, answers: &[Answer], time: Duration) {
         let calls = answers.len();
         let by_time = BATCH_TIME.as_nanos() * calls as u128 / time.as_nanos().max(1);
@@ -70,7 +74,15 @@ impl Meter {
         let mut state = self.state.lock();
         let grown = state.batch_calls.max(calls * 4).min(BATCH_CALLS_MAX);
         state.batch_calls = grown.min(by_bytes).min(by_time.try_into().unwrap_or(usize::MAX));
+        state.call_seconds = f64::midpoint(state.call_seconds, time.as_secs_f64() / calls as f64);
         state.broken_calls = 0;
+    }
+
+    /// What `calls` calls amount to, as far as it has been measured.
+    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
+    pub fn work(&self, calls: u64) -> Work {
+        let batches = calls as f64 / self.batch_calls() as f64;
+        Work { batches, seconds: calls as f64 * self.state.lock().call_seconds }
     }
 
     fn batch_calls(&self) -> usize {
@@ -87,6 +99,15 @@ impl Meter {
     }
 }
 
+/// What some calls amount to.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Work {
+    /// In batches, each of which keeps one worker busy for a moment, or for one slow call.
+    pub batches: f64,
+    /// In the time of one worker.
+    pub seconds: f64,
+}
+
 /// Consecutive calls that have no answer yet.
 #[derive(Clone, Debug)]
 pub(super) struct Span {
@@ -100,8 +121,19 @@ pub(super) struct Span {
 pub(crate) struct AskOptions {
     /// Whether to make the calls that follow a failed one.
     pub skip_errors: bool,
-    /// Once it is set, asking ends within 50 ms with [`FunctionError::Interrupted`].
-    pub stop: Arc<AtomicBool>,
+    /// Once one of them is set, asking ends within 50 ms with [`FunctionError::Interrupted`].
+    pub stop: Vec<Arc<AtomicBool>>,
+    /// The most calls at each site. One more interrupts the query.
+    pub calls_max: Option<u64>,
+    /// Takes a copy of each answer.
+    pub journal: Option<Arc<Journal>>,
+}
+
+impl AskOptions {
+    pub(super) fn check_stop(&self) -> Result<(), FunctionError> {
+        let is_set = self.stop.iter().any(|flag| flag.load(Ordering::Relaxed));
+        if is_set { Err(FunctionError::Interrupted) } else { Ok(()) }
+    }
 }
 
 /// Sets a flag when it is dropped.
@@ -126,9 +158,7 @@ pub(super) fn ask(
     let mut waiting = VecDeque::from([Span { calls: 0..calls.len(), attempts: 0 }]);
     let (mut running, mut first_failure) = (0, usize::MAX);
     loop {
-        if options.stop.load(Ordering::Relaxed) {
-            return Err(FunctionError::Interrupted);
-        }
+        options.check_stop()?;
         waiting.retain(|span| span.calls.start < span.calls.end.min(first_failure));
         if running <= pool.workers
             && let Some(rest) = waiting.front_mut()

@@ -17,20 +17,23 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error};
 
-use super::ask::AskOptions;
+use super::ask::{AskOptions, Work};
 use super::pass::{Addresses, State};
 use super::sites::{Site, rewrite};
 use super::{FunctionError, Functions};
+use crate::db::DbError;
+use crate::db::quote::ident;
 
 thread_local! {
     /// The evaluation that this thread is running.
-    static CURRENT: RefCell<Option<State>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<Box<State>>> = const { RefCell::new(None) };
 }
 
 /// The places where one statement calls the user's functions. The default has none.
@@ -43,15 +46,6 @@ pub(super) struct Found {
     pub sites: Vec<Site>,
     /// By the text of a query that was made from the statement.
     addresses: Mutex<HashMap<String, Addresses>>,
-}
-
-/// Ends the evaluation of this thread, also after a panic.
-struct Current;
-
-impl Drop for Current {
-    fn drop(&mut self) {
-        CURRENT.take();
-    }
 }
 
 impl Calls {
@@ -67,52 +61,107 @@ impl Calls {
         self.0.sites.is_empty()
     }
 
-    /// Lets `conn` compile the renamed calls. They work only within [`Self::evaluate`].
+    /// Lets `conn` compile the renamed calls. They work only within a [`Resolver`].
     pub fn register(&self, conn: &Connection) -> rusqlite::Result<()> {
         let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
         for site in &self.0.sites {
+            // Registering a name again makes the connection compile all of its statements again.
+            let is_operator = site.name == "regexp";
+            if !is_operator
+                && conn.prepare_cached(&format!("SELECT {}()", ident(&site.name))).is_ok()
+            {
+                continue;
+            }
             let number = site.number;
             let call = move |context: &Context<'_>| {
                 with_current(|state| state.call(number, context)).unwrap_or_else(|| {
                     Err(Error::UserFunctionError("a function cannot be called here".into()))
                 })
             };
-            conn.create_scalar_function(site.name.as_str(), -1, flags, call)?;
+            conn.create_scalar_function(
+                site.name.as_str(),
+                if is_operator { 2 } else { -1 },
+                flags,
+                call,
+            )?;
         }
         Ok(())
     }
 
+    /// Whether a query that was made from the statement has one of its calls.
+    pub fn occur_in(&self, sql: &str) -> bool {
+        let sql = sql.to_ascii_lowercase();
+        self.0.sites.iter().any(|site| sql.contains(&site.name))
+    }
+
+    /// Begins to evaluate the statement for some rows.
+    pub fn resolver(&self, options: AskOptions) -> Resolver {
+        Resolver((!self.is_empty()).then(|| Box::new(State::new(self.0.clone(), options))))
+    }
+}
+
+/// The answers for some rows, and the means to get those that are missing.
+#[derive(Default)]
+pub(crate) struct Resolver(Option<Box<State>>);
+
+impl Resolver {
     /// Repeats `pass` until all of its calls have had their answers, and returns its last result.
     /// A function's failure is an error of the query that calls it.
     ///
     /// `pass` must end its snapshot before it returns, and call [`begin_query`] before each query.
-    pub fn evaluate<T, E: From<FunctionError>>(
-        &self,
-        options: &AskOptions,
+    pub fn resolve<T, E: From<FunctionError>>(
+        &mut self,
         mut pass: impl FnMut() -> Result<T, E>,
     ) -> Result<T, E> {
-        if self.is_empty() {
-            return pass();
-        }
-        CURRENT.set(Some(State::new(self.0.clone(), options.clone())));
-        let _current = Current;
         loop {
-            let result = pass();
-            if with_current(|state| state.end_pass(result.is_err())).transpose()? != Some(false) {
+            let result = self.lend(&mut pass);
+            let Some(state) = &mut self.0 else { return result };
+            if state.end_pass(result.is_err())? {
                 return result;
             }
         }
     }
+
+    /// Runs `work` with the answers that are known. Any other call is an error of its query, and
+    /// nothing is waited for: this is safe under the write lock.
+    pub fn recall<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        self.0.iter_mut().for_each(|state| state.only_recalls = true);
+        self.lend(work)
+    }
+
+    /// Adds the answers in a block of a [`super::Journal`], and returns their number.
+    pub fn restore(&mut self, block: &[u8]) -> Result<u64, DbError> {
+        self.0.as_mut().map_or(Ok(0), |state| state.restore(block))
+    }
+
+    /// What the calls that it has had made amount to.
+    pub fn work(&self) -> Work {
+        self.0.as_ref().map(|state| state.work()).unwrap_or_default()
+    }
+
+    fn lend<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        CURRENT.set(self.0.take());
+        let done = work();
+        self.0 = CURRENT.take();
+        done
+    }
+}
+
+impl fmt::Debug for Resolver {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Resolver").finish_non_exhaustive()
+    }
 }
 
 fn with_current<T>(work: impl FnOnce(&mut State) -> T) -> Option<T> {
-    CURRENT.with_borrow_mut(|current| current.as_mut().map(work))
+    CURRENT.with_borrow_mut(|current| current.as_deref_mut().map(work))
 }
 
 /// Announces the next query of a pass. It is about other rows than the queries before it, so an
 /// equal call in it is a new call.
 pub(crate) fn begin_query(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
     let Some(found) = with_current(|state| state.found.clone()) else { return Ok(()) };
+    Calls(found.clone()).register(conn)?;
     let addresses = found.addresses(conn, sql)?;
     with_current(|state| state.begin_query(addresses));
     Ok(())
@@ -121,6 +170,11 @@ pub(crate) fn begin_query(conn: &Connection, sql: &str) -> rusqlite::Result<()> 
 /// Says that the last query has failed and its rows will be evaluated again, with its answers.
 pub(crate) fn discard_query() {
     with_current(State::discard_query);
+}
+
+/// Says that the next query is about all rows of this pass again, without those that have failed.
+pub(crate) fn restart_without_failures() {
+    with_current(State::restart_without_failures);
 }
 
 /// Whether this pass has used a placeholder, so that its rows will be thrown away.
@@ -139,7 +193,7 @@ impl Found {
         let mut rows = explain.raw_query();
         while let Some(row) = rows.next()? {
             let (address, operand) = (row.get(0)?, row.get_ref(5)?.as_str().unwrap_or_default());
-            let name = operand.strip_suffix("(-1)").unwrap_or_default();
+            let name = operand.rsplit_once('(').unwrap_or_default().0;
             if let Some(site) = self.sites.iter().find(|site| site.name.eq_ignore_ascii_case(name))
             {
                 let first = found[site.number].map_or(address, |(first, _)| first);

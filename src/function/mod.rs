@@ -24,6 +24,7 @@ mod answers;
 mod ask;
 mod builder;
 mod evaluate;
+mod journal;
 mod pass;
 mod pending;
 mod pool;
@@ -43,7 +44,10 @@ use rusqlite::Connection;
 
 pub(crate) use ask::AskOptions;
 pub use builder::Builder;
-pub(crate) use evaluate::{Calls, begin_query, discard_query, has_placeholders};
+pub(crate) use evaluate::{
+    Calls, Resolver, begin_query, discard_query, has_placeholders, restart_without_failures,
+};
+pub(crate) use journal::Journal;
 pub(crate) use sites::restore_names;
 
 use crate::db::{DbError, Doing};

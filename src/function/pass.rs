@@ -10,11 +10,13 @@ use rusqlite::{Error, ffi};
 
 use super::FunctionError;
 use super::answers::{Answers, Entry};
-use super::ask::{AskOptions, ask};
+use super::ask::{AskOptions, Work, ask};
 use super::evaluate::Found;
+use super::journal;
 use super::pending::Pending;
 use super::protocol::{Answer, write_arguments};
-use crate::db::Datum;
+use super::sites::Site;
+use crate::db::{Datum, DbError};
 
 /// Passes beyond the expected ones, for rows that change meanwhile, before calls are made directly.
 const SPARE_PASSES: usize = 4;
@@ -40,6 +42,10 @@ pub(super) struct State {
     allowance: Vec<u64>,
     /// For each site NULL, or an earlier answer if NULL may have made a query fail.
     placeholders: Vec<Datum>,
+    /// For each site, the calls that were made.
+    made: Vec<u64>,
+    /// Whether equal calls share the first answer, and a call without one fails.
+    pub only_recalls: bool,
     key: Vec<u8>,
     pass: Pass,
 }
@@ -48,6 +54,10 @@ pub(super) struct State {
 struct Pass {
     /// The number of its first query, which identifies it.
     first_query: u32,
+    /// The query from which on equal calls are counted.
+    counts_from: u32,
+    /// Whether the rows whose calls have failed are left out of the queries.
+    omits_failures: bool,
     pending: Pending,
     /// The sites that have returned a placeholder.
     missed: Vec<usize>,
@@ -56,6 +66,12 @@ struct Pass {
     has_failed: bool,
     is_cut_short: bool,
     fatal: Option<FunctionError>,
+}
+
+impl Pass {
+    fn new(first_query: u32, sites: usize) -> Self {
+        Self { first_query, counts_from: first_query, listed: vec![0; sites], ..Self::default() }
+    }
 }
 
 impl State {
@@ -70,8 +86,10 @@ impl State {
             addresses: vec![(0, u32::MAX); sites].into(),
             allowance: vec![1; sites],
             placeholders: vec![Datum::Null; sites],
+            made: vec![0; sites],
+            only_recalls: false,
             key: Vec::new(),
-            pass: Pass { first_query: 1, listed: vec![0; sites], ..Pass::default() },
+            pass: Pass::new(1, sites),
         }
     }
 
@@ -83,6 +101,33 @@ impl State {
     pub fn discard_query(&mut self) {
         self.pass.has_failed = true;
         self.kept.iter_mut().rev().take(1).for_each(|last| *last = false);
+    }
+
+    pub fn restart_without_failures(&mut self) {
+        (self.pass.counts_from, self.pass.omits_failures) = (self.query() + 1, true);
+    }
+
+    pub fn restore(&mut self, block: &[u8]) -> Result<u64, DbError> {
+        let mut restored = 0;
+        for (name, key, value) in journal::read(block) {
+            // With other functions on the command line, the sites may have other numbers.
+            let site = self.found.sites.get(site_of(key));
+            if site.is_some_and(|site| self.found.functions.get(site.function).meter.name == name) {
+                self.answers.store(key, Answer(Ok(value)))?;
+                restored += 1;
+            }
+        }
+        Ok(restored)
+    }
+
+    pub fn work(&self) -> Work {
+        let of_site = |site: &Site| {
+            self.found.functions.get(site.function).meter.work(self.made[site.number])
+        };
+        self.found.sites.iter().map(of_site).fold(Work::default(), |sum, work| Work {
+            batches: sum.batches + work.batches,
+            seconds: sum.seconds + work.seconds,
+        })
     }
 
     pub fn has_placeholders(&self) -> bool {
@@ -98,15 +143,12 @@ impl State {
         }
         self.rounds += usize::from(!self.pass.is_cut_short);
         self.ask_pending((has_failed || self.pass.has_failed) && !self.pass.is_cut_short)?;
-        let (first_query, listed) = (self.query() + 1, vec![0; self.found.sites.len()]);
-        self.pass = Pass { first_query, listed, ..Pass::default() };
+        self.pass = Pass::new(self.query() + 1, self.found.sites.len());
         Ok(false)
     }
 
     /// The value of a call at site `number`.
     pub fn call(&mut self, number: usize, context: &Context<'_>) -> rusqlite::Result<Datum> {
-        // Unlike other errors, this one is not taken for the failure of a row.
-        let abort = || Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None);
         let site = self.found.sites.get(number).ok_or_else(abort)?;
         if site.limited && self.pass.listed[number] == self.allowance[number] {
             self.allowance[number] *= 2;
@@ -122,6 +164,8 @@ impl State {
                 let message = format!("function {name} failed: {}", shorten(&message));
                 Err(Error::UserFunctionError(message.into()))
             }
+            Ok(None) if self.only_recalls => Err(Error::UserFunctionError("no answer".into())),
+            Ok(None) if is_safe && self.is_at_limit(number) => Err(abort()),
             Ok(None) => {
                 if !self.pass.missed.contains(&number) {
                     self.pass.missed.push(number);
@@ -133,6 +177,12 @@ impl State {
                 Err(abort())
             }
         }
+    }
+
+    /// Whether a site has had as many calls as the options allow.
+    fn is_at_limit(&self, number: usize) -> bool {
+        let made = self.made[self.found.sites[number].twin_of];
+        self.options.calls_max.is_some_and(|most| made >= most)
     }
 
     fn query(&self) -> u32 {
@@ -150,25 +200,23 @@ impl State {
         number: usize,
         context: &Context<'_>,
     ) -> Result<Option<Answer>, FunctionError> {
-        let (pass, query) = (self.pass.first_query, self.query());
-        let Self { found, answers, key, kept, .. } = self;
-        let site = &found.sites[number];
-        key.clear();
-        key.extend(u32::try_from(site.twin_of).unwrap_or(u32::MAX).to_ne_bytes());
-        key.extend(0_u32.to_ne_bytes());
+        let site = &self.found.sites[number];
+        self.key.clear();
+        self.key.extend(u32::try_from(site.twin_of).unwrap_or(u32::MAX).to_le_bytes());
+        self.key.extend(0_u32.to_le_bytes());
         let arguments = (0..context.len()).map(|at| context.get_raw(at));
-        let numbers = found.functions.get(site.function).pool.source().numbers();
-        write_arguments(arguments, numbers, key).map_err(io::Error::from)?;
-        let look = |entry: &mut Entry| {
-            (entry.answer.clone(), std::mem::replace(&mut entry.listed_in, pass) == pass)
+        let numbers = self.found.functions.get(site.function).pool.source().numbers();
+        write_arguments(arguments, numbers, &mut self.key).map_err(io::Error::from)?;
+        let counts = !site.repeats && !self.only_recalls;
+        let (answer, is_listed) = loop {
+            match self.look_up(number, counts)? {
+                (Some(Answer(Err(_))), _) if counts && self.pass.omits_failures => {}
+                found => break found,
+            }
         };
-        let (ordinal, first) = answers.update(key, |entry| {
-            let ordinal = if site.repeats { 0 } else { count(entry, number, (pass, query), kept) };
-            (ordinal, (ordinal == 0).then(|| look(entry)))
-        })?;
-        key[ORDINAL].copy_from_slice(&ordinal.to_ne_bytes());
-        let (answer, is_listed) = first.map_or_else(|| answers.update(key, look), Ok)?;
-        if answer.is_some() || is_listed {
+        let asked = self.made[self.found.sites[number].twin_of] + self.pass.listed[number];
+        let may_ask = !self.only_recalls && self.options.calls_max.is_none_or(|most| asked < most);
+        if answer.is_some() || is_listed || !may_ask {
             return Ok(answer);
         }
         self.pass.pending.push(&self.key)?;
@@ -181,9 +229,24 @@ impl State {
         Ok(self.answers.update(&self.key, |entry| entry.answer.clone())?)
     }
 
+    /// Completes `self.key` with the number of equal calls before it, if that `counts`. Returns
+    /// its answer, and whether this pass has met it before.
+    fn look_up(&mut self, number: usize, counts: bool) -> Result<(Option<Answer>, bool), DbError> {
+        let (pass, queries) = (self.pass.first_query, (self.pass.counts_from, self.query()));
+        let look = |entry: &mut Entry| {
+            (entry.answer.clone(), std::mem::replace(&mut entry.listed_in, pass) == pass)
+        };
+        self.key[ORDINAL].fill(0);
+        let (ordinal, first) = self.answers.update(&self.key, |entry| {
+            let ordinal = if counts { count(entry, number, queries, &self.kept) } else { 0 };
+            (ordinal, (ordinal == 0).then(|| look(entry)))
+        })?;
+        self.key[ORDINAL].copy_from_slice(&ordinal.to_le_bytes());
+        first.map_or_else(|| self.answers.update(&self.key, look), Ok)
+    }
+
     /// Has the listed calls made, up to the first failure unless errors are skipped.
     fn ask_pending(&mut self, replace_placeholders: bool) -> Result<(), FunctionError> {
-        let site_of = |key: &[u8]| key[SITE].try_into().map_or(0, u32::from_ne_bytes) as usize;
         let mut parts = std::mem::take(&mut self.pass.pending).into_parts()?;
         loop {
             let mut keys = parts.read()?;
@@ -196,8 +259,12 @@ impl State {
                 let function = self.found.functions.get(self.found.sites[number].function);
                 let calls: Vec<&[u8]> = keys.iter().map(|key| &key[ORDINAL.end..]).collect();
                 let mut store = |at: usize, answer: Answer| {
+                    self.made[number] += 1;
                     if replace_placeholders && let Ok(value) = &answer.0 {
                         self.placeholders[number].clone_from(value);
+                    }
+                    if let (Some(journal), Ok(value)) = (&self.options.journal, &answer.0) {
+                        journal.add((&function.meter.name, keys[at], value), &self.options)?;
                     }
                     Ok(self.answers.store(keys[at], answer)?)
                 };
@@ -209,11 +276,20 @@ impl State {
     }
 }
 
+/// Ends a query. Unlike other errors, this one is not taken for the failure of a row.
+fn abort() -> Error {
+    Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None)
+}
+
+fn site_of(key: &[u8]) -> usize {
+    key.first_chunk().map_or(u32::MAX, |site| u32::from_le_bytes(*site)) as usize
+}
+
 /// Counts a call at site `number`, and returns how many equal calls came before it. A site that
 /// has not had the latest answer shares it with its twin.
-fn count(entry: &mut Entry, number: usize, (pass, query): (u32, u32), kept: &[bool]) -> u32 {
+fn count(entry: &mut Entry, number: usize, (first, query): (u32, u32), kept: &[bool]) -> u32 {
     if entry.counted_in != query {
-        if entry.counted_in < pass {
+        if entry.counted_in < first {
             entry.used = 0;
         } else if kept[entry.counted_in as usize] {
             entry.used += entry.made;

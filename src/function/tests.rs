@@ -33,7 +33,7 @@ fn evaluate(functions: &Functions, conn: &Connection, sql: &str) -> Result<(Rows
     let (sql, calls) = Calls::find(functions, sql).map_err(|error| error.to_string())?;
     calls.register(conn).expect("registered");
     let mut passes = 0;
-    let result = calls.evaluate(&AskOptions::default(), || {
+    let result = calls.resolver(AskOptions::default()).resolve(|| {
         passes += 1;
         Ok::<_, Box<dyn std::error::Error>>(
             begin_query(conn, &sql).and_then(|()| rows(conn, &sql))?,
