@@ -10,7 +10,7 @@ use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser,
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, arg, value_parser};
 use clap_complete::Shell;
 
-use super::time;
+use super::{functions, time};
 use crate::files::{self, Portion};
 use crate::guide::PAGES;
 use crate::migration::parse_bytes;
@@ -312,7 +312,8 @@ fn begin() -> Vec<Command> {
                     .default_value("1"),
                 arg!(--exact "Read the whole table and count, instead of giving bounds"),
             ])
-            .after_help(PLAN_HELP),
+            .args(functions::args())
+.after_help(PLAN_HELP),
         run(),
         Command::new("status")
             .about("Show how far migrations are, how fast, and what they wait for")
@@ -375,6 +376,7 @@ fn run() -> Command {
             arg!(--retry "Try again what has failed for good"),
         ])
         .args(sql_files().map(|arg| arg.help_heading("SQL files")))
+        .args(functions::args())
         .args(looking_on.map(|arg| arg.help_heading("Looking on")))
         .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
@@ -407,6 +409,7 @@ fn end() -> Vec<Command> {
         Command::new("close")
             .about("End a migration for good: its values stay, and no longer follow their sources")
             .args(several())
+            .args(functions::args())
             .args(tuning()),
         Command::new("rollback")
             .about("Take a migration back: what it wrote goes, what users wrote stays")
@@ -416,6 +419,7 @@ fn end() -> Vec<Command> {
                     .hide_possible_values(true),
             )
             .arg(left())
+            .args(functions::args())
             .args(tuning())
             .after_help(MODES_HELP),
         Command::new("forget")

@@ -15,6 +15,7 @@ use super::part::Part;
 use crate::db::{self, Access, DbError};
 use crate::epoch::Readiness;
 use crate::error::RunError;
+use crate::function::Functions;
 use crate::migration::{Migration, MigrationId};
 use crate::pipeline::options::RunOptions;
 use crate::pipeline::progress::LookOptions;
@@ -35,6 +36,8 @@ pub struct Context {
     pub cancel: Arc<AtomicBool>,
     /// Set if that was SIGTERM.
     pub terminate: Arc<AtomicBool>,
+    /// The user's own functions, whose workers serve every database of the command.
+    pub(super) functions: Functions,
     /// Set where this is one database of many, or one migration of several.
     pub(super) part: Part,
 }
@@ -178,6 +181,7 @@ impl Context {
             lease: Duration::from_secs(self.get("lease-seconds").unwrap_or_default()),
             no_wait: self.flag("no-wait"),
             sql: super::script::options(self),
+            functions: self.functions.clone(),
             cancel: Arc::clone(&self.cancel),
             ..RunOptions::default()
         })

@@ -10,6 +10,7 @@ mod end;
 pub mod ensure;
 mod failure;
 mod fleet;
+mod functions;
 mod help;
 mod init;
 mod log;
@@ -83,7 +84,9 @@ pub fn run(cli: &Cli) -> u8 {
         db::end_waits_with(&cancel);
         let db = cli.get("db").cloned().unwrap_or_default();
         let part = part::Part::whole();
-        let mut context = Context { cli: cli.clone(), db, bars, cancel, terminate, part };
+        let functions = functions::start(cli, &cancel)?;
+        let mut context =
+            Context { cli: cli.clone(), db, bars, cancel, terminate, functions, part };
         let files = many::files(&context)?;
         context.part.sequence = sequence::Sequence::named_by(&context, files.as_ref())?;
         if let Some(files) = files {

@@ -157,6 +157,9 @@ fn line(progress: &Progress) -> String {
     if rate >= 1.0 {
         let _ = write!(line, ", {}", units::rate(rate, "rows"));
     }
+    if let Some(bottleneck) = progress.bottleneck.filter(|_| progress.paused.is_none()) {
+        let _ = write!(line, ", bottleneck: {bottleneck}");
+    }
     match (&progress.paused, progress.eta()) {
         (Some(reason), _) => line + &format!(", paused: {reason}"),
         (None, Some(rest)) if rest > Duration::ZERO => {

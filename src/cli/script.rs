@@ -43,6 +43,7 @@ pub(super) fn plan(
     options: &RunOptions,
 ) -> Result<Outcome, Failure> {
     let is_exact = context.get::<bool>("exact").unwrap_or(false);
+    let options = &RunOptions { functions: context.functions.clone(), ..options.clone() };
     let plan = engine::plan_script(&context.db, migration, options, is_exact)?;
     context.tell(&Ending::done(&plan.migration), &plan, || planned(&plan, context))
 }

@@ -164,6 +164,9 @@ fn running(one: &MigrationStatus) -> String {
     if let (Some(rate), Some(left)) = (one.rows_per_second, one.seconds_left) {
         let _ = write!(text, ", {}, {} left", units::rate(rate, "rows"), units::seconds(left));
     }
+    if let Some(bottleneck) = one.bottleneck {
+        let _ = write!(text, ", bottleneck: {bottleneck}");
+    }
     if let Some(reason) = &one.pause_reason {
         let _ = write!(text, ", paused: {reason}");
     }

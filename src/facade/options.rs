@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::engine::{LookOptions, RunOptions};
+use crate::function::Functions;
 use crate::monitor::{Monitor, Quiet};
 use crate::plan::PlanOptions;
 use crate::throttle::Window;
@@ -42,6 +43,12 @@ impl Options {
     /// Stops the work after the current batch once `flag` is true, for example from a signal handler.
     pub fn cancel(mut self, flag: Arc<AtomicBool>) -> Self {
         self.run.cancel = flag;
+        self
+    }
+
+    /// Lets the statements of a `.sql` migration call these functions, and loads these extensions.
+    pub fn functions(mut self, functions: Functions) -> Self {
+        self.run.functions = functions;
         self
     }
 

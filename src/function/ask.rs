@@ -41,6 +41,7 @@ struct Measured {
     call_seconds: f64,
     calls_per_second: Option<u64>,
     next_call: Option<Instant>,
+    was_limited: bool,
     broken_calls: u32,
 }
 
@@ -61,7 +62,12 @@ impl Meter {
         let now = Instant::now();
         let start = state.next_call.map_or(now, |next| next.max(now));
         state.next_call = Some(start + Duration::from_secs_f64(calls as f64 / rate as f64));
+        state.was_limited |= start > now;
         start - now
+    }
+
+    pub fn take_was_limited(&self) -> bool {
+        std::mem::take(&mut self.state.lock().was_limited)
     }
 
     /// Sizes the next batches by one that was answered.

@@ -14,11 +14,9 @@
 //!         other => Ok(other.clone()),
 //!     })
 //!     .start()?;
-//! assert!(functions.names().eq(["shout"]));
+//! let options = dotfill::Options::new().functions(functions);
 //! # Ok::<(), dotfill::function::FunctionError>(())
 //! ```
-
-#![allow(dead_code, unused_imports, reason = "statements do not call functions yet")]
 
 mod answers;
 mod ask;
@@ -42,7 +40,7 @@ use std::{fmt, io};
 
 use rusqlite::Connection;
 
-pub(crate) use ask::AskOptions;
+pub(crate) use ask::{AskOptions, Work};
 pub use builder::Builder;
 pub(crate) use evaluate::{
     Calls, Resolver, begin_query, discard_query, has_placeholders, restart_without_failures,
@@ -118,6 +116,11 @@ impl Functions {
     /// Limits how often each function is called, over all runs that share the workers.
     pub(crate) fn limit(&self, calls_per_second: Option<u64>) {
         self.0.functions.iter().for_each(|function| function.meter.limit(calls_per_second));
+    }
+
+    /// Whether a call has waited for that limit since this was last asked.
+    pub(crate) fn take_was_limited(&self) -> bool {
+        self.0.functions.iter().filter(|function| function.meter.take_was_limited()).count() > 0
     }
 
     /// Loads the extensions into `conn`.

@@ -22,6 +22,7 @@ use crate::db::{Datum, DbError};
 const SPARE_PASSES: usize = 4;
 /// The longest message of a failed call, with its traceback.
 const MESSAGE_BYTES_MAX: usize = 4000;
+const ARGUMENTS_BYTES_MAX: usize = 100;
 /// A key is the site's number, the number of equal calls before, and the arguments as JSON.
 const SITE: Range<usize> = 0..4;
 const ORDINAL: Range<usize> = 4..8;
@@ -161,7 +162,12 @@ impl State {
             Ok(Some(Answer(Ok(value)))) => Ok(value),
             Ok(Some(Answer(Err(message)))) => {
                 let name = &self.found.functions.get(function).meter.name;
-                let message = format!("function {name} failed: {}", shorten(&message));
+                let arguments = String::from_utf8_lossy(&self.key[ORDINAL.end..]);
+                let (arguments, message) = (
+                    shorten(&arguments, ARGUMENTS_BYTES_MAX),
+                    shorten(&message, MESSAGE_BYTES_MAX),
+                );
+                let message = format!("function {name} failed for {arguments}: {message}");
                 Err(Error::UserFunctionError(message.into()))
             }
             Ok(None) if self.only_recalls => Err(Error::UserFunctionError("no answer".into())),
@@ -305,11 +311,11 @@ fn count(entry: &mut Entry, number: usize, (first, query): (u32, u32), kept: &[b
 }
 
 /// Keeps the start and the end of a long message: a traceback has the cause at either.
-fn shorten(message: &str) -> String {
-    if message.len() <= MESSAGE_BYTES_MAX {
+fn shorten(message: &str, bytes_max: usize) -> String {
+    if message.len() <= bytes_max {
         return message.to_owned();
     }
-    let start = message.floor_char_boundary(MESSAGE_BYTES_MAX / 2);
-    let end = message.ceil_char_boundary(message.len() - MESSAGE_BYTES_MAX / 2);
+    let start = message.floor_char_boundary(bytes_max / 2);
+    let end = message.ceil_char_boundary(message.len() - bytes_max / 2);
     format!("{} [...] {}", &message[..start], &message[end..])
 }

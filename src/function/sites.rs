@@ -61,6 +61,9 @@ pub(super) fn rewrite(
     functions: &Functions,
     sql: &str,
 ) -> Result<(String, Vec<Site>), FunctionError> {
+    if functions.names().next().is_none() {
+        return Ok((sql.to_owned(), Vec::new()));
+    }
     let tokens = tokens(sql);
     let word = |at: usize| tokens.get(at).map_or("", |(token, _)| token.as_str());
     let (mut sites, mut texts) = (Vec::<Site>::new(), Vec::<Option<String>>::new());

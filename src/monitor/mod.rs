@@ -26,6 +26,21 @@ pub struct Progress {
     pub pauses: BTreeMap<&'static str, Duration>,
     /// Time for which its transactions have held the write lock.
     pub locked: Duration,
+    /// What limits the pace of a statement that calls the user's functions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<Bottleneck>,
+}
+
+words! {
+    /// What limits the pace of a statement that calls the user's functions.
+    pub enum Bottleneck {
+        /// The writer waits for the functions: more workers may help.
+        Functions = "functions",
+        /// The functions wait for the writer.
+        Writer = "writer",
+        /// Calls wait for `--rows-per-second`.
+        RateLimit = "rate limit",
+    }
 }
 
 impl Progress {

@@ -3,8 +3,9 @@
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::Scope;
+use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use crate::error::{Result, RunError};
 use crate::threads;
@@ -69,6 +70,20 @@ pub(crate) struct Ordered<T> {
     tickets: Sender<()>,
     next: usize,
     early: HashMap<usize, Result<T>>,
+}
+
+impl<T> Ordered<T> {
+    /// Waits at most `time`; true if [`Iterator::next`] will return at once.
+    pub fn is_ready_within(&mut self, time: Duration) -> bool {
+        let deadline = Instant::now() + time;
+        while !self.early.contains_key(&self.next) {
+            match self.results.recv_deadline(deadline) {
+                Ok((number, result)) => drop(self.early.insert(number, result)),
+                Err(error) => return error == RecvTimeoutError::Disconnected,
+            }
+        }
+        true
+    }
 }
 
 impl<T> Iterator for Ordered<T> {

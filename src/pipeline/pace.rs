@@ -18,7 +18,7 @@ use crate::db::NamedFile;
 use crate::db::locks::LockWatch;
 use crate::error::{Result, RunError, Stop};
 use crate::migration::MigrationId;
-use crate::monitor::{Monitor, Progress, Stage};
+use crate::monitor::{Bottleneck, Monitor, Progress, Stage};
 use crate::pipeline::readers::Readers;
 use crate::state;
 use crate::state::lease::Fence;
@@ -160,9 +160,14 @@ impl<'a> Pace<'a> {
     pub(crate) fn stage(&mut self, phase: Stage, done: u64, total: u64) {
         let progress = &mut self.progress;
         (progress.phase, progress.rows_done, progress.rows_total) = (phase, done, total);
-        progress.paused = None;
+        (progress.paused, progress.bottleneck) = (None, None);
         self.rate = RateMeter::new();
         self.show(true);
+    }
+
+    /// Shows what limits the pace, until the next stage.
+    pub(crate) fn set_bottleneck(&mut self, bottleneck: Option<Bottleneck>) {
+        self.progress.bottleneck = bottleneck;
     }
 
     /// Corrects what the phase will pass.
@@ -270,6 +275,7 @@ impl<'a> Pace<'a> {
             return Ok(None);
         }
         let asked = Settings::read(session.conn(), self.migration.as_str())?.asked;
+        let asked = crate::compat::options::given().under(asked);
         if asked != *known {
             match asked.over(&self.base) {
                 Ok(tuning) => self.retune(tuning),

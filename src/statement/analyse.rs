@@ -9,10 +9,12 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::constants::uncorrelated;
 use super::query::{Query, Rows, declared};
+use super::rehearse::cut;
 use crate::db::effects::{Effects, TableWrites};
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, KeyKind, Pick, Position, Range, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
+use crate::function::{Calls, Functions};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 
@@ -75,8 +77,41 @@ impl From<DbError> for Refusal {
 /// Analyses an `UPDATE`, a `DELETE` or an `INSERT` that compiles. `None` if it runs as it is written, in one transaction.
 pub(super) fn analyse(
     scratch: &mut Connection,
+    functions: &Functions,
+    sql: &str,
+) -> Result<Option<Batched>, Refusal> {
+    let (sql, calls) = super::calls::find(scratch, functions, sql)?;
+    if calls.is_empty() {
+        return analyse_clauses(scratch, cut(&sql), &sql, calls);
+    }
+    let sql = selecting_values(&sql);
+    let batched = analyse_clauses(scratch, cut(&sql), &sql, calls)?;
+    batched.map(Some).ok_or_else(|| {
+        Refusal(
+            "this statement runs under the write lock, where your functions are never called; store their results in a table \
+             with INSERT .. SELECT first"
+                .to_owned(),
+        )
+    })
+}
+
+/// An `INSERT .. VALUES` as an `INSERT .. SELECT`, which is evaluated outside the lock.
+fn selecting_values(sql: &str) -> String {
+    let tokens = Tokens::new(sql).ok().filter(|_| cut(sql).body == Body::Values);
+    let edited = tokens.and_then(|tokens| {
+        let start = tokens.find(tokens.all(), "values")?;
+        let end = tokens.find(start..tokens.all().end, "on returning").unwrap_or(tokens.all().end);
+        let select = format!("SELECT * FROM ({}) WHERE 1 ", tokens.text(start..end));
+        Some(tokens.replaced(vec![(tokens.bytes(&(start..end)), select)]))
+    });
+    edited.unwrap_or_else(|| sql.to_owned())
+}
+
+fn analyse_clauses(
+    scratch: &mut Connection,
     clauses: Clauses,
     sql: &str,
+    calls: Calls,
 ) -> Result<Option<Batched>, Refusal> {
     let relation = db::relation(scratch, &clauses.table)?;
     let is_table = relation.is_some_and(|[kind, ..]| kind == "table");
@@ -84,7 +119,7 @@ pub(super) fn analyse(
         return Ok(None);
     }
     let target = is_table.then(|| Table::read_to_index(scratch, &clauses.table)).transpose()?;
-    let (verb, query) = match (&clauses.body, &target) {
+    let (verb, mut query) = match (&clauses.body, &target) {
         (Body::Update { .. }, Some(table)) => (Verb::Update, Query::changing(&clauses, table)),
         (Body::Delete(_), Some(table)) => (Verb::Delete, Query::changing(&clauses, table)),
         (Body::Insert { select, .. }, _) => {
@@ -94,6 +129,7 @@ pub(super) fn analyse(
         }
         _ => return Ok(None),
     };
+    query.calls = calls;
     let calls = |names: &str| {
         Tokens::new(sql)
             .is_ok_and(|all| all.all().any(|at| all.is_any(at, names) && all.is(at + 1, "(")))
@@ -326,6 +362,7 @@ impl Batched {
 
     /// How `SQLite` evaluates one range: number, parent and description of each step.
     pub fn query_plan(&self, conn: &Connection) -> Result<Vec<(i64, i64, String)>, DbError> {
+        self.query.calls.register(conn).doing("register functions")?;
         let somewhere = Position(vec![db::Datum::Null; self.query.key_width()]);
         let range = Range { after: Some(somewhere.clone()), through: somewhere, rows: 0 };
         let sql = format!(

@@ -7,22 +7,25 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use super::calls::{self, Supply};
 use super::connection::{Equipment, enforce_foreign_keys};
 use super::constants::constants;
 use super::ledger::{Current, Ledger};
 use super::marks::{Marks, Pass};
 use super::proposal::{Key, Piece};
 use super::propose::{Evaluation, PIECE_BYTES};
-use super::rehearse::{Step, cut, refused, run_to_end, scratch};
+use super::rehearse::{Step, refused, run_to_end, scratch};
 use super::run::Runner;
 use super::verify::verifying;
 use super::write::{Source, Writer};
 use super::{capture, recheck, staged, stragglers, watch};
 use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
 use crate::error::{Result, RunError};
+use crate::function::{self, AskOptions, Calls, Resolver};
 use crate::migration::script::tokens::Tokens;
 use crate::monitor::Stage;
 use crate::pipeline::cancellable::run_cancellable;
+use crate::pipeline::job::Job;
 use crate::pipeline::ordered::{Cut, ordered};
 use crate::pipeline::readers::Readers;
 use crate::pipeline::wal::checkpointing;
@@ -35,6 +38,8 @@ const GRAIN_MAX: u64 = 2000;
 const RANGE_TIME: Duration = Duration::from_millis(20);
 /// Ranges that may wait for the writer, whatever the number of threads: bounds the memory.
 const AHEAD_MAX: usize = 48;
+/// How long the writer waits for the user's functions before it attends to other things.
+const PATIENCE: Duration = Duration::from_millis(50);
 /// Instructions of `SQLite` between two looks at the flags that end a reader.
 const INSTRUCTIONS: i32 = 10_000;
 
@@ -44,6 +49,7 @@ pub(super) struct Reading {
     readers: Arc<Readers>,
     equipment: Equipment,
     cancel: Arc<AtomicBool>,
+    skips_errors: bool,
     /// Ends what is being read.
     pub leave: Arc<AtomicBool>,
 }
@@ -52,7 +58,13 @@ impl Reading {
     pub fn new(runner: &Runner<'_, '_>) -> Self {
         let (readers, cancel) =
             (Arc::clone(&runner.job.pace.readers), Arc::clone(&runner.job.options.cancel));
-        Self { readers, equipment: runner.ledger.equipment(), cancel, leave: Arc::default() }
+        Self {
+            readers,
+            equipment: runner.ledger.equipment(runner.job.options),
+            cancel,
+            skips_errors: runner.job.options.sql.skip_errors,
+            leave: Arc::default(),
+        }
     }
 
     /// Does `work` in one short snapshot.
@@ -68,6 +80,36 @@ impl Reading {
     ) -> Result<T> {
         run_cancellable(runner.job, &self.leave, &mut |_| Ok(()), |_| {
             self.readers.read_long(|conn| self.within(conn, work))
+        })
+    }
+
+    /// How the user's functions are asked.
+    pub fn ask_options(&self) -> AskOptions {
+        let stop = vec![Arc::clone(&self.cancel), Arc::clone(&self.leave)];
+        AskOptions { skip_errors: self.skips_errors, stop, ..AskOptions::default() }
+    }
+
+    /// Does `pass` in short snapshots until its `calls` have their answers, which are returned too.
+    pub fn resolve<T>(
+        &self,
+        calls: &Calls,
+        mut pass: impl FnMut(&Connection) -> Result<T>,
+    ) -> Result<(T, Resolver)> {
+        let mut resolver = calls.resolver(self.ask_options());
+        Ok((resolver.resolve(|| self.snapshot(&mut pass))?, resolver))
+    }
+
+    /// The same in snapshots of any length, on another thread, while the job hears the operator.
+    pub fn resolve_long<T: Send>(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        resolver: &mut Resolver,
+        meanwhile: &mut dyn FnMut(&mut Job<'_>) -> Result<()>,
+        mut pass: impl FnMut(&Connection) -> Result<T> + Send,
+    ) -> Result<T> {
+        runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
+        run_cancellable(runner.job, &self.leave, meanwhile, |_| {
+            resolver.resolve(|| self.readers.read_long(|conn| self.within(conn, &mut pass)))
         })
     }
 
@@ -101,6 +143,7 @@ pub(super) fn run(
     let step = &steps[0];
     enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
     let batched = begin(runner, steps, rehearsed, create)?;
+    batched.query.calls.register(runner.job.conn()).doing("register functions")?;
     let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
     let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
     let mut writer = Writer::new(
@@ -181,6 +224,7 @@ fn begin(
         is_whole,
         staged: None,
         failed_row: None,
+        bottleneck: None,
     };
     let pass = known.and_then(|_| Writer::pass(step, &batched, &change, None));
     runner.transact_drained(pass.as_ref(), |conn, ledger| {
@@ -209,17 +253,25 @@ fn count(conn: &Connection, table: &Table, counted: u64) -> Result<u64, DbError>
 
 /// The text of a statement with the value of each uncorrelated subquery in its place.
 fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched) -> Result<String> {
-    let Some(tokens) =
-        Tokens::new(&step.sql).ok().filter(|tokens| tokens.all().any(|at| tokens.is_subquery(at)))
-    else {
+    let has_subquery = |tokens: Tokens<'_>| tokens.all().any(|at| tokens.is_subquery(at));
+    if !Tokens::new(&step.sql).is_ok_and(has_subquery) {
         return Ok(step.sql.clone());
-    };
-    let scratch = scratch(runner.job.conn(), &runner.ledger.equipment())?;
+    }
+    let scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let (sql, calls) = calls::find(&scratch, &runner.job.options.functions, &step.sql)
+        .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    let Ok(tokens) = Tokens::new(&sql) else { return Ok(step.sql.clone()) };
     let constants = constants(&scratch, &tokens, &rehearsed.clauses.with);
-    let edits = Reading::new(runner).long_snapshot(runner, |conn| {
+    let reading = Reading::new(runner);
+    let mut resolver = calls.resolver(reading.ask_options());
+    let edits = reading.resolve_long(runner, &mut resolver, &mut |_| Ok(()), |conn| {
         let mut edits = Vec::new();
         for constant in &constants {
-            match conn.value::<Datum>("evaluate a subquery", &constant.select, []) {
+            let (what, sql) = ("evaluate a subquery", &constant.select);
+            match function::begin_query(conn, sql)
+                .doing(what)
+                .and_then(|()| conn.value::<Datum>(what, sql, []))
+            {
                 Ok(value) => edits.extend(constant.edit(&value)),
                 // The statement may never need it. If it does, it fails there.
                 Err(error) if error.is_row_error() => {}
@@ -228,7 +280,8 @@ fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched)
         }
         Ok(edits)
     })?;
-    Ok(tokens.replaced(edits))
+    let sql = tokens.replaced(edits);
+    Ok(if calls.is_empty() { sql } else { function::restore_names(&sql) })
 }
 
 /// The analysis of `sql`, which is the statement of `step` with its constants.
@@ -242,10 +295,10 @@ fn reanalyse(
     if sql == step.sql {
         return Ok(rehearsed.clone());
     }
-    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment())?;
+    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     enforce_foreign_keys(&scratch, step.statement.foreign_keys)?;
     create.map_or(Ok(()), |create| run_to_end(&scratch, create)).doing("copy the schema")?;
-    let batched = analyse(&mut scratch, cut(sql), sql)
+    let batched = analyse(&mut scratch, &runner.job.options.functions, sql)
         .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
     Ok(batched.unwrap_or_else(|| rehearsed.clone()))
 }
@@ -287,6 +340,8 @@ struct Walk<'w> {
     feed: Option<super::feed::Feed>,
     skips_errors: bool,
     keeps_undo: bool,
+    /// If the statement calls the user's functions.
+    supply: Option<Supply>,
     /// The rows of the next range, and their limit.
     grain: AtomicU64,
     grain_max: AtomicU64,
@@ -295,8 +350,9 @@ struct Walk<'w> {
 impl Walk<'_> {
     /// Proposes the changes of a range, and learns how large the next one should be.
     fn propose(&self, reading: &Reading, range: Range) -> Result<Piece> {
-        let (began, rows) = (Instant::now(), range.rows.max(1));
-        let mut piece = reading.snapshot(|conn| {
+        let (mut began, rows) = (Instant::now(), range.rows.max(1));
+        let (mut piece, answers) = reading.resolve(&self.batched.query.calls, |conn| {
+            began = Instant::now();
             let driver =
                 self.batched.driver().and_then(|driver| Marks::of(&self.marks, &driver.name));
             let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
@@ -305,13 +361,25 @@ impl Walk<'_> {
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query: &self.batched.query, skipped: &skipped };
-            Ok(Piece { seen, others_seen, ..evaluation.range(conn, range, self.skips_errors)? })
+            Ok(Piece {
+                seen,
+                others_seen,
+                ..evaluation.range(conn, range.clone(), self.skips_errors)?
+            })
         })?;
         let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
         let by_time = u128::from(read) * RANGE_TIME.as_nanos() / began.elapsed().as_nanos().max(1);
         let by_size = read * (PIECE_BYTES / 2) as u64 / (piece.proposals.size() as u64).max(1);
+        let by_calls = self.supply.map_or(u64::MAX, |supply| supply.rows(rows, answers.work()));
+        if recheck::needs_answers(self.batched, &self.marks) {
+            piece.answers = answers.into();
+        }
         self.grain.store(
-            u64::try_from(by_time).unwrap_or(u64::MAX).min(by_size).clamp(1, 8 * rows),
+            u64::try_from(by_time)
+                .unwrap_or(u64::MAX)
+                .min(by_size)
+                .min(by_calls)
+                .clamp(1, 8 * rows),
             Ordering::Relaxed,
         );
         if let Some(feed) = self.feed.as_ref().filter(|_| {
@@ -333,6 +401,9 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     let (batched, Some(pass)) = (writer.batched, writer.pass.clone()) else { return Ok(()) };
     let Some(table) = batched.driver() else { return Ok(()) };
     let start = writer.change.checkpoint.as_deref().and_then(Position::from_text);
+    let has_calls = !batched.query.calls.is_empty();
+    let supply = has_calls.then(|| Supply::new(&runner.job.options.functions));
+    runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
     let walk = &Walk {
         batched,
         pass,
@@ -340,7 +411,8 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         feed: writer.feed.clone(),
         skips_errors: runner.job.options.sql.skip_errors,
         keeps_undo: runner.ledger.keeps_undo,
-        grain: GRAIN_FIRST.into(),
+        supply,
+        grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
         grain_max: writer.range_rows_max(runner, GRAIN_MAX).into(),
     };
     let cut: Cut<'_, Range> = &|hand_out| {
@@ -357,13 +429,21 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     };
     let propose = |range| walk.propose(reading, range);
     let threads = runner.job.threads();
+    let (threads, ahead) =
+        supply.map_or((threads, 8 * threads), |supply| (supply.readers, 2 * supply.readers));
     std::thread::scope(|scope| {
         let mut pieces =
-            ordered(scope, (threads.min(AHEAD_MAX), (8 * threads).min(AHEAD_MAX)), cut, &propose)?;
-        let mut rest = None;
+            ordered(scope, (threads.min(AHEAD_MAX), ahead.min(AHEAD_MAX)), cut, &propose)?;
+        let (mut rest, mut must_write) = (None, false);
         let done = writer.write_all(runner, &mut |rows| {
             // A range that fits into one transaction keeps the block that its reader has made.
             walk.grain_max.store(rows.clamp(1, GRAIN_MAX), Ordering::Relaxed);
+            // Answers are costly: the writer stores those that it has before anything is waited for or computed again.
+            if std::mem::take(&mut must_write)
+                || has_calls && rest.is_none() && !pieces.is_ready_within(PATIENCE)
+            {
+                return Ok(Some(Piece::default()));
+            }
             let Some(piece) =
                 rest.take().map_or_else(|| pieces.next(), |range| Some(propose(range)))
             else {
@@ -371,6 +451,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
             };
             let mut piece = piece?;
             rest = piece.rest.take();
+            must_write = has_calls && rest.is_some();
             Ok(Some(piece))
         });
         reading.leave.store(done.is_err(), Ordering::Relaxed);

@@ -36,7 +36,7 @@ pub(super) fn judge(
     let ledger = continued(conn, migration, options)?;
     let ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     let first = (ledger.done.len(), ledger.current.is_some());
-    let steps = rehearse(conn, migration, first, &ledger.equipment())?;
+    let steps = rehearse(conn, migration, first, &ledger.equipment(options))?;
     check_is_free(conn, migration, &steps)?;
     for step in &steps {
         check_is_local(conn, step)

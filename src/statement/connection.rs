@@ -6,12 +6,15 @@ use rusqlite::{Connection, Error};
 
 use super::{capture, feed, propose};
 use crate::db::{self, Datum, DbError, Doing};
+use crate::function::Functions;
 
 /// What the statements of one file may call.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Equipment {
     /// The one instant of the file, in UTC: `2026-01-31 23:59:59.999`.
     pub now: String,
+    /// The user's own functions and extensions.
+    pub functions: Functions,
 }
 
 impl Equipment {
@@ -21,6 +24,7 @@ impl Equipment {
             return Ok(());
         }
         db::math::register(conn)?;
+        self.functions.load_extensions(conn)?;
         self.register(conn).doing("register dotfill's functions")
     }
 

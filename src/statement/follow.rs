@@ -109,7 +109,11 @@ pub(super) fn check_settled(
     };
     // The condition of a statement that is evaluated whole is too costly to ask of every row.
     let keys = if writer.source == Source::Staged { &keys[..keys.len().min(1)] } else { keys };
-    let settled = Reading::new(runner).snapshot(|conn| {
+    // One that calls functions is asked only of the first row that this process writes.
+    let is_first = runner.rows_written <= keys.len() as u64;
+    let keys =
+        if query.condition_has_calls() { &keys[..keys.len().min(is_first.into())] } else { keys };
+    let settled = Reading::new(runner).resolve(&query.calls, |conn| {
         for key in keys {
             if !is_settled(conn, key)? {
                 let key = db::quote::shown(&shown(conn, Some(&marks.table), key)?);
@@ -131,18 +135,18 @@ pub(super) fn check_settled(
             Ok(())
         })?;
     }
-    settled
+    settled.map(drop)
 }
 
 /// The `UPDATE`s, analysed for the schema as it is now.
 fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
     let migration = runner.job.migration;
-    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment())?;
+    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let mut steps = Vec::new();
     for (position, statement, _) in updates(migration) {
         enforce_foreign_keys(&scratch, statement.foreign_keys)?;
         let sql = with_one_instant(&statement.text);
-        let batched = analyse(&mut scratch, cut(&sql), &sql)
+        let batched = analyse(&mut scratch, &runner.job.options.functions, &sql)
             .map_err(|refusal| refused(migration, statement, refusal))?;
         let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
         steps.extend(how.map(|how| Step { position, statement: statement.clone(), sql, how }));

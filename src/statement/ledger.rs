@@ -7,6 +7,8 @@
 //!   without gaps. `data` is a [`super::block`] if `kind` is `rows`, else a [`super::schema_undo::Inverse`] as JSON.
 //!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries.
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
+//! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
+//!   the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`super::left`]).
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::watch`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: one row each, with rowid 2. Whatever renumbers the rows of a
@@ -19,11 +21,13 @@ use super::analyse::Verb;
 use super::connection::Equipment;
 use super::watch::Watch;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::monitor::Bottleneck;
+use crate::pipeline::options::RunOptions;
 
 const VERSION: u32 = 1;
 
 /// The tables that every file has, without their number.
-const TABLES: [&str; 5] = ["undo", "staged", "left", "rowids", "indexed_rowids"];
+const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
 
 /// Where a file stands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -62,6 +66,9 @@ pub(super) struct Current {
     pub staged: Option<(i64, i64)>,
     /// The position of the row that has failed.
     pub failed_row: Option<String>,
+    /// What last limited its pace, if it calls functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<Bottleneck>,
 }
 
 /// A row of the undo log.
@@ -115,11 +122,12 @@ impl Ledger {
         conn.execute_batch(scripts).doing(what)?;
         let insert = "INSERT INTO _dotfill_scripts (migration, state) VALUES (?1, '') RETURNING n";
         self.n = conn.value(what, insert, [id])?;
-        let [undo, staged, left, rowids, indexed] = TABLES.map(|name| self.table(name));
+        let [undo, staged, answers, left, rowids, indexed] = TABLES.map(|name| self.table(name));
         conn.execute_batch(&format!(
             "CREATE TABLE {undo} (id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, foreign_keys INTEGER, \
                                   undone INTEGER DEFAULT 0, hash BLOB, data BLOB);
              CREATE TABLE {staged} (first INTEGER PRIMARY KEY, data BLOB);
+             CREATE TABLE {answers} (position INTEGER, data BLOB);
              CREATE TABLE {left} (position INTEGER, line INTEGER, table_name TEXT, key TEXT, reason TEXT, \
                                   matches INTEGER, PRIMARY KEY (position, table_name, key)) WITHOUT ROWID;
              CREATE TABLE {rowids} (x);
@@ -161,8 +169,8 @@ impl Ledger {
         Ok(None)
     }
 
-    pub fn equipment(&self) -> Equipment {
-        Equipment { now: self.now.clone() }
+    pub fn equipment(&self, options: &RunOptions) -> Equipment {
+        Equipment { now: self.now.clone(), functions: options.functions.clone() }
     }
 
     /// The watch on a table.

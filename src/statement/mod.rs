@@ -19,6 +19,7 @@
 mod analyse;
 mod batches;
 mod block;
+mod calls;
 mod capture;
 mod check;
 mod connection;
@@ -48,6 +49,7 @@ mod verify;
 mod watch;
 mod write;
 
+pub(crate) use calls::bottleneck;
 pub(crate) use check::{check, check_unedited};
 pub(crate) use end::{close, forget, why_only_forget};
 pub(crate) use follow::has_pending_rows;

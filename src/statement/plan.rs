@@ -2,9 +2,10 @@
 
 use std::collections::HashSet;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rusqlite::{Connection, params_from_iter};
+use rusqlite::{Connection, ErrorCode, params_from_iter};
 use serde::Serialize;
 
 use super::analyse::{Batched, Verb};
@@ -20,7 +21,8 @@ use crate::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql};
-use crate::error::Result;
+use crate::error::{Result, RunError};
+use crate::function::AskOptions;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::pipeline::options::RunOptions;
@@ -29,6 +31,8 @@ use crate::pipeline::options::RunOptions;
 const SHOWN: usize = 3;
 /// How long a statement is evaluated on the sample.
 const EVALUATION_TIME: Duration = Duration::from_secs(2);
+/// How often each call of the user's functions in a statement is made at most: calls may be slow, or cost money.
+const CALLS_MAX: u64 = 32;
 
 /// What a SQL file will do, also the JSON of `plan --json`.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -117,7 +121,7 @@ pub fn plan(
 ) -> Result<ScriptPlan> {
     let conn = reader(db)?;
     let (ledger, steps) = super::check::judge(&conn, migration, options)?;
-    let mut sample = Sample::take(&conn, db, &steps, &ledger.equipment(), is_exact)?;
+    let mut sample = Sample::take(&conn, db, &steps, &ledger.equipment(options), is_exact)?;
     let mut plan = ScriptPlan {
         migration: migration.id.to_string(),
         database: db.display().to_string(),
@@ -141,10 +145,13 @@ pub fn plan(
             How::Batched { batched, create } => {
                 try_batched(&mut sample, (batched, create.as_deref()), options, limit, &mut planned)
             }
-            How::Plain { .. } => try_plain(&mut sample, step, &mut planned),
+            How::Plain { .. } => try_plain(&mut sample, step, &mut planned).map_err(RunError::from),
             How::CheckForeignKeys => Ok(()),
         };
-        planned.failure = planned.failure.or(tried.err().map(row_error).transpose()?);
+        match tried {
+            Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
+            other => other?,
+        }
         plan.seconds += planned.seconds;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
@@ -212,28 +219,18 @@ fn try_batched(
     options: &RunOptions,
     limit: Duration,
     planned: &mut StatementPlan,
-) -> Result<(), DbError> {
+) -> Result<()> {
     let conn = &sample.conn;
     planned.verb = Some(batched.verb.to_string());
     create.map_or(Ok(()), |create| run_to_end(conn, create)).doing("try a statement")?;
     planned.evaluated_whole = batched.why_whole(conn)?.map(str::to_owned);
-    planned.indexes_advised = advise_indexes(conn, batched)?;
-    let (began, mut proposals) = (Instant::now(), Proposals::default());
-    let evaluation = Evaluation { query: &batched.query, skipped: &HashSet::new() };
-    let is_all = match (
-        evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit)),
-        batched.driver(),
-    ) {
-        (Err(error), Some(driver)) if error.is_row_error() => {
-            let failed = super::staged::failing_rows(conn, evaluation, false)?.pop();
-            let failed = failed
-                .map(|(key, why)| Ok(format!("row ({}): {why}", shown(conn, Some(driver), &key)?)));
-            planned.failure = Some(failed.unwrap_or_else(|| row_error(error))?);
-            false
-        }
-        (done, _) => done?,
-    };
-    let evaluating = began.elapsed().as_secs_f64();
+    planned.indexes_advised = advise_indexes(conn, batched, options)?;
+    let stop = vec![Arc::clone(&options.cancel)];
+    let ask = AskOptions { stop, calls_max: Some(CALLS_MAX), ..AskOptions::default() };
+    let mut resolver = batched.query.calls.resolver(ask);
+    let Tried { proposals, is_all, failure, evaluating } =
+        resolver.resolve(|| try_evaluating(conn, batched, limit))?;
+    planned.failure = failure;
     let widest = batched.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
     let mut scale = batched.driver().map_or(widest, |driver| sample.scale(&driver.name));
     let sampled = batched
@@ -255,7 +252,8 @@ fn try_batched(
     } else {
         crate::pipeline::job::threads(options.tuning.threads)
     };
-    planned.seconds = scale * (writing + evaluating * ratio(1, readers as u64));
+    let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
+    planned.seconds = scale * (writing + calling + evaluating * ratio(1, readers as u64));
     planned.undo_bytes = scaled(undo_bytes, scale);
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
@@ -263,6 +261,40 @@ fn try_batched(
         sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
     }
     Ok(())
+}
+
+/// What a statement proposes for the sample.
+struct Tried {
+    proposals: Proposals,
+    /// Whether it came to the end of the sample.
+    is_all: bool,
+    failure: Option<String>,
+    evaluating: f64,
+}
+
+fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Result<Tried> {
+    let (began, mut proposals, mut failure) = (Instant::now(), Proposals::default(), None);
+    let evaluation = Evaluation { query: &batched.query, skipped: &HashSet::new() };
+    let done =
+        evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit));
+    let is_all = match (done, batched.driver()) {
+        (Err(error), Some(driver)) if error.is_row_error() => {
+            let failed =
+                super::staged::failing_rows(conn, evaluation, false).unwrap_or_default().pop();
+            let failed = failed
+                .map(|(key, why)| Ok(format!("row ({}): {why}", shown(conn, Some(driver), &key)?)));
+            failure = Some(failed.unwrap_or_else(|| row_error(error))?);
+            false
+        }
+        // The functions have been called as often as a plan may.
+        (Err(DbError::Sql { source, .. }), _)
+            if source.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) =>
+        {
+            false
+        }
+        (done, _) => done?,
+    };
+    Ok(Tried { proposals, is_all, failure, evaluating: began.elapsed().as_secs_f64() })
 }
 
 fn shown_rows(
@@ -340,7 +372,11 @@ fn try_storing(
 }
 
 /// The indexes on one column that turn a scan, which is repeated for each row, into a search.
-fn advise_indexes(conn: &Connection, batched: &Batched) -> Result<Vec<String>, DbError> {
+fn advise_indexes(
+    conn: &Connection,
+    batched: &Batched,
+    options: &RunOptions,
+) -> Result<Vec<String>, DbError> {
     let Some(driver) = batched.driver() else { return Ok(Vec::new()) };
     let scans = |batched: &Batched, conn: &Connection| {
         let is_scan = |step: &str| {
@@ -357,7 +393,9 @@ fn advise_indexes(conn: &Connection, batched: &Batched) -> Result<Vec<String>, D
         return Ok(advised);
     }
     // The sample may read a table in place, where nothing can be indexed.
-    let trial = super::rehearse::scratch(conn, &super::connection::Equipment::default())?;
+    let equipment =
+        super::connection::Equipment { functions: options.functions.clone(), ..Default::default() };
+    let trial = super::rehearse::scratch(conn, &equipment)?;
     let attached = "SELECT sql FROM _dotfill_source.sqlite_schema WHERE type IN ('table', 'index') AND sql IS NOT NULL";
     for sql in
         conn.all("copy the schema", attached, [], |row| row.get::<_, String>(0)).unwrap_or_default()

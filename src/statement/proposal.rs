@@ -3,10 +3,12 @@
 use std::collections::HashMap;
 use std::ops::Range as Span;
 
+use parking_lot::Mutex;
 use rusqlite::types::ValueRef;
 use rusqlite::{Row, Statement};
 
 use crate::db::{self, Datum, Position, Range};
+use crate::function::Resolver;
 
 /// Where a row is stored: its rowid, or the encoded primary key of a table without one.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -184,9 +186,16 @@ pub(super) struct Piece {
     pub verdicts: HashMap<Key, Verdict>,
     /// The block that records storing all of them as they are.
     pub block: Option<Vec<u8>>,
+    /// What the user's functions have answered, if the condition may have to be checked again.
+    pub answers: Mutex<Resolver>,
 }
 
 impl Piece {
+    /// Whether it is about no rows: it then says that none are ready yet.
+    pub fn is_blank(&self) -> bool {
+        self.range.is_none() && self.proposals.rows.is_empty()
+    }
+
     /// How many proposals are still to be stored.
     pub fn waiting(&self) -> usize {
         self.proposals.rows.len() - self.next

@@ -11,9 +11,13 @@ use rusqlite::{Connection, Row, params_from_iter};
 use super::proposal::{Key, Piece, Proposal, Proposals, Verdict};
 use super::query::{Query, Rows};
 use crate::db::{self, Affinity, DbError, Doing, Pick, Range};
+use crate::function;
 
 /// The size at which a range is cut short, in bytes. One row may have more.
 pub(super) const PIECE_BYTES: usize = 1 << 20;
+
+/// The same for a statement that calls functions, whose rest would be computed a second time.
+const PIECE_BYTES_WITH_CALLS: usize = 8 << 20;
 
 thread_local! {
     /// The rows that the query of this thread leaves out.
@@ -48,14 +52,19 @@ impl Evaluation<'_> {
     ) -> Result<bool, DbError> {
         let (what, query) = ("evaluate the statement", self.query);
         SKIPPED.with_borrow_mut(|skipped| skipped.clone_from(self.skipped));
-        let mut statement =
-            conn.prepare_cached(&query.sql(rows, !self.skipped.is_empty())).doing(what)?;
+        let sql = query.sql(rows, !self.skipped.is_empty());
+        function::begin_query(conn, &sql).doing(what)?;
+        let mut statement = conn.prepare_cached(&sql).doing(what)?;
+        let has_calls = !query.calls.is_empty();
         let key_columns = statement.column_count() - query.key_width()..statement.column_count();
         let bounds = if let Rows::Some(pick) = rows { Some(pick.parameters()) } else { None };
         let mut found =
             statement.query(params_from_iter(bounds.into_iter().flatten())).doing(what)?;
         let (mut number, mut last) = (0, None);
         while let Some(row) = found.next().doing(what)? {
+            if has_calls && function::has_placeholders() {
+                continue;
+            }
             number += 1;
             let key = if key_columns.is_empty() {
                 Key::Integer(number)
@@ -77,6 +86,10 @@ impl Evaluation<'_> {
         Ok(true)
     }
 
+    fn bytes_max(self) -> usize {
+        if self.query.calls.is_empty() { PIECE_BYTES } else { PIECE_BYTES_WITH_CALLS }
+    }
+
     /// The proposals for a range. A row that fails gets a verdict; unless `skips_errors`, the piece ends with it.
     pub fn range(
         self,
@@ -91,7 +104,7 @@ impl Evaluation<'_> {
         let mut parts = vec![range.clone()];
         while let Some(part) = parts.pop() {
             let before = piece.proposals.rows.len();
-            let has_room = &mut |so_far: &mut Proposals| Ok(so_far.size() < PIECE_BYTES);
+            let has_room = &mut |so_far: &mut Proposals| Ok(so_far.size() < self.bytes_max());
             let error = match self.run(
                 conn,
                 Rows::Some(Pick::Range(&part)),
@@ -109,6 +122,7 @@ impl Evaluation<'_> {
             // What follows its only row is empty, and cannot fail.
             let rest = rest.filter(|rest| rest.after.as_ref() != Some(&rest.through));
             if rest.is_some() || first.rows > 1 {
+                function::discard_query();
                 parts.extend(rest);
                 parts.push(first);
                 continue;
@@ -134,7 +148,7 @@ impl Evaluation<'_> {
                 piece.fail(key.clone(), row_error(error)?);
             }
             done += 1;
-            if piece.proposals.size() >= PIECE_BYTES {
+            if piece.proposals.size() >= self.bytes_max() {
                 break;
             }
         }

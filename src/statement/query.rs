@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Affinity, KeyKind, Pick, ScanKey, ScanTerm, Table};
+use crate::function::Calls;
 use crate::migration::script::clauses::{Assignment, Body, Clauses, Filter, RowByRow};
 use crate::migration::script::tokens::Tokens;
 
@@ -40,6 +41,8 @@ pub(super) struct Query {
     pub widths: Vec<usize>,
     /// Whether a row may be proposed several times, of which the last counts.
     pub keeps_last: bool,
+    /// Where it calls the user's functions.
+    pub calls: Calls,
 }
 
 /// Which rows a [`Query`] is about.
@@ -186,7 +189,13 @@ impl Query {
     /// The same query without values: it tells which rows match.
     pub fn keys_only(&self) -> Self {
         let (with, joins, filter) = (self.with.clone(), self.joins.clone(), self.filter.clone());
-        Self { driver: self.driver.clone(), with, joins, filter, ..Self::default() }
+        let (driver, calls) = (self.driver.clone(), self.calls.clone());
+        Self { driver, with, joins, filter, calls, ..Self::default() }
+    }
+
+    /// Whether it takes one of the user's functions to tell which rows match.
+    pub fn condition_has_calls(&self) -> bool {
+        !self.calls.is_empty() && self.calls.occur_in(&self.keys_only().sql(Rows::All, false))
     }
 
     /// The same query with these definitions at the beginning of its `WITH` clause.

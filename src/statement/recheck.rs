@@ -26,6 +26,11 @@ fn deciding<'m>(batched: &'m Batched, marks: &'m [Marks]) -> impl Iterator<Item 
     })
 }
 
+/// Whether the writer may evaluate the condition again, with the answers that its functions have given.
+pub(super) fn needs_answers(batched: &Batched, marks: &[Marks]) -> bool {
+    deciding(batched, marks).next().is_some()
+}
+
 /// A number that grows with each write of the application to those tables.
 pub(super) fn others_seen(
     conn: &Connection,
@@ -107,9 +112,8 @@ pub(super) fn under_lock(
         }
         let key = &piece.proposals.rows[at].key;
         for query in &queries {
-            if matching(conn, query, Pick::One(&key.position().0))?
-                .is_none_or(|found| found.is_empty())
-            {
+            let is_found = || matching(conn, query, Pick::One(&key.position().0));
+            if piece.answers.get_mut().recall(is_found)?.is_none_or(|found| found.is_empty()) {
                 piece.verdicts.entry(key.clone()).or_insert(Verdict::Left(NO_LONGER));
             }
         }

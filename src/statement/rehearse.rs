@@ -12,6 +12,7 @@ use crate::db::effects::{Effects, is_application_trigger};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::error::{Result, RunError};
+use crate::function::{Functions, restore_names};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Statement};
@@ -119,10 +120,16 @@ pub(super) fn rehearse(
     let mut scratch = scratch(conn, equipment)?;
     let mut steps = Vec::new();
     for (position, statement) in statements(migration).iter().enumerate().skip(first) {
-        let step = rehearse_one(&mut scratch, position, statement, has_begun && position == first);
-        steps.push(
-            step.map_err(|refusal| refused(migration, statement, explained(&scratch, refusal)))?,
+        let step = rehearse_one(
+            &mut scratch,
+            &equipment.functions,
+            position,
+            statement,
+            has_begun && position == first,
         );
+        steps.push(step.map_err(|refusal| {
+            refused(migration, statement, explained(&scratch, &equipment.functions, refusal))
+        })?);
     }
     for step in &steps {
         check_children(&scratch, step)
@@ -133,6 +140,7 @@ pub(super) fn rehearse(
 
 fn rehearse_one(
     scratch: &mut Connection,
+    functions: &Functions,
     position: usize,
     statement: &Statement,
     has_begun: bool,
@@ -155,7 +163,7 @@ fn rehearse_one(
         }
         Action::Rows => {
             sql = with_one_instant(&sql);
-            rehearse_rows(scratch, &statement.text, &sql, has_begun)?
+            rehearse_rows(scratch, functions, &statement.text, &sql, has_begun)?
         }
     };
     Ok(Step { position, statement: statement.clone(), sql, how })
@@ -176,11 +184,13 @@ pub(super) fn cut(sql: &str) -> Clauses {
 
 fn rehearse_rows(
     scratch: &mut Connection,
+    functions: &Functions,
     written: &str,
     sql: &str,
     has_begun: bool,
 ) -> Result<How, Refusal> {
     db::fire_triggers(scratch, false)?;
+    let (written, calls) = &super::calls::find(scratch, functions, written)?;
     let is_create = written.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("create"));
     if !(is_create && has_begun) {
         check_compiles(scratch, written)?;
@@ -197,15 +207,24 @@ fn rehearse_rows(
         }
         let empty = format!("{head} SELECT * FROM ({select}) LIMIT 0");
         run_to_end(scratch, &empty)?;
-        create = Some(empty);
+        create = Some(if calls.is_empty() { empty } else { without_calls(scratch, &table)? });
     }
-    Ok(match analyse(scratch, cut(sql), sql)? {
+    Ok(match analyse(scratch, functions, sql)? {
         Some(batched) => How::Batched { batched: Box::new(batched), create },
         None => {
             let effects = Effects::of(scratch, sql)?;
             How::Plain { effects, reads: reads(scratch, sql).unwrap_or_default() }
         }
     })
+}
+
+/// Creates a table of `CREATE TABLE .. AS` again, with columns that are named after the calls as they were written.
+/// Returns the statement, which calls nothing.
+fn without_calls(scratch: &Connection, table: &str) -> Result<String, Refusal> {
+    let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1 COLLATE NOCASE";
+    let create = restore_names(&scratch.value::<String>("read the schema", sql, [table])?);
+    scratch.execute_batch(&format!("DROP TABLE {}; {create}", ident(table)))?;
+    Ok(create)
 }
 
 /// Has `SQLite` judge the statement as it is written.
@@ -270,7 +289,8 @@ fn check_children(scratch: &Connection, step: &Step) -> Result<(), Refusal> {
 }
 
 /// Adds the name that a typing mistake most likely meant.
-fn explained(scratch: &Connection, Refusal(problem): Refusal) -> Refusal {
+fn explained(scratch: &Connection, functions: &Functions, Refusal(problem): Refusal) -> Refusal {
+    let problem = restore_names(&problem);
     let (message, _) = problem.split_once(';').unwrap_or((&problem, ""));
     let (names, missing) = match message.split_once(": ") {
         Some(("no such table", name)) => {
@@ -280,10 +300,18 @@ fn explained(scratch: &Connection, Refusal(problem): Refusal) -> Refusal {
             "SELECT c.name FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c WHERE t.type = 'table'",
             name,
         ),
-        Some(("no such function", _)) => {
-            return Refusal(format!(
-                "{message}; correct the name, or supply it with --functions FILE"
-            ));
+        Some(("no such function", name)) => {
+            let known: Vec<&str> = functions.names().collect();
+            let remedy = match nearest(name, &known) {
+                _ if known.iter().any(|known| known.eq_ignore_ascii_case(name)) => {
+                    "your functions can be called from UPDATE, DELETE, INSERT and CREATE TABLE .. AS, but not from a view, a \
+                     trigger, an index or a constraint"
+                        .to_owned()
+                }
+                Some(meant) => format!("did you mean {meant}?"),
+                None => "correct the name, or supply it with --functions FILE".to_owned(),
+            };
+            return Refusal(format!("{message}; {remedy}"));
         }
         _ => return Refusal(problem),
     };

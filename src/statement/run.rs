@@ -34,8 +34,9 @@ pub(super) struct Runner<'r, 'a> {
 impl<'r, 'a> Runner<'r, 'a> {
     /// Sets the connection of `job` up for the file that `ledger` describes.
     pub fn new(job: &'r mut Job<'a>, ledger: Ledger) -> Result<Self> {
+        let equipment = ledger.equipment(job.options);
         let conn = job.session.conn_mut();
-        ledger.equipment().equip(conn)?;
+        equipment.equip(conn)?;
         watch::hide_own_writes(conn, &ledger)?;
         // The application's triggers fire, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
@@ -112,7 +113,8 @@ impl<'r, 'a> Runner<'r, 'a> {
     fn run_statements(&mut self) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let first = (ledger.done.len(), ledger.current.is_some());
-        let steps = rehearse(self.job.conn(), migration, first, &ledger.equipment())?;
+        let steps =
+            rehearse(self.job.conn(), migration, first, &ledger.equipment(self.job.options))?;
         check_intact(self.job.conn(), migration, ledger)?;
         self.watch_and_count(&steps)?;
         let mut rest = steps.as_slice();

@@ -16,6 +16,7 @@ use rusqlite::types::ValueRef;
 
 use super::batches::Reading;
 use super::block::{compress, decompress};
+use super::calls;
 use super::left::{LeftRow, shown};
 use super::marks::{Mark, Marks};
 use super::proposal::{Key, Piece, Proposal, Proposals, Verdict, take};
@@ -27,6 +28,7 @@ use super::run::Runner;
 use super::write::Writer;
 use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
 use crate::error::{Result, RunError};
+use crate::function;
 use crate::monitor::Stage;
 
 /// The proposals of one stored row, unless they are large.
@@ -102,6 +104,7 @@ pub(super) fn run(
         Some((_, others_seen)) => others_seen,
         None => stage(runner, writer, reading)?,
     };
+    calls::discard_answers(runner)?;
     let (table, marks, batched) =
         (runner.ledger.table("staged"), runner.marks.clone(), writer.batched);
     let (mut next, total, id) =
@@ -112,7 +115,7 @@ pub(super) fn run(
         if next >= total {
             return Ok(None);
         }
-        reading.snapshot(|conn| {
+        let (piece, _) = reading.resolve(&batched.query.calls, |conn| {
             let found = conn.first("read stored proposals", &sql, [next], |row| {
                 Ok((row.get::<_, u64>(0)?, row.get_ref(1)?.as_blob().ok().and_then(decode)))
             })?;
@@ -127,9 +130,10 @@ pub(super) fn run(
             };
             let mut piece = Piece { proposals, next: skipped, others_seen, ..Piece::default() };
             recheck::before_lock(conn, batched, &marks, &mut piece)?;
-            next += piece.waiting() as u64;
-            Ok(Some(piece))
-        })
+            Ok(piece)
+        })?;
+        next += piece.waiting() as u64;
+        Ok(Some(piece))
     })
 }
 
@@ -150,8 +154,10 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
     let (db, marks, skips_errors) =
         (runner.job.db.clone(), runner.marks.clone(), runner.job.options.sql.skip_errors);
     let at = place(runner.job.migration, &writer.step.statement);
-    let evaluated = reading
-        .long_snapshot(runner, |conn| evaluate(conn, (writer, &marks), &db, (skips_errors, at)));
+    let statement = (writer.step.position, &writer.batched.query.calls);
+    let evaluated = calls::evaluate_whole(runner, reading, statement, |conn| {
+        evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))
+    });
     let Evaluated { spill, seen, failures } = evaluated?;
     if let Some((key, message)) = failures.first().filter(|_| !skips_errors) {
         return Err(writer.failure(runner, key, message)?);
@@ -262,6 +268,7 @@ fn evaluate(
         }
         skipped.extend(found.iter().map(|(key, _)| key.clone()));
         failures = found;
+        function::restart_without_failures();
         if !skips_errors {
             return Ok(Evaluated { spill, seen, failures });
         }
@@ -274,6 +281,7 @@ pub(super) fn failing_rows(
     evaluation: Evaluation<'_>,
     finds_all: bool,
 ) -> Result<Vec<(Key, String)>, DbError> {
+    function::discard_query();
     let Some(driver) = &evaluation.query.driver else { return Ok(Vec::new()) };
     let whole = Splitter::new(&driver.table, 1 << 62, None).next_range(conn)?;
     let (mut parts, mut failures) = (Vec::from_iter(whole), Vec::new());
@@ -295,6 +303,7 @@ pub(super) fn failing_rows(
             evaluation.run(conn, Rows::Some(Pick::Range(&part)), &mut Proposals::default(), discard)
         {
             row_error(error)?;
+            function::discard_query();
             let half = part.rows / 2;
             let (first, rest) = part.cut(conn, &driver.table, half)?;
             parts.extend(rest.into_iter().chain([first]));

@@ -68,20 +68,20 @@ pub(super) fn store_picked(
     };
     let (mut stuck, mut before) = (0, None);
     for _ in 0..rounds_max {
-        let piece = reading.snapshot(|conn| {
-            let keys: Vec<Key> =
-                marks.select(conn, condition, [], KEYS)?.into_iter().map(|(key, _)| key).collect();
+        let picked = reading.snapshot(|conn| Ok(marks.select(conn, condition, [], KEYS)?))?;
+        let keys: Vec<Key> = picked.into_iter().map(|(key, _)| key).collect();
+        let first @ Some(_) = keys.first().cloned() else { return Ok(false) };
+        runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
+        let (mut piece, answers) = reading.resolve(&batched.query.calls, |conn| {
             let (seen, others_seen) =
                 (marks.watch.last_notes(conn)?.1, others_seen(conn, batched, &all)?);
-            Ok((
-                keys.first().cloned(),
-                Piece { seen, others_seen, ..evaluate(conn, batched, &keys)? },
-            ))
+            Ok(Piece { seen, others_seen, ..evaluate(conn, batched, &keys)? })
         })?;
-        let (first @ Some(_), piece) = piece else { return Ok(false) };
+        piece.answers = answers.into();
         stuck = if first == before { stuck + 1 } else { 0 };
         before = first;
-        writer.evaluates_in_lock = stuck >= ROUNDS_OUTSIDE && batched.is_repeatable;
+        writer.evaluates_in_lock =
+            stuck >= ROUNDS_OUTSIDE && batched.is_repeatable && batched.query.calls.is_empty();
         writer.gives_up = stuck >= ROUNDS_MAX;
         let mut piece = Some(piece);
         writer.write_all(runner, &mut |_| Ok(piece.take()))?;
@@ -119,6 +119,7 @@ pub(super) fn list_left(
     };
     let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };
     let (query, is_whole) = (batched.query.keys_only(), writer.source == Source::Staged);
+    let can_tell = batched.is_repeatable && !batched.query.condition_has_calls();
     let mut rest = Range { after: None, through: last.position(), rows: 0 };
     loop {
         let found =
@@ -136,13 +137,13 @@ pub(super) fn list_left(
             .collect();
         let matches = reading.snapshot(|conn| {
             // What cannot be told counts as matching.
-            let at_once = if is_whole && batched.is_repeatable && !keys.is_empty() {
+            let at_once = if is_whole && can_tell && !keys.is_empty() {
                 matching(conn, &query, Pick::Range(&part))?
             } else {
                 None
             };
             let matches = |key: &Key| match &at_once {
-                None if !is_whole && batched.is_repeatable => Ok::<_, DbError>(
+                None if !is_whole && can_tell => Ok::<_, DbError>(
                     matching(conn, &query, Pick::One(&key.position().0))?
                         .is_none_or(|found| !found.is_empty()),
                 ),

@@ -8,6 +8,7 @@ use crossbeam::channel::Sender;
 
 use super::analyse::Batched;
 use super::block::dense;
+use super::calls::Balance;
 use super::capture::{self, Capture};
 use super::feed::Feed;
 use super::left::shown;
@@ -133,6 +134,7 @@ impl<'w> Writer<'w> {
     }
 
     /// Stores what `next` gives until that is `None`. `next` is told how many rows a range should have at most.
+    /// It returns a blank piece if it has none yet.
     pub fn write_all(
         &mut self,
         runner: &mut Runner<'_, '_>,
@@ -143,9 +145,11 @@ impl<'w> Writer<'w> {
             let (done, total) = self.progress();
             runner.job.pace.stage(Stage::Filling, done, total);
         }
-        let mut has_ended = false;
+        let (mut has_ended, mut balance) = (false, Balance::new());
+        let has_calls = !self.batched.query.calls.is_empty();
         loop {
             let rows = runner.job.turn()?.min(self.suspects);
+            runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
             let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
             while !has_ended
                 && (self.queue.is_empty()
@@ -153,12 +157,24 @@ impl<'w> Writer<'w> {
             {
                 let piece = next(self.range_rows_max(runner, rows))?;
                 has_ended = piece.is_none();
+                if piece.as_ref().is_some_and(Piece::is_blank) {
+                    break;
+                }
                 self.queue.extend(piece);
             }
-            if self.queue.is_empty() {
+            let waited = began.elapsed();
+            balance.waiting += waited;
+            if has_calls && is_walk {
+                balance.report(runner)?;
+            }
+            if self.queue.is_empty() && has_ended {
                 return Ok(());
+            } else if self.queue.is_empty() {
+                runner.job.pace.idle(&mut runner.job.session, Duration::from_micros(1))?;
+                continue;
             }
             self.write(runner, rows.min(passed_max))?;
+            balance.writing += began.elapsed().saturating_sub(waited);
             if is_walk {
                 let (done, total) = self.progress();
                 runner.job.pace.end_after_stage(done, total);

@@ -81,6 +81,9 @@ pub struct MigrationStatus {
     pub problem: Option<String>,
     /// Why that process pauses now, if it does.
     pub pause_reason: Option<String>,
+    /// What limits the pace, while a statement that calls the user's functions is running.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<crate::monitor::Bottleneck>,
     /// The newest events, oldest first.
     pub events: Vec<Event>,
     /// What the last verification found: rows, digest, versions.
@@ -231,6 +234,10 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         token,
         failure: if row.phase == Phase::Failed { engine::failure(conn, id)? } else { None },
         problem: engine::problem(conn, &row)?,
+        bottleneck: match (&owner, &pause_reason) {
+            (Some(_), None) => crate::statement::bottleneck(conn, id)?,
+            _ => None,
+        },
         pause_reason,
         owner,
         events: events.into_iter().map(|(at, kind, detail)| Event { at, kind, detail }).collect(),
