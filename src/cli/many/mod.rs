@@ -150,7 +150,7 @@ fn check_flags(context: &Context, files: usize) -> Result<(), Failure> {
     let has = |flag| context.cli.args.contains_id(flag);
     let flags = if has("listen") || has("on-event") {
         "--listen and --on-event are"
-    } else if has("deltas") && (files > 1 || context.flag("follow")) {
+    } else if has("deltas") && files > 1 {
         "--deltas is"
     } else {
         return Ok(());

@@ -231,7 +231,10 @@ impl<'w> Work<'w> {
             Idle::NotRunning => all_are(|one| one.as_ref().is_none_or(|one| !one.is_running)),
         };
         if is_idle {
-            self.tally.lock().set(&file.path, State::Idle);
+            // The request of a steering command reaches this database through the run.
+            let is_steering = !matches!(self.context.cli.verb.as_str(), "rollback" | "forget");
+            let state = if is_steering { State::Ended(Outcome::Done.code()) } else { State::Idle };
+            self.tally.lock().set(&file.path, state);
             return None;
         }
         loop {
@@ -246,7 +249,9 @@ impl<'w> Work<'w> {
             match answer.as_ref().map(|answer| answer.outcome) {
                 Some(Outcome::Stopped) if was_paused => {}
                 Some(Outcome::Stopped | Outcome::Refused)
-                    if awaits_run && !self.context.is_cancelled() =>
+                    if awaits_run
+                        && !self.context.is_cancelled()
+                        && self.standings(&file.path).is_some() =>
                 {
                     let timeout = self.context.get::<Duration>("timeout");
                     if timeout.is_some_and(|most| self.context.part.began.elapsed() >= most) {
@@ -348,7 +353,9 @@ impl<'w> Work<'w> {
         {
             log::error!("{} is not followed: {why}", path.display());
         }
-        self.show.show(tally.progress(self.context.part.began.elapsed().as_secs_f64()));
+        if !self.context.is_cancelled() {
+            self.show.show(tally.progress(self.context.part.began.elapsed().as_secs_f64()));
+        }
         about["rows_written"].as_u64().unwrap_or(0)
     }
 

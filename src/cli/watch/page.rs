@@ -13,6 +13,7 @@ use crate::cli::units;
 use crate::cluster::Report;
 use crate::db::{self, Access, DbError};
 use crate::fleet;
+use crate::migration::script;
 use crate::pipeline::job::ESTIMATE;
 use crate::plan::{ChangePlan, Plan};
 use crate::state::lease::ROWS_EVENT;
@@ -169,7 +170,7 @@ impl Story {
             }
             @if let Some(why) = self.why() { p.why { (why) } }
             h2 { "Migration" }
-            pre { (self.text.trim_start_matches('\u{feff}').trim()) }
+            pre { (self.text.trim_start_matches(script::MARKER).trim_start_matches('\u{feff}').trim()) }
             (chart::draw(&self.samples, status.pause_reason.as_ref().map(|_| now())))
             (self.limits())
             @if status.rows_total > 0 { (self.numbers()) }

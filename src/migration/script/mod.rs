@@ -16,7 +16,7 @@ use self::tokens::{Span, Tokens};
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
 
 /// The first line of the text that a database stores of a SQL file: tells it from TOML, and names its version.
-const MARKER: &str = "-- dotfill sql 1\n";
+pub(crate) const MARKER: &str = "-- dotfill sql 1\n";
 
 /// The most statements in one file.
 const STATEMENTS_MAX: usize = 10_000;
