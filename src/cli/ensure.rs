@@ -1,4 +1,4 @@
-//! `ensure`, and `status --url`: the indexes of a migration on a server.
+//! `ensure`, and `status --url`: the indexes and constraints of a migration on a server.
 
 use std::path::Path;
 use std::time::Instant;
@@ -7,21 +7,20 @@ use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, units};
-use crate::ensure::{self, Call, Fault, How, Nature, Report, State, Target};
+use crate::ensure::report::{Item, Name, Report, State};
+use crate::ensure::{self, Call, Fault, How, Limits, Nature, Target};
 use crate::migration::Migration;
 use crate::monitor::Monitor;
 
 pub(super) const HELP: &str = "\
-The password: in the URL, or in PGPASSWORD. Parameters of the URL, as libpq has them:
-sslmode=disable, prefer (the default), require (encrypted, for whoever answers) or verify-full (the
-certificate is checked), sslrootcert, sslcert, sslkey, connect_timeout, target_session_attrs. A
-pooler that shares sessions among clients is gone around, or refused.
+Connects as psql does: what the URL leaves out comes from the service file, the PG* variables and
+~/.pgpass, and sslmode has libpq's meaning. --url postgres:// takes everything from there. A pooler
+in transaction mode is bypassed, or refused. `dotfill guide servers` has the details.
 
-Exit codes: 0 each index is valid and as the file says, read from the catalog; 1 a build has failed
-for good, or no connection; 2 refused: another definition has the name, or the server does not take
-it; 4 interrupted, and what was begun is taken back (Ctrl-C) or left to the server (SIGTERM), or the
-time is over and nobody builds; 5 somebody builds, or the server still does after
---timeout.";
+Exit codes: 0 every index and constraint is valid and matches the file; 1 a build failed
+permanently, or the server is unreachable; 2 refused: the name has another definition, or the server
+rejects this one; 4 interrupted (Ctrl-C rolls the build back, SIGTERM leaves it running), or timed
+out with no build running; 5 a build is still running after --timeout, or with --no-wait.";
 
 /// Runs `ensure`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
@@ -32,33 +31,31 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         let (timeout, no_wait, retry) =
             (context.get("timeout"), context.flag("no-wait"), context.flag("retry"));
         let call = Call { timeout, no_wait, retry, ..call(context, show) };
-        ensure::ensure(&migration, &target, &call, false)
+        ensure::apply(&migration, &target, &call)
     })?;
     let id = migration.id.as_str();
-    let mut about = json!(report);
-    about["attached"] = json!(report.indexes.iter().any(|one| one.how == Some(How::Attached)));
+    let mut about = to_json(&report);
+    about["attached"] = json!(report.has_attached());
     about["seconds"] = json!(began.elapsed().as_secs_f64());
     context.tell(&Ending::done(id), &about, || {
         format!("{id}: done and verified on {}", described(&report))
     })
 }
 
-/// Runs `status --url`: 0 when all is verified, 5 if somebody builds, else 4.
+/// Runs `status --url`: 0 when all is verified, 5 if a build is running, else 4.
 pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
     let migration = Migration::load(Path::new(context.name()))?;
     let target = Target::parse(url)?;
     let report =
-        context.watch(|show| ensure::ensure(&migration, &target, &call(context, show), true))?;
-    // What all indexes together are: the first state that one of them is in.
-    let is = |state: &State| report.indexes.iter().any(|one| one.state == *state);
-    let phase = State::ALL.into_iter().find(is).unwrap_or(State::Verified);
+        context.watch(|show| ensure::inspect(&migration, &target, &call(context, show)))?;
+    let phase = report.state();
     let (outcome, reason) = match phase {
         State::Verified => (Outcome::Done, None),
-        State::Building => (Outcome::InProgress, Some("an index is being built")),
-        _ => (Outcome::Stopped, Some("an index is not there, or not as the file says")),
+        State::Building => (Outcome::InProgress, Some("a build is running")),
+        _ => (Outcome::Stopped, Some("an index or constraint is missing, invalid or different")),
     };
     let id = migration.id.as_str();
-    let mut about = json!(report);
+    let mut about = to_json(&report);
     (about["id"], about["phase"]) = (json!(id), json!(phase));
     context.tell(&Ending::new(id, outcome, reason), &list("migrations", &[about]), || {
         format!("{id} on {}", described(&report))
@@ -67,32 +64,41 @@ pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
 
 fn call<'a>(context: &'a Context, monitor: &'a dyn Monitor) -> Call<'a> {
     let (cancel, terminate, began) = (&context.cancel, &context.terminate, Instant::now());
-    Call { timeout: None, no_wait: false, retry: false, cancel, terminate, monitor, began }
+    let limits = Limits::default();
+    Call { timeout: None, no_wait: false, retry: false, limits, cancel, terminate, monitor, began }
 }
 
-/// The server, and a line for each index.
+fn to_json(report: &Report) -> Value {
+    let (indexes, constraints): (Vec<&Item>, Vec<&Item>) =
+        report.items.iter().partition(|item| matches!(item.name, Name::Index(_)));
+    let Report { url, server, .. } = report;
+    json!({ "url": url, "server": server, "indexes": indexes, "constraints": constraints })
+}
+
+/// The server, and a line for each index and constraint.
 fn described(report: &Report) -> String {
-    let lines = report.indexes.iter().map(|one| {
-        let what = match one.state {
-            State::Verified => "valid, as the file says",
-            State::Building => "being built",
-            State::Invalid => {
-                "INVALID, left by a build that failed; `dotfill ensure` builds it anew"
+    let lines = report.items.iter().map(|one| {
+        let what = match (one.state, &one.name) {
+            (State::Verified, _) => "valid, as the file says",
+            (State::Building, _) => "being built",
+            (State::Invalid, Name::Index(_)) => {
+                "INVALID after a failed build; `dotfill ensure` rebuilds it"
             }
-            State::Missing => "not there; `dotfill ensure` builds it",
-            State::Different => "not as the file says",
-            State::Refused => "cannot be made here",
-            State::Failed => "failed for good",
+            (State::Invalid, Name::Constraint(_)) => "NOT VALID; `dotfill ensure` validates it",
+            (State::Missing, _) => "missing; `dotfill ensure` builds it",
+            (State::Different, _) => "differs from the file",
+            (State::Refused, _) => "cannot be created here",
+            (State::Failed, _) => "failed permanently",
         };
         let took = units::seconds(one.seconds);
         let more = match (one.how, &one.reason) {
-            (Some(How::Found), _) => "; was there".to_owned(),
+            (Some(How::Found), _) => "; already existed".to_owned(),
             (Some(How::Built), _) => format!("; built in {took}"),
             (Some(How::Attached), _) => format!("; built by another caller, waited {took}"),
             (None, Some(reason)) => format!(": {reason}"),
             (None, None) => String::new(),
         };
-        format!("  {} on {}: {what}{more}\n", one.index, one.table)
+        format!("  {} on {}: {what}{more}\n", one.name.as_str(), one.table)
     });
     format!("{} ({})\n{}", report.url, report.server, lines.collect::<String>())
 }

@@ -12,9 +12,13 @@
 pub(crate) mod cli;
 pub(crate) mod deltas;
 pub(crate) mod documents;
+#[cfg(feature = "postgres")]
+pub(crate) mod ensure;
 pub(crate) mod file;
 pub(crate) mod library;
 pub(crate) mod marker;
+#[cfg(feature = "postgres")]
+pub(crate) mod notes;
 pub(crate) mod options;
 mod rows;
 pub(crate) mod self_view;

@@ -1,5 +1,4 @@
-//! One call of [`crate::ensure::ensure`]: the time that it has, the signals that end it, and the first
-//! connection.
+//! One call of `ensure`: its time limits, the signals that end it, and its first connection.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -7,32 +6,52 @@ use std::time::{Duration, Instant};
 use super::{Fault, Link, Nature, Target, pooler};
 use crate::monitor::Monitor;
 
-/// How long the first connection is tried without a timeout: a service may be started beside its
-/// database.
-const CONNECT_MAX: Duration = Duration::from_secs(10);
-/// The longest piece of a pause between two looks at the signal.
+/// The longest sleep between two checks for a signal.
 const HEARD_WITHIN: Duration = Duration::from_millis(50);
 
-/// A call of [`crate::ensure::ensure`].
 pub(crate) struct Call<'a> {
-    /// Give up after this long, and say what was found; a build that runs is left to the server.
-    /// `None`: never.
+    /// Give up after this long, and leave a running build to the server. `None`: never.
     pub timeout: Option<Duration>,
-    /// End at once if somebody else builds.
+    /// End at once if another process builds.
     pub no_wait: bool,
-    /// Build again what has failed for good.
+    /// Build again after a permanent failure.
     pub retry: bool,
-    /// Set by the first signal: what was begun is cancelled and taken back.
+    pub limits: Limits,
+    /// Set by the first signal: the build is cancelled and rolled back.
     pub cancel: &'a AtomicBool,
-    /// Set as well if the signal is SIGTERM, which a process gets that is moved elsewhere: what was
-    /// begun is left to the server, and to the callers who wait for it.
+    /// Also set if the signal is SIGTERM, which a process gets when it is rescheduled: the build is left to
+    /// the server, and to the callers that wait for it.
     pub terminate: &'a AtomicBool,
     pub monitor: &'a dyn Monitor,
     pub began: Instant,
 }
 
+/// How persistent a call is.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    /// Attempts at a build that fails for a passing reason, such as a cancellation or a full disk.
+    pub attempts_max: u32,
+    /// How long the first connection is tried without a timeout: a service may start beside its database.
+    pub connect_max: Duration,
+    /// How long a lost server is tried without a timeout: it may be recovering, or being promoted.
+    pub reconnect_max: Duration,
+    /// The shortest pause between two looks of a waiting caller.
+    pub look_every: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            attempts_max: 3,
+            connect_max: Duration::from_secs(10),
+            reconnect_max: Duration::from_mins(2),
+            look_every: Duration::from_millis(200),
+        }
+    }
+}
+
 impl Call<'_> {
-    pub(super) fn is_over(&self) -> bool {
+    pub(crate) fn is_over(&self) -> bool {
         self.timeout.is_some_and(|most| self.began.elapsed() >= most)
     }
 
@@ -41,11 +60,11 @@ impl Call<'_> {
         self.cancel.load(Ordering::Relaxed) || self.is_over()
     }
 
-    /// Whether to go on with a build that runs. Ctrl-C ends it on the server too. The end of our time,
-    /// or of a process that is moved elsewhere (SIGTERM), does not, and is an error: others wait for it.
-    pub(super) fn go_on(&self) -> Result<bool, Fault> {
+    /// Whether to keep waiting for a running build. Ctrl-C cancels it on the server. A timeout or SIGTERM
+    /// leaves it running for the other callers, and is an error.
+    pub(super) fn may_continue(&self) -> Result<bool, Fault> {
         if self.is_over() || self.terminate.load(Ordering::Relaxed) {
-            return Err(Fault::new(Nature::Building, "the server goes on"));
+            return Err(Fault::new(Nature::Building, "the server continues"));
         }
         Ok(!self.is_ended())
     }
@@ -58,9 +77,9 @@ impl Call<'_> {
         }
     }
 
-    /// Asks until there is an answer. Gives the fault back if no repetition helps, a signal has come, or
-    /// the time is over: that of the call, or without a limit `most` since the first failure. A server
-    /// that has no connection to spare, or a lock that others hold, is waited for without that limit.
+    /// Repeats `question` until it succeeds. Returns the fault if repeating cannot help, a signal has come,
+    /// or the timeout has passed. Without a timeout the limit is `most` since the first failure, except
+    /// while the server has no free connection or another session holds a lock.
     pub(super) fn ask<T>(
         &self,
         most: Duration,
@@ -94,8 +113,11 @@ impl Call<'_> {
         // Who has a session, as the server's own views show it; they keep 63 bytes.
         let (host, process) = (crate::state::lease::this_host(), std::process::id());
         let name = format!("dotfill {migration:.30} {host}:{process}");
+        if let Some(warning) = &target.warning {
+            self.monitor.warn(warning);
+        }
         let link = Link::new(&target.clone().named(&name))?;
-        let reached = self.ask(CONNECT_MAX, || {
+        let reached = self.ask(self.limits.connect_max, || {
             let session = link.open()?;
             let version: Option<String> = session.value("SELECT version()", &[])?;
             let server = server(&version.unwrap_or_default())?;
@@ -104,12 +126,12 @@ impl Call<'_> {
             Ok((link, server))
         });
         reached.map_err(|fault| match fault.nature {
-            Nature::Refused => Fault::of_url(fault),
+            Nature::Refused => Fault { details: fault.details.clone(), ..Fault::of_url(fault) },
             _ => Fault::new(
                 Nature::Failed,
                 format!(
-                    "{fault}; tried for {:.0} s; whether the server runs and takes this user is what \
-                     to look after, then repeat the command",
+                    "{fault}; tried for {:.0} s; check that the server is running and accepts this \
+                     login, then repeat the command",
                     self.began.elapsed().as_secs_f64()
                 ),
             ),
@@ -117,7 +139,7 @@ impl Call<'_> {
     }
 }
 
-/// The server that `SELECT version()` tells of, if it will do.
+/// The name and version from `SELECT version()`. Refused if that server is not supported.
 fn server(version: &str) -> Result<String, Fault> {
     let mut words = version.split_whitespace();
     let kind = words.next().unwrap_or_default();
@@ -129,9 +151,11 @@ fn server(version: &str) -> Result<String, Fault> {
     match kind {
         "PostgreSQL" if major >= 12 && !is_other => Ok(format!("{kind} {word}")),
         "CockroachDB" if major >= 22 => Ok(format!("{kind} {word}")),
-        _ => Err(Fault::refused(format!(
-            "the server is {version:?}; PostgreSQL 12 or CockroachDB 22, or a later one, is wanted"
-        ))),
+        _ => {
+            let needed = "dotfill needs PostgreSQL 12 or CockroachDB 22.1, or later";
+            let fault = Fault::refused(format!("the server is {version:?}; {needed}"));
+            Err(Fault { details: serde_json::json!({ "version": version }), ..fault })
+        }
     }
 }
 

@@ -1,114 +1,132 @@
-//! `CockroachDB`: an index is built by a job of the server.
+//! `CockroachDB` 22.1 and later, where a job of the server builds an index or validates a constraint.
 //!
-//! # What was never run
-//! No `CockroachDB` was at hand: nothing here has met one. It is written from the documentation. What
-//! decides (who builds, who waits for how long, which verdict counts) is the same code that the tests
-//! run against `PostgreSQL`; the SQL of lease and verdicts and the reading of jobs are tested without
-//! a `CockroachDB`.
+//! This code has never run against a real `CockroachDB`. It follows the documentation and the source of the
+//! oldest and the newest version. `tests/ensure/standin.rs` lists each behaviour that it relies on, with its
+//! source.
 //!
-//! # How an index comes to be there
-//! An index counts as there when `crdb_internal.table_indexes` lists it, which it does when its
-//! backfill has ended; before that, and while a failed one is taken back, a job of `SHOW JOBS`
-//! names it. So there are no invalid indexes to remove: a job that fails takes back what it has
-//! done itself. A job belongs to the server: it goes on when our process or connection ends.
-//! `CREATE INDEX` returns when its job has ended, but `CREATE INDEX IF NOT EXISTS` of a second caller
-//! returns at once while the first one's job still runs, and may yet fail and be reverted.
+//! A job belongs to the server: it continues when our connection ends, and rolls itself back when it fails.
+//! So there is never anything to remove. `pg_indexes` lists an index only once its backfill has finished;
+//! until then only its job shows it (`jobs`).
 //!
-//! `pg_try_advisory_lock` is there and locks nothing; who builds is decided by a row with a
-//! heartbeat ([`lease`]). Should two build all the same, the server refuses the second one the
-//! name, and that one looks again.
+//! Advisory locks do nothing on most versions, so a row with a heartbeat decides who builds ([`lease`]). If
+//! two callers build all the same, the server refuses the name to the second, which then waits.
 
+pub(super) mod heartbeat;
+pub(super) mod jobs;
 pub mod lease;
 
-use lease::Lease;
-use serde::Deserialize;
-
-use super::server::{AtIt, Table};
-use super::{Fault, Session};
+use super::table::Table;
+use super::{Fault, Nature, Session};
 use crate::db::quote;
-use crate::monitor::IndexProgress;
 
-pub(super) const LOOK: &str = "SET statement_timeout = '10s'";
+/// What every session sets. Follower reads would show an old catalog, and weaker isolation allows no
+/// schema change inside a transaction.
+const SETTINGS: [(&str, &str); 6] = [
+    ("statement_timeout", "10s"),
+    ("transaction_timeout", "0"),
+    ("idle_in_session_timeout", "0"),
+    ("default_transaction_read_only", "off"),
+    ("default_transaction_use_follower_reads", "off"),
+    ("default_transaction_isolation", "serializable"),
+];
 
-/// As on `PostgreSQL`; the table of verdicts stays, and belongs to whoever has made it.
-pub(super) const TABLE: &str = "/* look for the table */ SELECT c.oid::text, n.nspname AS schema,
-    c.relname AS name, $3 IS NOT NULL AS has_verdicts
+/// Turned off during a trial on the copy: the first would commit the copy (on by default from 25.1), and
+/// the second would forbid changing it inside a transaction (on by default from 26.1).
+const OFF_FOR_TRIALS: [&str; 2] = ["autocommit_before_ddl", "create_table_with_schema_locked"];
+
+/// The table `$1`. `to_regclass` exists only from 23.1; the cast fails if there is no such table.
+const TABLE: &str = "/* look for the table */ SELECT c.oid::text AS oid,
+    current_database() AS database, n.nspname AS schema, c.relname AS name, true AS has_verdicts,
+    CASE WHEN c.relkind::text NOT IN ('r', 'm') THEN c.relname || ' is not a table' END AS problem
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.oid = coalesce(to_regclass($1), to_regclass($2))";
+  WHERE c.oid = $1::regclass::oid";
 
-/// Table `$1` with its index `$2`. Only indexes whose backfill has ended are listed by `crdb_internal`.
-pub(super) const TREE: &str = "/* read the indexes */ SELECT c.oid::text, 'r' AS kind,
-    n.nspname AS schema, c.relname AS name, coalesce(json_agg(json_build_object(
-        'name', i.indexname, 'whole', true, 'statement', i.indexdef))
-      FILTER (WHERE i.indexname IS NOT NULL), '[]') AS indexes
+/// The finished index `$2` of table `$1`. `crdb_internal` is closed from 26.1.
+pub(super) const INDEX: &str = "/* read the index */ SELECT x.indexname AS name, true AS whole,
+    x.indexdef AS statement
   FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace
-    LEFT JOIN (SELECT * FROM pg_catalog.pg_indexes WHERE indexname = $2 AND EXISTS (
-        SELECT 1 FROM crdb_internal.table_indexes
-        WHERE descriptor_id = to_regclass($1)::OID::INT8 AND index_name = $2)) i
-      ON i.schemaname = n.nspname AND i.tablename = c.relname
-  WHERE c.oid = to_regclass($1) GROUP BY c.oid, n.nspname, c.relname";
+    JOIN pg_catalog.pg_indexes x ON x.schemaname = n.nspname AND x.tablename = c.relname
+    JOIN pg_catalog.pg_index i ON i.indrelid = c.oid
+    JOIN pg_catalog.pg_class r ON r.oid = i.indexrelid AND r.relname = x.indexname
+  WHERE c.oid = $1::regclass::oid AND x.indexname = $2 AND i.indisvalid";
 
-/// What builds, in the words that a build on `PostgreSQL` has.
-const JOBS: &str =
-    "/* look at the jobs */ SELECT coalesce(description, '') AS description, '' AS index,
-    'job ' || job_id::text AS by, CASE status WHEN 'paused' THEN 'paused (RESUME JOB continues it)'
-      WHEN 'reverting' THEN 'reverting: it has failed' ELSE status END AS phase,
-    (1000 * coalesce(fraction_completed, 0))::INT8 AS done, 1000 AS total, 'parts' AS unit
-  FROM [SHOW JOBS] WHERE job_type IN ('SCHEMA CHANGE', 'NEW SCHEMA CHANGE')
-    AND status NOT IN ('succeeded', 'failed', 'canceled') ORDER BY created DESC";
-
-/// Makes an empty copy of a table; returns its name.
-pub(super) fn copy(session: &Session, table: &Table) -> Result<String, Fault> {
-    let copy = format!("{}.\"_dotfill_copy\"", quote::ident(&table.schema));
-    let create = format!("CREATE TABLE {copy} (LIKE {})", table.quoted());
-    session.run(&create, &[])?;
-    Ok(copy)
+pub(super) fn configure(session: &Session) -> Result<(), Fault> {
+    SETTINGS.iter().try_for_each(|(name, value)| set(session, &format!("SET {name} = '{value}'")))
 }
 
-/// What an index is, from the statement that makes it: the server prints the same index the same way.
+/// Runs `SET` or `RESET` of a variable that older versions may not have.
+fn set(session: &Session, sql: &str) -> Result<(), Fault> {
+    match session.run(sql, &[]) {
+        Err(fault) if !fault.is("42704") => Err(fault),
+        _ => Ok(()),
+    }
+}
+
+/// The first of these quoted names that exists.
+pub(super) fn find(
+    session: &Session,
+    names: impl Iterator<Item = String>,
+) -> Result<Option<Table>, Fault> {
+    for name in names {
+        match session.ask(TABLE, &[&name]) {
+            // There is no such table, schema or database.
+            Err(fault) if ["42P01", "3F000", "3D000"].iter().any(|code| fault.is(code)) => {}
+            tables => return Ok(tables?.pop()),
+        }
+    }
+    Ok(None)
+}
+
+/// Runs `trial`, a transaction that calls [`copy`], with the settings that let it roll back.
+pub(super) fn with_trial<T>(
+    session: &Session,
+    table: &Table,
+    trial: impl Fn() -> Result<T, Fault>,
+) -> Result<T, Fault> {
+    OFF_FOR_TRIALS.iter().try_for_each(|name| set(session, &format!("SET {name} = off")))?;
+    let result = match trial() {
+        // A client that did not turn `autocommit_before_ddl` off has left its copy behind.
+        Err(fault) if fault.is("42P07") => {
+            let drop = format!("DROP TABLE IF EXISTS {}", copy_name(table));
+            session.run(&drop, &[]).and_then(|_| trial())
+        }
+        result => result,
+    };
+    OFF_FOR_TRIALS.iter().try_for_each(|name| set(session, &format!("RESET {name}")))?;
+    result
+}
+
+/// Creates an empty copy of a table, and returns its name. Temporary tables are experimental there.
+pub(super) fn copy(session: &Session, table: &Table) -> Result<String, Fault> {
+    let copy = copy_name(table);
+    let why = "dotfill tries the definition on an empty copy of the table, which needs CREATE on \
+               the schema";
+    let created = session.run(&format!("CREATE TABLE {copy} (LIKE {})", table.quoted()), &[]);
+    created.map(|_| copy).map_err(|fault| if fault.is("42501") { fault.and(&why) } else { fault })
+}
+
+fn copy_name(table: &Table) -> String {
+    format!("{}.\"_dotfill_copy\"", quote::ident(&table.schema))
+}
+
+/// The parts of an index that are compared, from the statement that the server prints for it.
 pub(super) fn parts(statement: &str) -> Vec<String> {
     let (head, tail) = statement.split_once(" USING ").unwrap_or(("", statement));
     let unique = if head.starts_with("CREATE UNIQUE ") { "unique" } else { "not unique" };
     [unique, "", tail].map(str::to_owned).to_vec()
 }
 
-/// Who has the build lock or builds, and whether it is we who have the lock.
-pub(super) fn at_it(
-    session: &Session,
-    lease: &mut Lease,
-    table: &Table,
-    index: &str,
-) -> Result<(Option<AtIt>, bool), Fault> {
-    #[derive(Deserialize)]
-    struct Job {
-        /// The statement that began it.
-        description: String,
-        #[serde(flatten)]
-        progress: IndexProgress,
-    }
-    let holder = lease.holder(session)?;
-    let mut jobs = session.ask::<Job>(JOBS, &[])?.into_iter();
-    let job = jobs.find(|job| builds(&job.description, index, &table.name));
-    let progress = job.map(|job| job.progress);
-    let who = match (&holder, &progress) {
-        (Some(Some(who)), _) => format!("{who} has the build lock"),
-        (_, Some(job)) => format!("{} builds it", job.by),
-        _ => return Ok((None, holder.is_some())),
+/// What the failure of a schema change means. `name_taken` is the SQLSTATE for a duplicate of its kind.
+pub(super) fn judge(fault: Fault, name_taken: &str) -> Fault {
+    let nature = match fault.nature {
+        // A job that this role may not see is adding or dropping an object of that name.
+        _ if fault.is(name_taken) || fault.is("55000") => Nature::Queued,
+        // The table is `schema_locked`; the server's hint says how to unlock it.
+        _ if fault.is("57000") => Nature::Refused,
+        Nature::Definition => Nature::Refused,
+        nature => nature,
     };
-    let found = AtIt { who, queued: false, progress };
-    Ok((Some(found), holder == Some(None)))
-}
-
-/// Whether a job with this description builds `index` on `table`, which may be told with its schema and
-/// database. Names are quoted only if they must be.
-fn builds(description: &str, index: &str, table: &str) -> bool {
-    let plain = |text: &str| text.replace('"', "");
-    let text = ["CONCURRENTLY ", "IF NOT EXISTS ", "UNIQUE "]
-        .iter()
-        .fold(plain(description), |text, word| text.replace(word, ""));
-    let path = text.strip_prefix(&format!("CREATE INDEX {} ON ", plain(index)));
-    let path = path.and_then(|path| path.split([' ', '(']).next()).unwrap_or_default();
-    format!(".{path}").ends_with(&format!(".{}", plain(table)))
+    Fault { nature, ..fault }
 }
 
 #[cfg(test)]
@@ -127,26 +145,5 @@ mod tests {
         assert_eq!(parts(&other), ["unique", "", "btree (email DESC)"]);
         let plain = "CREATE INDEX i ON d.public.users USING btree (email DESC)";
         assert_eq!(parts(plain), ["not unique", "", "btree (email DESC)"]);
-    }
-
-    #[test]
-    fn a_job_is_known_by_its_statement() {
-        for (text, wanted) in [
-            ("CREATE INDEX users_email ON defaultdb.public.users (email)", true),
-            ("CREATE UNIQUE INDEX users_email ON users (lower(email))", true),
-            ("CREATE UNIQUE INDEX IF NOT EXISTS users_email ON public.users (email)", true),
-            ("CREATE INDEX CONCURRENTLY \"users_email\" ON \"users\" (email)", true),
-            ("CREATE INDEX users_email2 ON users (email)", false),
-            ("CREATE INDEX other ON users (users_email)", false),
-            ("CREATE INDEX users_email ON users.other (email)", false),
-            ("DROP INDEX users@users_email", false),
-            ("GC for DROP INDEX users_email ON users", false),
-            ("CREATE STATISTICS users_email ON users", false),
-            ("CREATE INDEX users_email", false),
-            ("", false),
-        ] {
-            assert_eq!(builds(text, "users_email", "users"), wanted, "{text}");
-        }
-        assert!(builds("CREATE INDEX \"a \"\"b\" ON d.s.\"t.1\" (x)", "a \"b", "t.1"));
     }
 }

@@ -1,11 +1,19 @@
-//! Why something was not done on a server, and what that means for whoever asked.
+//! A failure on a server, and what it means for the caller.
 
 use std::error::Error as _;
 use std::fmt;
 
 use serde_json::{Value, json};
 
-/// Why something was not done: what was tried, and what was found or said.
+/// Failures of a login that another attempt cannot correct. The client library gives them no code.
+const LOGIN_FAILURES: [&str; 4] = [
+    "invalid peer certificate",
+    "password missing",
+    "server did not use channel binding",
+    "unsupported authentication method",
+];
+
+/// A failure: what was tried, and what the server answered.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct Fault {
@@ -13,37 +21,37 @@ pub struct Fault {
     pub(crate) nature: Nature,
     /// In words, with the server's SQLSTATE.
     pub(crate) text: String,
-    /// The SQLSTATE; empty if no server has said it.
+    /// The SQLSTATE; empty if the failure did not come from a server.
     pub(super) code: String,
     /// The same for machines: an object with `index`, `state`, `examples` and so on, or null.
     pub(crate) details: Value,
 }
 
-/// What a fault means. [`crate::ensure::ensure`] ends with one of the first four; it deals with the others.
+/// What a fault means. A call ends with one of the first four, and handles the others itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Nature {
-    /// Mend the file, the URL or what the role may do; nothing was built.
+    /// The file, the URL or the role's privileges need a fix; nothing was built.
     Refused,
-    /// Look after the rows, or the server.
+    /// The rows or the server need a fix.
     Failed,
-    /// Repeat the call, which goes on.
+    /// Repeating the call continues the work.
     Stopped,
-    /// Repeat the call, which waits: somebody builds, or the server does for us.
+    /// A build is running; repeating the call waits for it.
     Building,
-    /// The connection is gone: connect again, and look what became of the work.
+    /// The connection is gone: connect again, and look at what became of the work.
     Lost,
-    /// The rows are such that this cannot be done; trying again changes nothing.
+    /// The rows make the change impossible; another attempt changes nothing.
     Data,
-    /// The server does not do what is asked for, whatever the rows are.
+    /// The server rejects the request, whatever the rows are.
     Definition,
-    /// It may go well another time.
+    /// Another attempt may succeed.
     Passing,
-    /// It would have waited for a lock that somebody else has, and was ended.
+    /// The statement would have waited for another session's lock, and was given up.
     Queued,
 }
 
 impl Fault {
-    /// A fault that no server has told.
+    /// A fault without a SQLSTATE.
     pub(super) fn new(nature: Nature, text: impl Into<String>) -> Self {
         Self { nature, text: text.into(), code: String::new(), details: Value::Null }
     }
@@ -57,22 +65,48 @@ impl Fault {
         Self::new(Nature::Lost, format!("{doing}: {problem}"))
     }
 
+    pub(super) fn queued() -> Self {
+        Self::new(Nature::Queued, "another session has a lock on the table")
+    }
+
     pub(super) fn of_url(problem: impl fmt::Display) -> Self {
         Self::refused(format!("--url cannot be used: {problem}"))
     }
 
-    /// Says which index it is about, or other change; `at` is its `FILE:LINE`.
-    pub(super) fn about(mut self, at: &str, name: &str) -> Self {
+    /// Names the change that it is about; `at` is its `FILE:LINE`, and `noun` its kind.
+    pub(super) fn about(mut self, at: &str, noun: &str, name: &str) -> Self {
         let is_refused = matches!(self.nature, Nature::Refused | Nature::Definition);
-        let place = if is_refused { format!("{at}:") } else { "index".to_owned() };
+        let place = if is_refused { format!("{at}:") } else { noun.to_owned() };
         self.text = format!("{place} {name:?}: {}", self.text);
-        self.details["index"] = json!(name);
+        self.details[noun] = json!(name);
         self
     }
 
-    /// What the client library says of a statement or a connection.
-    pub(super) fn of(doing: &str, error: &tokio_postgres::Error) -> Self {
-        let Some(told) = error.as_db_error() else { return Self::lost(doing, with_causes(error)) };
+    /// Says what was being done.
+    pub(super) fn during(self, doing: &str) -> Self {
+        Self { text: format!("{doing}: {self}"), ..self }
+    }
+
+    /// Adds a hint, or the text of another fault unless it is the same.
+    pub(super) fn and(self, more: &dyn fmt::Display) -> Self {
+        let more = more.to_string();
+        if self.text == more { self } else { Self { text: format!("{self}; {more}"), ..self } }
+    }
+
+    /// The faults of several endpoints as one. It may pass if one of them may.
+    pub(super) fn of_all(mut faults: Vec<Self>) -> Self {
+        faults.sort_by_key(|fault| !fault.may_pass());
+        let all = faults.into_iter().reduce(|all, fault| all.and(&fault));
+        all.unwrap_or_else(|| Self::refused("no host is named"))
+    }
+
+    /// An error of the client library, about a statement or a connection.
+    pub(super) fn of(error: &tokio_postgres::Error) -> Self {
+        let Some(told) = error.as_db_error() else {
+            let text = with_causes(error);
+            let is_permanent = LOGIN_FAILURES.iter().any(|words| text.contains(words));
+            return Self::new(if is_permanent { Nature::Definition } else { Nature::Lost }, text);
+        };
         let standby = "the server is a standby, which can build nothing; connect to the primary \
                        (target_session_attrs=read-write finds it among several hosts)";
         let code = told.code().code();
@@ -80,10 +114,10 @@ impl Fault {
         let text = std::iter::once(told.message()).chain(more.into_iter().flatten());
         let text = text.map(|part| part.trim_end_matches('.')).collect::<Vec<_>>().join("; ");
         let nature = Nature::of(code, told.schema() == Some("pg_catalog"));
-        Self { code: code.to_owned(), ..Self::new(nature, format!("{doing}: {text} ({code})")) }
+        Self { code: code.to_owned(), ..Self::new(nature, format!("{text} ({code})")) }
     }
 
-    /// Whether the same question may be answered another time.
+    /// Whether another attempt may succeed.
     pub(super) fn may_pass(&self) -> bool {
         matches!(self.nature, Nature::Lost | Nature::Passing)
     }
@@ -93,7 +127,7 @@ impl Fault {
         self.code == code
     }
 
-    /// Whether somebody is in the way: no connection is free, a lock is held, or a cancellation came.
+    /// Whether another session is in the way: no connection is free, a lock is held, or a cancellation came.
     pub(super) fn is_busy(&self) -> bool {
         ["53300", "55P03", "57014"].contains(&self.code.as_str())
     }
@@ -106,7 +140,7 @@ impl Nature {
             // It is shutting down, has crashed, is starting, or has ended an idle session; 25006: it is
             // a standby, which may be promoted.
             "57P01" | "57P02" | "57P03" | "57P05" | "25006" => Self::Lost,
-            // Somebody else has made an object of that name: look again.
+            // Another session has created an object of that name: look again.
             "42P07" | "42710" => Self::Passing,
             // Two statements did so at once; the catalog's own index says it.
             "23505" if of_catalog => Self::Passing,
@@ -123,7 +157,7 @@ impl Nature {
 }
 
 /// The message of an error and of what caused it.
-pub(super) fn with_causes(error: &tokio_postgres::Error) -> String {
+fn with_causes(error: &tokio_postgres::Error) -> String {
     let causes = std::iter::successors(error.source(), |&cause| cause.source());
     causes.map(ToString::to_string).fold(error.to_string(), |text, cause| {
         if text.contains(&cause) { text } else { format!("{text}: {cause}") }

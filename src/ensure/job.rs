@@ -1,67 +1,72 @@
-//! One index, from the first look to its proof: looks, and does what its state asks for. Holds no SQL.
+//! One change, from the first look to its verification: looks, then does what the state needs. Holds no SQL.
 
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
+use super::report::{How, Item, State};
 use super::seen::Seen;
 use super::server::Server;
-use super::tree::Work;
-use super::verdict::{Cause, Example, Verdict, told_by};
-use super::{Call, Fault, How, IndexReport, Nature, State};
-use crate::migration::{IndexChange, OnFailure};
+use super::step::Work;
+use super::table::Dialect;
+use super::verdict::{Cause, Verdict, told_by};
+use super::wanted::Wanted;
+use super::{Call, Fault, Nature, random};
+use crate::migration::OnFailure;
 use crate::monitor::IndexProgress;
 
-/// How often a caller tries what might go well another time: the first one, one that was cancelled or
-/// found no space, and one more.
-const ATTEMPTS_MAX: usize = 3;
-/// How long a question may fail in a row without a timeout: a server that was restarted recovers
-/// first, a standby is promoted.
-const ANSWER_MAX: Duration = Duration::from_mins(2);
 /// How long a missing table is waited for without a timeout.
 const TABLE_MAX: Duration = Duration::from_mins(1);
-/// Pauses between two looks of a caller who waits.
-const REST: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(30)];
-/// How long the removal of what a build leaves may take.
-const TAKE_BACK_MAX: Duration = Duration::from_secs(5);
-/// How long duplicate keys are looked for, and how many are told.
+/// The longest pause between two looks of a waiting caller.
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long the removal of a failed build may take.
+const ROLL_BACK_MAX: Duration = Duration::from_secs(5);
+/// The same for a constraint that rows violate. Its removal waits for open transactions, and until then it
+/// rejects the application's updates of those rows.
+const REMOVE_CONSTRAINT_MAX: Duration = Duration::from_mins(1);
+/// How long offending rows are searched for, and how many are reported.
 const EXAMPLES: (Duration, u32) = (Duration::from_mins(1), 5);
 
-/// The work on one index.
+/// The work on one index or constraint.
 pub(super) struct Job<'a> {
-    pub wanted: &'a IndexChange,
-    pub call: &'a Call<'a>,
-    pub server: Server<'a>,
-    pub began: Instant,
+    wanted: Wanted<'a>,
+    call: &'a Call<'a>,
+    server: Server<'a>,
+    began: Instant,
     /// What the last look found.
-    pub seen: Seen,
-    /// The round of the verdict that was there when we came; empty if there was none.
-    pub old: Option<String>,
+    seen: Seen,
+    /// The round of the verdict that existed at the first look; empty if there was none.
+    old: Option<String>,
     /// What is waited for, and since when.
-    pub waits: Option<(String, Instant)>,
+    waits: Option<(String, Instant)>,
     /// Why attempts have failed.
-    pub faults: Vec<Fault>,
-    pub has_built: bool,
+    faults: Vec<Fault>,
+    has_built: bool,
 }
 
-impl Job<'_> {
+impl<'a> Job<'a> {
+    pub fn new(wanted: Wanted<'a>, call: &'a Call<'a>, server: Server<'a>) -> Self {
+        let (began, seen, faults) = (Instant::now(), Seen::default(), Vec::new());
+        Self { wanted, call, server, began, seen, old: None, waits: None, faults, has_built: false }
+    }
+
     /// Looks once, and says what is there.
-    pub fn status(mut self) -> Result<IndexReport, Fault> {
-        // To one who was there before, every verdict counts.
+    pub fn status(mut self) -> Result<Item, Fault> {
+        // `status` shows every verdict, as if it had appeared during the call.
         self.old = Some(String::new());
         self.look(true)?;
-        // If somebody builds again what has failed, that comes first.
+        // A running retry outranks the verdict.
         self.seen.verdict.take_if(|_| self.seen.in_way.is_some());
         Ok(self.report(None))
     }
 
-    /// Works until the index is verified, or it is certain that it cannot be.
-    pub fn run(mut self) -> Result<IndexReport, Fault> {
+    /// Works until the change is verified, or it is certain that it cannot be.
+    pub fn run(mut self) -> Result<Item, Fault> {
         let (call, mut afresh) = (self.call, true);
         loop {
-            let state = call.ask(ANSWER_MAX, || {
+            let state = call.ask(call.limits.reconnect_max, || {
                 let state = self.step(afresh);
-                // Whoever has the build lock keeps it between two attempts.
+                // The build lock is kept between two attempts.
                 let keeps = |fault: &Fault| fault.nature == Nature::Passing && self.server.has_lock;
                 if state.as_ref().is_err_and(|fault| !keeps(fault)) {
                     self.server.rest();
@@ -89,16 +94,16 @@ impl Job<'_> {
         Ok(self.report(Some(how)))
     }
 
-    fn report(self, how: Option<How>) -> IndexReport {
-        IndexReport {
-            index: self.wanted.name.clone(),
-            table: self.wanted.table.clone(),
+    fn report(self, how: Option<How>) -> Item {
+        Item {
+            name: self.wanted.reported_name(),
+            table: self.wanted.table().to_owned(),
             state: self.seen.state(),
             how,
             attempts: self.faults.len() + usize::from(self.has_built),
             seconds: self.began.elapsed().as_secs_f64(),
             reason: self.seen.reason(),
-            definition: self.seen.index.map(|index| index.statement),
+            definition: self.seen.found.map(|index| index.statement),
             builder: self.seen.in_way,
             progress: self.seen.progress,
             examples: self.seen.verdict.map(|verdict| verdict.examples).unwrap_or_default(),
@@ -109,40 +114,46 @@ impl Job<'_> {
     /// without the build lock.
     fn step(&mut self, afresh: bool) -> Result<State, Fault> {
         if self.call.is_ended() {
-            return Err(self.stopped(&self.seen.to_string(), self.seen.in_way.is_some()));
+            let is_blocked = self.seen.in_way.is_none() && !self.seen.no_table;
+            let waits = self.waits.iter().filter(|_| is_blocked);
+            let waits: String =
+                waits.map(|(why, _)| format!("; last waited because {why}")).collect();
+            return Err(self.stopped(&format!("{}{waits}", self.seen), self.seen.in_way.is_some()));
         }
         let has_verdict = self.look(afresh)?;
         let (state, reason) = (self.seen.state(), self.seen.reason().unwrap_or_default());
         match state {
             State::Verified if afresh && has_verdict => {
                 if let Err(fault) = self.server.record(None) {
-                    self.call.monitor.warn(&format!("an old verdict stays written down: {fault}"));
+                    self.call
+                        .monitor
+                        .warn(&format!("an old verdict could not be removed: {fault}"));
                 }
             }
             State::Verified => {}
             State::Different | State::Refused => {
-                let details = json!(self.seen.index);
+                let details = json!(self.seen.found);
                 return Err(Fault { details, ..Fault::refused(reason) });
             }
             State::Failed => {
-                // What could not be taken back at the time slows every write, and may refuse some.
-                let is_left = self.seen.index.is_some() && self.seen.in_way.is_none();
+                // What could not be rolled back earlier slows every write, and may reject some.
+                let is_left = self.seen.found.is_some() && self.seen.in_way.is_none();
                 if is_left && matches!(self.server.lock(), Ok(true)) {
-                    self.take_back(Work::Remove);
+                    self.roll_back(Work::Remove);
                 }
                 return Err(self.failed());
             }
             State::Building => self.wait(self.seen.in_way.clone().unwrap_or_default())?,
             State::Missing if self.seen.no_table => self.wait(reason)?,
             _ if self.server.has_lock => self.build()?,
-            // Whoever was faster shows in the next look.
+            // The next look shows whether another caller was faster.
             _ if self.server.lock()? => {}
-            _ => self.wait("somebody has the build lock".to_owned())?,
+            _ => self.wait("another caller has the build lock".to_owned())?,
         }
         Ok(state)
     }
 
-    /// Sees what is there now. Returns whether a verdict is written down, for whomever it counts.
+    /// Looks at the server. Returns whether a verdict is recorded, even one that does not count for us.
     fn look(&mut self, afresh: bool) -> Result<bool, Fault> {
         let seen = match self.server.look(afresh) {
             Err(fault) if !fault.may_pass() => {
@@ -150,7 +161,7 @@ impl Job<'_> {
             }
             seen => seen?,
         };
-        let partitions = |seen: &Seen| seen.index.as_ref()?.partitions.clone();
+        let partitions = |seen: &Seen| seen.found.as_ref()?.partitions.clone();
         // A build that gets further may fail as often again: partitions may take days.
         if partitions(&seen).is_some_and(|now| partitions(&self.seen) != Some(now)) {
             self.faults.clear();
@@ -164,55 +175,56 @@ impl Job<'_> {
         Ok(has_verdict)
     }
 
-    /// Waits for `why`: somebody else is at it, or has to create the table first. We have no connection
-    /// meanwhile, and the pauses are half as long as we have waited: a build of a minute is seen to have
-    /// ended within half a minute, and hundreds who wait for one of hours ask little.
+    /// Pauses, without a connection, because of `why`. Each pause is half as long as the wait so far: the end
+    /// of a short build is noticed soon, and hundreds of callers can wait for a long one.
     fn wait(&mut self, why: String) -> Result<(), Fault> {
-        let (index, call, monitor) = (&self.wanted.name, self.call, self.call.monitor);
+        let (call, monitor) = (self.call, self.call.monitor);
+        let (noun, name) = (self.wanted.noun(), self.wanted.name());
         let known = self.waits.take_if(|(what, _)| *what == why);
         let waited = known.as_ref().map_or(Duration::ZERO, |(_, since)| since.elapsed());
         let is_late = call.timeout.is_none() && waited >= TABLE_MAX;
         if self.seen.no_table && (call.no_wait || is_late) {
             return Err(Fault::refused(why));
         } else if call.no_wait {
-            let state = self.seen.to_string();
+            let state = if self.seen.in_way.is_some() { self.seen.to_string() } else { why };
             let fault = Fault::new(Nature::Building, format!("it is not verified: {state}"));
             return Err(Fault { details: json!({ "state": state }), ..fault });
         }
         match known {
             Some(_) => {}
             None if self.seen.no_table => {
-                monitor.warn(&format!("index {index}: {why}; waiting until it is created"));
+                monitor.warn(&format!("{noun} {name}: {why}; waiting until it is created"));
             }
-            None => monitor.note(&format!("index {index}: {why}; waiting for it")),
+            None => monitor.note(&format!("{noun} {name}: {why}; waiting for it")),
         }
         monitor.index(&self.seen.progress.clone().unwrap_or_else(|| IndexProgress {
-            index: index.clone(),
+            index: name.to_owned(),
             phase: "waiting".to_owned(),
             waits: Some(why.clone()),
             ..IndexProgress::default()
         }));
         self.waits = known.or_else(|| Some((why, Instant::now())));
         self.server.rest();
-        // Callers who came at once do not ask at once for ever.
+        // Jitter spreads out callers that started together.
         let chance = u32::try_from(random() % 500).unwrap_or_default();
-        self.call.pause((waited / 2).clamp(REST[0], REST[1]) * (750 + chance) / 1000);
+        call.pause((waited / 2).min(PAUSE_MAX).max(call.limits.look_every) * (750 + chance) / 1000);
         Ok(())
     }
 
     fn build(&mut self) -> Result<(), Fault> {
-        if let Some(fault) = self.faults.get(ATTEMPTS_MAX - 1).cloned() {
+        let last = self.call.limits.attempts_max.saturating_sub(1) as usize;
+        if let Some(fault) = self.faults.get(last).cloned() {
             return Err(self.fail(Cause::Effort, &fault));
         }
         let call = self.call;
-        call.monitor.note(&format!("index {}: building", self.wanted.name));
+        call.monitor.note(&format!("{} {}: building", self.wanted.noun(), self.wanted.name()));
         let mut state = "it is being built".to_owned();
-        let built = self.server.work(Work::Build, &mut |progress| {
+        let built = self.server.build(&mut |progress| {
             if let Some(progress) = progress {
                 call.monitor.index(progress);
                 state = progress.to_string();
             }
-            call.go_on()
+            call.may_continue()
         });
         let Err(fault) = built else {
             self.has_built = true;
@@ -221,14 +233,14 @@ impl Job<'_> {
         match fault.nature {
             Nature::Building => Err(self.stopped(&format!("{state}; {fault}"), true)),
             // Ctrl-C may end the build in another way than by our cancellation.
-            _ if matches!(call.go_on(), Ok(false)) => {
-                let state = self.take_back(Work::Tidy);
+            _ if matches!(call.may_continue(), Ok(false)) => {
+                let state = self.roll_back(Work::Tidy);
                 Err(self.stopped(state, false))
             }
             Nature::Queued => self.wait(fault.text),
             Nature::Data => Err(self.fail(Cause::Data, &fault)),
-            // The server had taken the definition: what it refuses now, a row has brought about; unless
-            // the table has gone, or something that the definition names.
+            // The server accepted the definition earlier, so a row caused this error, unless the table or
+            // something that the definition names was dropped since.
             Nature::Definition => {
                 self.look(true)?;
                 let is_refused = self.seen.problem.is_some();
@@ -243,85 +255,103 @@ impl Job<'_> {
         }
     }
 
-    /// Takes back what was begun, writes down why, and says it. We have the build lock until the end, so
-    /// that others who wait find the verdict before they can get it.
+    /// Rolls the build back, records why it failed, and returns that. The build lock is held throughout, so
+    /// that waiting callers find the verdict before they can take the lock.
     fn fail(&mut self, cause: Cause, fault: &Fault) -> Fault {
-        // First: an INVALID unique index refuses what others write.
-        let left = self.take_back(if cause == Cause::Data { Work::Remove } else { Work::Tidy });
+        // This comes first: an INVALID unique index or a NOT VALID constraint rejects the application's writes.
+        let left = self.roll_back(if cause == Cause::Data { Work::Remove } else { Work::Tidy });
         let (call, late) = (self.call, Instant::now() + EXAMPLES.0);
-        let mut go_on = || Ok(Instant::now() < late && !call.is_ended());
-        let (tried, remedy, mut examples) = match cause {
-            Cause::Effort => ("3 attempts failed, the last one: ", "mend the cause", vec![]),
-            Cause::Data if fault.is("23505") => {
-                let examples = self.server.duplicates(EXAMPLES.1, &mut go_on);
-                ("", "leave one row of each", examples.unwrap_or_default())
-            }
-            Cause::Data => ("", "mend the rows", vec![]),
+        let mut may_continue = || Ok(Instant::now() < late && !call.is_ended());
+        let violation: &[&str] = match self.wanted {
+            Wanted::Index(_) => &["23505"],
+            Wanted::Constraint(_) => &["23503", "23514"],
         };
-        let rows = |one: &Example| format!("; {} rows have ({})", one.rows, one.key.join(", "));
-        let rows: String = examples.iter().map(rows).collect();
-        let retry = if cause == Cause::Data { " with --retry" } else { "" };
+        let examples = violation.iter().any(|code| fault.is(code));
+        let examples = examples.then(|| self.server.examples(EXAMPLES.1, &mut may_continue));
+        let examples = examples.and_then(Result::ok).unwrap_or_default();
+        let rows: String = examples.iter().map(|(_, text)| format!("; {text}")).collect();
+        let mut examples: Vec<_> = examples.into_iter().map(|(example, _)| example).collect();
         if examples.is_empty() {
             examples = told_by(&fault.text);
         }
-        let verdict = Verdict {
-            round: format!("{:016x}", random()),
-            definition: self.wanted.digest(),
-            cause,
-            sqlstate: fault.code.clone(),
-            message: format!(
-                "{tried}{fault}{rows}; {left}; {remedy}, then repeat the command{retry}"
+        let message = match cause {
+            Cause::Effort => format!(
+                "{} attempts failed, the last one: {fault}; {left}; fix the cause, then repeat the \
+                 command",
+                self.faults.len()
             ),
-            examples,
+            Cause::Data => {
+                let remedy =
+                    if fault.is("23505") { "leave one row of each" } else { "fix the rows" };
+                format!("{fault}{rows}; {left}; {remedy}, then repeat the command with --retry")
+            }
         };
+        let (round, definition) = (format!("{:016x}", random()), self.wanted.digest());
+        let sqlstate = fault.code.clone();
+        let verdict = Verdict { round, definition, cause, sqlstate, message, examples };
         if let Err(fault) = self.server.record(Some(&verdict)) {
-            self.call.monitor.warn(&format!("the verdict could not be written down: {fault}"));
+            self.call.monitor.warn(&format!("the verdict could not be recorded: {fault}"));
         }
         self.seen.verdict = Some(verdict);
         self.failed()
     }
 
-    /// Removes what a build has left, within a few seconds; says what is there then.
-    fn take_back(&mut self, work: Work) -> &'static str {
-        if self.wanted.on_failure == OnFailure::Keep {
-            return "on_failure = \"keep\": what the build has left stays";
+    /// Removes what a build has left, within a few seconds, and describes the result.
+    fn roll_back(&mut self, work: Work) -> &'static str {
+        if self.server.dialect == Dialect::Cockroach {
+            return "the server rolls its job back";
+        } else if self.wanted.on_failure() == OnFailure::Keep {
+            return "on_failure = \"keep\": nothing was removed";
         }
-        let late = Instant::now() + TAKE_BACK_MAX;
-        let has_partitions = self.seen.index.as_ref().is_some_and(|one| one.partitions.is_some());
+        let has_partitions = self.seen.found.as_ref().is_some_and(|one| one.partitions.is_some());
+        let is_index = matches!(self.wanted, Wanted::Index(_));
+        let (call, began) = (self.call, Instant::now());
+        let is_patient = !is_index && work == Work::Remove && !call.no_wait;
+        let has_time = || {
+            began.elapsed() < ROLL_BACK_MAX
+                || is_patient && !call.is_ended() && began.elapsed() < REMOVE_CONSTRAINT_MAX
+        };
+        // PostgreSQL signals a cancellation twice, and the second signal may hit this statement.
+        let is_passing = |fault: &Fault| fault.is_busy() || fault.nature == Nature::Queued;
         loop {
-            match self.server.work(work, &mut |_| Ok(Instant::now() < late)) {
-                Ok(()) if work == Work::Tidy && has_partitions => {
-                    return "partitions that have their index keep it, and the next build goes on";
+            return match self.server.remove(work, &mut |_| Ok(has_time())) {
+                Ok(_) if work == Work::Tidy && has_partitions => {
+                    "finished partitions are kept, and the next build continues from there"
                 }
-                Ok(()) => return "what it had begun was removed",
-                // PostgreSQL signals a cancellation twice; the second one may meet our question.
-                Err(fault) if fault.is_busy() && Instant::now() < late => {
+                Ok(Some(_)) => "the constraint was not added by dotfill, and is kept",
+                Ok(None) if is_index => "the unfinished index was removed",
+                Ok(None) => "the unfinished constraint was removed",
+                Err(fault) if is_passing(&fault) && has_time() => {
                     std::thread::sleep(Duration::from_millis(100));
+                    continue;
                 }
-                Err(_) => return "an INVALID index is left, which the next call removes",
-            }
+                Err(_) if is_index => "an INVALID index is left, which the next call removes",
+                Err(_) => {
+                    "a NOT VALID constraint is left, which the next call validates or removes"
+                }
+            };
         }
     }
 
-    /// Our time is over, or a signal has come.
+    /// The fault for a timeout or a signal.
     fn stopped(&self, state: &str, building: bool) -> Fault {
         let seconds = self.call.began.elapsed().as_secs_f64();
         let (nature, why) = match (self.call.is_over(), building) {
             (false, _) => (Nature::Stopped, format!(": interrupted by a signal; {state}")),
             (true, true) => (
                 Nature::Building,
-                format!(" after {seconds:.0} s: {state}; the same command attaches to it"),
+                format!(" after {seconds:.0} s: {state}; the same command waits for it"),
             ),
             (true, false) => (
                 Nature::Stopped,
-                format!(" after {seconds:.0} s: {state}; the same command goes on"),
+                format!(" after {seconds:.0} s: {state}; the same command continues"),
             ),
         };
         let details = json!({ "state": state, "building": building });
         Fault { details, ..Fault::new(nature, format!("it is not verified{why}")) }
     }
 
-    /// Somebody has tried, and failed for good.
+    /// The fault for a permanent failure, ours or another caller's.
     fn failed(&self) -> Fault {
         let (mut details, old) = (json!(self.seen.verdict), self.old.clone().unwrap_or_default());
         let earlier = details["round"] == *old;
@@ -330,9 +360,4 @@ impl Job<'_> {
         details["earlier"] = json!(earlier);
         Fault { details, ..Fault::new(Nature::Failed, text) }
     }
-}
-
-/// Another number each time.
-fn random() -> u64 {
-    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0_u8)
 }

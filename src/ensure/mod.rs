@@ -1,152 +1,103 @@
-//! Indexes on `PostgreSQL` and `CockroachDB`, for services that migrate when they start: any number
-//! of callers at once, one of them builds, all of them get the same verdict, and none says done
-//! before the index is valid and is the one that the file asks for.
+//! Indexes and constraints on `PostgreSQL` and `CockroachDB`, for services that migrate at startup. Any
+//! number of callers may run at once: one builds, all get the same verdict, and none reports success
+//! before the object is valid and matches the migration file.
 //!
-//! `ensure` works until every index of a migration is verified, or only looks. What an index is,
-//! is decided in `seen`, from what `server` saw.
+//! `job` repeats "look, then act" for one change. `server` does the looking and acting, with `index` and
+//! `constraint` for the kind of change, and `postgres` and `cockroach` for the kind of server. `seen`
+//! decides what an observation means. `target`, `tls` and `link` connect as `libpq` does.
 //!
-//! # What done means
-//! The server's catalog says, at one moment, that the index is valid, ready and not being dropped,
-//! and that its definition is what the server itself makes of what the file says. That a name
-//! exists is never enough: `CREATE INDEX IF NOT EXISTS` says yes to an index that was left INVALID,
-//! that is another one, or that is still being built and will be taken back.
+//! # What success means
+//! The server's catalog says that the object is valid, and that its definition equals what the server
+//! itself makes of the file's text. An existing name is never enough: `IF NOT EXISTS` also accepts an
+//! INVALID index, another definition, and a build that is still running and may be rolled back.
 
 mod call;
 pub mod cockroach;
+mod constraint;
 mod fault;
+mod index;
 mod job;
+mod link;
 mod pooler;
 mod postgres;
+pub(crate) mod report;
 mod seen;
 mod server;
 mod session;
+mod step;
+mod table;
 mod target;
 mod tls;
+mod tokens;
 mod tree;
-mod verdict;
+#[doc(hidden)]
+pub mod verdict;
 mod wanted;
 
-use std::time::Instant;
-
 use job::Job;
-use seen::Seen;
-use serde::Serialize;
 use server::Server;
-use verdict::Example;
+use table::Dialect;
+use wanted::Wanted;
 
-use crate::migration::{IndexChange, Migration};
-use crate::monitor::IndexProgress;
+use crate::migration::Migration;
 
+#[doc(hidden)]
+pub use crate::compat::ensure::{
+    Difference, EnsureError, EnsureOptions, IndexReport, IndexStatus, Report, State, Survey,
+    ensure, survey,
+};
 pub use fault::Fault;
-pub use session::{Link, Session};
+pub use link::Link;
+pub use report::How;
+pub use session::Session;
 pub use target::Target;
 
-pub(crate) use call::Call;
+pub(crate) use call::{Call, Limits};
 pub(crate) use fault::Nature;
 
-/// What is known of the indexes of a migration.
-#[derive(Serialize)]
-pub(crate) struct Report {
-    /// Where, without a password.
-    pub url: String,
-    /// Such as `PostgreSQL 15.18`.
-    pub server: String,
-    /// Each index, in the order of the file.
-    pub indexes: Vec<IndexReport>,
-}
-
-/// What is known of one index.
-#[derive(Serialize)]
-pub(crate) struct IndexReport {
-    pub index: String,
-    /// Its table, as the file names it.
-    pub table: String,
-    pub state: State,
-    /// How it came to be; `None` if nobody waited until it was verified.
-    pub how: Option<How>,
-    /// How many builds this caller began.
-    pub attempts: usize,
-    pub seconds: f64,
-    /// The definition of what has its name, as the server prints it.
-    pub definition: Option<String>,
-    /// Who builds it, or keeps others from it.
-    pub builder: Option<String>,
-    pub progress: Option<IndexProgress>,
-    /// What it waits for, differs in, or has failed of.
-    pub reason: Option<String>,
-    /// Keys that several rows have, if that is what failed.
-    pub examples: Vec<Example>,
-}
-
-words! {
-    /// How a verified index came to be.
-    pub(crate) enum How {
-        /// It was there, whole and as wanted, when we came.
-        Found = "found",
-        Built = "built",
-        /// Somebody else has built it, and we waited.
-        Attached = "attached",
-    }
-}
-
-words! {
-    /// What an index is now. What all of a migration are is the first of these that one of them is.
-    pub(crate) enum State {
-        /// Somebody builds it, or has the lock to.
-        Building = "building",
-        /// Another one has its name.
-        Different = "different",
-        /// It cannot be made here.
-        Refused = "refused",
-        /// A build has failed for good.
-        Failed = "failed",
-        /// A failed build has left it behind.
-        Invalid = "invalid",
-        Missing = "missing",
-        /// Whole, and as wanted.
-        Verified = "verified",
-    }
-}
-
-/// Sees to it that every index of a migration is there, valid, and as the file says: in the order
-/// of the file, and no further than to the first one that is not verified. With `survey` it only looks at
-/// each, and nothing is written that stays.
-pub(crate) fn ensure(
+/// Makes every index and constraint of a migration exist, valid and as the file says. Works in the order
+/// of the file, and stops at the first failure.
+pub(crate) fn apply(
     migration: &Migration,
     target: &Target,
     call: &Call<'_>,
-    survey: bool,
-) -> Result<Report, Fault> {
-    let mut wanted = Vec::new();
-    for (n, change) in migration.changes.iter().enumerate() {
-        let Some(index) = change.index() else {
-            let problem = "its kind is not \"index\": only indexes are built on a server; columns \
-                           and sets are backfilled in the SQLite files of replicas, by \
-                           `dotfill run MIGRATION --db FILE`";
-            return Err(Fault::refused(problem).about(&migration.at(n, "kind"), change.table()));
-        };
-        let at = migration.at(n, "name");
-        if let Some(problem) = index.problem() {
-            return Err(Fault::refused(problem).about(&at, &index.name));
-        }
-        wanted.push((at, index));
-    }
+) -> Result<report::Report, Fault> {
+    for_each_change(migration, target, call, |job| job.run())
+}
+
+/// Reports the state of every index and constraint of a migration, and changes none.
+pub(crate) fn inspect(
+    migration: &Migration,
+    target: &Target,
+    call: &Call<'_>,
+) -> Result<report::Report, Fault> {
+    for_each_change(migration, target, call, |job| job.status())
+}
+
+fn for_each_change(
+    migration: &Migration,
+    target: &Target,
+    call: &Call<'_>,
+    work: impl Fn(Job<'_>) -> Result<report::Item, Fault>,
+) -> Result<report::Report, Fault> {
+    let changes = Wanted::all(migration)?;
     let (link, server) = call.reach(migration.id.as_str(), target)?;
-    let one = |(at, wanted): &(String, &IndexChange)| {
-        let job = Job {
-            wanted,
-            call,
-            server: Server::new(&link, wanted, server.starts_with("CockroachDB")),
-            began: Instant::now(),
-            seen: Seen::default(),
-            old: None,
-            waits: None,
-            faults: Vec::new(),
-            has_built: false,
-        };
-        let done = if survey { job.status() } else { job.run() };
-        done.map_err(|fault| fault.about(at, &wanted.name))
+    let is_cockroach = server.starts_with("CockroachDB");
+    let dialect = if is_cockroach { Dialect::Cockroach } else { Dialect::Postgres };
+    let about = |n: usize, fault: Fault| {
+        fault.about(&migration.at(n, "name"), changes[n].noun(), changes[n].name())
     };
-    let indexes = wanted.iter().map(one).collect::<Result<_, _>>()?;
-    Ok(Report { url: target.to_string(), server, indexes })
+    for (n, wanted) in changes.iter().enumerate() {
+        wanted.check(dialect).map_err(|fault| about(n, fault))?;
+    }
+    let items = changes.iter().enumerate().map(|(n, wanted)| {
+        let job = Job::new(*wanted, call, Server::new(&link, *wanted, dialect));
+        work(job).map_err(|fault| about(n, fault))
+    });
+    Ok(report::Report { url: target.to_string(), server, items: items.collect::<Result<_, _>>()? })
+}
+
+/// A random number, for jitter and for names that must differ.
+fn random() -> u64 {
+    std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), 0_u8)
 }

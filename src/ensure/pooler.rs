@@ -1,6 +1,6 @@
-//! Whether a session is our own. A pooler that lends a connection to another client after each
-//! transaction (`PgBouncer` in transaction mode) makes locks and settings of a session another
-//! client's, so we go around it, to the server that it told of, or refuse.
+//! Detects connection poolers. One that lends a connection to another client after each transaction
+//! (`PgBouncer` in transaction mode) would hand our locks and settings to that client. We connect to the
+//! server behind it instead, or refuse.
 
 use std::net::IpAddr;
 
@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use super::{Fault, Link, Session};
 
-/// A parameter that nobody but the server keeps: a pooler refuses it or drops it.
+/// A startup parameter that only the server itself keeps: a pooler rejects or drops it.
 const OWN: &str = "-c dotfill.session=own";
 
 /// How often two sessions are compared: they may get different connections by chance.
@@ -25,9 +25,8 @@ struct Place {
     own: bool,
 }
 
-/// The way to the `PostgreSQL` that `link` leads to; `session` is one of its sessions. Nothing is set
-/// in that one, and nothing is left there. Refused if there is no way but through a pooler that shares
-/// sessions.
+/// A link to the `PostgreSQL` server that `link` leads to; `session` is one of its sessions, and is not
+/// changed. Refused if the only route is a pooler that shares sessions.
 pub(super) fn direct(link: &Link, session: &Session) -> Result<Link, Fault> {
     let mut own = link.clone();
     let given = link.target.config.get_options().unwrap_or_default();
@@ -37,8 +36,8 @@ pub(super) fn direct(link: &Link, session: &Session) -> Result<Link, Fault> {
     }
     let here = place(session)?;
     if let Some(Place { address: Some(address), port: Some(port), database, started, .. }) = here {
-        own.target = own.target.at(address, port, &database);
-        // Another server may have that address, as seen from here; or nobody, or it is barred.
+        own = own.behind(session, (address, port), &database);
+        // From this machine, that address may be unreachable or belong to another server.
         let there = own_place(&own).ok().flatten();
         if there.is_some_and(|there| there.started == started) {
             return Ok(own);

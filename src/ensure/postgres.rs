@@ -1,60 +1,59 @@
-//! `PostgreSQL`: an index is built by `CREATE INDEX CONCURRENTLY`, which lets everybody write
-//! meanwhile.
+//! The SQL that only `PostgreSQL` has: its catalog, its locks, and temporary copies.
 //!
-//! # One builds
-//! The build lock is an advisory lock of the session that builds, named after the *table*: a
-//! concurrent build waits for every snapshot older than itself, also for that of a CREATE or DROP
-//! that waits for the table's lock, and the two would wait for each other until the server ends one
-//! of them. So there is one build per table at a time, whatever migration it belongs to, and none
-//! while anybody, of whatever tool, has or wants a lock on the table that a build has to wait for.
-//! Nobody waits in a statement: who has to wait gives its connection back, and asks again after a
-//! while. A statement of ours that gets into a queue all the same is cancelled, and the caller asks
-//! again.
+//! # One build per table
+//! The build lock is an advisory lock named after the table. A concurrent build waits for every older
+//! snapshot, including that of a CREATE or DROP that is queued for the table's lock, so two of them would
+//! deadlock. Therefore a table has one build at a time, across migrations, and none while any session holds
+//! or awaits a lock that a build would wait for. A waiting caller closes its connection and polls.
 //!
-//! The lock is held by the session that runs the build, so that they end together: if our process
-//! dies, the server goes on building and the lock stays taken until it is done, and whoever comes
-//! next attaches. A process that is stopped between two statements is idle, and the server ends its
-//! session, and with it the lock, after 30 s (`PostgreSQL` 14 and later).
+//! The session that builds also holds the lock. If our process dies, the server continues the build, and the
+//! lock stays taken until it ends. If our process is suspended between two statements, the server ends its
+//! idle session after 30 s (`PostgreSQL` 14 and later).
 //!
-//! # What is removed
-//! An index that is INVALID, has the wanted definition, and that nobody can be building or mending
-//! (REINDEX): no other session has the lock on the table that both hold from beginning to end. Such
-//! an index cannot become valid by itself, and its name keeps others from building it.
+//! # Which indexes are removed
+//! One that is INVALID and has the wanted definition, while no other session holds the table lock that a
+//! build or a REINDEX needs. Such an index never becomes valid, and its name blocks a new build.
 
-use super::server::Table;
-use super::tree::Index;
-use super::{Fault, Session};
+use std::time::{Duration, Instant};
+
+use serde::Deserialize;
+
+use super::table::Table;
+use super::{Fault, Nature, Session};
 use crate::db::quote;
+use crate::monitor::IndexProgress;
 
-/// What a session sets for itself, whatever the server, the database or the role says. A question is
-/// answered at once, or somebody holds a lock. Settings that exist since some version are only set
-/// where they exist.
-pub(super) const LOOK: &str =
-    "/* set what a question needs */ SELECT set_config(name, value, false)
+/// How long [`await_idle`] gives open transactions to end, and the time between its looks.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+const IDLE_LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// The settings for short queries, which override those of the server, the database and the role. The join
+/// skips settings that this version does not have.
+pub(super) const LOOK: &str = "/* configure the session */ SELECT set_config(name, value, false)
   FROM pg_settings JOIN (VALUES ('statement_timeout', '10s'), ('lock_timeout', '2s'),
     ('idle_session_timeout', '0'), ('default_transaction_read_only', 'off')) AS w(name, value)
     USING (name)";
 
-/// A build waits for every transaction that is older than it: a timeout that is meant for the short
-/// statements of an application would break it, and leave an INVALID index, every time. It goes on
-/// when our process dies (`client_connection_check_interval`); but who holds the build lock and does
-/// not build loses it when the process is stopped, or its machine is gone.
-const BUILD: &str = "/* set what a build needs */ SELECT set_config(name, value, false)
+/// The settings for a build. Timeouts that suit an application would break every build and leave an INVALID
+/// index. The build continues when our process dies (`client_connection_check_interval`), but an idle
+/// session loses the build lock when its process is suspended or its machine is gone.
+const BUILD: &str = "/* configure the session for a build */ SELECT set_config(name, value, false)
   FROM pg_settings JOIN (VALUES ('transaction_timeout', '0'),
     ('idle_in_transaction_session_timeout', '0'), ('client_connection_check_interval', '0'),
     ('idle_session_timeout', '30s'), ('tcp_keepalives_idle', '20'), ('tcp_keepalives_interval', '5'),
     ('tcp_keepalives_count', '3')) AS w(name, value) USING (name)";
 
-/// The table that is meant by `$1`, or by `$2`; `$3` is the index. `forbidden` is what the server would
-/// say to a build, after hours perhaps; `problem` is why the table can have no such index.
+/// The table named `$1`, or else `$2`; `$3` is the name of an index to create. `forbidden` is the privilege
+/// error that a build would get, perhaps after hours; `problem` is why the change is impossible.
 pub(super) const TABLE: &str = "/* look for the table */ SELECT c.oid::text, n.nspname AS schema,
-    c.relname AS name, pg_get_userbyid(c.relowner) AS owner, pg_get_partkeydef(c.oid) AS partitioned_by,
+    current_database() AS database, c.relname AS name,
+    pg_get_userbyid(c.relowner) AS owner, pg_get_partkeydef(c.oid) AS partitioned_by,
     CASE WHEN NOT pg_has_role(c.relowner, 'USAGE') THEN 'must be owner of table '
            || c.relname || ' (' || pg_get_userbyid(c.relowner) || ', or a member of it)'
          WHEN NOT has_schema_privilege(n.oid, 'CREATE') THEN 'permission denied for schema '
            || n.nspname || '; GRANT CREATE ON SCHEMA allows it' END AS forbidden,
     CASE WHEN c.relkind NOT IN ('r', 'p', 'm') THEN c.relname || CASE c.relkind WHEN 'v' THEN ' is a view'
-        WHEN 'f' THEN ' is a foreign table' ELSE ' is no table' END || ', which has no indexes of its own'
+        WHEN 'f' THEN ' is a foreign table' ELSE ' is not a table' END || '; name an ordinary table'
       ELSE (SELECT CASE WHEN o.relkind IN ('i', 'I')
               THEN 'another table of the schema has an index of this name'
               WHEN o.relkind IN ('r', 'p') THEN 'a table of the schema has this name'
@@ -66,9 +65,9 @@ pub(super) const TABLE: &str = "/* look for the table */ SELECT c.oid::text, n.n
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.oid = coalesce(to_regclass($1), to_regclass($2))";
 
-/// What to say of table `$1`, which is not there, and of those that another schema has, or whose names
-/// differ in case only; `found`: one of them is on the search path.
-pub(super) const MISSING: &str = "/* look for like names */ SELECT 'there is no table \"' || $1
+/// Describes the missing table `$1`, and names tables that differ from it only in schema or case. `found`:
+/// one of those is on the search path. `CockroachDB` runs this query too.
+pub(super) const MISSING: &str = "/* look for similar names */ SELECT 'there is no table \"' || $1
       || '\" on the search path' || coalesce(' (there is '
       || string_agg(n.nspname || '.' || c.relname, ', ') || ')', '') AS problem,
     coalesce(bool_or(c.relname <> w.name AND pg_table_is_visible(c.oid)), false) AS found
@@ -139,7 +138,7 @@ const DETAILED: &str = "CASE WHEN a.pid IS NULL
 /// it waits for a lock on a table that somebody else has, and not for transactions to end, as a build
 /// does for most of its time. `progress` is that of a build of index `$3`, and what it waits for.
 /// Counters of an earlier phase stay as they are; the phase says which count.
-const AT_IT: &str = "/* look who is at it */ SELECT
+const BLOCKER: &str = "/* look for other builds */ SELECT
     CASE WHEN l.locktype = 'advisory' THEN {brief} || ' has the build lock'
          WHEN x.relname = $3 THEN {brief} || ' builds it'
          ELSE {detailed} || ' has or wants a lock on the table' END AS who,
@@ -171,7 +170,71 @@ const AT_IT: &str = "/* look who is at it */ SELECT
   ORDER BY l.locktype = 'advisory' DESC, x.relname = $3 DESC NULLS LAST, p.pid IS NULL, l.pid
   LIMIT 1";
 
-/// Takes the build lock if nobody has it: `dotf`, and the number of the table.
+/// The transactions that hold a lock on one of the tables `$1`; those that only read count if `$2` is true.
+const HOLDERS: &str = "/* look for open transactions */ SELECT l.virtualtransaction AS id,
+    {detailed} AS who
+  FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid
+  WHERE l.locktype = 'relation' AND l.granted AND l.relation = ANY (string_to_array($1, ',')::oid[])
+    AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND l.pid IS DISTINCT FROM pg_backend_pid() AND (l.pid IS NULL OR a.usesysid IS NOT NULL)
+    AND ($2::bool OR l.mode NOT IN ('AccessShareLock', 'RowShareLock')) ORDER BY l.pid";
+
+/// A session that builds on a table or blocks a build.
+#[derive(Deserialize)]
+pub(super) struct Blocker {
+    pub who: String,
+    /// Whether it waits for a lock on the table itself.
+    pub queued: bool,
+    pub progress: Option<IndexProgress>,
+}
+
+impl Blocker {
+    /// Looks at `table` and at its partition with the OID `next`; `name` is the object to build.
+    pub fn find(
+        session: &Session,
+        table: &Table,
+        next: &str,
+        name: &str,
+    ) -> Result<Option<Self>, Fault> {
+        let sql = BLOCKER.replace("{brief}", BRIEF).replace("{detailed}", DETAILED);
+        Ok(session.ask(&sql, &[&table.oid, next, name])?.pop())
+    }
+}
+
+/// Waits, without taking a lock, until the transactions that now use `tables` have ended. If one of them
+/// lasts, the fault names it. Queueing for an exclusive lock behind it would only stall the application.
+pub(super) fn await_idle(
+    session: &Session,
+    tables: &[String],
+    counts_readers: bool,
+    may_continue: &mut dyn FnMut() -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    #[derive(Deserialize)]
+    struct Holder {
+        id: String,
+        who: String,
+    }
+    let (sql, tables) = (HOLDERS.replace("{detailed}", DETAILED), tables.join(","));
+    let holders = || session.ask::<Holder>(&sql, &[&tables, &counts_readers.to_string()]);
+    let (mut lasting, began) = (holders()?, Instant::now());
+    while let Some(Holder { who, .. }) = lasting.first() {
+        if began.elapsed() >= IDLE_MAX || !may_continue().unwrap_or(false) {
+            return Err(Fault::new(Nature::Queued, format!("{who} has a lock on the table")));
+        }
+        std::thread::sleep(IDLE_LOOK_EVERY);
+        let now = holders()?;
+        lasting.retain(|old| now.iter().any(|holder| holder.id == old.id));
+    }
+    Ok(())
+}
+
+/// One statement that runs `statements` in one transaction; `doing` names it in messages.
+pub(super) fn block(doing: &str, statements: &[String]) -> String {
+    let body = format!("BEGIN {}; END", statements.join("; "));
+    format!("/* {doing} */ DO E{}", quote::text(&body.replace('\\', "\\\\")))
+}
+
+/// Takes the build lock if it is free. Its key is `dotf` and the table's OID.
 pub(super) fn lock(session: &Session, table: &Table) -> Result<bool, Fault> {
     let sql = "SELECT pg_try_advisory_lock(1685025894::bigint << 32 | $1::bigint)";
     let taken = session.value(sql, &[&table.oid])?.unwrap_or(false);
@@ -179,11 +242,6 @@ pub(super) fn lock(session: &Session, table: &Table) -> Result<bool, Fault> {
         session.run(BUILD, &[])?;
     }
     Ok(taken)
-}
-
-/// The question who is at a table.
-pub(super) fn at_it() -> String {
-    AT_IT.replace("{brief}", BRIEF).replace("{detailed}", DETAILED)
 }
 
 /// Makes an empty temporary copy of a table; returns its name. The copy has the table's own name, so
@@ -195,9 +253,9 @@ pub(super) fn copy(session: &Session, table: &Table) -> Result<String, Fault> {
     let create =
         format!("CREATE TEMPORARY TABLE {copy} (LIKE {like}) {}", parted.unwrap_or_default());
     session.run(&create, &[]).map_err(|fault| {
-        let why = "to learn how the server prints the definition, dotfill makes the index on an empty \
-                   temporary table, for a moment; GRANT TEMPORARY ON DATABASE allows it";
-        if fault.is("42501") { Fault { text: format!("{fault}; {why}"), ..fault } } else { fault }
+        let why = "dotfill tries the definition on an empty temporary copy of the table; \
+                   GRANT TEMPORARY ON DATABASE allows it";
+        if fault.is("42501") { fault.and(&why) } else { fault }
     })?;
     // Functions that take a row of the table take one of the copy. With a setting of its own, the
     // server never puts the function's body in its place.
@@ -214,15 +272,17 @@ pub(super) fn copy(session: &Session, table: &Table) -> Result<String, Fault> {
     Ok(copy)
 }
 
-/// What was learnt on a copy, in the words for the table: where the server prints a row of the copy that
-/// is taken for one of the table, `(t.*)::s.t`, it prints `t.*` there.
-pub(super) fn of_table(session: &Session, table: &Table, mut index: Index) -> Result<Index, Fault> {
+/// Rewrites definitions printed for the copy into those for the table. The server prints a whole-row
+/// reference as `(t.*)::s.t` on the copy, and as `t.*` on the table.
+pub(super) fn reword_for_table<'a>(
+    session: &Session,
+    table: &Table,
+    texts: impl IntoIterator<Item = &'a mut String>,
+) -> Result<(), Fault> {
     let row = "SELECT format('(%1$I.*)::%2$I.%1$I', $1, $2)";
-    let row = session.value(row, &[&table.name, &table.schema])?;
-    let row: String = row.unwrap_or_default();
+    let row: String = session.value(row, &[&table.name, &table.schema])?.unwrap_or_default();
     if let Some((plain, _)) = row.strip_prefix('(').and_then(|row| row.split_once(")::")) {
-        let texts = index.parts.iter_mut().chain([&mut index.statement]);
-        texts.for_each(|text| *text = text.replace(&row, plain));
+        texts.into_iter().for_each(|text| *text = text.replace(&row, plain));
     }
-    Ok(index)
+    Ok(())
 }

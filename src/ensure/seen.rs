@@ -1,55 +1,56 @@
-//! What a look at a server has found of one index, and what that means. The whole decision, and
-//! nothing else: no server is asked, no time is read.
+//! What one look at a server found for one change, and what that means. Asks no server and reads no clock.
 
 use std::fmt;
 
 use serde::Serialize;
 
-use super::State;
+use super::report::State;
 use super::verdict::Verdict;
 use crate::monitor::IndexProgress;
 
 /// What a look has found.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
-    /// Whether not even the table is there.
+    /// Whether a table that the change needs does not exist.
     pub no_table: bool,
-    /// Why there is no table, or why the index cannot be made here.
+    /// Which table is missing, or why the change is impossible here.
     pub problem: Option<String>,
-    /// What has the name of the index, or what a build has made of it.
-    pub index: Option<Found>,
-    /// Who else has the build lock, builds on the table or is in the way of a build, in words. Two that
-    /// build on one table would wait for each other.
+    /// The object that has the wanted name, or the parts of it that a build has made.
+    pub found: Option<Found>,
+    /// Who else holds the build lock, builds on the table or blocks a build, in words.
     pub in_way: Option<String>,
-    /// How an earlier build failed for good, if that counts for us.
+    /// The permanent failure of an earlier build, if it counts for this caller.
     pub verdict: Option<Verdict>,
-    /// How far whoever builds is; for people.
+    /// The progress of another process's build.
     pub progress: Option<IndexProgress>,
 }
 
-/// An index, as it is now.
+/// An index or constraint as it is now.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Found {
-    /// Whether queries may use it, writes maintain it, and nobody is dropping it: all three.
+    /// Whether it is valid and complete, and is not being dropped.
     pub whole: bool,
-    /// How it differs from what is wanted; empty if it does not.
+    /// Whether it is a constraint, which checks new writes even while it is not valid.
+    #[serde(skip)]
+    pub is_enforced: bool,
+    /// How it differs from the wanted one; empty if it does not.
     pub differences: Vec<String>,
-    /// The statement that would make it.
+    /// The statement that would create it.
     #[serde(rename = "found")]
     pub statement: String,
-    /// The statement that would make what is wanted.
+    /// The statement that would create the wanted one.
     pub wanted: String,
     /// The statement that removes it.
     pub drop: String,
-    /// How many partitions have theirs, in words; `None` if its table has none.
+    /// How many partitions are done, in words; `None` if the table has none.
     pub partitions: Option<String>,
 }
 
 impl Seen {
-    /// What the index is. The order matters: what is there comes before what was said of it, and only
-    /// what is missing or invalid may be built.
+    /// The order of the arms matters: the catalog outranks a verdict, and only a missing or invalid object
+    /// may be built.
     pub fn state(&self) -> State {
-        match &self.index {
+        match &self.found {
             _ if self.no_table => State::Missing,
             _ if self.problem.is_some() => State::Refused,
             Some(index) if !index.differences.is_empty() => State::Different,
@@ -63,25 +64,25 @@ impl Seen {
 
     /// Why it is in this state, and what helps; `None` if the state says it all.
     pub fn reason(&self) -> Option<String> {
-        let (state, index) = (self.state(), self.index.as_ref());
+        let (state, index) = (self.state(), self.found.as_ref());
         match (state, index, &self.verdict) {
             (State::Building, ..) => Some(self.to_string()),
             (State::Failed, _, Some(verdict)) => Some(verdict.message.clone()),
             (
                 State::Different,
-                Some(Found { whole, statement, wanted, drop, differences, .. }),
+                Some(Found { whole, statement, wanted, drop, differences, is_enforced, .. }),
                 _,
             ) => {
                 let differences = differences.join("; ");
-                Some(if *whole || self.in_way.is_some() {
+                Some(if *whole || *is_enforced || self.in_way.is_some() {
                     format!(
-                        "it is there with another definition: {differences}; found: {statement}; \
-                         wanted: {wanted}; give the index another name in the file, or remove the one \
-                         that is there: {drop}"
+                        "it exists with another definition: {differences}; found: {statement}; \
+                         wanted: {wanted}; choose another name in the file, or remove the \
+                         existing one: {drop}"
                     )
                 } else {
                     format!(
-                        "it is only what a failed build has left: it is INVALID, no query uses it, and \
+                        "a failed build has left it behind: it is INVALID, no query uses it, and \
                          it has another definition: {differences}; remove it, then repeat the command: \
                          {drop}"
                     )
@@ -93,18 +94,18 @@ impl Seen {
     }
 }
 
-/// `it is there and not valid, pid 7 (shop) has the build lock: building index: scanning table`.
+/// `it exists and is not valid, pid 7 (shop) has the build lock: building index: scanning table`.
 impl fmt::Display for Seen {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match (&self.problem, &self.index) {
+        f.write_str(match (&self.problem, &self.found) {
             (Some(problem), _) => problem,
-            (None, None) => "it is not there",
-            (None, Some(index)) if index.whole => "it is there",
-            (None, Some(_)) => "it is there and not valid",
+            (None, None) => "it does not exist",
+            (None, Some(index)) if index.whole => "it exists",
+            (None, Some(_)) => "it exists and is not valid",
         })?;
-        write!(f, ", {}", self.in_way.as_deref().unwrap_or("nobody builds it"))?;
+        write!(f, ", {}", self.in_way.as_deref().unwrap_or("no build is running"))?;
         let Some(progress) = &self.progress else { return Ok(()) };
-        // Who it is has just been said.
+        // The builder has been named already.
         write!(f, ": {}", IndexProgress { by: String::new(), ..progress.clone() })
     }
 }
@@ -131,7 +132,7 @@ mod tests {
             });
             let seen = Seen {
                 no_table: !table,
-                index: index.then(|| Found { whole, differences, ..Found::default() }),
+                found: index.then(|| Found { whole, differences, ..Found::default() }),
                 in_way: in_way.then(|| "pid 7 builds it".to_owned()),
                 verdict,
                 ..Seen::default()

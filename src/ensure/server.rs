@@ -1,310 +1,295 @@
-//! One index on one server: looks at it, takes the build lock, builds and removes, and writes verdicts
-//! down. What only one kind of server has is in [`postgres`] and [`cockroach`].
+//! One change on one server: looks at it, takes the build lock, runs statements and records verdicts.
 
 use std::time::{Duration, Instant};
 
-use serde::Deserialize;
-
+use super::cockroach::heartbeat::Heartbeat;
+use super::cockroach::jobs::Job;
 use super::cockroach::lease::Lease;
-use super::seen::Seen;
+use super::postgres::Blocker;
+use super::seen::{Found, Seen};
 use super::session::{as_json, parsed};
-use super::tree::{Index, Part, Step, Tree, Work};
+use super::step::{Inspection, Lock, Step, Work};
+use super::table::{Dialect, Place, Table, describe_missing};
 use super::verdict::{Example, Verdict};
+use super::wanted::{Learnt, Wanted};
 use super::{Fault, Link, Nature, Session, cockroach, postgres};
-use crate::db::quote;
-use crate::migration::IndexChange;
 use crate::monitor::IndexProgress;
 
-/// Time between two looks at the progress of a build; longer if no session can be had for it.
-const LOOK_EVERY: [Duration; 2] = [Duration::from_millis(250), Duration::from_secs(5)];
+/// Time until the next look at a build's progress if no session could be opened for it.
+const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
-/// Asked while a server works whether to go on: `false` ends the work, an error leaves it to the
-/// server.
+/// Asked while the server works whether to continue: `false` cancels the work, and an error leaves it
+/// running on the server.
 pub(super) type Watch<'a> = &'a mut dyn FnMut(Option<&IndexProgress>) -> Result<bool, Fault>;
 
-/// One index on one server.
 pub(super) struct Server<'a> {
     link: &'a Link,
-    wanted: &'a IndexChange,
-    is_cockroach: bool,
+    wanted: Wanted<'a>,
+    pub dialect: Dialect,
     session: Option<Session>,
-    /// Whether our session has the build lock.
+    /// Whether we hold the build lock.
     pub has_lock: bool,
-    /// The build lock where there are no advisory locks.
+    /// The build lock on `CockroachDB`, and its heartbeat while we hold it.
     lease: Option<Lease>,
+    heartbeat: Option<Heartbeat>,
     table: Option<Table>,
-    /// What is wanted, in the server's words; learnt when the table can be read.
-    definition: Option<Index>,
-    /// The number of the table that is built on next: the same, or a partition of it.
+    /// Known once the table could be read.
+    learnt: Option<Learnt<'a>>,
+    /// The OID of the table that is built on next: the table itself, or a partition.
     next: String,
-}
-
-/// The table of the index.
-#[derive(Deserialize)]
-pub(super) struct Table {
-    pub oid: String,
-    pub schema: String,
-    pub name: String,
-    pub owner: Option<String>,
-    /// Such as `RANGE (at)`.
-    pub partitioned_by: Option<String>,
-    problem: Option<String>,
-    forbidden: Option<String>,
-    has_verdicts: bool,
-}
-
-/// Who keeps others from building.
-#[derive(Deserialize)]
-pub(super) struct AtIt {
-    pub who: String,
-    /// Whether it waits itself for a lock on the table.
-    pub queued: bool,
-    pub progress: Option<IndexProgress>,
-}
-
-impl Table {
-    /// Its quoted name, with the schema.
-    pub fn quoted(&self) -> String {
-        format!("{}.{}", quote::ident(&self.schema), quote::ident(&self.name))
-    }
 }
 
 impl<'a> Server<'a> {
     /// Connects to nothing yet.
-    pub fn new(link: &'a Link, wanted: &'a IndexChange, is_cockroach: bool) -> Self {
-        let (session, has_lock, lease, table, definition) = (None, false, None, None, None);
-        let next = String::new();
-        Self { link, wanted, is_cockroach, session, has_lock, lease, table, definition, next }
+    pub fn new(link: &'a Link, wanted: Wanted<'a>, dialect: Dialect) -> Self {
+        let (session, lease, heartbeat, table, learnt) = (None, None, None, None, None);
+        let (has_lock, next) = (false, String::new());
+        Self { link, wanted, dialect, session, has_lock, lease, heartbeat, table, learnt, next }
     }
 
-    /// What a session sets for itself: a question is answered at once, or somebody holds a lock.
-    fn settings(&self) -> &'static str {
-        if self.is_cockroach { cockroach::LOOK } else { postgres::LOOK }
+    fn place(&self) -> Result<Place<'_>, Fault> {
+        let known = self.session.as_ref().zip(self.table.as_ref());
+        let (session, table) =
+            known.ok_or_else(|| Fault::lost("ask the server", "not connected"))?;
+        Ok(Place { session, table, dialect: self.dialect })
     }
 
-    fn at(&self) -> Result<(&Session, &Table), Fault> {
-        let place = self.session.as_ref().zip(self.table.as_ref());
-        place.ok_or_else(|| Fault::lost("ask the server", "not connected"))
+    fn learnt(&self) -> Result<&Learnt<'a>, Fault> {
+        self.learnt.as_ref().ok_or_else(|| Fault::lost("read the catalog", "the table is locked"))
     }
 
-    /// Looks at the index, who builds it, and what was said of it; connects by itself. `afresh`: what is
-    /// wanted is learnt from the server again.
+    fn inspect(&self, work: Work) -> Result<Inspection, Fault> {
+        self.learnt()?.inspect(self.place()?, work)
+    }
+
+    /// Looks at the object, its builder and its verdict; connects if needed. With `afresh`, the definition
+    /// is learnt from the server again.
     pub fn look(&mut self, afresh: bool) -> Result<Seen, Fault> {
-        let session = match self.session.take() {
-            Some(session) => session,
-            None => self.link.enter(self.settings())?,
+        let (wanted, dialect) = (self.wanted, self.dialect);
+        let session = self.session.take().map_or_else(|| dialect.connect(self.link), Ok)?;
+        let session = &*self.session.insert(session);
+        let missing = |table: &str| {
+            let problem = Some(describe_missing(session, table)?);
+            Ok(Seen { no_table: true, problem, ..Seen::default() })
         };
-        let (session, index) = (&*self.session.insert(session), &self.wanted.name);
-        let [whole, parts] = self.wanted.tables();
-        let question = if self.is_cockroach { cockroach::TABLE } else { postgres::TABLE };
-        let Some(table) = session.ask::<Table>(question, &[&whole, &parts, index])?.pop() else {
-            let problem = Some(missing(session, &self.wanted.table)?);
-            return Ok(Seen { no_table: true, problem, ..Seen::default() });
+        let index = if let Wanted::Index(index) = wanted { index.name.as_str() } else { "" };
+        let Some(table) = dialect.find(session, wanted.table(), index)? else {
+            return missing(wanted.table());
         };
-        if let Some(problem) = table.problem {
-            return Err(Fault::refused(problem));
-        }
+        let referenced = match wanted.referenced_table() {
+            Some(name) => match dialect.find(session, name, "")? {
+                None => return missing(name),
+                found => found,
+            },
+            None => None,
+        };
         if afresh || self.table.as_ref().is_none_or(|known| known.oid != table.oid) {
-            (self.definition, self.next) = (None, table.oid.clone());
-        }
-        let found = if self.is_cockroach {
-            let lease = self.lease.get_or_insert_with(|| Lease::ours(&table.schema, index));
-            let (found, has_lock) = cockroach::at_it(session, lease, &table, index)?;
-            self.has_lock = has_lock;
-            found
-        } else {
-            session.ask(&postgres::at_it(), &[&table.oid, &self.next, index])?.pop()
-        };
-        let (in_way, progress) = found.map(|found| (found.who, found.progress)).unzip();
-        let mut seen = Seen { in_way, progress: progress.flatten(), ..Seen::default() };
-        if table.has_verdicts {
-            seen.verdict = Verdict::read(session, &table.schema, index)?;
+            (self.learnt, self.next) = (None, table.oid.clone());
         }
         self.table = Some(table);
-        if self.definition.is_none() {
-            self.definition = match self.learn() {
-                // Somebody keeps everybody out of the table, and is waited for.
+        let (mut seen, job) = self.look_at_builder()?;
+        let place = self.place()?;
+        if place.table.has_verdicts {
+            seen.verdict = Verdict::read(place, &wanted.key(place.table))?;
+        }
+        if self.learnt.is_none() {
+            self.learnt = match wanted.learn(place, referenced) {
+                // Another session holds an exclusive lock on the table, and is waited for.
                 Err(fault) if fault.is_busy() && seen.in_way.is_some() => return Ok(seen),
-                definition => Some(definition?),
+                learnt => Some(learnt?),
             };
         }
-        let tree = self.tree()?;
-        (seen.index, self.next) = (tree.found()?, tree.next_table());
-        let stuck = |job: &&IndexProgress| job.phase == "revert-failed" && seen.index.is_none();
-        if let Some(job) = seen.progress.as_ref().filter(stuck) {
-            return Err(Fault::refused(format!("{} failed and could not be taken back", job.by)));
+        let Inspection { found, next } = self.inspect(Work::Build)?;
+        self.next = next.map_or(self.place()?.table.oid.clone(), |step| step.table);
+        seen.found = found;
+        match (job, &mut seen.found) {
+            (Some(job), found) if job.is_stuck() && !found.as_ref().is_some_and(|f| f.whole) => {
+                let problem =
+                    format!("job {} failed, and the server could not roll it back", job.id);
+                return Err(Fault::refused(problem));
+            }
+            // A constraint is in the catalog from the start of its job, which may still fail.
+            (Some(job), Some(found)) if found.is_enforced => found.whole &= job.is_stuck(),
+            _ => {}
         }
         Ok(seen)
     }
 
-    /// Takes the build lock if nobody has it; never waits for it.
-    pub fn lock(&mut self) -> Result<bool, Fault> {
-        let (session, table) = self.at()?;
-        if let Some(problem) = &table.forbidden {
-            return Err(Fault::refused(format!("build the index: {problem} (42501)")));
+    /// Sees who else builds or holds the build lock, and on `CockroachDB` the job.
+    fn look_at_builder(&mut self) -> Result<(Seen, Option<Job>), Fault> {
+        let (Some(session), Some(table)) = (&self.session, &self.table) else {
+            return Err(Fault::lost("ask the server", "not connected"));
+        };
+        let name = self.wanted.name();
+        if self.dialect == Dialect::Postgres {
+            let blocker = Blocker::find(session, table, &self.next, name)?;
+            let (in_way, progress) = blocker.map(|one| (one.who, one.progress)).unzip();
+            return Ok((Seen { in_way, progress: progress.flatten(), ..Seen::default() }, None));
         }
-        self.has_lock = match &self.lease {
+        let key = self.wanted.key(table);
+        let lease = self.lease.get_or_insert_with(|| Lease::ours(&table.schema, &key));
+        let (holder, job) = (lease.holder(session)?, Job::find(session, table, name)?);
+        self.set_lock(holder == Some(None))?;
+        let holder = holder.flatten().map(|who| format!("{who} has the build lock"));
+        let in_way = holder.or_else(|| job.as_ref().map(|job| format!("job {} builds it", job.id)));
+        let progress = job.as_ref().map(|job| job.progress(name));
+        Ok((Seen { in_way, progress, ..Seen::default() }, job))
+    }
+
+    /// Takes the build lock if it is free; never waits for it.
+    pub fn lock(&mut self) -> Result<bool, Fault> {
+        let Place { session, table, .. } = self.place()?;
+        if let Some(problem) = &table.forbidden {
+            let noun = self.wanted.noun();
+            return Err(Fault::refused(format!("build the {noun}: {problem} (42501)")));
+        }
+        let is_taken = match &self.lease {
             Some(lease) => lease.take(session)?,
             None => postgres::lock(session, table)?,
         };
-        Ok(self.has_lock)
+        self.set_lock(is_taken)?;
+        Ok(is_taken)
     }
 
-    /// Builds the index by one statement, after which it is to be looked again, or removes what is left;
-    /// tells how far it is a few times a second.
-    pub fn work(&mut self, work: Work, watch: Watch<'_>) -> Result<(), Fault> {
-        while let Some(step) = self.tree()?.next(work) {
-            self.run(&step, watch)?;
-            if work == Work::Build {
-                return Ok(());
+    fn set_lock(&mut self, has_lock: bool) -> Result<(), Fault> {
+        self.has_lock = has_lock;
+        match &self.lease {
+            Some(_) if has_lock && self.heartbeat.is_some() => {}
+            Some(lease) if has_lock => self.heartbeat = Some(Heartbeat::start(self.link, lease)?),
+            _ => self.heartbeat = None,
+        }
+        Ok(())
+    }
+
+    /// Runs the next statement of a build. The caller looks again afterwards.
+    pub fn build(&self, watch: Watch<'_>) -> Result<(), Fault> {
+        match self.inspect(Work::Build)? {
+            Inspection { next: Some(step), .. } => self.run(&step, watch),
+            // `PostgreSQL` validates the index of a partitioned table only when a part is attached, not when
+            // the last partition without one is dropped.
+            Inspection { found: Some(Found { whole: false, drop, .. }), .. } => {
+                Err(Fault::refused(format!(
+                    "it is INVALID although every partition has a part of it; remove it, then repeat \
+                     the command: {drop}"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes what a build has left. Returns what remains of a constraint.
+    pub fn remove(&self, work: Work, watch: Watch<'_>) -> Result<Option<Found>, Fault> {
+        loop {
+            match self.inspect(work)? {
+                Inspection { next: Some(step), .. } => self.run(&step, watch)?,
+                Inspection { found, .. } => return Ok(found),
             }
         }
-        if work == Work::Build { self.tree()?.check_whole() } else { Ok(()) }
     }
 
-    /// Runs a statement, while a second session watches how far it is and who is in the way. One that
-    /// gets into a queue for the table's lock is cancelled: at once if it holds a snapshot meanwhile, for
-    /// which other builds wait, and after a second if writers wait behind it.
-    fn run(&mut self, step: &Step, watch: Watch<'_>) -> Result<(), Fault> {
-        let (settings, index) = (self.settings(), &self.wanted.name);
-        let (Some(session), Some(table)) = (&self.session, &self.table) else {
-            return Err(Fault::lost(&step.sql, "not connected"));
-        };
-        let limits = if step.locks_out { ["1s", "10s"] } else { ["0", "0"] };
-        let set = "SELECT set_config('lock_timeout', $1, false),
-                     set_config('statement_timeout', $2, false)";
-        session.run(set, &limits)?;
-        let (mut looker, mut next, mut is_queued) = (None, Instant::now(), false);
-        let done = session.work(&step.sql, &mut || {
-            if Instant::now() < next {
-                return watch(None);
+    /// Runs a statement with the limits that its lock needs, and says what a failure means.
+    fn run(&self, step: &Step, watch: Watch<'_>) -> Result<(), Fault> {
+        let session = self.place()?.session;
+        if let Lock::WhenIdle { tables, blocks_readers } = &step.lock {
+            postgres::await_idle(session, tables, *blocks_readers, &mut || watch(None))?;
+        }
+        let is_brief = !matches!(step.lock, Lock::Concurrent);
+        set_limits(session, if is_brief { ["1s", "10s"] } else { ["0", "0"] })?;
+        let Err(fault) = self.run_watched(step, watch) else { return Ok(()) };
+        Err(match (&step.lock, self.wanted) {
+            _ if fault.nature == Nature::Building => fault,
+            (_, Wanted::Index(_)) if self.lease.is_some() => cockroach::judge(fault, "42P07"),
+            _ if self.lease.is_some() => cockroach::judge(fault, "42710"),
+            _ if is_brief && (fault.is_busy() || fault.is("40P01")) => Fault::queued(),
+            (Lock::WhenIdle { .. }, _) if fault.nature == Nature::Definition => {
+                Fault { nature: Nature::Refused, ..fault }
             }
-            let session = looker.take().map_or_else(|| self.link.enter(settings), Ok);
-            let found = session.and_then(|session| {
-                let found = if let Some(lease) = &mut self.lease {
-                    cockroach::at_it(&session, lease, table, index)?.0
-                } else {
-                    session.ask(&postgres::at_it(), &[&table.oid, &step.table, index])?.pop()
-                };
-                Ok((found, session))
-            });
-            // The build does without, if no session can be had.
-            let Ok((found, session)) = found else {
-                next = Instant::now() + LOOK_EVERY[1];
-                return watch(None);
+            _ => fault,
+        })
+    }
+
+    /// Runs a statement while a second session watches its progress. A concurrent statement that queues for
+    /// the table's lock is cancelled, because other builds would wait for its snapshot.
+    fn run_watched(&self, step: &Step, watch: Watch<'_>) -> Result<(), Fault> {
+        let Place { session, table, dialect } = self.place()?;
+        let name = self.wanted.name();
+        // Listing jobs is expensive.
+        let every = Duration::from_millis(if dialect == Dialect::Postgres { 250 } else { 1000 });
+        let (mut watcher, mut next) = (None, Instant::now());
+        let (mut is_queued, mut is_cancelled) = (false, false);
+        let mut observe = || {
+            let session = watcher.take().map_or_else(|| dialect.connect(self.link), Ok)?;
+            let seen = if dialect == Dialect::Postgres {
+                let ours = Blocker::find(&session, table, &step.table, name)?;
+                ours.map_or((None, false), |ours| (ours.progress, ours.queued))
+            } else {
+                (Job::find(&session, table, name)?.map(|job| job.progress(name)), false)
             };
-            is_queued = !step.locks_out && found.as_ref().is_some_and(|found| found.queued);
-            let progress = found.and_then(|found| found.progress);
-            let goes_on = watch(progress.as_ref())?;
-            if let (false, true, Some(job)) = (goes_on, self.is_cockroach, progress) {
-                // The statement that waits for a job ends with it, but not the job with the statement.
-                session.run(&format!("CANCEL {}", job.by), &[])?;
+            watcher = Some(session);
+            Ok::<_, Fault>(seen)
+        };
+        let done = session.work(&step.sql, &mut || {
+            let mut progress = None;
+            if Instant::now() >= next {
+                // The build continues unwatched if no session can be opened.
+                let seen = observe();
+                next = Instant::now() + if seen.is_ok() { every } else { RECONNECT_AFTER };
+                (progress, is_queued) = seen.unwrap_or_default();
+                is_queued &= matches!(step.lock, Lock::Concurrent);
             }
-            (looker, next) = (Some(session), Instant::now() + LOOK_EVERY[0]);
-            Ok(goes_on && !is_queued)
+            is_cancelled = !watch(progress.as_ref())?;
+            Ok(!is_cancelled && !is_queued)
         });
         match done {
             Err(fault) if fault.nature == Nature::Building => Err(fault),
-            Err(fault) if is_queued || step.locks_out && fault.is_busy() => {
-                Err(Fault::new(Nature::Queued, "somebody else has a lock on the table"))
+            Err(_) if is_queued => Err(Fault::queued()),
+            Err(fault) if is_cancelled && dialect == Dialect::Cockroach => {
+                self.cancel_job(table).and(Err(fault))
             }
             done => done.map(drop),
         }
     }
 
-    /// The definition of what is wanted, in the server's words: that of the same index, made for a moment
-    /// on an empty copy of the table. So neither white space nor spelling makes a difference. Nothing of
-    /// it stays: the transaction is rolled back. Refused if the server does not take it.
-    fn learn(&self) -> Result<Index, Fault> {
-        let (session, table) = self.at()?;
-        session.run("BEGIN", &[])?;
-        let copy = if self.is_cockroach { cockroach::copy } else { postgres::copy };
-        let learnt = copy(session, table).and_then(|copy| {
-            session.run(&self.wanted.create(&copy), &[])?;
-            let index = self.parts(&copy)?.pop().and_then(|mut part| part.indexes.pop());
-            let index = index.ok_or_else(|| Fault::lost("read the copy's index", "it has gone"))?;
-            if index.terms.is_some_and(|terms| terms != self.wanted.terms.parts().len()) {
-                let problem = format!("an expression is more than one: {}", index.statement);
-                return Err(Fault::refused(problem));
-            }
-            if self.is_cockroach { Ok(index) } else { postgres::of_table(session, table, index) }
+    /// Cancelling a statement on `CockroachDB` does not end the job that it has started.
+    fn cancel_job(&self, table: &Table) -> Result<(), Fault> {
+        let cancelled = self.dialect.connect(self.link).and_then(|session| {
+            let job = Job::find(&session, table, self.wanted.name())?;
+            job.map_or(Ok(()), |job| job.cancel(&session))
         });
-        session.run("ROLLBACK", &[])?;
-        // What cannot go well another time is the definition's fault.
-        learnt.map_err(|fault| match fault.nature {
-            Nature::Lost | Nature::Passing => fault,
-            _ => Fault { nature: Nature::Refused, ..fault },
-        })
+        let continues = |fault| format!("its job continues, as it could not be cancelled: {fault}");
+        cancelled.map_err(|fault| Fault::new(Nature::Building, continues(fault)))
     }
 
-    /// A table and its partitions, by its quoted name.
-    fn parts(&self, table: &str) -> Result<Vec<Part>, Fault> {
-        let question = if self.is_cockroach { cockroach::TREE } else { postgres::TREE };
-        let mut parts: Vec<Part> = self.at()?.0.ask(question, &[table, &self.wanted.name])?;
-        if self.is_cockroach {
-            let indexes = parts.iter_mut().flat_map(|part| &mut part.indexes);
-            indexes.for_each(|index| index.parts = cockroach::parts(&index.statement));
-        }
-        Ok(parts)
-    }
-
-    fn tree(&self) -> Result<Tree<'_>, Fault> {
-        let table = self.at()?.1;
-        let (parts, wanted) = (self.parts(&table.quoted())?, self.wanted);
-        match &self.definition {
-            Some(definition) if !parts.is_empty() => Ok(Tree { table, parts, wanted, definition }),
-            _ => Err(Fault::lost("read the indexes", "the table has gone")),
-        }
-    }
-
-    /// Writes a verdict down for the others, or removes the one that is there.
+    /// Records a verdict for the other callers, or removes the recorded one.
     pub fn record(&self, verdict: Option<&Verdict>) -> Result<(), Fault> {
-        let (session, table) = self.at()?;
-        session.run(self.settings(), &[])?;
-        match verdict {
-            Some(verdict) => verdict.write(session, table, &self.wanted.name),
-            None => Verdict::remove(session, table, &self.wanted.name),
-        }
+        let place = self.place()?;
+        self.dialect.configure(place.session)?;
+        let key = self.wanted.key(place.table);
+        verdict.map_or_else(|| Verdict::remove(place, &key), |verdict| verdict.write(place, &key))
     }
 
-    /// Some keys that several rows have, found by reading the table once.
-    pub fn duplicates(
+    /// Reads the table once for rows that made a build fail. Returns each example with its description.
+    pub fn examples(
         &self,
-        most: u32,
+        limit: u32,
         watch: &mut dyn FnMut() -> Result<bool, Fault>,
-    ) -> Result<Vec<Example>, Fault> {
-        let (session, table) = self.at()?;
-        parsed(&session.work(&as_json(&self.wanted.duplicates(&table.quoted(), most)), watch)?)
+    ) -> Result<Vec<(Example, String)>, Fault> {
+        let (place, learnt) = (self.place()?, self.learnt()?);
+        let query = as_json(&learnt.examples_query(place, limit)?);
+        set_limits(place.session, ["0", "0"])?;
+        let examples: Vec<Example> = parsed(&place.session.work(&query, watch)?)?;
+        Ok(examples.into_iter().map(|one| (one.clone(), learnt.describe(&one))).collect())
     }
 
-    /// Closes the connection, and gives the build lock back with it.
+    /// Closes the connection and releases the build lock.
     pub fn rest(&mut self) {
-        if let (Some(session), Some(lease)) = (&self.session, &self.lease) {
-            // Without this, others wait until it has stood still for its period.
-            let _ = lease.release(session);
-        }
-        (self.session, self.has_lock) = (None, false);
+        (self.session, self.heartbeat, self.has_lock) = (None, None, false);
     }
 }
 
-/// Who waits need not wait until a lease has stood still for its period.
-impl Drop for Server<'_> {
-    fn drop(&mut self) {
-        self.rest();
-    }
-}
-
-/// What to say of a table that is not there yet. Refused if only the case of its name is wrong.
-fn missing(session: &Session, table: &str) -> Result<String, Fault> {
-    #[derive(Default, Deserialize)]
-    struct Missing {
-        problem: String,
-        found: bool,
-    }
-    let missing = session.ask(postgres::MISSING, &[table])?.pop();
-    let Missing { problem, found } = missing.unwrap_or_default();
-    if found {
-        return Err(Fault::refused(format!("{problem}; names count with their case")));
-    }
-    Ok(format!("{problem}; a table of another schema is written \"schema.table\""))
+/// Sets `lock_timeout` and `statement_timeout`.
+fn set_limits(session: &Session, limits: [&str; 2]) -> Result<(), Fault> {
+    let sql = "/* set the time limits */ SELECT set_config('lock_timeout', $1, false),
+                 set_config('statement_timeout', $2, false)";
+    session.run(sql, &limits).map(drop)
 }

@@ -1,266 +1,267 @@
-//! What a `--url` says: where the server is, who we are there, and how the connection is encrypted.
-//! Connects to nothing, and never shows a password.
+//! What `--url` and the environment say: where the server is, which role logs in, and how. Connects to
+//! nothing, and never shows a password.
 
+pub(super) mod params;
+mod passfile;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::time::Duration;
 
-use percent_encoding::percent_decode_str;
+use params::{Environment, Params};
+use passfile::Passfile;
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{ChannelBinding, LoadBalanceHosts, SslNegotiation};
 
 use super::Fault;
-use super::fault::with_causes;
+use super::tls::{Check, Encryption, Tls};
 
-/// Schemes that name the same protocol.
-const SCHEMES: [&str; 4] = ["postgres", "postgresql", "cockroach", "cockroachdb"];
-/// Parameters that the client library does not know. Those from `connection_limit` on say how Prisma
-/// keeps its connections: nothing of them concerns us.
-const OURS: &str = "sslmode sslrootcert sslcert sslkey sslaccept sslidentity schema \
-                    connection_limit pool_timeout pgbouncer socket_timeout statement_cache_size \
-                    max_connection_lifetime max_idle_connection_lifetime single_use_connections";
+/// Where `libpq` looks for the server's socket: as Linux distributions build it, and as released.
+const SOCKET_FOLDERS: [&str; 2] = ["/var/run/postgresql", "/tmp"];
+
+/// Parameters that restrict a connection in a way that is not implemented, with their harmless values.
+/// Ignoring them could make a connection less safe than the user asked for.
+const UNSUPPORTED: [(&str, &[&str]); 6] = [
+    ("gssencmode", &["disable", "prefer"]),
+    ("min_protocol_version", &["3.0"]),
+    ("replication", &["0", "false", "no", "off"]),
+    ("require_auth", &[]),
+    ("scram_client_key", &[]),
+    ("scram_server_key", &[]),
+];
 
 /// A server and a database, as `--url` names them.
 #[derive(Clone, Debug)]
 pub struct Target {
+    /// What all endpoints share; it has no host and no password.
     pub(super) config: Config,
-    pub(super) trust: Trust,
-    /// The schema whose tables are meant, as Prisma has it.
-    pub(super) schema: Option<String>,
+    pub(super) endpoints: Vec<Endpoint>,
+    pub(super) tls: Tls,
+    /// `target_session_attrs`: the kinds of server to look for, in order of preference.
+    pub(super) roles: &'static [Role],
+    /// Settings for each session: Prisma's `schema`, `PGTZ` and `PGDATESTYLE`.
+    pub(super) settings: Vec<(&'static str, String)>,
+    /// `connect_timeout`, which covers a whole login at one endpoint.
+    pub(super) login_max: Option<Duration>,
+    /// Why the password file was not used.
+    pub(super) warning: Option<String>,
     /// The URL without a password and without parameters.
     shown: String,
 }
 
-/// Which certificates of a server are believed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Trust {
-    /// Check that the certificate is for the host, and signed by somebody we trust.
-    pub verify: bool,
-    /// A PEM file of who may sign; without it, whom the system trusts.
-    pub root: Option<PathBuf>,
-    /// PEM files of our own certificate and key.
-    pub client: Option<(PathBuf, PathBuf)>,
+/// One of the places where the server may be.
+#[derive(Clone)]
+pub(super) struct Endpoint {
+    /// A host name, an address, or the folder of a Unix socket.
+    pub host: String,
+    /// `hostaddr`: where to connect, while `host` stays the name that the certificate must have.
+    pub address: Option<IpAddr>,
+    pub port: u16,
+    pub password: Option<Vec<u8>>,
+}
+
+/// A kind of server that `target_session_attrs` asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Role {
+    Any,
+    ReadWrite,
+    ReadOnly,
+    Primary,
+    Standby,
 }
 
 impl Target {
-    /// Reads a URL such as `postgres://user@host:5432/database?sslmode=verify-full`, or
-    /// `env:NAME` for one that an environment variable holds. `PGPASSWORD` counts if it has no
-    /// password.
+    /// Reads a URL such as `postgres://user@host:5432/database?sslmode=verify-full`, `keyword=value`
+    /// pairs, or `env:NAME` for an environment variable that holds either.
     ///
-    /// `sslmode` means what it means to `libpq`: `disable`; `prefer`, which encrypts if the server
-    /// can; `require`, which does not go on without, but believes any certificate; `verify-full`,
-    /// which also checks the certificate and the host's name, against `sslrootcert` or whom the system
-    /// trusts. `sslrootcert` with `require` verifies too. `sslcert` and `sslkey` are our own.
-    ///
-    /// A URL that is written for Prisma means the same here: `schema` is where tables are looked for,
-    /// and `sslaccept=strict` checks the certificate against `sslcert`.
+    /// Parameters mean what they mean to `libpq`, and those that are left out come from the service
+    /// file, the `PG*` variables and the password file. A URL written for Prisma works too. The page
+    /// `servers` of the guide lists the differences from `libpq`.
     pub fn parse(text: &str) -> Result<Self, Fault> {
-        let url = match text.strip_prefix("env:") {
-            None => text.to_owned(),
-            Some(name) => std::env::var(name).map_err(|_| {
-                Fault::of_url(format!("the environment variable {name} is not set"))
-            })?,
+        let environment = |name: &str| match name {
+            "HOME" => std::env::home_dir().map(Into::into),
+            name => std::env::var_os(name),
         };
-        let (protocol, rest) = url.split_once("://").unwrap_or_default();
-        if !SCHEMES.contains(&protocol) {
-            let problem =
-                format!("its scheme is {protocol:?}; write postgres://USER@HOST:PORT/DATABASE");
-            return Err(Fault::of_url(problem));
-        }
-        let (place, query) = split_query(rest);
-        let is_ours =
-            |pair: &&str| OURS.split(' ').any(|name| pair.split('=').next() == Some(name));
-        let (ours, others): (Vec<&str>, Vec<&str>) = query.split('&').partition(is_ours);
-        let given = |name: &str| {
-            let values = ours.iter().filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-            values.map(|value| percent_decode_str(value).decode_utf8_lossy().into_owned()).next()
-        };
-        let config = format!("postgres://{place}?{}", others.join("&")).parse();
-        let mut config: Config = config.map_err(|error| Fault::of_url(with_causes(&error)))?;
-        let (mode, trust) = trust(given)?;
-        config.ssl_mode(mode).keepalives_idle(Duration::from_secs(15));
-        // No attempt to connect, and no silence of the other end, lasts for ever.
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(Duration::from_secs(5));
-        }
-        if config.get_tcp_user_timeout().is_none() {
-            config.tcp_user_timeout(Duration::from_secs(20));
-        }
-        if config.get_hosts().is_empty() && config.get_hostaddrs().is_empty() {
-            config.host("localhost");
-        }
-        if let (None, Ok(password)) = (config.get_password(), std::env::var("PGPASSWORD")) {
-            config.password(password);
-        }
-        let (who, host) = place.rsplit_once('@').unwrap_or(("", place));
-        let user = who.split([':', '?']).next().filter(|user| !user.is_empty());
-        let user = user.map(|user| format!("{user}@")).unwrap_or_default();
-        let schema = given("schema").filter(|name| !name.is_empty());
-        Ok(Self { config, trust, schema, shown: format!("postgres://{user}{host}") })
+        Self::resolve(text, &environment).map_err(Fault::of_url)
     }
 
-    /// The name under which sessions show up on the server, unless the URL says one.
+    fn resolve(text: &str, environment: Environment<'_>) -> Result<Self, String> {
+        let text = match text.strip_prefix("env:") {
+            None => text.to_owned(),
+            Some(name) => environment(name)
+                .and_then(|value| value.into_string().ok())
+                .ok_or_else(|| format!("the environment variable {name} is not set"))?,
+        };
+        let params = Params::collect(&text, environment)?;
+        let user = params.text("user").or_else(|| whoami::username().ok());
+        let user = user.ok_or("this process has no user name; name the role in the URL")?;
+        let (tls, mut endpoints) = (Tls::of(&params)?, endpoints(&params)?);
+        refuse_unsupported(&params, &tls, &endpoints)?;
+        let warning = add_passwords(&params, &user, &mut endpoints).err();
+        let places = endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let database = params.text("dbname").map(|name| format!("/{name}")).unwrap_or_default();
+        let settings =
+            [("search_path", "schema"), ("timezone", "timezone"), ("datestyle", "datestyle")];
+        let settings = settings.into_iter().filter_map(|(name, of)| Some((name, params.text(of)?)));
+        Ok(Self {
+            config: config(&params, &user, &tls)?,
+            roles: roles(&params)?,
+            settings: settings.filter(|(_, value)| value != "default").collect(),
+            login_max: seconds(&params, "connect_timeout")?,
+            shown: format!("postgres://{user}@{places}{database}"),
+            endpoints,
+            tls,
+            warning,
+        })
+    }
+
+    /// Sets the name under which sessions appear on the server, unless the user gave one.
     pub(super) fn named(mut self, name: &str) -> Self {
         if self.config.get_application_name().is_none() {
             self.config.application_name(name);
         }
         self
     }
+}
 
-    /// The same, at another address. The host's name stays the one that a certificate is checked for.
-    pub(super) fn at(mut self, address: IpAddr, port: u16, database: &str) -> Self {
-        let old = std::mem::take(&mut self.config);
-        let name = old.get_hosts().iter().find_map(|host| match host {
-            Host::Tcp(name) => Some(name.clone()),
-            Host::Unix(_) => None,
-        });
-        let new = self.config.host(name.unwrap_or_else(|| address.to_string())).hostaddr(address);
-        new.port(port).dbname(database).ssl_mode(old.get_ssl_mode());
-        new.options(old.get_options().unwrap_or_default());
-        new.application_name(old.get_application_name().unwrap_or_default());
-        new.connect_timeout(old.get_connect_timeout().copied().unwrap_or_default());
-        new.channel_binding(old.get_channel_binding()).keepalives_idle(old.get_keepalives_idle());
-        old.get_tcp_user_timeout().map(|time| new.tcp_user_timeout(*time));
-        old.get_user().map(|user| new.user(user));
-        old.get_password().map(|password| new.password(password));
-        self
+impl Endpoint {
+    pub fn is_socket(&self) -> bool {
+        self.address.is_none() && self.host.starts_with(['/', '@'])
     }
 }
 
-/// A URL before its parameters, and these. A `?` in a password does not begin them: as for `libpq`, a password ends at an
-/// `@` before the first `/`; or at a later one, if no `=` is before it.
-fn split_query(url: &str) -> (&str, &str) {
-    let user = url.find('@').filter(|at| !(url[..*at].contains('/') && url[..*at].contains('=')));
-    let mark = url.match_indices('?').find(|(at, _)| Some(*at) > user);
-    mark.map_or((url, ""), |(at, _)| (&url[..at], &url[at + 1..]))
-}
-
-/// What the parameters say of encryption.
-fn trust(given: impl Fn(&str) -> Option<String>) -> Result<(SslMode, Trust), Fault> {
-    let file = |name: &str| given(name).map(PathBuf::from);
-    let (mut root, mut cert, key) = (file("sslrootcert"), file("sslcert"), file("sslkey"));
-    let strict = given("sslaccept").map(|value| value == "strict");
-    let mut mode = given("sslmode").unwrap_or_else(|| "prefer".to_owned());
-    if root.as_ref().is_some_and(|root| root.as_os_str() == "system") {
-        (root, mode) = (None, "verify-full".to_owned());
+/// Pairs the lists `host`, `hostaddr` and `port`.
+fn endpoints(params: &Params) -> Result<Vec<Endpoint>, String> {
+    let [hosts, addresses, ports] = ["host", "hostaddr", "port"].map(|name| params.list(name));
+    let count = hosts.len().max(addresses.len()).max(1);
+    let fits = |list: &[String]| list.is_empty() || list.len() == count;
+    if !fits(&hosts) || !fits(&addresses) || !fits(&ports) && ports.len() != 1 {
+        return Err("host, hostaddr and port must list the same number of servers".to_owned());
     }
-    if given("sslidentity").is_some() {
-        return Err(Fault::of_url(
-            "sslidentity names a PKCS #12 file, which is not read here; give what it holds as two PEM \
-             files, sslcert and sslkey",
-        ));
-    }
-    // To Prisma, this is the certificate of whoever has signed the server's.
-    if strict.is_some() && key.is_none() {
-        root = cert.take().or(root);
-    }
-    let (mode, verify) = match mode.as_str() {
-        "disable" => (SslMode::Disable, strict.unwrap_or(false)),
-        "prefer" => (SslMode::Prefer, strict.unwrap_or(false)),
-        "require" => (SslMode::Require, strict.unwrap_or(root.is_some())),
-        "verify-full" => (SslMode::Require, true),
-        _ => {
-            let known = "write disable, prefer, require or verify-full";
-            return Err(Fault::of_url(format!("sslmode={mode} is not known; {known}")));
-        }
+    let endpoint = |n: usize| {
+        let item = |list: &[String], n: usize| list.get(n).filter(|item| !item.is_empty()).cloned();
+        let port = item(&ports, if ports.len() == 1 { 0 } else { n });
+        let port = port.map_or(Some(5432), |port| port.trim().parse().ok().filter(|n| *n > 0));
+        let port = port.ok_or_else(|| format!("{} must be 1 to 65535", params.origin("port")))?;
+        let address = item(&addresses, n).map(|address| address.parse::<IpAddr>()).transpose();
+        let address =
+            address.map_err(|_| format!("{} must be an IP address", params.origin("hostaddr")))?;
+        let host = item(&hosts, n).or_else(|| address.map(|address| address.to_string()));
+        let host = host.unwrap_or_else(|| default_host(&SOCKET_FOLDERS, port));
+        Ok(Endpoint { host, address, port, password: None })
     };
-    if cert.is_some() != key.is_some() {
-        return Err(Fault::of_url("sslcert and sslkey belong together; give both"));
-    }
-    Ok((mode, Trust { verify, root, client: cert.zip(key) }))
+    (0..count).map(endpoint).collect()
 }
 
-impl std::fmt::Display for Target {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+/// The first of `folders` that exists, if the server has its socket there; otherwise `localhost`.
+fn default_host(folders: &[&str], port: u16) -> String {
+    let folder = folders.iter().find(|folder| Path::new(folder).is_dir());
+    let has_socket = |folder: &&&str| Path::new(&format!("{folder}/.s.PGSQL.{port}")).exists();
+    (*folder.filter(has_socket).unwrap_or(&"localhost")).to_owned()
+}
+
+fn refuse_unsupported(params: &Params, tls: &Tls, endpoints: &[Endpoint]) -> Result<(), String> {
+    // The peer of a TCP connection is not checked by `libpq` either.
+    let peer = endpoints.iter().any(Endpoint::is_socket).then_some(("requirepeer", &[][..]));
+    for (name, harmless) in UNSUPPORTED.into_iter().chain(peer) {
+        if params.text(name).is_some_and(|value| !harmless.contains(&value.as_str())) {
+            return Err(format!(
+                "{} is not supported, and ignoring it would be unsafe; remove it",
+                params.origin(name)
+            ));
+        }
+    }
+    if tls.check == Check::Name && params.raw("hostaddr").is_some() && params.raw("host").is_none()
+    {
+        return Err("sslmode=verify-full needs host, the name on the certificate".to_owned());
+    }
+    Ok(())
+}
+
+/// Gives each endpoint its password. The error is a warning about the password file.
+fn add_passwords(params: &Params, user: &str, endpoints: &mut [Endpoint]) -> Result<(), String> {
+    let given = params.raw("password").map(|password| password.as_bytes().to_vec());
+    let file = params.file("passfile", ".pgpass").filter(|_| given.is_none());
+    let file = file.map(|path| Passfile::read(&path)).transpose()?.unwrap_or_default();
+    let database = params.text("dbname").unwrap_or_else(|| user.to_owned());
+    for Endpoint { host, port, password, .. } in endpoints {
+        let find = |host: &str| file.password([host, &port.to_string(), &database, user]);
+        // The file calls the default socket `localhost`.
+        let local = SOCKET_FOLDERS.contains(&host.as_str()).then(|| find("localhost"));
+        *password = given.clone().or(local.flatten()).or_else(|| find(host));
+    }
+    Ok(())
+}
+
+fn roles(params: &Params) -> Result<&'static [Role], String> {
+    let words: [(&str, &[Role]); 6] = [
+        ("any", &[Role::Any]),
+        ("read-write", &[Role::ReadWrite]),
+        ("read-only", &[Role::ReadOnly]),
+        ("primary", &[Role::Primary]),
+        ("standby", &[Role::Standby]),
+        ("prefer-standby", &[Role::Standby, Role::Any]),
+    ];
+    params.choice("target_session_attrs", &words)
+}
+
+fn seconds(params: &Params, name: &str) -> Result<Option<Duration>, String> {
+    Ok(params.positive(name)?.map(|seconds| Duration::from_secs(seconds.into())))
+}
+
+fn config(params: &Params, user: &str, tls: &Tls) -> Result<Config, String> {
+    use ChannelBinding::{Disable, Prefer, Require};
+    let mut config = Config::new();
+    config.user(user);
+    params.text("dbname").map(|name| config.dbname(name));
+    params.text("options").map(|options| config.options(options));
+    let name = params.text("application_name").or_else(|| params.text("fallback_application_name"));
+    name.map(|name| config.application_name(name));
+    let bindings = [("prefer", Prefer), ("require", Require), ("disable", Disable)];
+    config.channel_binding(params.choice("channel_binding", &bindings)?);
+    let orders = [("disable", LoadBalanceHosts::Disable), ("random", LoadBalanceHosts::Random)];
+    config.load_balance_hosts(params.choice("load_balance_hosts", &orders)?);
+    if params.choice("sslnegotiation", &[("postgres", false), ("direct", true)])? {
+        if tls.encryption != Encryption::Require {
+            return Err("sslnegotiation=direct needs sslmode=require or stronger".to_owned());
+        }
+        config.ssl_negotiation(SslNegotiation::Direct);
+    }
+    // Unlike in `libpq`, neither connecting nor a silent peer may take forever.
+    config.connect_timeout(seconds(params, "connect_timeout")?.unwrap_or(Duration::from_secs(5)));
+    let silence_ms = params.positive("tcp_user_timeout")?.unwrap_or(20_000);
+    config.tcp_user_timeout(Duration::from_millis(silence_ms.into()));
+    config
+        .keepalives(params.raw("keepalives").is_none() || params.positive("keepalives")?.is_some());
+    config.keepalives_idle(seconds(params, "keepalives_idle")?.unwrap_or(Duration::from_secs(15)));
+    seconds(params, "keepalives_interval")?.map(|time| config.keepalives_interval(time));
+    let probes = params.positive("keepalives_count")?.or(params.positive("keepalives_retries")?);
+    probes.map(|count| config.keepalives_retries(count));
+    Ok(config)
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.shown)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn parse(text: &str) -> Target {
-        Target::parse(text).expect("a URL that is right")
+/// As in a URL.
+impl fmt::Display for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let host = self.host.replace('/', "%2F").replace('@', "%40");
+        if host.contains(':') { write!(f, "[{host}]") } else { f.write_str(&host) }?;
+        if self.port == 5432 { Ok(()) } else { write!(f, ":{}", self.port) }
     }
+}
 
-    fn problem(text: &str) -> String {
-        Target::parse(text).expect_err("a URL that is wrong").to_string()
-    }
-
-    #[test]
-    fn the_way_around_a_pooler_is_as_safe_as_the_url_asks() {
-        let target = parse("postgres://app@db.example/shop?channel_binding=require");
-        let direct = target.at([127, 0, 0, 1].into(), 5432, "shop").config;
-        assert_eq!(direct.get_channel_binding(), tokio_postgres::config::ChannelBinding::Require);
-        assert!(direct.get_tcp_user_timeout().is_some());
-    }
-
-    #[test]
-    fn a_password_is_never_shown() {
-        let target = parse("postgres://app:hunter2@db.example:6432/shop?sslmode=require");
-        assert_eq!(target.to_string(), "postgres://app@db.example:6432/shop");
-        assert!(!format!("{target:?}").contains("hunter2"));
-        for text in [
-            "postgres://app:hunter2@db.example:port/shop",
-            "postgres://app:hunter2@db.example/shop?sslmode=yes",
-            "postgres://app:hunter2@db.example/shop?nonsense=1",
-            "mysql://app:hunter2@db.example/shop",
-            "app:hunter2@db.example/shop",
-            "env:DOTFILL_NO_SUCH_VARIABLE",
-        ] {
-            assert!(!problem(text).contains("hunter2"), "{}", problem(text));
-        }
-    }
-
-    #[test]
-    fn a_question_mark_in_a_password_hides_no_parameter() {
-        for password in ["a?b", "a?b=c", "a/b?c"] {
-            let target = parse(&format!("postgres://app:{password}@h/d?sslmode=require"));
-            assert_eq!(target.to_string(), "postgres://app@h/d");
-            assert_eq!(target.config.get_password(), Some(password.as_bytes()));
-            assert_eq!(target.config.get_ssl_mode(), SslMode::Require);
-        }
-        assert_eq!(parse("postgres://h/d?schema=a@b").schema.as_deref(), Some("a@b"));
-    }
-
-    #[test]
-    fn sslmode_means_what_it_means_to_libpq() {
-        let of = |query: &str| {
-            let target = parse(&format!("postgres://h/d{query}"));
-            (target.config.get_ssl_mode(), target.trust.verify)
-        };
-        assert_eq!(of(""), (SslMode::Prefer, false));
-        assert_eq!(of("?sslmode=disable"), (SslMode::Disable, false));
-        assert_eq!(of("?sslmode=require"), (SslMode::Require, false));
-        assert_eq!(of("?sslmode=require&sslrootcert=/ca.pem"), (SslMode::Require, true));
-        assert_eq!(of("?sslrootcert=system"), (SslMode::Require, true));
-        assert_eq!(of("?sslmode=verify-full"), (SslMode::Require, true));
-        assert!(problem("postgres://h/d?sslmode=verify-ca").contains("verify-full"));
-        assert!(problem("postgres://h/d?sslcert=a.pem").contains("sslkey"));
-    }
-
-    #[test]
-    fn a_url_of_prisma_is_understood() {
-        let query = "schema=My%20shop&connection_limit=1&pool_timeout=0&pgbouncer=true\
-                     &connect_timeout=0&sslcert=ca.pem&sslaccept=";
-        let target = parse(&format!("postgresql://h/d?{query}strict"));
-        assert_eq!(target.schema.as_deref(), Some("My shop"));
-        assert_eq!((target.trust.verify, target.trust.client), (true, None));
-        assert_eq!(target.trust.root, Some(PathBuf::from("ca.pem")));
-        assert_eq!(target.config.get_connect_timeout(), Some(&Duration::from_secs(5)));
-        let target =
-            parse(&format!("postgresql://h/d?{query}accept_invalid_certs&sslmode=require"));
-        assert!(!target.trust.verify);
-        assert!(problem("postgres://h/d?sslidentity=a.p12").contains("PEM"));
-    }
-
-    #[test]
-    fn other_parameters_reach_the_client() {
-        let target =
-            parse("cockroach://root@h:26257/d?application_name=shop&sslrootcert=%2Fa%20b.pem");
-        assert_eq!(target.config.get_application_name(), Some("shop"));
-        assert_eq!(target.trust.root, Some(PathBuf::from("/a b.pem")));
-        assert_eq!(target.named("other").config.get_application_name(), Some("shop"));
+/// Leaves the password out.
+impl fmt::Debug for Endpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
     }
 }

@@ -1,14 +1,15 @@
-//! The tables that an index is built on: a table itself, or all that a partitioned one consists of.
-//! `PostgreSQL` can build no index of a partitioned table without locking writers out, so each
-//! partition that holds rows gets its own, one after the other. Then the partitioned tables get theirs,
-//! the lowest first: it takes in the equal ones below it, which needs a moment. What is to be done next
-//! is read from the catalog before each step: whoever comes next goes on from there.
+//! The tables that an index is built on: a plain table, or a partitioned table with all its partitions.
+//!
+//! `PostgreSQL` cannot index a partitioned table without blocking writers. So each leaf partition gets its
+//! own index first, one after the other. Then the partitioned tables get theirs, lowest first, which only
+//! attaches the indexes below. Each step is chosen from the catalog, so any caller can continue.
 
 use serde::Deserialize;
 
 use super::Fault;
 use super::seen::Found;
-use super::server::Table;
+use super::step::{Lock, Step, Work};
+use super::table::{Dialect, Table};
 use super::wanted::NAME_BYTES_MAX;
 use crate::db::quote;
 use crate::migration::IndexChange;
@@ -17,18 +18,7 @@ use crate::migration::IndexChange;
 const PARTS: [&str; 7] =
     ["uniqueness", "method", "indexed", "included", "condition", "operator class", "collation"];
 
-/// What a server is to do for us.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    /// Build the index, after what a failed build has left of it is removed.
-    Build,
-    /// Remove all that a failed build has made.
-    Remove,
-    /// Remove only what it has not finished: partitions that have their index keep it.
-    Tidy,
-}
-
-/// An index that is there.
+/// An index in the catalog.
 #[derive(Clone, Debug, Deserialize)]
 pub(super) struct Index {
     /// Its name, unquoted; its schema is that of its table.
@@ -47,6 +37,10 @@ pub(super) struct Index {
     /// What it is, in the words of [`PARTS`].
     #[serde(default)]
     pub parts: Vec<String>,
+    /// The parts of an index created from [`Self::statement`], as a build or a restored dump does. Printing
+    /// and parsing again can change an expression, such as `IN` on a `varchar`.
+    #[serde(default)]
+    pub restored_parts: Vec<String>,
 }
 
 /// A table or a partition, with its indexes; those that belong to another index of the whole are left
@@ -64,24 +58,23 @@ pub(super) struct Part {
 /// A table and its partitions, parents first.
 pub(super) struct Tree<'a> {
     pub table: &'a Table,
+    pub dialect: Dialect,
     pub parts: Vec<Part>,
     pub wanted: &'a IndexChange,
     /// What is wanted, in the server's words.
     pub definition: &'a Index,
 }
 
-/// One statement on the way.
-pub(super) struct Step {
-    pub sql: String,
-    /// The number of the table that it is about.
-    pub table: String,
-    /// Whether it locks writers out for a moment: it may not wait for long, since they wait behind it.
-    pub locks_out: bool,
-}
-
 impl Index {
-    /// What differs from what is there, one sentence each.
+    fn is_same(&self, found: &Self) -> bool {
+        found.parts == self.parts || found.parts == self.restored_parts
+    }
+
+    /// How `found` differs, one sentence for each part.
     fn differences(&self, found: &Self) -> Vec<String> {
+        if self.is_same(found) {
+            return Vec::new();
+        }
         let parts = PARTS.iter().zip(self.parts.iter().zip(&found.parts)).enumerate();
         let differ = parts.filter(|(_, (_, (wanted, found)))| wanted != found);
         let told = differ.filter_map(|(n, (what, (wanted, there)))| match n {
@@ -93,6 +86,13 @@ impl Index {
 }
 
 impl Part {
+    /// A table that has no partitions.
+    pub fn whole(table: &Table, indexes: Vec<Index>) -> Self {
+        let Table { oid, schema, name, .. } = table;
+        let (oid, schema, name) = (oid.clone(), schema.clone(), name.clone());
+        Self { oid, kind: "r".to_owned(), schema, name, indexes }
+    }
+
     fn path(&self, name: &str) -> String {
         format!("{}.{}", quote::ident(&self.schema), quote::ident(name))
     }
@@ -108,10 +108,10 @@ impl Tree<'_> {
         }
     }
 
-    /// The indexes of a table that are what is wanted. Those of a partition may have any name: somebody
-    /// may have built them by hand.
+    /// The indexes of a table that match the wanted one. On a partition any name counts: an operator
+    /// may have built it by hand.
     fn equal(&self, n: usize) -> impl Iterator<Item = &Index> {
-        let same = self.parts[n].indexes.iter().filter(|one| one.parts == self.definition.parts);
+        let same = self.parts[n].indexes.iter().filter(|one| self.definition.is_same(one));
         same.filter(move |one| n > 0 || one.name == self.wanted.name)
     }
 
@@ -138,7 +138,7 @@ impl Tree<'_> {
         if let Some(n) = above.into_iter().rev().find(|n| self.equal(*n).next().is_none()) {
             return Some(self.create(n, ""));
         }
-        // Somebody has made the index of the table alone: what is not a part of it yet is attached.
+        // An index made with `ON ONLY` becomes valid once every part is attached.
         let alone = self.equal(0).find(|index| !index.whole)?;
         let free = |n: usize| Some((n, self.equal(n).find(|index| !index.attached)?));
         let (n, index) = (1..self.parts.len()).find_map(free)?;
@@ -146,36 +146,26 @@ impl Tree<'_> {
         Some(self.step(n, format!("ALTER INDEX {whole} ATTACH PARTITION {part}"), true))
     }
 
-    /// Refuses an index that is not valid although nothing is left to build. The server judges that of a partitioned table
-    /// only when a part is attached, not when the last partition without one goes.
-    pub fn check_whole(&self) -> Result<(), Fault> {
-        let last = self.found()?.filter(|_| self.next(Work::Build).is_none());
-        let Some(Found { whole: false, drop, .. }) = last else { return Ok(()) };
-        Err(Fault::refused(format!(
-            "it is INVALID although every partition has a part of it; remove it, then repeat the \
-             command: {drop}"
-        )))
-    }
-
-    /// The number of the table that is built on next.
-    pub fn next_table(&self) -> String {
-        self.next(Work::Build).map_or_else(|| self.table.oid.clone(), |step| step.table)
-    }
-
     fn create(&self, n: usize, how: &str) -> Step {
         let unique = if self.wanted.unique { "UNIQUE " } else { "" };
         let (index, table) = (quote::ident(&self.name(n)), self.parts[n].path(&self.parts[n].name));
         let tail = self.definition.statement.split_once(" USING ").map_or("", |(_, tail)| tail);
-        let sql = format!("CREATE {unique}INDEX {how}{index} ON {table} USING {tail}");
+        let sql = match self.dialect {
+            Dialect::Postgres => {
+                format!("CREATE {unique}INDEX {how}{index} ON {table} USING {tail}")
+            }
+            // What `CockroachDB` prints for an index is not always valid SQL.
+            Dialect::Cockroach => self.wanted.create(how, &table),
+        };
         self.step(n, sql, how.is_empty())
     }
 
-    fn step(&self, n: usize, sql: String, locks_out: bool) -> Step {
-        Step { sql, table: self.parts[n].oid.clone(), locks_out }
+    fn step(&self, n: usize, sql: String, blocks_writers: bool) -> Step {
+        let lock = if blocks_writers { Lock::Brief } else { Lock::Concurrent };
+        Step { sql, table: self.parts[n].oid.clone(), lock }
     }
 
-    /// What has the name of the wanted index, or what a build has made of it. Refused if there can be
-    /// none.
+    /// The index that has the wanted name, or the parts that a build has made. Refused if there can be none.
     pub fn found(&self) -> Result<Option<Found>, Fault> {
         let leaves = || (1..self.parts.len()).filter(|n| self.parts[*n].kind != "p");
         let (all, done) =
@@ -193,6 +183,9 @@ impl Tree<'_> {
                     Some(name) => {
                         let name = quote::ident(name);
                         format!("ALTER TABLE {} DROP CONSTRAINT {name}", self.table.quoted())
+                    }
+                    None if self.dialect == Dialect::Cockroach => {
+                        format!("DROP INDEX {}@{}", self.table.quoted(), quote::ident(&index.name))
                     }
                     None if self.table.partitioned_by.is_some() => format!("DROP INDEX {name}"),
                     None => format!("DROP INDEX CONCURRENTLY {name}"),

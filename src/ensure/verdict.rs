@@ -1,138 +1,157 @@
-//! How a build has failed for good: what those who wait for it are told.
+//! The record of a permanent failure, which every caller then reports.
 //!
 //! # The rule
-//! Whoever builds and fails for good writes the verdict into `_dotfill_ensure`, a table beside the
-//! indexed one, while it still has the build lock, and takes back what it began. So whoever gets
-//! the lock next finds either no verdict or a whole one.
-//! - A verdict that appears *while a caller waits* is that caller's verdict: nobody builds again
-//!   what has just failed. All callers say the same words.
-//! - A verdict that *was there when a caller came* counts if it is about the rows
-//!   ([`Cause::Data`]), which are not better for being asked again, until somebody says `--retry`.
-//!   One about effort ([`Cause::Effort`]: cancelled, no space, a deadlock too many) does not: to
-//!   start again is a retry.
-//! - A verdict about another definition counts for nobody.
-//! - An index that is there, valid and as wanted is done whatever a verdict says; whoever finds it
-//!   so removes the verdict, and on `PostgreSQL` the table with the last one.
+//! A builder that fails permanently rolls back and writes the verdict while it still holds the build lock.
+//! So the next holder of the lock finds either no verdict or a complete one.
+//! - A verdict that appears *while a caller waits* counts for that caller, which does not build again.
+//! - A verdict that *existed when a caller started* counts if the rows caused it ([`Cause::Data`]), until
+//!   `--retry`. One of [`Cause::Effort`] does not: starting again is the retry.
+//! - A verdict about another definition never counts.
+//! - A valid object with the wanted definition outranks any verdict. The caller that finds it removes the
+//!   verdict, and on `PostgreSQL` the table with the last one.
+//!
+//! # The format
+//! The table `_dotfill_ensure (index_name text PRIMARY KEY, verdict jsonb)` is in the schema of the changed
+//! table. `verdict` is a [`Verdict`] with the member `version`, which is 1 if absent. A higher version is
+//! refused.
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::server::Table;
-use super::{Fault, Nature, Session};
+use super::table::{Dialect, Place};
+use super::{Fault, Nature, postgres};
+use crate::compat::notes;
 use crate::db::quote;
 
-/// Another caller may remove the table between two statements of ours.
+/// The version of the format.
+const VERSION: u64 = 1;
+/// Another caller may drop the table between two of our statements.
 const TRIES: usize = 5;
 
-/// A build that failed for good.
+/// A build that failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Verdict {
-    /// Names this failure; another one of the same index has another.
+pub(crate) struct Verdict {
+    /// Identifies this failure among those of the same object.
     pub round: String,
-    /// Which definition was tried (`IndexChange::digest`).
+    /// The digest of the definition that was tried.
     pub definition: String,
     pub cause: Cause,
     pub sqlstate: String,
-    /// What to say of it.
     #[serde(rename = "verdict")]
     pub message: String,
-    /// Keys that several rows have, if that is what failed.
     pub examples: Vec<Example>,
 }
 
-/// A key that is to be unique and is not.
+/// Rows that made a build fail.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Example {
-    /// The terms, as text, in the order of the index.
+    /// The duplicate key, the missing foreign key, or the primary key of a row that fails a check, as text.
     pub key: Vec<String>,
-    /// How many rows have it, when it was looked; 0 if that was not counted.
+    /// How many rows have it; 0 if they were not counted.
     pub rows: u64,
 }
 
 words! {
-    /// Why a build failed for good.
-    pub(super) enum Cause {
-        /// The rows are such that there can be no such index.
+    /// Why a build failed permanently.
+    pub enum Cause {
+        /// The rows make the change impossible.
         Data = "data",
-        /// Every attempt failed, each of which might have gone well.
+        /// Every attempt failed for a passing reason: a cancellation, a full disk, a deadlock.
         Effort = "effort",
     }
 }
 
 impl Verdict {
-    /// Whether this is the verdict of a caller who wants a definition; `old` is the round of the one that
-    /// was there when it came, and `retry` says whether it asked to try again.
+    /// Whether it counts for a caller that wants `definition`. `old` is the round of the verdict that existed
+    /// when the caller started.
     pub fn counts(&self, definition: &str, old: &str, retry: bool) -> bool {
         self.definition == definition && (self.round != old || self.cause == Cause::Data && !retry)
     }
 
-    /// The verdict on an index, from the schema of its table.
-    pub fn read(session: &Session, schema: &str, index: &str) -> Result<Option<Self>, Fault> {
-        let sql = format!("SELECT verdict FROM {} WHERE index_name = $1", place(schema));
-        match session.value(&sql, &[index]) {
-            // The last verdict has just gone, and the table with it; or it is not for us to read, and
-            // what is there decides.
-            Err(fault) if ["42P01", "42501", "42703"].contains(&&*fault.code) => Ok(None),
-            verdict => verdict,
+    /// The verdict with this key.
+    pub(super) fn read(place: Place<'_>, key: &str) -> Result<Option<Self>, Fault> {
+        let table = table_name(place);
+        let sql = format!("/* read the verdict */ SELECT * FROM {table} WHERE index_name = $1");
+        let row: Option<Value> = match place.session.ask(&sql, &[key]) {
+            // The table was just dropped, or this role may not read it. The catalog decides then.
+            Err(fault) if fault.is("42P01") || fault.is("42501") => None,
+            rows => rows?.pop(),
+        };
+        let Some(row) = row else { return Ok(None) };
+        let note = row.get("verdict").cloned().unwrap_or_else(|| notes::from_columns(&row));
+        let refused = |problem: String| Fault::refused(format!("its row in {table} {problem}"));
+        if let Some(version) = note["version"].as_u64().filter(|version| *version > VERSION) {
+            return Err(refused(format!(
+                "was written by a later release of dotfill (format {version}; this release reads \
+                 {VERSION}); upgrade dotfill"
+            )));
         }
+        serde_json::from_value(note).map(Some).map_err(|error| {
+            refused(format!("cannot be read: {error}; delete the row, then repeat the command"))
+        })
     }
 
-    /// Writes it down, in place of an older one.
-    pub fn write(&self, session: &Session, table: &Table, index: &str) -> Result<(), Fault> {
-        let place = place(&table.schema);
+    /// Records it, in place of an older one.
+    pub(super) fn write(&self, place: Place<'_>, key: &str) -> Result<(), Fault> {
+        let (table, session) = (table_name(place), place.session);
         let create = format!(
-            "CREATE TABLE IF NOT EXISTS {place} (index_name text PRIMARY KEY, verdict jsonb NOT NULL)"
+            "CREATE TABLE IF NOT EXISTS {table} (index_name text PRIMARY KEY, verdict jsonb NOT NULL)"
         );
         let insert = format!(
-            "INSERT INTO {place} VALUES ($1, $2::jsonb)
+            "INSERT INTO {table} (index_name, verdict) VALUES ($1, $2::jsonb)
              ON CONFLICT (index_name) DO UPDATE SET verdict = excluded.verdict"
         );
-        let text = json!(self).to_string();
+        let mut note = json!(self);
+        note["version"] = json!(VERSION);
+        let text = note.to_string();
         let write = || {
             session.run(&create, &[])?;
-            session.run(&insert, &[index, &text])?;
-            // So everybody who may build on the table can read and remove what is written of it.
-            let owner = table.owner.iter().map(|owner| quote::ident(owner));
-            let mut give = owner.map(|owner| format!("ALTER TABLE {place} OWNER TO {owner}"));
+            match session.run(&insert, &[key, &text]) {
+                Err(fault) if fault.is("42703") => {
+                    session.run(&notes::upsert(&table), &[key, &text])
+                }
+                inserted => inserted,
+            }?;
+            // Every role that may build on the table can then read and remove its verdicts.
+            let owner = place.table.owner.iter().map(|owner| quote::ident(owner));
+            let mut give = owner.map(|owner| format!("ALTER TABLE {table} OWNER TO {owner}"));
             give.try_for_each(|sql| session.run(&sql, &[]).map(drop))
         };
-        // Two made the table at once, or somebody has removed it.
+        // Two callers created the table at once, or one dropped it.
         let is_race = |fault: &Fault| fault.is("42P01") || fault.nature == Nature::Passing;
         let mut tries = std::iter::repeat_with(write).take(TRIES - 1);
         tries.find(|written| !written.as_ref().is_err_and(is_race)).unwrap_or_else(write)
     }
 
-    /// Removes the verdict on an index, and with the last one the table.
-    pub fn remove(session: &Session, table: &Table, index: &str) -> Result<(), Fault> {
-        let (place, index) = (place(&table.schema), quote::text(index));
-        let mut remove = format!("DELETE FROM {place} WHERE index_name = {index}");
-        if table.owner.is_some() {
-            // Under a lock, so that nobody adds one to a table that goes.
-            let block = format!(
-                "BEGIN
-                   LOCK TABLE {place} IN ACCESS EXCLUSIVE MODE; {remove};
-                   IF NOT EXISTS (SELECT FROM {place}) THEN DROP TABLE {place}; END IF;
-                 END"
-            );
-            remove = format!("/* remove an old verdict */ DO {}", quote::text(&block));
+    /// Removes the verdict with this key, and on `PostgreSQL` the table with the last one.
+    pub(super) fn remove(place: Place<'_>, key: &str) -> Result<(), Fault> {
+        let table = table_name(place);
+        let mut remove = format!("DELETE FROM {table} WHERE index_name = {}", quote::text(key));
+        if place.dialect == Dialect::Postgres {
+            // The lock keeps others from adding a verdict to a table that is about to be dropped.
+            let lock = format!("LOCK TABLE {table} IN ACCESS EXCLUSIVE MODE");
+            let drop =
+                format!("IF NOT EXISTS (SELECT FROM {table}) THEN DROP TABLE {table}; END IF");
+            remove = postgres::block("remove an old verdict", &[lock, remove, drop]);
         }
-        match session.run(&remove, &[]) {
-            // Somebody else has removed the last one.
+        match place.session.run(&remove, &[]) {
+            // Another caller has removed the last one.
             Err(fault) if fault.is("42P01") => Ok(()),
             removed => removed.map(drop),
         }
     }
 }
 
-/// `_dotfill_ensure`, quoted, in a schema.
-fn place(schema: &str) -> String {
-    format!("{}.\"_dotfill_ensure\"", quote::ident(schema))
+fn table_name(place: Place<'_>) -> String {
+    format!("{}.\"_dotfill_ensure\"", quote::ident(&place.table.schema))
 }
 
-/// The one key that `PostgreSQL` tells: `Key (a, b)=(1, x) is duplicated`.
+/// The one key that the server's error names: `Key (a, b)=(1, x) is duplicated`.
 pub(super) fn told_by(fault: &str) -> Vec<Example> {
-    let key = fault.split_once(")=(").and_then(|(_, rest)| rest.rsplit_once(") is duplicated"));
-    // If a value holds a comma, the parts cannot be told apart: they stay one text.
+    let rest = fault.split_once(")=(").map_or("", |(_, rest)| rest);
+    let ends = [") is duplicated", ") already exists", ") is not present"];
+    let key = ends.iter().find_map(|end| rest.rsplit_once(end));
+    // A value may hold a comma, so the parts stay one text.
     key.map(|(text, _)| Example { key: vec![text.to_owned()], rows: 0 }).into_iter().collect()
 }
 

@@ -51,6 +51,7 @@ impl At<'_> {
             Change::Index(change) => {
                 return Ok(ResolvedChange::Index(Box::new(resolve_index(conn, self, change)?)));
             }
+            Change::Constraint(_) => return Err(self.needs_server()),
         }))
     }
 
@@ -78,6 +79,12 @@ impl At<'_> {
          own if columns or sets are to be exported",
     )
         })
+    }
+
+    /// Refuses a constraint, which only `ensure` adds.
+    pub fn needs_server(self) -> RunError {
+        let remedy = "run `dotfill ensure MIGRATION --url URL`";
+        self.refused("kind", "kind = \"constraint\" is for PostgreSQL and CockroachDB", remedy)
     }
 
     /// Refuses what its `key` says.

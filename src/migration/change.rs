@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::Term;
+use super::{ConstraintChange, Term};
 
 /// One `[[change]]` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +14,8 @@ pub enum Change {
     OrSet(OrSetChange),
     /// `kind = "index"`: an index is built.
     Index(IndexChange),
+    /// `kind = "constraint"`: a constraint is added and validated, on a server.
+    Constraint(ConstraintChange),
 }
 
 impl Change {
@@ -23,12 +25,8 @@ impl Change {
             Self::Column(column) => &column.table,
             Self::OrSet(set) => &set.table,
             Self::Index(index) => &index.table,
+            Self::Constraint(constraint) => &constraint.table,
         }
-    }
-
-    /// The index, if it is one.
-    pub(crate) fn index(&self) -> Option<&IndexChange> {
-        if let Self::Index(index) = self { Some(index) } else { None }
     }
 
     /// What happens to it when it fails for good.
@@ -37,6 +35,7 @@ impl Change {
             Self::Column(column) => column.on_failure,
             Self::OrSet(set) => set.on_failure,
             Self::Index(index) => index.on_failure,
+            Self::Constraint(constraint) => constraint.on_failure,
         }
     }
 }
@@ -48,6 +47,7 @@ impl fmt::Display for Change {
             Self::Column(column) => write!(f, "{}.{}", column.table, column.column),
             Self::OrSet(set) => write!(f, "{}.{}", set.table, set.source.name()),
             Self::Index(index) => write!(f, "{}.{}", index.table, index.name),
+            Self::Constraint(rule) => write!(f, "{}.{}", rule.table, rule.name),
         }
     }
 }

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 mod change;
+mod constraint;
 mod parse;
 pub(crate) mod script;
 mod section;
@@ -22,6 +23,7 @@ pub use change::{
     Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,
     OrSetChange, SetFormat, SetSource, Strategy,
 };
+pub use constraint::{Action, ConstraintChange, Deferrable, ForeignKey, Match, Rule};
 pub use script::Script;
 pub(crate) use term::Term;
 pub use text::{MigrationId, parse_bytes};

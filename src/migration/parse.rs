@@ -88,12 +88,13 @@ fn read_budget(mut budget: Section<'_>) -> Result<Budget, MigrationError> {
 fn change(s: &mut Section<'_>) -> Result<Change, MigrationError> {
     let there = s.get("kind").map(drop);
     s.required("kind", "kind = \"column\"", there);
-    let kind = s.word("kind", &["column", "or_set", "index"]);
+    let kind = s.word("kind", &["column", "or_set", "index", "constraint"]);
     // Which keys are known depends on it.
     s.check()?;
     Ok(match kind {
         "or_set" => Change::OrSet(or_set(s)),
         "index" => Change::Index(index(s)),
+        "constraint" => Change::Constraint(super::constraint::read(s)),
         _ => Change::Column(column(s)),
     })
 }
@@ -270,6 +271,9 @@ fn check_names(s: &mut Section<'_>, names: &mut Vec<Name>, change: &Change) {
             vec![("table", c.table.clone(), false), ("column", column(&c.table, &c.column), true)]
         }
         Change::Index(i) => vec![("table", i.table.clone(), false), ("name", i.name.clone(), true)],
+        Change::Constraint(c) => {
+            vec![("name", format!("{}\0constraint\0{}", c.table, c.name), true)]
+        }
         Change::OrSet(set) => vec![
             ("table", set.table.clone(), false),
             match &set.source {

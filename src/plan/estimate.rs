@@ -149,6 +149,7 @@ fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Resul
                 let set = resolve_set(&conn, At(migration, n), change, Origin::Rows)?;
                 changes.push(plan_set(&conn, &set, options)?);
             }
+            Change::Constraint(_) => return Err(At(migration, n).needs_server()),
             Change::Index(change) => indexes.push(plan_index(&conn, migration, n, change)?),
         }
     }

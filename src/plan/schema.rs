@@ -49,6 +49,7 @@ pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>
             Change::OrSet(change) => {
                 statements.extend(set(&conn, &read(&change.table)?, change, corrosion)?);
             }
+            Change::Constraint(_) => return Err(At(migration, index).needs_server()),
             Change::Index(change) => {
                 let resolved = resolve_index(&conn, At(migration, index), change)?;
                 statements.push(SchemaStatement {

@@ -17,7 +17,7 @@ fn the_end_of_our_time_says_who_is_in_the_way_and_leaves_the_build() {
         "waiting for writers before build",
         &format!("waits for pid {pid} (user postgres, idle in transaction since "),
         "UPDATE users SET gone = NULL WHERE id = 2",
-        "the server goes on",
+        "the server continues",
     ]);
     // Nobody asks any more, and it is built all the same.
     writer.run("COMMIT");

@@ -17,7 +17,7 @@ fn the_builder_cancels_removes_and_exits_resumable() {
     let output = caller.interrupt().expect_code(4);
     release.join().unwrap();
     assert_eq!(output.json["outcome"], "stopped");
-    output.expect_words(&["what it had begun was removed"]);
+    output.expect_words(&["the unfinished index was removed"]);
     assert_eq!(scene.valid(), "");
     scene.ensure(&[]).expect_complete();
 }

@@ -96,7 +96,7 @@ fn a_row_that_the_expression_fails_on_is_told() {
     let scene = Scene::new(&migration.replace("unique = true", "unique = false"));
     let output = scene.ensure(&[]).expect_code(1);
     assert_eq!(output.json["sqlstate"], "22012");
-    output.expect_words(&["division by zero", "mend the rows"]);
+    output.expect_words(&["division by zero", "fix the rows"]);
     assert_eq!(scene.valid(), "");
     scene.ensure(&[]).expect_code(1);
     assert_eq!(scene.builds(), 1);

@@ -41,7 +41,7 @@ fn one_with_another_definition_is_called_a_leftover_and_the_command_helps() {
     scene.migration(&UNIQUE.replace("lower(email)", "upper(email)"));
     let output = scene.ensure(&[]).expect_code(2);
     output.expect_words(&[
-        "is only what a failed build has left",
+        "a failed build has left it behind",
         "wanted (upper(email)), found (lower(email))",
     ]);
     assert_eq!(scene.valid(), "f");

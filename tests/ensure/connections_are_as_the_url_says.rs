@@ -55,9 +55,13 @@ fn what_does_not_answer_or_lets_nobody_in_is_told() {
     let stranger = scene.ensure(&[]).expect_code(1);
     stranger.expect_words(&["nobody_at_all"]);
     assert!(!format!("{stranger:?}").contains("hunter2"));
-    scene.url = "postgres://u:hunter2@127.0.0.1:1/d".to_owned();
+    // A port that is ours, and on which nothing listens.
+    let closed = tokio::net::TcpSocket::new_v4().unwrap();
+    closed.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = closed.local_addr().unwrap();
+    scene.url = format!("postgres://u:hunter2@{address}/d");
     let refused = scene.ensure(&["--timeout", "500ms"]).expect_code(1);
-    refused.expect_words(&["refused", "postgres://u@127.0.0.1:1/d"]);
+    refused.expect_words(&["refused", &format!("postgres://u@{address}/d")]);
     assert!(!format!("{refused:?}").contains("hunter2"));
     for url in
         ["mysql://u:hunter2@h/d", "postgres://u:hunter2@h/d?x=1", "env:DOTFILL_NO_SUCH_THING"]

@@ -77,3 +77,15 @@ fn what_the_server_does_not_take_is_refused_with_its_words() {
         scene.ensure(&[]).expect_code(2).expect_words(&[words]);
     }
 }
+
+#[test]
+fn a_condition_that_changes_when_it_is_parsed_again_is_recognised() {
+    let scene = Scene::new(&format!("{}where = \"state IN ('a', 'b')\"", crate::scene::UNIQUE));
+    scene.sql.run("ALTER TABLE users ADD state varchar(9)");
+    scene.ensure(&[]).expect_complete();
+    scene.sql.run(
+        "DROP INDEX users_email;
+         CREATE UNIQUE INDEX users_email ON users (lower(email)) WHERE state IN ('a', 'b')",
+    );
+    scene.status().expect_code(0);
+}

@@ -33,10 +33,14 @@ impl Scene {
     /// The same on another server.
     pub fn on(server: &Server, migration: &str) -> Self {
         let (url, database) = server.database();
+        Self::at(url, database, migration)
+    }
+
+    /// The same in an empty database.
+    pub fn at(url: String, database: String, migration: &str) -> Self {
         let sql = Sql::open(&url);
-        sql.run(
-            "CREATE TABLE users (id int PRIMARY KEY, email text, gone date);
-             INSERT INTO users SELECT g, 'User' || g || '@example' FROM generate_series(1, 2000) g",
+        sql.run("CREATE TABLE users (id int PRIMARY KEY, email text, gone date)");
+        sql.run("INSERT INTO users SELECT g, 'User' || g::text || '@example' FROM generate_series(1, 2000) g",
         );
         let folder = tempfile::tempdir().unwrap();
         let file = crate::common::migration_file(folder.path(), migration);

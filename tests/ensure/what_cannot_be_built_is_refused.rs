@@ -15,7 +15,7 @@ fn refused(migration: &str, ddl: &str, words: &[&str]) {
 #[test]
 fn what_the_definition_names_must_be_there() {
     let of = |from: &str, to: &str| UNIQUE.replace(from, to);
-    refused(&of("\"users\"", "\"Users\""), "", &["no table", "public.users", "with their case"]);
+    refused(&of("\"users\"", "\"Users\""), "", &["no table", "public.users", "case-sensitive"]);
     refused(&of("lower(email)", "lower(mail)"), "", &["column", "mail", "does not exist", "42703"]);
     refused(&of("lower(email)", "lower(email"), "", &["syntax error", "42601"]);
     refused(&of("lower(email)", "email || now()"), "", &["IMMUTABLE", "42P17"]);
@@ -41,6 +41,15 @@ fn other_kinds_belong_to_sqlite() {
     let migration = "id = \"m\"\n[[change]]\nkind = \"column\"\ntable = \"users\"\n\
                      column = \"region\"\ntype = \"TEXT\"\n";
     refused(migration, "", &["its kind is not", "dotfill run MIGRATION --db FILE"]);
+}
+
+#[test]
+fn a_sql_file_belongs_to_sqlite() {
+    let mut scene = Scene::new(UNIQUE);
+    scene.file = scene.file.replace(".toml", ".sql");
+    std::fs::write(&scene.file, "CREATE INDEX users_email ON users (email);").unwrap();
+    scene.ensure(&[]).expect_code(2).expect_words(&["SQLite only", "TOML"]);
+    scene.status().expect_code(2);
 }
 
 #[test]

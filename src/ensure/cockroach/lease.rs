@@ -1,18 +1,19 @@
-//! The build lock where there are no advisory locks: a row of `_dotfill_lease` with an owner and a
-//! counter that the owner moves. Clocks are never compared: who waits takes it over when the
-//! counter has not moved for a while by its own clock.
+//! The build lock on a server without advisory locks: a row of `_dotfill_lease` with an owner and a counter
+//! that the owner increments. Clocks are never compared. A waiting caller takes the lease over when the
+//! counter has not changed for a while by its own clock.
 
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
 
 use crate::db::quote;
-use crate::ensure::{Fault, Session};
+use crate::ensure::{Fault, Session, random};
 
-/// How long a counter may stand still before another caller takes over.
+/// How long a counter may stay unchanged before another caller takes over.
 const PERIOD: Duration = Duration::from_secs(15);
 
-/// The lease of one index, as one caller sees it.
+/// The lease of one index or constraint, as one caller sees it.
+#[derive(Clone)]
 pub struct Lease {
     table: String,
     index: String,
@@ -29,30 +30,32 @@ struct Row {
 }
 
 impl Lease {
-    /// Of an index whose table is in `schema`; `owner` names the caller, and nobody else. A counter that
-    /// stands still for the `period`, which is the same for everybody, lets another caller take over.
+    /// The lease of `index`, whose table is in `schema`. `owner` must be unique to the caller. All callers
+    /// use the same `period`, after which an unchanged counter counts as expired.
     pub fn new(schema: &str, index: &str, owner: String, period: Duration) -> Self {
         let table = format!("{}.\"_dotfill_lease\"", quote::ident(schema));
         Self { table, index: index.to_owned(), owner, period, seen: None }
     }
 
-    /// That of this process.
+    /// The lease for one caller in this process.
     pub(in crate::ensure) fn ours(schema: &str, index: &str) -> Self {
-        let owner = crate::state::lease::Owner::this();
-        let started = owner.started.unwrap_or_default();
-        Self::new(schema, index, format!("{}:{} {started}", owner.host, owner.pid), PERIOD)
+        let (host, process) = (crate::state::lease::this_host(), std::process::id());
+        Self::new(schema, index, format!("{host}:{process} {:08x}", random() >> 32), PERIOD)
     }
 
-    /// Who has it: nobody, we (`Some(None)`), or another, by name. One that has not moved for the
-    /// period counts as nobody.
+    /// The holder: `None` if it is free or has expired, `Some(None)` for this caller, or another's name.
     pub fn holder(&mut self, session: &Session) -> Result<Option<Option<String>>, Fault> {
         let sql = format!(
-            "SELECT owner, beat::text FROM {} WHERE index_name = $1 AND owner IS NOT NULL",
+            "SELECT owner, beat::text AS beat FROM {} WHERE index_name = $1 AND owner IS NOT NULL",
             self.table
         );
         let row: Option<Row> = match session.ask(&sql, &[&self.index]) {
             // There is no table yet.
             Err(fault) if fault.is("42P01") => None,
+            Err(fault) if fault.is("42501") => {
+                let grant = format!("GRANT SELECT, INSERT, UPDATE ON {} allows it", self.table);
+                return Err(fault.and(&grant));
+            }
             rows => rows?.pop(),
         };
         let Some(row) = row else { return Ok(None) };
@@ -64,7 +67,7 @@ impl Lease {
         Ok((since.elapsed() < self.period).then(|| Some(row.owner.clone())))
     }
 
-    /// Takes it, if it is free, or stands still as it was seen last. False if somebody was faster.
+    /// Takes it if it is free or has expired. Returns false if another caller was faster.
     pub fn take(&self, session: &Session) -> Result<bool, Fault> {
         let create = format!(
             "CREATE TABLE IF NOT EXISTS {} (
@@ -84,12 +87,12 @@ impl Lease {
         Ok(!taken?.is_empty())
     }
 
-    /// Moves the counter, if it is ours.
+    /// Increments the counter, if this caller holds the lease.
     pub fn beat(&self, session: &Session) -> Result<(), Fault> {
         self.update(session, "beat = beat + 1")
     }
 
-    /// Gives it back, if it is ours; who waits need not wait for the period then.
+    /// Releases it, if this caller holds it, so that others need not wait until it expires.
     pub fn release(&self, session: &Session) -> Result<(), Fault> {
         self.update(session, "owner = NULL")
     }
