@@ -167,7 +167,7 @@ fn play_once(
     options: &Options,
     collected_seconds: &mut f64,
 ) -> Outcome<Verdict> {
-    let other = Other::start(felt.scene.layout, db, options)?;
+    let other = Other::start(felt.scene.layout, db, options.rows, options)?;
     let (span, notes, verdict) = match felt.scene.job {
         None => idle(other, options)?,
         Some(job) => beside(felt, job, other, db, fixture, options)?,
@@ -221,7 +221,7 @@ fn beside(
 }
 
 /// The foreground's process, seen from here.
-struct Other {
+pub struct Other {
     child: Child,
     input: Option<ChildStdin>,
     output: BufReader<ChildStdout>,
@@ -230,9 +230,9 @@ struct Other {
 
 impl Other {
     /// Starts it and lets it write for a moment.
-    fn start(layout: Layout, db: &Path, options: &Options) -> Outcome<Self> {
+    pub fn start(layout: Layout, db: &Path, rows: u64, options: &Options) -> Outcome<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("foreground").arg("--db").arg(db).args(["--rows", &options.rows.to_string()]);
+        command.arg("foreground").arg("--db").arg(db).args(["--rows", &rows.to_string()]);
         if let Some(extension) = layout.extension(options)? {
             command.arg("--crsqlite").arg(extension);
         }
@@ -259,7 +259,7 @@ impl Other {
     }
 
     /// Tells it to stop and reads to its end; `finish` reports what went wrong here.
-    fn read_all(&mut self) {
+    pub fn read_all(&mut self) {
         drop(self.input.take());
         if let Err(error) = self.output.read_to_string(&mut self.noted) {
             self.noted = format!("reading from the foreground: {error}");
@@ -267,7 +267,7 @@ impl Other {
     }
 
     /// What it noted.
-    fn finish(mut self) -> Outcome<Vec<Note>> {
+    pub fn finish(mut self) -> Outcome<Vec<Note>> {
         self.read_all();
         if !self.child.wait()?.success() {
             return fail("the foreground failed; its complaint is above");

@@ -12,6 +12,7 @@ mod deltas;
 mod failed;
 mod files;
 mod fixture;
+mod functions;
 mod interference;
 mod load;
 mod machine;
@@ -89,6 +90,8 @@ fn measure(options: &Options) -> Outcome<Results> {
         foreground,
         foreground_others,
         files: options.wants(Part::Files).then(|| files::files(options)).transpose()?,
+        functions: (options.wants(Part::Functions).then(|| functions::functions(options)))
+            .transpose()?,
         deltas: options.wants(Part::Deltas).then(|| deltas::deltas(options)).transpose()?,
     })
 }

@@ -82,6 +82,8 @@ pub enum Part {
     Foreground,
     /// Two hundred small files
     Files,
+    /// Python functions called from SQL
+    Functions,
     /// What deltas weigh, and how fast they are made and applied
     Deltas,
 }

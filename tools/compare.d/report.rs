@@ -27,6 +27,11 @@ pub fn print(results: &Results, targets: &[Target]) {
         heading("Many files", files.others);
         print!("{}", files.table().render());
     }
+    if let Some(functions) = &results.functions {
+        let title = format!("Python functions: fold takes {:.1} us", functions.fold_us);
+        heading(&title, functions.others);
+        print!("{}", functions.table().render());
+    }
     if let Some(deltas) = &results.deltas {
         heading("Deltas: values like u12345678-42", deltas.others);
         print!("{}\n{}", deltas.size_table().render(), deltas.race_table().render());

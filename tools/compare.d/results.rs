@@ -2,6 +2,7 @@
 
 use crate::deltas::Deltas;
 use crate::files::Files;
+use crate::functions::Functions;
 use crate::interference::Felt;
 use crate::machine::Machine;
 use crate::rounds::{Fate, Standing};
@@ -23,6 +24,8 @@ pub struct Results {
     pub foreground_others: f64,
     /// The part about many files.
     pub files: Option<Files>,
+    /// The part about the user's own functions.
+    pub functions: Option<Functions>,
     /// The part about deltas.
     pub deltas: Option<Deltas>,
 }

@@ -81,6 +81,10 @@ pub fn targets(results: &Results) -> Vec<Target> {
         Some(files) => targets.extend(files.targets()),
         None => targets.push(not_run("many files: speed, syncs, growth")),
     }
+    match &results.functions {
+        Some(functions) => targets.extend(functions.targets()),
+        None => targets.push(not_run("functions: speed, workers, latency, memory")),
+    }
     match &results.deltas {
         Some(deltas) => targets.extend(deltas.targets()),
         None => targets.push(not_run("deltas: bytes per row, speed, repair")),

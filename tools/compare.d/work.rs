@@ -159,7 +159,11 @@ fn migration(value: &str, strategy: &str) -> String {
 }
 
 /// Runs a program to its end and then empties the WAL that it may have left.
-fn child(mut command: Command, db: &Path, mark: &mut dyn FnMut(Mark)) -> Outcome<(Took, Output)> {
+pub fn child(
+    mut command: Command,
+    db: &Path,
+    mark: &mut dyn FnMut(Mark),
+) -> Outcome<(Took, Output)> {
     let program = command.get_program().to_string_lossy().into_owned();
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let (seconds, (output, peaks)) = timed(mark, || {
