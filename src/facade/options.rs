@@ -71,6 +71,30 @@ impl Options {
         self
     }
 
+    /// Keeps no undo log for a SQL file, which then cannot be rolled back.
+    pub fn no_undo(mut self, no_undo: bool) -> Self {
+        self.run.sql.no_undo = no_undo;
+        self
+    }
+
+    /// Skips and counts the rows for which a statement of a SQL file fails.
+    pub fn skip_errors(mut self, skip_errors: bool) -> Self {
+        self.run.sql.skip_errors = skip_errors;
+        self
+    }
+
+    /// Runs a SQL file even if the same statements have already run under another id.
+    pub fn run_again(mut self, run_again: bool) -> Self {
+        self.run.sql.run_again = run_again;
+        self
+    }
+
+    /// Lets a SQL file drop a table or column that the application has written since the file read it.
+    pub fn drop_anyway(mut self, drop_anyway: bool) -> Self {
+        self.run.sql.drop_anyway = drop_anyway;
+        self
+    }
+
     /// Returns [`Error::Held`](crate::Error::Held) instead of waiting for another process that runs the migration.
     pub fn no_wait(mut self, no_wait: bool) -> Self {
         self.run.no_wait = no_wait;
@@ -150,9 +174,15 @@ impl Options {
         self
     }
 
-    /// Fires the application's triggers even if they write to replicated tables.
+    /// Fires the application's triggers even if they write to replicated tables (`--user-triggers allow`).
     pub fn user_triggers(mut self, allow: bool) -> Self {
         self.run.user_triggers_allowed = allow;
+        self
+    }
+
+    /// Does not fire the application's triggers for dotfill's writes (`--user-triggers skip`).
+    pub fn skip_user_triggers(mut self, skip_user_triggers: bool) -> Self {
+        self.run.user_triggers_skipped = skip_user_triggers;
         self
     }
 
