@@ -39,6 +39,7 @@ macro_rules! pages {
 }
 
 pages! {
+    recipes: "Django, Alembic, Node.js, deploy scripts and Litestream",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
     indexes: "build and verify an index",
     files: "migrate thousands of databases, such as one per customer, with one command",

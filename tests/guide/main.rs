@@ -46,7 +46,7 @@ macro_rules! pages {
             let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guide");
             let names = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name());
             let mut names: Vec<String> = names.map(|name| name.into_string().unwrap()).collect();
-            names.retain(|name| name != "mod.rs");
+            names.retain(|name| name.ends_with(".md"));
             names.sort();
             assert_eq!(names, [$(concat!(stringify!($name), ".md")),*]);
         }
@@ -54,7 +54,7 @@ macro_rules! pages {
 }
 
 pages! {
-    clusters columns deltas design development files fleets glossary indexes measurements modes operations results
+    clusters columns deltas design development files fleets glossary indexes measurements modes operations recipes results
     servers sets trust tuning upgrading
 }
 

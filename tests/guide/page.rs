@@ -27,7 +27,7 @@ pub fn play(file: &str, lines_max: usize) {
     let text = fs::read_to_string(&path).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines.len() <= lines_max, "{file} has {} lines, and may have {lines_max}", lines.len());
-    let reader = Reader::new();
+    let reader = Reader::new(text.contains("django-admin"));
     let mut printed = None;
     let mut differing = Vec::new();
     for block in blocks(&lines) {
@@ -89,14 +89,20 @@ struct Reader {
 }
 
 impl Reader {
-    fn new() -> Self {
+    fn new(needs_django: bool) -> Self {
         let home = TempDir::new().unwrap();
         let (folder, programs) = (home.path().join("try"), home.path().join("bin"));
         fs::create_dir(&folder).unwrap();
         fs::create_dir(&programs).unwrap();
         symlink(env!("CARGO_BIN_EXE_dotfill"), programs.join("dotfill")).unwrap();
         symlink(env!("CARGO_MANIFEST_DIR"), home.path().join("dotfill")).unwrap();
-        let path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        let mut path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
+        if needs_django {
+            let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/recipes");
+            let output = Command::new(tool).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            path = format!("{}:{path}", String::from_utf8(output.stdout).unwrap().trim_end());
+        }
         Self { folder, path, server: OnceCell::new(), _home: home }
     }
 
