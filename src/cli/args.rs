@@ -125,7 +125,7 @@ const GROUPS: [Group; 8] = [
     (None, end),
     (Some("Replicas"), replicas),
     (None, || vec![fleet()]),
-    (Some("Sets that learn to remove"), sets),
+    (Some("Set migrations"), sets),
     (Some("Servers"), || vec![ensure()]),
     (Some("Help"), help),
 ];
@@ -133,15 +133,15 @@ const GROUPS: [Group; 8] = [
 /// The program without its commands.
 fn program() -> Command {
     let voice = [
-        arg!(--json "Print the result as one JSON object on one line, errors too"),
+        arg!(--json "Print the result, or the error, as one line of JSON"),
         arg!(-q --quiet "Show no progress"),
-        arg!(-v --verbose ... "Log more; twice for everything (`RUST_LOG` overrides)")
+        arg!(-v --verbose ... "Log more; repeat for debug output (`RUST_LOG` overrides)")
             .conflicts_with("quiet"),
     ];
     Command::new("dotfill")
         .version(env!("CARGO_PKG_VERSION"))
         .max_term_width(100)
-        .about("Fills columns, builds indexes and changes sets in SQLite databases that are in use")
+        .about("Backfills live SQLite databases without blocking the application")
         .after_help(EXIT_CODES)
         .disable_help_subcommand(true)
         .subcommand_required(true)
@@ -151,12 +151,19 @@ fn program() -> Command {
 }
 
 const EXIT_CODES: &str = "\
-Begin with `dotfill init --db FILE`, or watch `dotfill demo`.
-`dotfill COMMAND --help` explains a command.
+Examples:
+  dotfill plan backfill.sql --db app.db                     preview a SQL file
+  dotfill run backfill.sql --db app.db                      run it
+  dotfill rollback backfill.sql --db app.db                 undo it, before running a corrected file
+  dotfill run backfill.sql --db app.db --skip-errors        skip the rows that fail
+  dotfill run backfill.sql --db app.db --functions text.py  call Python functions from the SQL
+  dotfill run migrations --db app.db                        run a folder of files in name order
 
-Exit codes: 0 done and verified; 1 failure; 2 wrong usage, or refused; 3 rows differ; 4 interrupted
-or stopped; 5 another process is at work; 6 a condition does not hold; 7 a budget was passed.
-After 4 and 7 the same command continues.";
+`dotfill COMMAND --help` lists a command's flags.
+
+Exit codes: 0 done and verified; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted
+or stopped; 5 another process is running it; 6 a precondition is not met; 7 a budget was exceeded.
+After 4 and 7, repeat the command to continue.";
 
 /// Has each value read as what it is, by the word that help has for it.
 fn typed(command: Command) -> Command {
@@ -197,7 +204,7 @@ fn typed(command: Command) -> Command {
 fn one() -> [Arg; 2] {
     [
         arg!(migration: <MIGRATION>
-            "The migration file (SQL or TOML), or the id of a migration that the database knows"),
+            "A .sql or .toml file, or the id of a migration that the database knows"),
         db(),
     ]
 }
@@ -224,25 +231,26 @@ fn threads() -> Arg {
 }
 
 fn linked() -> Arg {
-    arg!(--linked "Write a file that has other names, which no program uses")
+    arg!(--linked "Allow a database that has hard links, if no program opens it through them")
 }
 
 fn agent() -> Arg {
     arg!(--agent <FILE>
-        "The configuration file of the Corrosion agent, if dotfill does not find it by itself")
+        "The Corrosion agent's configuration file, if it is not detected")
 }
 
 /// What may change while a job runs; each has the name of its field in [`crate::throttle::Tuning`].
 fn limits() -> [Arg; 8] {
     [
-        arg!(--"hold-ms" <MS> "The longest that a transaction blocks others (1)"),
-        arg!(--"batch-rows-max" <N> "Rows in one transaction, at most (20000)").value_parser(count),
-        arg!(--"records-per-transaction" <N> "Change records in one transaction, 1 to 1000 (200)"),
-        arg!(--"rows-per-second" <N> "Rows written per second, at most, such as 20k")
+        arg!(--"hold-ms" <MS> "Maximum time that one transaction blocks other writers (1)"),
+        arg!(--"batch-rows-max" <N> "Maximum rows per transaction (20000)").value_parser(count),
+        arg!(--"records-per-transaction" <N> "Maximum change records per transaction, 1 to 1000 \
+         (200)"),
+        arg!(--"rows-per-second" <N> "Maximum rows written per second, such as 20k")
             .value_parser(count),
-        arg!(--"bytes-per-second" <SIZE> "Bytes written per second, at most, such as 8MiB"),
-        arg!(--"wal-bytes-max" <SIZE> "Size of the write-ahead log, at most (64MiB)"),
-        arg!(--"pause-when" <SQL> "Pause while this query's one value is true"),
+        arg!(--"bytes-per-second" <SIZE> "Maximum bytes written per second, such as 8MiB"),
+        arg!(--"wal-bytes-max" <SIZE> "Maximum size of the write-ahead log (64MiB)"),
+        arg!(--"pause-when" <SQL> "Pause while this query returns true"),
         arg!(--window <WINDOW> "Write only at these times, such as 01:00-05:00[Europe/Berlin]"),
     ]
 }
@@ -250,14 +258,14 @@ fn limits() -> [Arg; 8] {
 /// How fast a job goes and when it waits.
 fn tuning() -> impl Iterator<Item = Arg> {
     let more = [
-        arg!(--stage <PERCENT> "Stop when this many percent of the rows are done")
+        arg!(--stage <PERCENT> "Stop after this percentage of the rows")
             .value_parser(value_parser!(f64)),
         arg!(--"nodes-percent" <N> "Do nothing unless this replica is in the first N percent")
             .value_parser(percent),
-        arg!(--"lease-seconds" <SECONDS> "Take over from a process silent for this long")
+        arg!(--"lease-seconds" <SECONDS> "Take over after this long without a heartbeat")
             .value_parser(value_parser!(u64).range(1..=3600))
             .default_value("10"),
-        arg!(--"no-wait" "End at once, with exit code 5, if another process is at work"),
+        arg!(--"no-wait" "Exit with 5 instead of waiting for another process"),
         arg!(--crsqlite <PATH> "The cr-sqlite extension; sets of replicated tables need it"),
         agent(),
         arg!(--"user-triggers" <POLICY>
@@ -294,33 +302,33 @@ fn percent(text: &str) -> Result<f64, String> {
 fn begin() -> Vec<Command> {
     vec![
         Command::new("init")
-            .about("Write a migration file to start from, for a table that is there")
+            .about("Generate a TOML migration for a derived column, an index or a set")
             .args([
                 arg!(target: ["TABLE.COLUMN"]
-                    "The column, an old one or a new one; without it, lists the tables"),
+                    "An existing or new column; omit it to list the tables"),
                 db(),
                 arg!(--kind <KIND> "What to do with the column")
                     .value_parser(["column", "set", "index"])
                     .default_value("column"),
             ]),
         Command::new("plan")
-            .about("Estimate what a migration will cost; writes nothing")
+            .about("Preview a migration and estimate its cost; writes nothing")
             .args(several())
             .args([
-                arg!(--replicas <N> "Replicas that the estimate is for")
+                arg!(--replicas <N> "Estimate the cost for this many replicas")
                     .value_parser(value_parser!(u64).range(1..))
                     .default_value("1"),
-                arg!(--exact "Read the whole table and count, instead of giving bounds"),
+                arg!(--exact "Count all rows instead of sampling them"),
             ])
             .args(functions::args())
 .after_help(PLAN_HELP),
         run(),
         Command::new("status")
-            .about("Show how far migrations are, how fast, and what they wait for")
+            .about("Show the progress and speed of migrations, and why they are paused")
             .args([
                 arg!(migration: [MIGRATION] ... "Only these migrations: files, a folder, or one id"),
                 arg!(--db <FILE> "The database file"),
-                arg!(--watch "Show it again every second until nothing runs").conflicts_with("url"),
+                arg!(--watch "Refresh every second until nothing is running").conflicts_with("url"),
                 arg!(--url <URL> "The server that `ensure` builds indexes on")
                     .requires("migration"),
             ])
@@ -346,38 +354,39 @@ fn run() -> Command {
     let [migration, db] = several();
     let looking_on = [
         arg!(--listen <ADDRESS>
-            "Serve a page about the job at this address, and /metrics for Prometheus: 127.0.0.1:9187"),
+            "Serve a status page and Prometheus /metrics, for example at 127.0.0.1:9187"),
         arg!(--"on-event" <PROGRAM>
-            "At each change of phase start this program, with one line of JSON on its standard input"),
+            "Start this program at each phase change, with one line of JSON on its standard input"),
     ];
     let many = [
         arg!(--first <"N|N%">
-            "Do these first, and the others only if all of them are right, such as 100 or 1%"),
-        arg!(--"max-failures" <"N|N%"> "Begin no further database when more than this have failed"),
-        arg!(--recheck "Open also those that were done before and are unchanged"),
+            "Migrate this many first, such as 100 or 1%, and the rest only if all succeed"),
+        arg!(--"max-failures" <"N|N%"> "Start no further database once more than this many have \
+         failed"),
+        arg!(--recheck "Also verify databases that are already done and unchanged"),
     ];
     Command::new("run")
-        .about("Carry out a migration and verify every row; the same command resumes it")
+        .about("Run a migration and verify every row; repeat the command to resume")
         .args([
             // A node hears from the cluster which migrations there are.
             migration.required(false).required_unless_present("node").conflicts_with("node"),
             db,
-            arg!(--follow "Then go on deriving the rows that others change, until told to stop")
+            arg!(--follow "Keep processing the rows that the application changes, until stopped")
                 .conflicts_with("close"),
             arg!(--node <NAME>
-                "Be this node of a cluster: do what `dotfill fleet` wants of it, and report")
+                "Run as this node of a cluster, and carry out `dotfill fleet` commands")
             .requires("follow")
             .conflicts_with_all(["deltas", "retry"]),
             arg!(--"dry-run" "Show what would happen, as `plan` does; writes nothing")
                 .conflicts_with("node"),
-            arg!(--close "Then close the migration"),
+            arg!(--close "Close the migration once it is verified"),
             arg!(--deltas <"DIR|-">
-                "Also write the values into a folder for `apply`; - for standard output"),
-            arg!(--retry "Try again what has failed for good"),
+                "Also export the values to a folder for `apply`; - for standard output"),
+            arg!(--retry "Retry a migration that has failed permanently"),
         ])
         .args(sql_files().map(|arg| arg.help_heading("SQL files")))
         .args(functions::args())
-        .args(looking_on.map(|arg| arg.help_heading("Looking on")))
+        .args(looking_on.map(|arg| arg.help_heading("Monitoring")))
         .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
         .after_help(RUN_HELP)
@@ -389,16 +398,16 @@ fn steer() -> Vec<Command> {
             .about("Stop a running migration, from any shell; `run` continues it")
             .args(several()),
         Command::new("pause")
-            .about("Have a migration write nothing until `resume`, now and whoever runs it")
+            .about("Pause a migration until `resume`, even across restarts")
             .args(several()),
-        Command::new("resume").about("Have a paused migration go on").args(several()),
+        Command::new("resume").about("Resume a paused migration").args(several()),
         Command::new("tune")
             .about("Change the limits of a migration while it runs; without flags, show them")
             .args(several())
             .args(limits())
-            .arg(arg!(--reset "Lift every limit that was asked for, also a pause")),
+            .arg(arg!(--reset "Remove all limits set by `tune`, and any pause")),
         Command::new("wait")
-            .about("Wait until a migration is verified, without taking part in it")
+            .about("Wait until a migration is verified, without running it")
             .args(several())
             .arg(arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h")),
     ]
@@ -407,15 +416,15 @@ fn steer() -> Vec<Command> {
 fn end() -> Vec<Command> {
     vec![
         Command::new("close")
-            .about("End a migration for good: its values stay, and no longer follow their sources")
+            .about("Finish a migration permanently; it cannot be rolled back afterwards")
             .args(several())
             .args(functions::args())
             .args(tuning()),
         Command::new("rollback")
-            .about("Take a migration back: what it wrote goes, what users wrote stays")
+            .about("Undo a migration, keeping the application's own writes")
             .args(several())
             .arg(
-                arg!(--to <MODE> "Take a set back to this mode only, if nothing is lost by it")
+                arg!(--to <MODE> "Only return a set to this mode, if that loses no data")
                     .hide_possible_values(true),
             )
             .arg(left())
@@ -423,31 +432,30 @@ fn end() -> Vec<Command> {
             .args(tuning())
             .after_help(MODES_HELP),
         Command::new("forget")
-            .about("Remove dotfill's own tables after a migration has ended; its values stay")
+            .about("Remove dotfill's bookkeeping for a finished migration; the data stays")
             .args(several())
             .arg(linked()),
         Command::new("doctor")
-            .about("Say what is wrong or to do in a database, and the next command; writes nothing")
+            .about("Diagnose a database and suggest the next command; writes nothing")
             .arg(db()),
-        Command::new("report")
-            .about("Print all that is known of a migration as one page of HTML, for a browser")
-            .args(one()),
+        Command::new("report").about("Print a report on a migration as one HTML page").args(one()),
     ]
 }
 
 fn replicas() -> Vec<Command> {
     vec![
         Command::new("verify")
-            .about("Compare every row again with what it should hold, and with another replica")
+            .about("Verify every row again, and optionally compare with another replica")
             .args(several())
             .args([
                 threads(),
                 left(),
                 arg!(--integrity "Look up every row in each index, instead of counting the entries"),
                 arg!(--against <"FILE|DIGEST">
-                    "Compare with another replica: its database file, or what `digest` printed there"),
+                    "Compare with another replica: its database file, or its `digest` output"),
                 arg!(--diff <FILE>
-                    "Write the keys of all rows that differ into this file, one JSON object a line")
+                    "Write the keys of all rows that differ into this file, one JSON object per \
+                     line")
                 .requires("against"),
             ]),
         Command::new("digest")
@@ -458,29 +466,30 @@ fn replicas() -> Vec<Command> {
             .about("Print the SQL that a cluster's schema files need before a migration runs")
             .args(one()),
         Command::new("export")
-            .about("Write the values into files, for replicas that cannot derive them or join late")
+            .about("Export derived values for replicas that join late or cannot derive them")
             .args(one())
             .args([
                 arg!(--deltas <"DIR|-">
-                    "A folder for the files, new or with a part of them; - for standard output")
+                    "A new folder, or one with an unfinished export; - for standard output")
                 .required_unless_present("snapshot"),
                 arg!(--snapshot <"FILE|-">
-                    "Write instead what each set holds now, as JSON lines; - for standard output")
+                    "Instead write each set's current elements as JSON lines; - for standard \
+                     output")
                 .conflicts_with_all(["deltas", "only"]),
                 arg!(--only <DIFF> "Only the rows that this file names; `verify --diff` writes it"),
                 threads(),
             ]),
         Command::new("apply")
-            .about("Take over the values that `export` or `run --deltas` wrote; the same command resumes")
+            .about("Apply the values from `export` or `run --deltas`; repeat the command to resume")
             .args([
                 arg!(from: <"DIR|-">
                     "The folder that `export` or `run --deltas` wrote; - for standard input"),
                 db(),
-                arg!(--follow "Then go on with what arrives in the folder, until told to stop"),
+                arg!(--follow "Keep applying new files in the folder, until stopped"),
             ])
             .args(tuning()),
         Command::new("inspect")
-            .about("Say what exported files hold, and whether they are whole")
+            .about("Show the content of exported files, and check that they are complete")
             .args([
                 arg!(path: <"DIR|FILE">
                     "The folder that `export` or `run --deltas` wrote, or one of its files"),
@@ -495,48 +504,51 @@ fn fleet() -> Command {
         Command::new(name).about(about).args(one()).args([
             agent(),
             arg!(--crsqlite <PATH> "Without an agent: the cr-sqlite extension"),
-            arg!(--"no-wait" "Do not wait until every node has done it"),
+            arg!(--"no-wait" "Return without waiting for the nodes"),
         ])
     };
-    let start = order("start", "Start a migration on these nodes, or have more nodes take part")
-        .arg(
-            arg!(--nodes <NAMES> ...
+    let start = order("start", "Start a migration on these nodes, or add nodes to it").arg(
+        arg!(--nodes <NAMES> ...
             "The nodes, by the names that `run --node` gives them: edge-1,edge-2")
-            .value_delimiter(',')
-            .required(true),
-        );
-    let mode = order("mode", "Take a set to a mode, step by step, as the gates open")
-        .args([
-            arg!(to: <MODE> "The mode").hide_possible_values(true),
-            arg!(--percent <PERCENT>
-                "Refuse old writes of this share of the objects first; only to read-new-write-new")
-            .value_parser(value_parser!(u8).range(1..=100)),
-            arg!(--"oldest-client" <VERSION>
+        .value_delimiter(',')
+        .required(true),
+    );
+    let mode = order(
+        "mode",
+        "Advance a set to a mode, one step at a time as its preconditions \
+     are met",
+    )
+    .args([
+        arg!(to: <MODE> "The mode").hide_possible_values(true),
+        arg!(--percent <PERCENT>
+                "Refuse old writes for this share of the objects first (read-new-write-new only)")
+        .value_parser(value_parser!(u8).range(1..=100)),
+        arg!(--"oldest-client" <VERSION>
                 "The oldest client that is in use anywhere, such as 4.8.0"),
-            arg!(--export <FILE>
-                "To compact-old: have each node append what it removes to this file of its own"),
-        ])
-        .args(readiness());
-    let tune = order("tune", "Change the limits that every node keeps to")
+        arg!(--export <FILE>
+                "For compact-old: each node appends the removed data to this local file"),
+    ])
+    .args(readiness());
+    let tune = order("tune", "Change the limits on every node")
         .args(limits())
-        .arg(arg!(--reset "Lift every limit, also a pause"));
-    let drop = order("drop", "Wait no more for a node that is gone for good");
+        .arg(arg!(--reset "Remove all limits, and any pause"));
+    let drop = order("drop", "Stop waiting for a node that is permanently gone");
     Command::new("fleet")
-        .about("Steer a migration on every node of a cluster, from any one of them")
+        .about("Control a migration on every node of a cluster, from any one of them")
         .after_help(MODES_HELP)
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands([
             start,
             Command::new("status")
-                .about("Show how far each node is, and what it waits for")
+                .about("Show each node's progress, and what it is waiting for")
                 .args(one()),
             mode,
-            order("pause", "Have every node write nothing until `fleet resume`"),
-            order("resume", "Have every node go on"),
+            order("pause", "Pause the migration on every node until `fleet resume`"),
+            order("resume", "Resume the migration on every node"),
             tune,
-            order("close", "End the migration everywhere: its values stay"),
-            order("remove", "Take the migration back everywhere: what it wrote goes"),
+            order("close", "Finish the migration permanently on every node"),
+            order("remove", "Roll the migration back on every node"),
             drop.arg(arg!(node: <NODE> "The node")),
         ])
 }
@@ -555,32 +567,34 @@ fn readiness() -> [Arg; 5] {
 fn sets() -> Vec<Command> {
     let fleet = || {
         arg!(--fleet <DIR>
-            "The fleet's folder: fleet.toml lists the replicas, `ack` writes beside it")
+            "The fleet's folder: fleet.toml lists the replicas, and `ack` writes its files there")
     };
     vec![
         Command::new("advance")
-            .about("Take a set to its next mode, if nothing stands in the way")
+            .about("Advance a set to its next mode, if all preconditions are met")
             .args(one())
             .args([
                 arg!(--to <MODE> "The next mode").required(true).hide_possible_values(true),
                 fleet().conflicts_with("alone"),
                 arg!(--alone "There is no other replica"),
                 arg!(--percent <PERCENT>
-                    "Close the epoch for this share of the objects first; only to read-new-write-new")
+                    "Refuse old writes for this share of the objects first (read-new-write-new \
+                     only)")
                 .value_parser(value_parser!(u8).range(1..=100)),
                 arg!(--export <FILE>
-                    "Append what is removed to this file first, one JSON object a line")
+                    "First append the removed data to this file, one JSON object per line")
                 .conflicts_with("no-export"),
                 arg!(--"no-export" "Remove the old form without keeping it"),
             ])
             .args(tuning())
             .after_help(MODES_HELP),
         Command::new("ack")
-            .about("Record for the other replicas where this one stands; `advance` waits for it")
+            .about("Record this replica's state for the others; `advance` requires it")
             .args(one())
             .args([
                 fleet().required(true),
-                arg!(--replica <ID> "What fleet.toml calls this replica; otherwise cr-sqlite's site id"),
+                arg!(--replica <ID> "This replica's id in fleet.toml; by default cr-sqlite's \
+                 site id"),
                 arg!(--"oldest-client" <VERSION> "The oldest client seen here, such as 4.8.0"),
             ])
             .args(readiness()),
@@ -589,8 +603,9 @@ fn sets() -> Vec<Command> {
             .about("Decide replicated operations: apply, translate, buffer or reject")
             .args([
                 db(),
-                arg!(--ops <"FILE|-"> "The operations, one JSON object a line; - for standard input")
-                    .required(true),
+                arg!(--ops <"FILE|-"> "The operations, one JSON object per line; - for standard \
+                 input")
+                .required(true),
                 linked(),
             ])
             .after_help(ADMIT_HELP),
@@ -602,8 +617,8 @@ fn quarantine() -> Command {
         Command::new(name).about(about).args([
             arg!(migration: [MIGRATION] "Only this migration: its file, or its id"),
             db(),
-            arg!(--all "Also what was replayed or dropped"),
-            arg!(--limit <N> "Rows that `list` shows, at most")
+            arg!(--all "Include replayed and dropped entries"),
+            arg!(--limit <N> "Maximum number of entries that `list` shows")
                 .value_parser(value_parser!(u32))
                 .default_value("100"),
         ])
@@ -613,25 +628,25 @@ fn quarantine() -> Command {
             .value_parser(value_parser!(i64))
             .conflicts_with("all")
     };
-    let all = || arg!(--all "Everything that waits");
+    let all = || arg!(--all "All waiting entries");
     let of = || {
         let migration = arg!(--migration <MIGRATION>
             "With --all, only this migration: its file, or its id");
         [migration.requires("all"), db(), linked()]
     };
     Command::new("quarantine")
-        .about("List, replay, export or drop what waits for a decision")
+        .about("List, replay, export or drop quarantined writes and operations")
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommands([
-            list("list", "Show what waits, why it was refused, and what to do"),
+            list("list", "Show the waiting entries, why they were refused, and what to do"),
             Command::new("replay")
-                .about("Accept what waits: writes of the old form are translated")
+                .about("Accept entries; writes of the old form are translated")
                 .args([rows().required_unless_present("all"), all()])
                 .args(of()),
-            list("export", "Print everything that waits, one JSON object a line"),
+            list("export", "Print all waiting entries as JSON lines"),
             Command::new("drop")
-                .about("Reject what waits")
+                .about("Discard entries")
                 .args([
                     rows()
                         .required_unless_present_any(["all", "buffered"])
@@ -645,39 +660,42 @@ fn quarantine() -> Command {
 }
 
 fn ensure() -> Command {
-    let about = "Build the indexes of a migration on a PostgreSQL server, once for all who ask";
+    let about = "Build a migration's indexes on PostgreSQL, once however many processes call it";
     Command::new("ensure").about(about).after_help(super::ensure::HELP).args([
         arg!(migration: <MIGRATION> "The migration file (TOML), with changes of the kind \"index\""),
         arg!(--url <URL> "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")
             .required(true),
-        arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a build goes on"),
-        arg!(--"no-wait" "End at once, with exit code 5, if another process is at work"),
-        arg!(--retry "Try again what has failed for good"),
+        arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a running build \
+         continues"),
+        arg!(--"no-wait" "Exit with 5 instead of waiting for another process"),
+        arg!(--retry "Retry a migration that has failed permanently"),
     ])
 }
 
 fn help() -> Vec<Command> {
     vec![
-        Command::new("demo").about("Watch a whole migration, on databases that it makes").args([
-            arg!(--rows <N> "Rows of the table that it makes")
-                .value_parser(value_parser!(u64).range(1..))
-                .default_value("1000000"),
-            arg!(--files <N>
-                "Make so many small databases instead, as if there were one for each customer")
-            .value_parser(value_parser!(u64).range(1..)),
-            arg!(--folder <DIR> "Keep the databases in this folder"),
-        ]),
+        Command::new("demo")
+            .about("Compare a plain UPDATE with dotfill, on generated databases")
+            .args([
+                arg!(--rows <N> "Rows in each generated table")
+                    .value_parser(value_parser!(u64).range(1..))
+                    .default_value("1000000"),
+                arg!(--files <N>
+                "Instead migrate this many small databases, as if one per customer")
+                .value_parser(value_parser!(u64).range(1..)),
+                arg!(--folder <DIR> "Keep the databases in this folder"),
+            ]),
         Command::new("guide").about("Read the guide, offline; without PAGE, list its pages").arg(
             arg!(page: [PAGE] "The page")
                 .value_parser(PossibleValuesParser::new(PAGES.iter().map(|page| page.name))),
         ),
         Command::new("completions")
-            .about("Print what a shell needs to complete commands and flags")
+            .about("Print a shell completion script")
             .arg(arg!(shell: <SHELL> "The shell").value_parser(value_parser!(Shell)))
             .after_help(COMPLETIONS_HELP),
         Command::new("man")
             .about("Write a manual page for every command")
-            .arg(arg!(folder: <DIR> "The folder for the pages; is made if it is not there")),
+            .arg(arg!(folder: <DIR> "The output folder; created if missing")),
     ]
 }
 
@@ -686,16 +704,10 @@ macro_rules! example {
     ($rest:literal) => {
         concat!(
             "\
-Example: every customer gets a full name. This is the migration file, full-name.toml:
+Example: give every customer a full name. This is full-name.sql:
 
-  id = \"customers-full-name\"
-
-  [[change]]
-  kind = \"column\"
-  table = \"customers\"
-  column = \"full_name\"
-  type = \"TEXT\"
-  value = \"first_name || ' ' || last_name\"
+  ALTER TABLE customers ADD COLUMN full_name TEXT;
+  UPDATE customers SET full_name = first_name || ' ' || last_name;
 
 ",
             $rest
@@ -704,23 +716,25 @@ Example: every customer gets a full name. This is the migration file, full-name.
 }
 
 const PLAN_HELP: &str = example!(
-    "  $ dotfill plan full-name.toml --db shop.db
-  \"customers\".\"full_name\" (new): 5,000 rows of 15 B, integer key, 1 range
+    "  $ dotfill plan full-name.sql --db shop.db
+    sample  row (1): full_name NULL -> 'Ada Lovelace'
   .."
 );
 
 const RUN_HELP: &str = example!(
-    "  $ dotfill run full-name.toml --db shop.db
-    rows    5,000 of 5,000 written
+    "  $ dotfill run full-name.sql --db shop.db
+  full-name: done and verified
   ..
   $ sqlite3 shop.db \"SELECT full_name FROM customers WHERE id = 1\"
-  Ada Lovelace"
+  Ada Lovelace
+
+To correct a file that has run: `dotfill rollback` it, edit it, and run it again."
 );
 
 /// What the modes mean: after the flags, or each of them would take three lines.
 const MODES_HELP: &str = "\
 The modes of a set, in their order:
-  read-old-write-old   the old form is all there is
+  read-old-write-old   applications use only the old form
   read-new-write-old   applications read the new form
   read-new-write-both  applications write both forms
   read-new-write-new   writes of the old form are refused
@@ -734,11 +748,11 @@ The kinds of a set `tags`: version 1 (before its migration) tags.add {element} a
 {elements}; version 2 tags.add {element, dot} and tags.remove {dots}. Further members: epoch, needs,
 optional, semantic. The migrations are those that the database knows.
 
-Decisions are remembered: feeding the same operations again gives the same decisions. A line that is
-no operation is answered with its number and an error, and the lines after it are decided; if the
-first line is none, nothing is written.
+Decisions are remembered: feeding the same operations again gives the same decisions. An invalid
+line is answered with its number and an error, and later lines are still decided. If the first line
+is invalid, nothing is written.
 
-Exit codes: 0 all decided; 1 some lines are no operations, or a failure; 2 nothing was written;
+Exit codes: 0 all decided; 1 some lines are invalid, or a failure; 2 nothing was written;
 4 interrupted, or the buffer was full: feed the same operations again.";
 
 const COMPLETIONS_HELP: &str = "\

@@ -49,11 +49,12 @@ pub use failure::Failure;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\
-dotfill fills columns, builds indexes and changes sets in SQLite databases that are in use.
+dotfill backfills live SQLite databases without blocking the application.
 
-  dotfill init --db FILE   begin with your own database
-  dotfill demo             watch a migration on databases that it makes
-  dotfill --help           all commands
+  dotfill run backfill.sql --db FILE   run a SQL file in batches; `plan` previews it
+  dotfill init --db FILE               generate a migration for a derived column
+  dotfill demo                         compare a plain UPDATE with dotfill
+  dotfill --help                       list all commands
 ";
 
 /// Reads the arguments; an error is the exit code, with everything said.

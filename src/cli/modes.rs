@@ -97,7 +97,7 @@ fn advanced(report: &AdvanceReport, in_part: bool, context: &Context) -> String 
     }
     if report.is_closing {
         text += "  old writes are refused here; those that arrive wait until all replicas refuse them\n";
-        text += &next(context.command("run"), "finds out, once the others have followed");
+        text += &next(context.command("run"), "checks whether the other replicas have followed");
     }
     if in_part && report.advanced {
         let _ = writeln!(

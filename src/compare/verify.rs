@@ -256,7 +256,7 @@ impl VerifyReport {
         if !self.lost.is_empty() {
             let why = marks::why(&self.lost);
             self.reason =
-                Some(format!("{why}; `dotfill run {} --db FILE` puts them back", self.migration));
+                Some(format!("{why}; `dotfill run {} --db FILE` restores them", self.migration));
             if self.verdict == Verdict::Equal {
                 self.verdict = Verdict::Inconclusive;
             }

@@ -37,7 +37,8 @@ pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
     let mode = ModeRow::read(job.conn(), id)?.mode;
     let back = if job.resolved.iter().any(|change| matches!(change, ResolvedChange::Gone)) {
         format!(
-            "its table is gone: `dotfill forget {id} --db FILE` ends it and leaves what was written"
+            "its table is gone: `dotfill forget {id} --db FILE` ends it and keeps the written \
+             values"
         )
     } else {
         format!("`dotfill rollback {id} --to read-new-write-old --db FILE` goes back first")

@@ -281,8 +281,8 @@ pub(super) fn forward(to: Mode, facts: &Facts, others: &Others) -> Gate {
         gate.check("views-agree", differ == 0 || joins, equal + &flaws + &examples, remedy);
     }
     if closes && !joins {
-        let remedy =
-            "write what one form lacks to it too; an object that agrees again is no longer listed";
+        let remedy = "add the missing elements to the form that lacks them; an object that agrees again \
+             is no longer listed";
         let evidence = format!("{differ} objects disagree{examples}");
         gate.check("no-disagreements", differ == 0, evidence, remedy);
     }

@@ -402,7 +402,7 @@ impl<'s> Decider<'s> {
                 "quarantined",
                 is_malformed || !new.is_empty(),
                 "`dotfill quarantine replay` shows the new elements, `dotfill quarantine drop` \
-                 gives them up; ",
+                 discards them; ",
             ),
         };
         let count = "INSERT INTO _dotfill_outcomes (change_n, outcome, reason, writes) \

@@ -284,7 +284,7 @@ impl<'r, 'a> Walk<'r, 'a> {
                         "the old form is the generated column {column}, which cannot be emptied"
                     ),
                     format!(
-                        "stay in this mode; or, once nobody changes what it is computed from, go \
+                        "stay in this mode; or, once its source columns no longer change, go \
                          back to read-new-write-old and `dotfill close {migration} --db FILE`"
                     ),
                 );
@@ -387,7 +387,7 @@ impl<'r, 'a> Walk<'r, 'a> {
             Some(percent) if !(cohort_percent.max(1)..=100).contains(&percent) => self.refused(
                 format!(
                     "the epoch is closed for {cohort_percent} % of the objects already, and \
-                     {percent} % was asked for"
+                     {percent} % was requested"
                 ),
                 format!(
                     "a share only grows; `dotfill rollback {id} --to {mode} --db FILE` opens the \

@@ -192,7 +192,7 @@ pub(super) fn new_id(text: &str) -> String {
 pub(super) fn not_started(id: &str) -> RunError {
     let remedy =
         "`dotfill fleet start MIGRATION.toml --nodes NAMES --db FILE` starts it on those nodes";
-    RunError::refused(id, "nobody has started it in this cluster", remedy)
+    RunError::refused(id, "it has not been started in this cluster", remedy)
 }
 
 /// The error for an order or a report that this release cannot read.

@@ -324,8 +324,11 @@ impl Judge<'_> {
                 self.hints.mode(before, Mode::ReadNewWriteOld),
             );
             return self.refuse(
-                format!("its sets cannot be closed midway, in {mode}: nobody would compare the two forms or decide late writes"),
-                format!("first go on with `{onward}`, or go back with `{back}`"),
+                format!(
+                    "its sets cannot be closed midway, in {mode}: the two forms would no \
+                 longer be compared, and late writes not decided"
+                ),
+                format!("first continue with `{onward}`, or go back with `{back}`"),
             );
         }
         Ok(Wanted { end: Some(End::Close), ..before.clone() })

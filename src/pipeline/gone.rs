@@ -38,7 +38,7 @@ pub(crate) fn or_forget(conn: &Connection, migration: &Migration, error: RunErro
             remedy: format!(
                 "{remedy}; if the table is to stay as it is, `dotfill rollback {id} --db FILE` \
                      undoes what it can, and `dotfill forget {id} --db FILE` ends the migration \
-                     and leaves what was written"
+                     and keeps the written values"
             ),
         },
         error => error,

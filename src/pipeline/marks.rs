@@ -88,7 +88,7 @@ pub(crate) fn refused(id: &str, lost: &[String]) -> RunError {
     RunError::refused(
         id,
         why(lost),
-        format!("`dotfill run {id} --db FILE` puts them back and verifies again"),
+        format!("`dotfill run {id} --db FILE` restores them and verifies again"),
     )
 }
 
@@ -111,8 +111,8 @@ pub(crate) fn why(lost: &[String]) -> String {
         n => format!(" and {} more", n - 1),
     };
     format!(
-        "the triggers that notice what others write are gone or altered, as after a table was \
-         rebuilt ({}{more})",
+        "the triggers that track the application's writes are gone or altered, probably after a \
+         table rebuild ({}{more})",
         lost.first().map_or("", String::as_str)
     )
 }
@@ -165,9 +165,9 @@ pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
 /// Says that the triggers of a table are put back, and what that means.
 fn tell(job: &Job<'_>, table: &str) -> String {
     let detail = format!(
-        "the triggers of {table} were gone or altered, as after it was rebuilt, and are put back: \
-         what others wrote in the meantime was not noticed, and stays where it differs from the \
-         derived value"
+        "the triggers of {table} were gone or altered, probably after a rebuild, and have been \
+         restored: writes made meanwhile were not tracked, so values that differ from the \
+         derived ones are kept"
     );
     job.monitor.warn(&detail);
     detail

@@ -281,7 +281,7 @@ impl<'a> Pace<'a> {
                 Ok(tuning) => self.retune(tuning),
                 Err(error) => return Ok(Some(error)),
             }
-            self.monitor.note(&format!("an operator asks for: {asked}"));
+            self.monitor.note(&format!("limits set by an operator: {asked}"));
         }
         self.asked_for = (asked, Some(Instant::now()));
         Ok(None)

@@ -68,7 +68,7 @@ fn every_command_is_listed_once_under_a_heading() {
     let listed: Vec<_> = lines.filter_map(|line| line.split_whitespace().next()).collect();
     let commands = Cli::command();
     assert_eq!(listed, commands.get_subcommands().map(clap::Command::get_name).collect::<Vec<_>>());
-    for heading in ["Replicas", "Sets that learn to remove", "Servers", "Help"] {
+    for heading in ["Replicas", "Set migrations", "Servers", "Help"] {
         assert_eq!(help.matches(&format!("\n\n{heading}:\n")).count(), 1, "{heading} in {help}");
     }
 }
@@ -90,10 +90,11 @@ fn the_examples_are_true() {
     folder.conn().execute_batch(customers).unwrap();
     for command in ["plan", "run"] {
         let help = call(&[command, "--help"]).expect(0).stdout;
-        let example = help.split("full-name.toml:\n").nth(1).unwrap();
+        let example = help.split("full-name.sql:\n").nth(1).unwrap();
         let (file, shown) = example.split_once("  $ ").unwrap();
-        folder.write("m.toml", file);
-        let done = folder.run(command, &[]).expect(0).stdout;
+        folder.write("full-name.sql", file);
+        let (file, db) = (folder.arg("full-name.sql"), folder.arg("t.db"));
+        let done = call(&[command, &file, "--db", &db]).expect(0).stdout;
         let shown = shown.lines().skip(1).take_while(|line| !line.starts_with("  .."));
         for line in shown {
             assert!(done.lines().any(|said| said.trim() == line.trim()), "no {line:?} in {done}");

@@ -93,9 +93,9 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let mut rest = body.lines().skip_while(|line| !line.starts_with("# EDIT"));
     let edit = rest.find(|line| !line.starts_with('#')).unwrap_or_default();
     let told = format!(
-        "{}{notes}\nEdit this line of the file if you want something else:\n  {edit}\n\n\
-         Then look at the cost, and run it:\n  {plan}\n  {run}\n",
-        lines("", &format!("{file} is written. It {does}"))
+        "{}{notes}\nTo change it, edit this line of the file:\n  {edit}\n\n\
+         Then estimate the cost, and run it:\n  {plan}\n  {run}\n",
+        lines("", &format!("{file} was created. It {does}"))
     );
     context.tell(&Ending::done(&id), &json!({ "file": file, "next": next }), || told)
 }

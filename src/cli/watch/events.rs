@@ -108,7 +108,9 @@ impl Events {
 fn outcome(status: &MigrationStatus) -> (Outcome, Option<String>) {
     match status.phase {
         Phase::Failed => (Outcome::Failed, status.failure.clone()),
-        _ if status.is_resumable() => (Outcome::Stopped, Some("nobody works on it".to_owned())),
+        _ if status.is_resumable() => {
+            (Outcome::Stopped, Some("no process is running it".to_owned()))
+        }
         Phase::Filling | Phase::Applying | Phase::RollingBack => (Outcome::InProgress, None),
         _ => (Outcome::Done, None),
     }
@@ -129,11 +131,7 @@ fn find(program: &Path) -> Option<PathBuf> {
 fn deliver(program: &Path, lines: &Receiver<String>) {
     for line in lines {
         if let Err(why) = start(program, &line) {
-            log::warn!(
-                "--on-event {}: {why}; it was to hear of {}",
-                program.display(),
-                line.trim_end()
-            );
+            log::warn!("--on-event {}: {why}; event: {}", program.display(), line.trim_end());
         }
     }
 }

@@ -71,7 +71,7 @@ pub fn read(
         ),
         (
             "rows_dirty",
-            "Rows that others have changed and that are to be derived again",
+            "Rows that the application has changed, waiting to be derived again",
             each(|status| status.rows_dirty),
         ),
         ("rows_per_second", "Rows that the job passes per second", job(|job| job.rows_per_second)),
@@ -92,7 +92,7 @@ pub fn read(
     let seconds = [
         (
             "pauses",
-            "Time for which the job has paused, by the limit or signal that asked for it",
+            "Time for which the job has paused, by the limit or signal that caused it",
             pauses,
         ),
         (

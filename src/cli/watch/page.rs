@@ -272,7 +272,7 @@ impl Story {
             .iter()
             .map(|count| (format!("old writes {}: {}", count.outcome, count.reason), count.writes));
         let counts = [
-            ("rows changed since, to be derived again", status.rows_dirty),
+            ("rows changed since, waiting to be derived again", status.rows_dirty),
             ("old writes undecided", status.old_writes_undecided),
             ("in quarantine", status.quarantined),
             ("objects whose old and new form differ", status.disagreements),

@@ -159,7 +159,7 @@ fn each_local_condition_fails_with_its_evidence() {
     let open = evaluate(Mode::ReadNewWriteNew, &holding(agreement(true)), &all);
     let open = open.iter().find(|condition| condition.name == "no-disagreements").expect("one");
     assert!(open.evidence.starts_with("1 objects disagree; projects (7): "), "{}", open.evidence);
-    assert!(open.remedy.as_ref().is_some_and(|one| one.starts_with("write what one form lacks")));
+    assert!(open.remedy.as_ref().is_some_and(|one| one.starts_with("add the missing elements")));
     for step in [Mode::ReadNewWriteNew, Mode::CompactOld] {
         let all = fleet_of(before(step), |_| {});
         let pending = Facts { pending: 2, quarantined: 1, ..facts() };

@@ -224,7 +224,7 @@ fn column_stays(
         return Ok(None);
     }
     if !change.column_added {
-        return Ok(Some("it was there before".to_owned()));
+        return Ok(Some("it existed before the migration".to_owned()));
     }
     let (table, column) = (target.table.sql(), target.column_sql());
     let drop = format!("ALTER TABLE {table} DROP COLUMN {column}");

@@ -80,7 +80,7 @@ impl Doctor<'_> {
             }
             Phase::RollingBack => Finding::owed(what, "being rolled back", command("rollback")),
             Phase::Following => {
-                let detail = "verified, and following until `close`";
+                let detail = "verified, and open until `close`";
                 Finding { next: Some(command("run")), ..Finding::ok(what, detail) }
             }
             Phase::Applying | Phase::Applied => {
