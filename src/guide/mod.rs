@@ -41,6 +41,7 @@ macro_rules! pages {
 pages! {
     recipes: "Django, Alembic, Node.js, deploy scripts and Litestream",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
+    functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",
     indexes: "build and verify an index",
     files: "migrate thousands of databases, such as one per customer, with one command",
     tuning: "throttle, pause and monitor a migration; several processes at once",
