@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rusqlite::{Connection, OptionalExtension};
 
-use crate::contestant::Contestant;
+use crate::contestant::{Contestant, Job};
 use crate::failed::Outcome;
 use crate::fixture::Layout;
 use crate::sqlite;
@@ -29,7 +29,12 @@ pub fn check(
 ) -> Outcome<(Verdict, Option<u64>)> {
     let connection = sqlite::connect(db, None)?;
     connection.execute("ATTACH ?1 AS before", [fixture.to_string_lossy()])?;
-    let verdict = if column_is_there(&connection)? {
+    let verdict = if let Job::Script(race) | Job::File(race) = contestant.job {
+        match count(&connection, race.wrong)? {
+            0 => Verdict::Right,
+            wrong => Verdict::Wrong(format!("{wrong} rows are wrong")),
+        }
+    } else if column_is_there(&connection)? {
         compare(&connection, contestant.value, rows, others_wrote)?
     } else {
         Verdict::Wrong("the column is not there".into())

@@ -1,6 +1,7 @@
 //! Who takes part: a name, the data it starts from, the value it must write and how it does so.
 
 use crate::fixture::Layout;
+use crate::races::Race;
 
 /// The value that every contestant writes: cheap, about 14 bytes.
 pub const CHEAP: &str = "'u' || (12345678 + id % 1000) || '-' || (id % 97)";
@@ -24,7 +25,7 @@ pub struct Contestant {
     pub name: &'static str,
     /// What it starts from.
     pub layout: Layout,
-    /// The SQL expression that every row must equal afterwards.
+    /// The SQL expression that every row must equal afterwards; a race has a check of its own.
     pub value: &'static str,
     /// What it does.
     pub job: Job,
@@ -39,6 +40,12 @@ pub enum Job {
     Convert,
     /// `dotfill run` with this strategy, in a process of its own.
     Dotfill(&'static str),
+    /// `dotfill run --stage 1`, then the run that continues it.
+    Resumed,
+    /// The plain SQL of a race, in this process.
+    Script(&'static Race),
+    /// `dotfill run` with the file of a race.
+    File(&'static Race),
 }
 
 /// How the rows of an `UPDATE` are divided.
@@ -123,7 +130,7 @@ pub const REPLICATED: [Contestant; 6] = [
 ];
 
 /// A transform of about 3 us per row.
-pub const COSTLY: [Contestant; 2] = [
+pub const COSTLY: [Contestant; 3] = [
     plain(
         "expensive_update",
         "UPDATE, one statement",
@@ -131,11 +138,12 @@ pub const COSTLY: [Contestant; 2] = [
         Job::Update(Transactions::One, Column::Added),
     ),
     plain("expensive_derive", "dotfill derive", EXPENSIVE, dotfill("derive")),
+    plain("expensive_resumed", "dotfill derive, resumed after 1 %", EXPENSIVE, Job::Resumed),
 ];
 
 impl Contestant {
     /// Whether this is one of ours.
     pub fn is_dotfill(&self) -> bool {
-        matches!(self.job, Job::Dotfill(_))
+        matches!(self.job, Job::Dotfill(_) | Job::Resumed | Job::File(_))
     }
 }

@@ -17,6 +17,8 @@ mod interference;
 mod load;
 mod machine;
 mod options;
+mod processor;
+mod races;
 mod record;
 mod report;
 mod results;
@@ -79,6 +81,9 @@ fn measure(options: &Options) -> Outcome<Results> {
     if options.wants(Part::Expensive) {
         turns.push(take_turns(&expensive_title(options)?, &COSTLY, options)?);
     }
+    for race in races::RACES.iter().filter(|race| options.wants_race(race.ids[1])) {
+        turns.push(take_turns(race.title, &race.contestants(), options)?);
+    }
     let began = Moment::now()?;
     let foreground = options.wants(Part::Foreground).then(|| play_all(options));
     let foreground_others = began.others_since()?;
@@ -98,13 +103,17 @@ fn measure(options: &Options) -> Outcome<Results> {
 
 fn take_turns(title: &str, contestants: &[Contestant], options: &Options) -> Outcome<Turns> {
     let began = Moment::now()?;
-    let standings = rounds::rounds(contestants, options);
+    // The first contestant is the base line of the others.
+    let chosen =
+        contestants.iter().enumerate().filter(|(i, one)| *i == 0 || options.includes(one.id));
+    let standings = rounds::rounds(&chosen.map(|(_, one)| *one).collect::<Vec<_>>(), options);
     let others = began.others_since()?;
     Ok(Turns { title: title.into(), standings, others })
 }
 
 fn play_all(options: &Options) -> Vec<Felt> {
-    SCENES.iter().map(|scene| interfere(*scene, options)).collect()
+    let scenes = SCENES.iter().filter(|scene| options.includes(scene.id));
+    scenes.map(|scene| interfere(*scene, options)).collect()
 }
 
 fn expensive_title(options: &Options) -> Outcome<String> {

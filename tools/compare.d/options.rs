@@ -36,6 +36,9 @@ pub struct Options {
     /// Run only this part (may be repeated)
     #[arg(long, value_enum)]
     pub only: Vec<Part>,
+    /// Run only the contestant or scene with this id of the JSON, and its base line (may be repeated)
+    #[arg(long)]
+    pub id: Vec<String>,
     /// Write everything that was measured to this file, as JSON
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
@@ -67,6 +70,16 @@ impl Options {
     pub fn wants(&self, part: Part) -> bool {
         self.only.is_empty() || self.only.contains(&part)
     }
+
+    /// Whether the contestant or scene with this id was asked for.
+    pub fn includes(&self, id: &str) -> bool {
+        self.id.is_empty() || self.id.iter().any(|wanted| wanted == id)
+    }
+
+    /// Whether the race was asked for in which dotfill has this id.
+    pub fn wants_race(&self, id: &str) -> bool {
+        self.wants(Part::Races) && self.includes(id)
+    }
 }
 
 /// A part of the comparison.
@@ -78,6 +91,8 @@ pub enum Part {
     Crsqlite,
     /// A transform of about 3 us per row
     Expensive,
+    /// Whole migration files against the same SQL in one go: several columns, an index, statements
+    Races,
     /// What other writers feel meanwhile
     Foreground,
     /// Two hundred small files

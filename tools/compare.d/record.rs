@@ -45,6 +45,8 @@ fn sample(sample: &Sample) -> Value {
         "seconds": sample.took.seconds,
         "own_seconds": sample.took.own_seconds,
         "checkpoint_seconds": sample.took.checkpoint_seconds,
+        "processor_seconds": sample.took.processor.map(|time| time.seconds),
+        "writer_processor_seconds": sample.took.processor.map(|time| time.writer_seconds),
         "wal_bytes_max": sample.wal_bytes_max,
         "growth_bytes": sample.growth_bytes,
         "change_records": sample.change_records,

@@ -1,6 +1,7 @@
 //! Results for people, on standard output.
 
 use crate::interference::Felt;
+use crate::processor::Processor;
 use crate::results::{Results, Turns};
 use crate::rounds::{Fate, Sample, Standing};
 use crate::table::Table;
@@ -56,6 +57,9 @@ fn turns_table(turns: &Turns, rows: u64) -> Table {
         "growth",
         "records",
         "memory",
+        "processor s",
+        "writer",
+        "projected: 8, 16, 64 cores",
     ]);
     for standing in &turns.standings {
         table.push(line(standing, turns.standings.first(), rows));
@@ -73,6 +77,7 @@ fn line(standing: &Standing, base: Option<&Standing>, rows: u64) -> Vec<String> 
     };
     let own = last.took.own_seconds.and(standing.median(own_seconds));
     let ratio = base.and_then(|base| standing.times_faster_than(base, |s| s.took.seconds));
+    let processor = standing.processor().filter(|_| standing.contestant.is_dotfill());
     let records = last.change_records.map(|records| records.to_string());
     vec![
         name,
@@ -85,7 +90,18 @@ fn line(standing: &Standing, base: Option<&Standing>, rows: u64) -> Vec<String> 
         number(standing.median(|sample| sample.growth_bytes as f64 / MIB), 1, " MiB"),
         records.unwrap_or_else(|| "-".into()),
         number(memory_mib(standing), 1, " MiB"),
+        number(processor.map(|time| time.seconds), 2, ""),
+        number(processor.map(|time| 100.0 * time.writer_share()), 0, " %"),
+        base.zip(processor)
+            .and_then(|(base, time)| projected(base, time))
+            .unwrap_or_else(|| "-".into()),
     ]
+}
+
+/// The speed against `base` on more cores, if all but the writer's work divides evenly and the disk keeps up.
+fn projected(base: &Standing, time: Processor) -> Option<String> {
+    let seconds = base.median(|sample| sample.took.seconds)?;
+    Some([8, 16, 64].map(|cores| format!("{:.1}x", seconds / time.seconds_on(cores))).join(" "))
 }
 
 fn own_seconds(sample: &Sample) -> f64 {

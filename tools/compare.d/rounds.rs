@@ -8,6 +8,7 @@ use crate::contestant::Contestant;
 use crate::failed::{Failed, Outcome};
 use crate::fixture;
 use crate::options::Options;
+use crate::processor::Processor;
 use crate::sqlite;
 use crate::watch::Watch;
 use crate::work::{Took, work};
@@ -51,6 +52,17 @@ impl Standing {
     /// The middle one of the samples' values.
     pub fn median(&self, value: impl Fn(&Sample) -> f64) -> Option<f64> {
         median(self.samples.iter().map(value).collect())
+    }
+
+    /// The median processor times, if it ran in a process of its own.
+    pub fn processor(&self) -> Option<Processor> {
+        let of = |part: fn(Processor) -> f64| {
+            median(self.samples.iter().filter_map(|one| one.took.processor.map(part)).collect())
+        };
+        Some(Processor {
+            seconds: of(|it| it.seconds)?,
+            writer_seconds: of(|it| it.writer_seconds)?,
+        })
     }
 
     /// How many times faster this is than another, by the middle one of the rounds' ratios.

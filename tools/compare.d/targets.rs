@@ -5,9 +5,9 @@
 use serde::Serialize;
 
 use crate::interference::Felt;
+use crate::races::RACES;
 use crate::results::Results;
 use crate::rounds::{Fate, Sample, Standing};
-use crate::work::Took;
 
 const MIB: f64 = 1024.0 * 1024.0;
 const QUIET_SPEEDUP_MIN: f64 = 1.25;
@@ -54,27 +54,17 @@ pub fn targets(results: &Results) -> Vec<Target> {
         speed(results, text, mine, theirs, least)
     };
     let mut targets = vec![
-        faster("derive, plain", "plain_derive", "plain_update", 1.05),
-        wal(results),
-        faster("derive, cr-sqlite, adds the column", "crsqlite_derive", "crsqlite_update", 5.0),
-        faster("  stretch", "crsqlite_derive", "crsqlite_update", 6.0),
-        faster(
-            "derive, cr-sqlite, column there",
-            "crsqlite_derive_there",
-            "crsqlite_update_there",
-            3.0,
-        ),
-        faster("  stretch", "crsqlite_derive_there", "crsqlite_update_there", 4.0),
-        faster(
-            "derive against begin_alter/commit_alter + UPDATE",
-            "crsqlite_derive",
-            "crsqlite_alter_update",
-            10.0,
-        ),
-        faster("derive, expensive transform", "expensive_derive", "expensive_update", 1.6),
+        faster("one cheap column", "plain_derive", "plain_update", 1.5),
+        faster("a costly expression", "expensive_derive", "expensive_update", 1.7),
+        faster("derive, cr-sqlite", "crsqlite_derive", "crsqlite_update", 3.0),
+        faster("replicate, cr-sqlite", "crsqlite_replicate", "crsqlite_update_there", 1.5),
     ];
-    targets.extend(polite(results, "plain", "plain_derive", 5.0, 0.4e6));
-    targets.extend(polite(results, "cr-sqlite", "crsqlite_derive", 10.0, 0.15e6));
+    let races =
+        RACES.iter().map(|race| faster(race.title, race.ids[1], race.ids[0], race.speed_min));
+    targets.extend(races);
+    targets.extend([resumed(results), writer_share(results), wal(results)]);
+    targets.extend(polite(results, "plain", "plain_derive", 5.0, 0.4));
+    targets.extend(polite(results, "cr-sqlite", "crsqlite_derive", 10.0, 0.25));
     targets.push(quiet(results));
     targets.push(memory(results));
     match &results.files {
@@ -132,6 +122,23 @@ fn own_seconds(sample: &Sample) -> f64 {
     sample.took.own_seconds.unwrap_or(sample.took.seconds)
 }
 
+fn resumed(results: &Results) -> Target {
+    let text = "resumed after 1 %: processor time <= 1.1x that of one run";
+    let seconds = |id| Some(results.standing(id)?.processor()?.seconds);
+    let Some((twice, once)) = seconds("expensive_resumed").zip(seconds("expensive_derive")) else {
+        return not_run(text);
+    };
+    target(text, format!("{:.2}x", twice / once), twice <= 1.1 * once)
+}
+
+fn writer_share(results: &Results) -> Target {
+    let text = "a costly expression: the writer has <= 15 % of the processor time";
+    let Some(time) = results.standing("expensive_derive").and_then(Standing::processor) else {
+        return not_run(text);
+    };
+    target(text, format!("{:.1} %", 100.0 * time.writer_share()), time.writer_share() <= 0.15)
+}
+
 fn wal(results: &Results) -> Target {
     let text = "derive, plain: WAL <= 64 MiB";
     let (Some(mine), Some(theirs)) =
@@ -150,12 +157,13 @@ fn wal(results: &Results) -> Target {
     target(text, measured, peak(mine) <= 64.0)
 }
 
-fn polite(results: &Results, layout: &str, id: &str, p99_ms: f64, rate: f64) -> [Target; 2] {
+fn polite(results: &Results, layout: &str, id: &str, p99_ms: f64, share: f64) -> [Target; 2] {
     let texts = [
-        format!("foreground, {layout}: p99 <= {p99_ms} ms at >= {:.2} M rows/s", rate / 1e6),
+        format!("foreground, {layout}: p99 <= {p99_ms} ms at >= {share} of the speed alone"),
         format!("foreground, {layout}: p99.9 <= 25 ms"),
     ];
-    let Some(felt) = results.felt(id) else {
+    let alone = results.standing(id).and_then(|alone| alone.median(|sample| sample.took.seconds));
+    let Some((felt, alone)) = results.felt(id).zip(alone) else {
         return texts.map(not_run);
     };
     if let Some(why) = blame(felt.scene.name, &felt.fate) {
@@ -164,18 +172,13 @@ fn polite(results: &Results, layout: &str, id: &str, p99_ms: f64, rate: f64) -> 
     let [first, second] = texts;
     let p99 = felt.percentile_ms(0.99).unwrap_or(f64::INFINITY);
     let p999 = felt.percentile_ms(0.999).unwrap_or(f64::INFINITY);
-    let seen = rate_of(felt, results.rows);
-    let own = felt.rows_per_second(results.rows, own_or_all).unwrap_or(0.0);
-    let measured =
-        format!("{p99:.2} ms at {:.2} M rows/s ({:.2} by its own clock)", seen / 1e6, own / 1e6);
+    let rate = rate_of(felt, results.rows);
+    let seen = rate * alone / results.rows as f64;
+    let measured = format!("{p99:.2} ms at {seen:.2} ({:.2} M rows/s)", rate / 1e6);
     [
-        target(first, measured, p99 <= p99_ms && seen >= rate),
+        target(first, measured, p99 <= p99_ms && seen >= share),
         target(second, format!("{p999:.2} ms"), p999 <= 25.0),
     ]
-}
-
-fn own_or_all(took: &Took) -> f64 {
-    took.own_seconds.unwrap_or(took.seconds)
 }
 
 fn rate_of(felt: &Felt, rows: u64) -> f64 {

@@ -11,10 +11,13 @@ use crate::contestant::{CHEAP_IN_PYTHON, Column, Contestant, Job, Transactions};
 use crate::failed::{Failed, Outcome, fail};
 use crate::fixture::alter;
 use crate::options::Options;
+use crate::processor::Processor;
+use crate::races::Race;
 use crate::sqlite;
 use crate::watch::Watch;
 
 const ROWS_PER_TRANSACTION: u64 = 10_000;
+const COLUMN_FILE: &str = "compare-owner.toml";
 const MIGRATION_ID: &str = "compare-owner";
 
 /// What a job took.
@@ -28,6 +31,8 @@ pub struct Took {
     pub checkpoint_seconds: f64,
     /// Largest anonymous memory of the process, if it had one of its own.
     pub anonymous_bytes: Option<u64>,
+    /// Its processor time, likewise.
+    pub processor: Option<Processor>,
 }
 
 /// Does the job; `mark` is called when the clock starts and when it stops.
@@ -42,8 +47,46 @@ pub fn work(
             update(contestant, transactions, column, db, options, mark)
         }
         Job::Convert => convert(db, options, mark),
-        Job::Dotfill(strategy) => dotfill(contestant, strategy, db, options, mark),
+        Job::Dotfill(strategy) => {
+            dotfill((COLUMN_FILE, &migration(contestant.value, strategy)), &[], db, options, mark)
+        }
+        Job::Resumed => resumed(&migration(contestant.value, "derive"), db, options, mark),
+        Job::Script(race) => {
+            set_up(race, db)?;
+            let connection = sqlite::connect(db, None)?;
+            let (seconds, ()) = timed(mark, || Ok(connection.execute_batch(race.sql)?))?;
+            Ok(Took {
+                seconds,
+                checkpoint_seconds: sqlite::checkpoint(&connection)?,
+                ..Took::default()
+            })
+        }
+        Job::File(race) => {
+            set_up(race, db)?;
+            dotfill(race.file, race.flags, db, options, mark)
+        }
     }
+}
+
+fn set_up(race: &Race, db: &Path) -> Outcome<()> {
+    let connection = sqlite::connect(db, None)?;
+    connection.execute_batch(race.setup)?;
+    sqlite::checkpoint(&connection).map(drop)
+}
+
+/// Both runs together.
+fn resumed(text: &str, db: &Path, options: &Options, mark: &mut dyn FnMut(Mark)) -> Outcome<Took> {
+    let command = run_command((COLUMN_FILE, text), &["--stage", "1"], db, options)?;
+    let (first, output) = ended(command, db, mark)?;
+    if output.status.code() != Some(4) {
+        return fail(format!("the first run did not stop: {}", complaint(&output)));
+    }
+    let rest = dotfill((COLUMN_FILE, text), &[], db, options, mark)?;
+    let processor = first.processor.zip(rest.processor).map(|(first, rest)| Processor {
+        seconds: first.seconds + rest.seconds,
+        writer_seconds: first.writer_seconds + rest.writer_seconds,
+    });
+    Ok(Took { seconds: first.seconds + rest.seconds, own_seconds: None, processor, ..rest })
 }
 
 /// The two ends of the measured time.
@@ -128,18 +171,28 @@ fn convert(db: &Path, options: &Options, mark: &mut dyn FnMut(Mark)) -> Outcome<
     Ok(took)
 }
 
+/// Writes the migration file, given by name and text, and returns the command that runs it.
+fn run_command(
+    (name, text): (&str, &str),
+    flags: &[&str],
+    db: &Path,
+    options: &Options,
+) -> Outcome<Command> {
+    let file = options.work.join(name);
+    std::fs::write(&file, text)?;
+    let mut command = Command::new(&options.dotfill);
+    command.arg("run").arg(&file).arg("--db").arg(db).arg("--json").args(flags);
+    Ok(command)
+}
+
 fn dotfill(
-    contestant: &Contestant,
-    strategy: &str,
+    file: (&str, &str),
+    flags: &[&str],
     db: &Path,
     options: &Options,
     mark: &mut dyn FnMut(Mark),
 ) -> Outcome<Took> {
-    let file = options.work.join(format!("{MIGRATION_ID}.toml"));
-    std::fs::write(&file, migration(contestant.value, strategy))?;
-    let mut command = Command::new(&options.dotfill);
-    command.arg("run").arg(&file).arg("--db").arg(db).arg("--json");
-    let (mut took, output) = child(command, db, mark)?;
+    let (mut took, output) = child(run_command(file, flags, db, options)?, db, mark)?;
     let said: Value = serde_json::from_slice(&output.stdout)
         .map_err(|_| Failed("dotfill exited 0 without printing a JSON object".into()))?;
     if said["outcome"] != "done" {
@@ -158,29 +211,37 @@ fn migration(value: &str, strategy: &str) -> String {
     )
 }
 
-/// Runs a program to its end and then empties the WAL that it may have left.
-pub fn child(
-    mut command: Command,
-    db: &Path,
-    mark: &mut dyn FnMut(Mark),
-) -> Outcome<(Took, Output)> {
+/// Runs a program that must succeed, and then empties the WAL that it may have left.
+pub fn child(command: Command, db: &Path, mark: &mut dyn FnMut(Mark)) -> Outcome<(Took, Output)> {
+    let (took, output) = ended(command, db, mark)?;
+    if output.status.success() { Ok((took, output)) } else { fail(complaint(&output)) }
+}
+
+/// As [`child`], whatever the exit code.
+fn ended(mut command: Command, db: &Path, mark: &mut dyn FnMut(Mark)) -> Outcome<(Took, Output)> {
     let program = command.get_program().to_string_lossy().into_owned();
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let (seconds, (output, peaks)) = timed(mark, || {
+    // Files and not pipes: nobody reads until the program has ended.
+    let (out, err) = (tempfile::NamedTempFile::new()?, tempfile::NamedTempFile::new()?);
+    command.stdin(Stdio::null()).stdout(out.reopen()?).stderr(err.reopen()?);
+    let (seconds, (mut child, processor, watch)) = timed(mark, || {
         let child = command.spawn().map_err(|error| Failed(format!("{program}: {error}")))?;
         let watch = Watch::memory(child.id());
-        let output = child.wait_with_output();
-        Ok((output, watch))
-    })
-    .and_then(|(seconds, (output, watch))| Ok((seconds, (output?, watch.finish()?))))?;
-    if !output.status.success() {
-        return fail(complaint(&output));
-    }
+        let processor = Some(Processor::of(&child)?);
+        Ok((child, processor, watch))
+    })?;
+    let anonymous_bytes = Some(watch.finish()?.anonymous_bytes);
+    let output = Output {
+        status: child.wait()?,
+        stdout: std::fs::read(&out)?,
+        stderr: std::fs::read(&err)?,
+    };
     let connection = sqlite::connect(db, None)?;
     let checkpoint_seconds = sqlite::checkpoint(&connection)?;
     sqlite::close(connection, None)?;
-    let anonymous_bytes = Some(peaks.anonymous_bytes);
-    Ok((Took { seconds, checkpoint_seconds, anonymous_bytes, ..Took::default() }, output))
+    Ok((
+        Took { seconds, checkpoint_seconds, anonymous_bytes, processor, own_seconds: None },
+        output,
+    ))
 }
 
 /// The last line of what a program that failed complained of.
