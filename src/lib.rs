@@ -81,6 +81,7 @@ pub mod monitor;
 mod pipeline;
 #[doc(hidden)]
 pub mod plan;
+mod rebuild;
 mod replicas;
 #[doc(hidden)]
 pub mod segment;

@@ -26,6 +26,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         skip_errors: is_set("skip-errors"),
         run_again: is_set("run-again"),
         drop_anyway: is_set("drop-anyway"),
+        online_indexes: is_set("online-indexes"),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
     }
@@ -82,19 +83,35 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         ),
     });
     if plan.switches_to_wal {
-        lines.push((
-            "journal",
-            "the run uses WAL mode; other writers need a busy timeout".to_owned(),
-        ));
+        lines.push(("journal", "the run switches the database to WAL mode".to_owned()));
     }
+    lines.push((
+        "writers",
+        "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
+    ));
     lines.extend(output::next(context.command("run"), "runs it"));
-    let statements: String = plan.statements.iter().map(planned_statement).collect();
+    let statements: String = plan
+        .statements
+        .iter()
+        .map(|one| planned_statement(one, context.get("replicas").unwrap_or(1)))
+        .collect();
     format!("{head}{statements}\nin all\n{}", output::aligned(&lines))
 }
 
-fn planned_statement(plan: &StatementPlan) -> String {
+fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
     let about = if plan.is_exact { "" } else { "about " };
     let mut lines = vec![match &plan.verb {
+        Some(_) if plan.rebuilds.is_some() => (
+            "rebuild",
+            format!(
+                "copies {about}{} in batches, and carries the application's writes over",
+                rows(plan.rows_matching)
+            ),
+        ),
+        None if plan.rebuilds.is_some() => (
+            "rebuild",
+            "runs in the short transaction that swaps the table with its copy".to_owned(),
+        ),
         Some(verb) if verb == "insert" => {
             ("rows", format!("inserts {about}{}, in batches", rows(plan.rows_matching)))
         }
@@ -125,7 +142,62 @@ fn planned_statement(plan: &StatementPlan) -> String {
     lines.extend(
         plan.indexes_advised.iter().map(|index| ("faster", format!("with {}", shown(index)))),
     );
+    if plan.copy_bytes > 0 {
+        lines.push((
+            "disk",
+            format!("about {} more while the old rows exist", units::bytes(plan.copy_bytes)),
+        ));
+    }
+    lines.extend(plan.index_ways.iter().flat_map(index_ways));
+    if let Some(fleet) = &plan.fleet {
+        let (records, others) =
+            (units::count(fleet.change_records), replicas.saturating_sub(1).max(1));
+        let (each, all) = (
+            units::bytes(fleet.wire_bytes_per_replica),
+            units::bytes(fleet.wire_bytes_per_replica.saturating_mul(others)),
+        );
+        let all = if replicas > 1 {
+            format!(", {all} for all {replicas} replicas")
+        } else {
+            String::new()
+        };
+        lines.push(("fleet", format!("up to {records} change records, about {each} to each other replica{all}; run it on one node only")));
+        lines.extend(fleet.could_be_derived.then(|| ("", "a `column` change would derive these values on each replica, without any change record".to_owned())));
+    }
     format!("\nline {}: {}\n{}", plan.line, plan.sql, output::aligned(&lines))
+}
+
+/// The longest lock, in seconds, that most applications will not notice.
+const LOCK_SECONDS_SHORT: f64 = 0.1;
+
+/// Both ways to build an index, and which is advisable.
+pub(super) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, String); 3] {
+    let (locking, index) = (units::seconds(ways.locking_seconds), units::bytes(ways.index_bytes));
+    let (online, disk, wal) = (
+        units::seconds(ways.online_seconds),
+        units::bytes(ways.online_bytes),
+        units::bytes(ways.online_wal_bytes),
+    );
+    let advice = if ways.locking_seconds > LOCK_SECONDS_SHORT {
+        "use --online-indexes unless writers can wait that long"
+    } else {
+        "the lock is short: --online-indexes is not needed"
+    };
+    [
+        (
+            "locking",
+            format!(
+                "about {locking}, all of it under the write lock; {index} of disk, {index} of WAL"
+            ),
+        ),
+        (
+            "online",
+            format!(
+                "at least {online}, locks of milliseconds; {disk} of disk meanwhile, up to {wal} of WAL"
+            ),
+        ),
+        ("advice", advice.to_owned()),
+    ]
 }
 
 fn sample(row: &SampleRow) -> String {
@@ -159,6 +231,12 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push((
             "left",
             format!("`{} --left FILE` lists those rows", context.command("verify")),
+        ));
+    }
+    if report.change_records_written > 0 {
+        lines.push((
+            "records",
+            format!("{} change records", units::count(report.change_records_written)),
         ));
     }
     if report.rows_written > 0 {
@@ -203,7 +281,11 @@ fn statement(report: &StatementReport) -> String {
     let Some(verb) = &report.verb else {
         return format!("{}{}", if report.is_done { "" } else { "not run yet: " }, report.sql);
     };
-    let done = if verb == "insert" { "inserted".to_owned() } else { format!("{verb}d") };
+    let done = match verb.as_str() {
+        "insert" => "inserted".to_owned(),
+        "rebuild" => "copied".to_owned(),
+        _ => format!("{verb}d"),
+    };
     let mut parts = vec![format!("{} {done}", rows(report.rows_written))];
     if !report.is_done {
         parts.push(format!(

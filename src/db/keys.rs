@@ -11,6 +11,22 @@ impl ScanKey {
         list(self.terms.iter().map(|term| term.sql.clone()))
     }
 
+    /// The same with `row` and a dot before each column.
+    pub(crate) fn qualified(&self, row: &str) -> Self {
+        let named =
+            |term: &ScanTerm| ScanTerm { sql: format!("{row}.{}", term.sql), ..term.clone() };
+        Self { terms: self.terms.iter().map(named).collect(), ..*self }
+    }
+
+    /// The same over the columns of a side table: `prefix` and a number from 1.
+    pub(crate) fn over(&self, prefix: char) -> Self {
+        let term = |(term, i): (&ScanTerm, usize)| ScanTerm {
+            sql: format!("{prefix}{i}"),
+            ..term.clone()
+        };
+        Self { terms: self.terms.iter().zip(1..).map(term).collect(), ..*self }
+    }
+
     /// The ORDER BY list that the b-tree has anyway.
     pub fn order(&self) -> String {
         self.sorted("", false)
@@ -41,6 +57,15 @@ impl ScanKey {
 }
 
 impl Table {
+    /// Declares the columns of a side table that hold a row's position.
+    pub(crate) fn scan_declarations(&self, prefix: char) -> String {
+        if self.key_kind == super::KeyKind::WithoutRowid {
+            side_declarations(self, prefix)
+        } else {
+            format!("{prefix}1 INT")
+        }
+    }
+
     /// The quoted key columns.
     pub(crate) fn keys(&self) -> Vec<String> {
         self.key.iter().map(|key| ident(&key.name)).collect()

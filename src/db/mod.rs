@@ -13,6 +13,7 @@ pub(crate) mod expr;
 mod extension;
 pub(crate) mod feed;
 mod file;
+pub(crate) mod foreign_keys;
 pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod locks;

@@ -49,7 +49,6 @@ pub use crate::kind::contents::Held;
 pub use crate::pipeline::options::{RunOptions, SqlOptions};
 pub use crate::pipeline::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
 pub use crate::pipeline::report::{ScriptReport, StatementReport};
+pub use crate::plan::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan};
 pub use crate::segment::SegmentSize;
-pub use crate::statement::{
-    LeftRow, SampleRow, ScriptPlan, StatementPlan, plan as plan_script, rows_left,
-};
+pub use crate::statement::{LeftRow, plan as plan_script, rows_left};

@@ -93,6 +93,7 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
 /// Takes back what a failed migration leaves behind, as far as it may; again after a stop.
 pub(super) fn revert(job: &mut Job<'_>) -> Result<()> {
     for change in outstanding(job.conn(), job.migration)?.into_iter().rev() {
+        crate::rebuild::clean_up(job, true)?;
         let mut cleared = Cleared::default();
         let mut subject = job.resolved[change.position].values().cloned();
         if change.phase != Phase::RolledBack || subject.is_none() {

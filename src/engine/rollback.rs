@@ -140,6 +140,7 @@ fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     }
     job.session
         .transact_again(|conn| Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?))?;
+    crate::rebuild::clean_up(job, true)?;
     for change in known.iter().rev().filter(|change| change.phase != Phase::RolledBack) {
         match job.resolved[change.position] {
             ResolvedChange::Gone => cleared.kept.push(gone::give_up(job, change)?),

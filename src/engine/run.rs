@@ -30,6 +30,7 @@ use crate::pipeline::report::{ChangeReport, IndexReport, Outcome, RunReport};
 use crate::pipeline::together::{SharedPass, fill_together};
 use crate::pipeline::verify::Findings;
 use crate::pipeline::{index, seed, session, triggers};
+use crate::rebuild;
 use crate::replicas::export::Destination;
 use crate::replicas::fed;
 use crate::replicas::ship::{self, Ship};
@@ -358,7 +359,10 @@ impl Run<'_, '_> {
         let ready = match ready {
             Ready::Values(ready) => ready,
             Ready::Index(ready) => {
-                let build_seconds = index::fill(self.job, ready)?;
+                let is_online = self.job.options.sql.online_indexes;
+                let swapped = if is_online { rebuild::build_index(self.job, ready)? } else { None };
+                rebuild::clean_up(self.job, true)?;
+                let build_seconds = index::fill(self.job, ready)?.or(swapped);
                 report.index = Some(IndexReport { build_seconds, entries: 0 });
                 return Ok(None);
             }

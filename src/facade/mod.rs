@@ -21,7 +21,11 @@ use crate::watch::status::{MigrationStatus, StatusReader};
 /// # Errors
 /// Fails if the migration does not fit the database, or the database cannot be read.
 pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<Plan> {
-    crate::plan::plan(db.as_ref(), migration, &options.plan)
+    let db = db.as_ref();
+    let script = migration
+        .script()
+        .map(|_| engine::plan_script(db, migration, &options.run, options.plan.exact));
+    Ok(Plan { script: script.transpose()?, ..crate::plan::plan(db, migration, &options.plan)? })
 }
 
 /// Runs a migration, and returns `Ok` only when every row is verified.

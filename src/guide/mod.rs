@@ -39,6 +39,8 @@ macro_rules! pages {
 }
 
 pages! {
+    sql: "run a SQL file online: statements, guarantees, rollback",
+    rebuilds: "change a type, key or constraint, or build an index, without locking writers out",
     recipes: "Django, Alembic, Node.js, deploy scripts and Litestream",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
     functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",

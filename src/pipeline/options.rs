@@ -66,6 +66,8 @@ pub struct SqlOptions {
     pub run_again: bool,
     /// Drops a table or a column although it holds writes that the file has not carried over.
     pub drop_anyway: bool,
+    /// Builds each index by a copy of its table, so that other writers do not wait for it. Also for TOML files.
+    pub online_indexes: bool,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
 }

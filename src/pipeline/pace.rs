@@ -140,6 +140,11 @@ impl<'a> Pace<'a> {
         self.locks.neighbour().is_some()
     }
 
+    /// Whether others have the database open, or have used it a moment ago.
+    pub(crate) fn has_company(&self) -> bool {
+        self.has_neighbour() || self.politeness.company() != crate::throttle::Company::Alone
+    }
+
     /// Time spent in pauses that a signal or a limit asked for.
     pub(crate) fn paused(&self) -> Duration {
         self.progress.pauses.values().sum()

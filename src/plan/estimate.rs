@@ -59,6 +59,9 @@ pub struct Plan {
     /// The indexes, in the order in which they are built.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexPlan>,
+    /// The statements of a SQL file, which [`crate::plan()`] adds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub script: Option<super::ScriptPlan>,
     /// What the application needs in order to keep working meanwhile.
     pub application: Vec<String>,
 }
@@ -163,6 +166,7 @@ fn plan_once(path: &Path, migration: &Migration, options: &PlanOptions) -> Resul
         replicas: options.replicas.max(1),
         changes,
         indexes,
+        script: None,
     })
 }
 

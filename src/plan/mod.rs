@@ -11,6 +11,7 @@ mod index;
 mod preview;
 mod schema;
 mod scratch;
+mod script;
 mod set;
 
 #[doc(hidden)]
@@ -24,4 +25,5 @@ pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
 pub use index::{BuildCost, IndexPlan, build_cost};
 pub use preview::Example;
 pub use schema::{SchemaStatement, schema};
+pub use script::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan};
 pub use set::SetPlan;

@@ -10,8 +10,9 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use super::constants::uncorrelated;
 use super::query::{Query, Rows, declared};
 use super::rehearse::cut;
-use crate::db::effects::{Effects, TableWrites};
+use crate::db::effects::{Effects, TableWrites, Writes};
 use crate::db::expr::plain;
+use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
 use crate::function::{Calls, Functions};
@@ -292,6 +293,27 @@ impl Batched {
             || self.moves_rows()
             || self.has_actions()
             || by_triggers.any(|(table, _)| self.effects.direct.contains_key(table))
+    }
+
+    /// The writes that its undo log has to record. What `ON UPDATE CASCADE` does is undone by the same action when the
+    /// parent gets its old key back.
+    pub fn recorded_writes(&self, conn: &Connection) -> Result<Writes, DbError> {
+        let mut writes = self.effects.direct.clone();
+        if self.verb != Verb::Update || self.may_replace() {
+            return Ok(writes);
+        }
+        for key in ForeignKey::all(conn)?.iter().filter(|key| key.cascades_updates) {
+            let is_own = |column: &String| {
+                key.child.eq_ignore_ascii_case(&self.clauses.table)
+                    && self.query.sets.contains(column)
+            };
+            if let Some(child) = writes.get_mut(&key.child) {
+                child.updates.retain(|column| {
+                    is_own(column) || key.columns.iter().all(|(name, _)| name != column)
+                });
+            }
+        }
+        Ok(writes)
     }
 
     /// Whether foreign key actions update rows for it.

@@ -356,8 +356,7 @@ impl Walk<'_> {
             let driver =
                 self.batched.driver().and_then(|driver| Marks::of(&self.marks, &driver.name));
             let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
-            let skipped =
-                driver.filter(|_| seen > 0).map(|marks| marks.skipped(conn, &self.pass, &range));
+            let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, &range));
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query: &self.batched.query, skipped: &skipped };

@@ -63,9 +63,14 @@ pub(super) fn take_events() -> Vec<Event> {
 
 /// Drops the temporary triggers.
 pub(super) fn uninstall(conn: &Connection) -> Result<(), DbError> {
+    drop_temporary(conn, "_dotfill_capture_*")
+}
+
+/// Drops the temporary triggers whose names match `pattern`.
+pub(super) fn drop_temporary(conn: &Connection, pattern: &str) -> Result<(), DbError> {
     let what = "drop temporary triggers";
-    let names = "SELECT name FROM sqlite_temp_schema WHERE name GLOB '_dotfill_capture_*'";
-    for name in conn.all(what, names, [], |row| row.get::<_, String>(0))? {
+    let names = "SELECT name FROM sqlite_temp_schema WHERE name GLOB ?1";
+    for name in conn.all(what, names, [pattern], |row| row.get::<_, String>(0))? {
         conn.execute_batch(&format!("DROP TRIGGER temp.{name}")).doing(what)?;
     }
     Ok(())

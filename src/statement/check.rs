@@ -4,12 +4,10 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::analyse::Refusal;
 use super::follow;
 use super::ledger::Ledger;
 use super::marks::Marks;
 use super::rehearse::{Step, place, refused, rehearse, statements};
-use crate::crdt::crsqlite::CrTable;
 use crate::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
@@ -35,11 +33,11 @@ pub(super) fn judge(
 ) -> Result<(Ledger, Vec<Step>)> {
     let ledger = continued(conn, migration, options)?;
     let ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
-    let first = (ledger.done.len(), ledger.current.is_some());
-    let steps = rehearse(conn, migration, first, &ledger.equipment(options))?;
+    let steps = rehearse(conn, migration, &ledger, options)?;
     check_is_free(conn, migration, &steps)?;
     for step in &steps {
-        check_is_local(conn, step)
+        super::rebuild::check(conn, migration, &ledger, step)?;
+        super::replicated::check(conn, step, options)
             .map_err(|refusal| refused(migration, &step.statement, refusal))?;
     }
     if options.follow || options.sql.tracks_writes || ledger.follows {
@@ -187,6 +185,17 @@ fn check_is_free(conn: &Connection, migration: &Migration, steps: &[Step]) -> Re
         );
         used.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
     }
+    for table in &used {
+        if let Some(other) = crate::rebuild::rebuilt_by_other(conn, migration.id.as_str(), table)? {
+            return Err(RunError::refused(
+                migration.id.as_str(),
+                format!("migration {other} is rebuilding table {}", ident(table)),
+                format!(
+                    "finish it with `dotfill run {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
+                ),
+            ));
+        }
+    }
     for (other, ledger) in
         Ledger::all(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str())
     {
@@ -206,23 +215,6 @@ fn check_is_free(conn: &Connection, migration: &Migration, steps: &[Step]) -> Re
                     "finish it with `dotfill {end} {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
                 ),
             ));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses to write a replicated table.
-fn check_is_local(conn: &Connection, step: &Step) -> Result<(), Refusal> {
-    let effects = step.effects().into_iter();
-    let written = effects.flat_map(|effects| {
-        effects.direct.keys().chain(effects.triggers.values().flat_map(|writes| writes.keys()))
-    });
-    for table in written.map(String::as_str).chain(step.ddl().and_then(|ddl| ddl.changed_table())) {
-        if CrTable::exists(conn, table)? {
-            return Err(Refusal(format!(
-                "table {} is replicated by cr-sqlite; use a `column` change",
-                ident(table)
-            )));
         }
     }
     Ok(())
@@ -252,7 +244,9 @@ pub(super) fn check_intact(
     }
     let driver = ledger.current.as_ref().and_then(|current| current.driver.as_deref());
     for marks in Marks::all(conn, ledger)? {
-        let is_used = driver == Some(&marks.table.name) || marks.watch.last_notes(conn)?.0 > 0;
+        let is_used = driver == Some(&marks.table.name)
+            || marks.watch.last_notes(conn)?.0 > 0
+            || marks.any(conn, "1")?;
         if is_used && ledger.was_renumbered(conn, &marks.table)? {
             let table = marks.table.sql();
             return Err(lost(

@@ -54,6 +54,7 @@ impl Equipment {
         })?;
         propose::register(conn)?;
         feed::register(conn)?;
+        super::relay::register(conn)?;
         capture::register(conn)
     }
 }

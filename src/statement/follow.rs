@@ -149,7 +149,14 @@ fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
         let batched = analyse(&mut scratch, &runner.job.options.functions, &sql)
             .map_err(|refusal| refused(migration, statement, refusal))?;
         let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
-        steps.extend(how.map(|how| Step { position, statement: statement.clone(), sql, how }));
+        steps.extend(how.map(|how| Step {
+            position,
+            statement: statement.clone(),
+            sql,
+            how,
+            is_effective: true,
+            rebuild: None,
+        }));
     }
     Ok(steps)
 }
@@ -212,6 +219,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         let from =
             steps[..number].iter().rfind(is_same_table).map_or(0, |earlier| earlier.position + 1);
         enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
+        runner.route(super::replicated::written(runner.job.conn(), step)?.is_some())?;
         let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
         let mut writer = Writer::new(runner, step, batched, changes, Source::Followed)?;
         let condition = format!("follow BETWEEN {from} AND {}", step.position);

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::analyse::{Batched, Verb};
 use super::ledger::Ledger;
 use super::proposal::Key;
-use super::watch::{Watch, label, side_scan};
+use super::watch::{Watch, label};
 use crate::db::keys::parameters;
 use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
 
@@ -140,7 +140,7 @@ impl Marks {
     pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<Self>, DbError> {
         let open = |watch: &Watch| {
             let table = Table::read_to_index(conn, &watch.table)?;
-            Ok(Self { watch: watch.clone(), scan: side_scan(&table, 'k'), table })
+            Ok(Self { watch: watch.clone(), scan: table.scan.over('k'), table })
         };
         ledger.watches.iter().map(open).collect()
     }
@@ -240,7 +240,7 @@ impl Marks {
         key: &Key,
         is_missing: bool,
     ) -> Result<bool, DbError> {
-        let (new, former) = (self.scan.is_at(), side_scan(&self.table, 'o').is_at());
+        let (new, former) = (self.scan.is_at(), self.table.scan.over('o').is_at());
         let sql = format!(
             "SELECT 1 FROM {} WHERE ({new}) OR ({former}) OR {}",
             self.watch.notes(),
@@ -268,7 +268,7 @@ impl Marks {
     pub fn drain(&self, conn: &Connection, pass: Option<&Pass>) -> Result<bool, DbError> {
         let (what, notes) = ("read the application's writes", self.watch.notes());
         let pass = pass.filter(|pass| pass.driver == self.table.name);
-        let (former, width) = (side_scan(&self.table, 'o'), self.scan.terms.len());
+        let (former, width) = (self.table.scan.over('o'), self.scan.terms.len());
         let passed = match pass.map(|pass| &pass.frontier) {
             Some(Frontier::Through(Some(last))) => {
                 Some(Range { after: None, through: last.clone(), rows: 0 })

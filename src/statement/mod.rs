@@ -13,6 +13,8 @@
 //!   [`capture`]. Either way it records a [`block`]: the undo log, and what [`verify`] compares with.
 //! - [`watch`] triggers record the keys that the application writes. [`marks`] decides what that means for each row.
 //! - [`plain`] runs all other statements as they are written. [`ledger`] is what the database keeps of a file.
+//! - [`rebuild`] recognises the statements that replace a table. [`replicated`] and [`relay`] are for tables that
+//!   cr-sqlite or Corrosion replicates.
 //!
 //! The lease, the pace, pauses and limits are those of [`crate::pipeline::job::Job`].
 
@@ -35,8 +37,11 @@ mod plan;
 mod proposal;
 mod propose;
 mod query;
+mod rebuild;
 mod recheck;
 mod rehearse;
+mod relay;
+mod replicated;
 mod restore;
 mod rollback;
 mod run;
@@ -54,7 +59,7 @@ pub(crate) use check::{check, check_unedited};
 pub(crate) use end::{close, forget, why_only_forget};
 pub(crate) use follow::has_pending_rows;
 pub use left::{LeftRow, rows_left};
-pub use plan::{SampleRow, ScriptPlan, StatementPlan, plan};
+pub use plan::plan;
 pub(crate) use rollback::rollback;
 pub(crate) use run::{report, run};
 pub(crate) use verify::verify_record;

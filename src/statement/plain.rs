@@ -8,6 +8,7 @@ use super::connection::enforce_foreign_keys;
 use super::ledger::Ledger;
 use super::marks::{Mark, Marks};
 use super::rehearse::{How, Step, cut, place, run_to_end};
+use super::replicated::Route;
 use super::run::Runner;
 use super::schema_undo::Inverse;
 use super::watch::{self, label};
@@ -52,7 +53,16 @@ pub(super) fn neighbours(steps: &[Step]) -> usize {
 
 /// Runs the first of `steps` with its neighbours; returns how many these are.
 pub(super) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
-    let (group, later) = steps.split_at(neighbours(steps));
+    if !matches!(runner.route, Route::Local) {
+        return run_replicated(runner, &steps[0]).map(|()| 1);
+    }
+    let is_local = |step: &&Step| {
+        step.rebuild.is_none()
+            && super::replicated::written(runner.job.conn(), step)
+                .is_ok_and(|table| table.is_none())
+    };
+    let local = 1 + steps[1..].iter().take_while(is_local).count();
+    let (group, later) = steps.split_at(neighbours(&steps[..local]));
     let (migration, options) = (runner.job.migration, runner.job.options);
     let drops = group.iter().any(|step| step.dropped_table().is_some());
     let foreign_keys = group[0].statement.foreign_keys && !drops;
@@ -68,8 +78,12 @@ pub(super) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
         }
         for step in group {
             running = step;
-            if !options.sql.drop_anyway {
-                check_no_write_is_lost(conn, migration, ledger, step)?;
+            let dropped = match step.ddl() {
+                Some(Ddl::DropColumn { table, column }) => Some((table.as_str(), Some(column))),
+                _ => step.dropped_table().map(|table| (table, None)),
+            };
+            if let Some(dropped) = dropped.filter(|_| !options.sql.drop_anyway) {
+                check_no_write_is_lost(conn, migration, ledger, step, dropped)?;
             }
             run_one(conn, ledger, step)?;
             ledger.done.push(step.statement.digest.clone());
@@ -82,19 +96,46 @@ pub(super) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
         .conn()
         .pragma_update(None, "legacy_alter_table", false)
         .doing("configure the connection")?;
-    let message = match done {
-        Ok(()) => return Ok(group.len()),
-        Err(RunError::TakenBack { message }) => message,
-        Err(RunError::Db(error)) => super::propose::row_error(error)?,
-        Err(error) => return Err(error),
-    };
-    let problem = format!(
-        "{message}; earlier batches are kept: correct the statement or the data, then repeat the command"
-    );
-    Err(RunError::Statement { at: place(migration, &running.statement), problem })
+    done.map(|()| group.len()).map_err(|error| failure(migration, running, error))
 }
 
-fn run_one(conn: &Connection, ledger: &mut Ledger, step: &Step) -> Result<(), DbError> {
+/// Runs one statement that writes a replicated table.
+fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+    db::fire_triggers(runner.job.conn(), true)?;
+    loop {
+        runner.job.turn()?;
+        let mut ledger = runner.ledger.clone();
+        let done = runner.route.transact(runner.job, &runner.ledger, |conn| {
+            run_one(conn, &mut ledger, step)?;
+            ledger.done.push(step.statement.digest.clone());
+            ledger.verified = ledger.last_record(conn)?;
+            Ok(ledger.save(conn)?)
+        });
+        if let Some(done) = done.map_err(|error| failure(runner.job.migration, step, error))? {
+            runner.job.pace.after_share(done, 0);
+            runner.marks = Marks::all(runner.job.conn(), &ledger)?;
+            runner.ledger = ledger;
+            return Ok(());
+        }
+    }
+}
+
+/// Names the statement in an error that it has caused.
+fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
+    let message = match error {
+        RunError::TakenBack { message } => message,
+        RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
+            db::expr::plain(&source)
+        }
+        other => return other,
+    };
+    let problem = format!(
+        "{message}; earlier statements are kept: correct the statement or the data, then repeat the command"
+    );
+    RunError::Statement { at: place(migration, &step.statement), problem }
+}
+
+pub(super) fn run_one(conn: &Connection, ledger: &mut Ledger, step: &Step) -> Result<(), DbError> {
     let How::Plain { effects, reads } = &step.how else { return Ok(()) };
     let run = |conn: &Connection| run_to_end(conn, &step.sql);
     if step.ddl().is_some() {
@@ -184,17 +225,13 @@ pub(super) fn change_schema(
 }
 
 /// Refuses to drop a table or a column that the file has read, if it holds something that the file has not seen.
-fn check_no_write_is_lost(
+pub(super) fn check_no_write_is_lost(
     conn: &Connection,
     migration: &Migration,
     ledger: &Ledger,
     step: &Step,
+    (table, column): (&str, Option<&String>),
 ) -> Result<()> {
-    let (table, column) = match (step.ddl(), step.dropped_table()) {
-        (Some(Ddl::DropColumn { table, column }), _) => (table.as_str(), Some(column)),
-        (_, Some(table)) => (table, None),
-        _ => return Ok(()),
-    };
     let all = Marks::all(conn, ledger)?;
     let Some(marks) = Marks::of(&all, table) else { return Ok(()) };
     if !marks

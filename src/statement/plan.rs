@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, ErrorCode, params_from_iter};
-use serde::Serialize;
 
 use super::analyse::{Batched, Verb};
 use super::capture::{self, Capture};
@@ -16,6 +15,7 @@ use super::proposal::{Proposals, bind, values};
 use super::propose::{Evaluation, row_error};
 use super::query::Rows;
 use super::rehearse::{How, Step, run_to_end};
+use super::replicated;
 use super::sample::{Sample, indexed_table, ratio};
 use crate::crdt::reader;
 use crate::db::effects::describe_writes;
@@ -26,6 +26,8 @@ use crate::function::AskOptions;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::pipeline::options::RunOptions;
+use crate::plan::{IndexWays, SampleRow, ScriptPlan, StatementPlan};
+use crate::rebuild::{Rebuild, try_copy, used_bytes};
 
 /// The rows that are shown of each statement.
 const SHOWN: usize = 3;
@@ -33,81 +35,6 @@ const SHOWN: usize = 3;
 const EVALUATION_TIME: Duration = Duration::from_secs(2);
 /// How often each call of the user's functions in a statement is made at most: calls may be slow, or cost money.
 const CALLS_MAX: u64 = 32;
-
-/// What a SQL file will do, also the JSON of `plan --json`.
-#[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct ScriptPlan {
-    /// The migration.
-    #[serde(skip)]
-    pub migration: String,
-    /// The database, as it was named.
-    pub database: String,
-    /// How many statements earlier runs have finished.
-    pub statements_done: usize,
-    /// The statements that are left.
-    pub statements: Vec<StatementPlan>,
-    /// The time that they take without other users of the database.
-    pub seconds: f64,
-    /// The longest time for which one of them holds the write lock while the application uses the database.
-    pub lock_seconds: f64,
-    /// The size of the undo log.
-    pub undo_bytes: u64,
-    /// The line of the first statement that drops a table or a column: the file cannot be rolled back after it.
-    pub point_of_no_return: Option<usize>,
-    /// Whether a run switches the database to WAL mode.
-    pub switches_to_wal: bool,
-}
-
-/// What one statement will do.
-#[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct StatementPlan {
-    /// The line on which it begins.
-    pub line: usize,
-    /// Its beginning.
-    pub sql: String,
-    /// `update`, `delete` or `insert` if it runs in batches; `None` if it runs in one transaction.
-    pub verb: Option<String>,
-    /// Why it is evaluated whole before its first write, if it is.
-    pub evaluated_whole: Option<String>,
-    /// The rows that it goes through.
-    pub rows_total: u64,
-    /// The rows that it writes.
-    pub rows_matching: u64,
-    /// Whether these numbers were counted, and not scaled from a sample.
-    pub is_exact: bool,
-    /// A few of the rows that it writes.
-    pub sample: Vec<SampleRow>,
-    /// The first row of the sample for which it fails, and why.
-    pub failure: Option<String>,
-    /// The time that it takes.
-    pub seconds: f64,
-    /// The longest time for which it holds the write lock.
-    pub lock_seconds: f64,
-    /// Its part of the undo log.
-    pub undo_bytes: u64,
-    /// The application's triggers that it fires, and what each writes.
-    pub triggers: Vec<String>,
-    /// What foreign key actions do for it.
-    pub cascades: Vec<String>,
-    /// Indexes that would spare a subquery its scan.
-    pub indexes_advised: Vec<String>,
-}
-
-/// One row before and after a statement.
-#[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct SampleRow {
-    /// The key of the row that is updated or deleted, or that an inserted row comes from; as SQL literals.
-    pub key: Option<String>,
-    /// The columns of `before`, and of `after` unless the row is inserted.
-    pub columns: Vec<String>,
-    /// Their values now; none for an inserted row.
-    pub before: Vec<Datum>,
-    /// Their values afterwards; none for a deleted row.
-    pub after: Vec<Datum>,
-}
 
 /// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
 ///
@@ -141,16 +68,35 @@ pub fn plan(
         }
         let mut planned = describe(step);
         let limit = if is_exact { Duration::MAX } else { EVALUATION_TIME };
+        let before = used_bytes(&sample.conn)?;
         let tried = match &step.how {
             How::Batched { batched, create } => {
                 try_batched(&mut sample, (batched, create.as_deref()), options, limit, &mut planned)
             }
-            How::Plain { .. } => try_plain(&mut sample, step, &mut planned).map_err(RunError::from),
+            How::Plain { .. } => {
+                try_plain(&mut sample, step, options, &mut planned).map_err(RunError::from)
+            }
             How::CheckForeignKeys => Ok(()),
         };
         match tried {
             Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
             other => other?,
+        }
+        planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
+        if let Some(batched) = step.batched() {
+            if step.rebuild.is_some() {
+                let grown = used_bytes(&sample.conn)?.saturating_sub(before);
+                (planned.undo_bytes, planned.copy_bytes) =
+                    (0, scaled(grown, sample.scale(&batched.clauses.table)));
+                planned.evaluated_whole = None;
+            }
+            if replicated::written(&conn, step)?.is_some() {
+                planned.fleet = Some(replicated::cost(
+                    batched,
+                    planned.rows_matching,
+                    row_bytes(&planned.sample),
+                ));
+            }
         }
         plan.seconds += planned.seconds;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
@@ -158,6 +104,14 @@ pub fn plan(
         plan.statements.push(planned);
     }
     Ok(plan)
+}
+
+/// The mean bytes of a key and of the new values, among some rows.
+fn row_bytes(rows: &[SampleRow]) -> (u64, u64) {
+    let mean = |bytes: fn(&SampleRow) -> usize| {
+        (rows.iter().map(bytes).sum::<usize>() / rows.len().max(1)) as u64
+    };
+    (mean(|row| row.key.as_ref().map_or(0, String::len)), mean(|row| db::encoded(&row.after).len()))
 }
 
 fn describe(step: &Step) -> StatementPlan {
@@ -181,12 +135,24 @@ fn describe(step: &Step) -> StatementPlan {
     planned
 }
 
-fn try_plain(sample: &mut Sample, step: &Step, planned: &mut StatementPlan) -> Result<(), DbError> {
+fn try_plain(
+    sample: &mut Sample,
+    step: &Step,
+    options: &RunOptions,
+    planned: &mut StatementPlan,
+) -> Result<(), DbError> {
     sample
         .conn
         .pragma_update(None, "legacy_alter_table", step.statement.legacy_alter_table)
         .doing("try a statement")?;
-    let began = Instant::now();
+    let online = match (indexed_table(step).filter(|_| step.is_effective), step.ddl()) {
+        (Some(table), Some(Ddl::Create { name, .. })) => {
+            let rebuild = Rebuild::adding_index(&sample.conn, &table, name, &step.sql);
+            rebuild.and_then(|rebuild| try_copy(&sample.conn, rebuild)).ok()
+        }
+        _ => None,
+    };
+    let (before, began) = (used_bytes(&sample.conn)?, Instant::now());
     run_to_end(&sample.conn, &step.sql).doing("try a statement")?;
     // These go through every row of their table.
     let table = match step.ddl() {
@@ -197,9 +163,28 @@ fn try_plain(sample: &mut Sample, step: &Step, planned: &mut StatementPlan) -> R
         }
         _ => indexed_table(step).or(step.dropped_table().map(str::to_owned)),
     };
-    planned.seconds =
-        began.elapsed().as_secs_f64() * table.map_or(1.0, |table| sample.scale(&table));
+    let (seconds, scale) =
+        (began.elapsed().as_secs_f64(), table.map_or(1.0, |table| sample.scale(&table)));
+    planned.seconds = seconds * scale;
     planned.lock_seconds = planned.seconds;
+    let index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);
+    let ways = online.map(|(online_seconds, bytes)| IndexWays {
+        locking_seconds: planned.seconds,
+        index_bytes,
+        online_seconds: online_seconds * scale,
+        online_bytes: scaled(bytes, scale),
+        online_wal_bytes: options.tuning.wal_bytes_max.min(scaled(bytes, scale)),
+    });
+    match &step.rebuild {
+        None => planned.index_ways = ways,
+        // In the swap it runs on an empty table.
+        Some(part) => {
+            (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
+            if let Some(ways) = ways.filter(|_| part.copies) {
+                (planned.seconds, planned.copy_bytes) = (ways.online_seconds, ways.online_bytes);
+            }
+        }
+    }
     Ok(())
 }
 

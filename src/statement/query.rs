@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
-use crate::db::{Affinity, KeyKind, Pick, ScanKey, ScanTerm, Table};
+use crate::db::{Affinity, KeyKind, Pick, ScanKey, Table};
 use crate::function::Calls;
 use crate::migration::script::clauses::{Assignment, Body, Clauses, Filter, RowByRow};
 use crate::migration::script::tokens::Tokens;
@@ -57,9 +57,7 @@ pub(super) enum Rows<'r> {
 impl Driver {
     fn new(table: Table, alias: &str) -> Self {
         let alias = ident(alias);
-        let named =
-            |term: &ScanTerm| ScanTerm { sql: format!("{alias}.{}", term.sql), ..term.clone() };
-        let scan = ScanKey { terms: table.scan.terms.iter().map(named).collect(), stable: true };
+        let scan = table.scan.qualified(&alias);
         Self { table, alias, scan }
     }
 }

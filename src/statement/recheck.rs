@@ -54,9 +54,9 @@ fn queries(
         (others_seen(conn, batched, marks)? > seen).then(|| batched.query.keys_only()),
     );
     let mut hidden = Vec::new();
-    for Marks { watch, table, .. } in deciding(batched, marks) {
+    for marks @ Marks { watch, table, .. } in deciding(batched, marks) {
         let is_driver = batched.driver().is_some_and(|driver| driver.name == table.name);
-        if watch.read.is_some() && !is_driver && watch.last_notes(conn)?.0 > 0 {
+        if watch.read.is_some() && !is_driver && marks.any(conn, "is_behind")? {
             let same = all(table
                 .scan
                 .terms

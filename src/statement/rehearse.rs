@@ -7,6 +7,7 @@ use rusqlite::config::DbConfig;
 use super::analyse::{Batched, Reads, Refusal, analyse, reads};
 use super::connection::{Equipment, enforce_foreign_keys};
 use super::constants::with_one_instant;
+use super::ledger::Ledger;
 use crate::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
 use crate::db::quote::ident;
@@ -17,6 +18,7 @@ use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Statement};
 use crate::migration::{Migration, MigrationError, nearest};
+use crate::pipeline::options::RunOptions;
 
 /// One statement, as it will run.
 #[derive(Clone, Debug)]
@@ -27,6 +29,10 @@ pub(super) struct Step {
     /// Its text, with one instant in place of the clock.
     pub sql: String,
     pub how: How,
+    /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
+    pub is_effective: bool,
+    /// Its part in an online rebuild.
+    pub rebuild: Option<super::rebuild::Part>,
 }
 
 /// How a statement runs.
@@ -110,13 +116,15 @@ pub(super) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connec
     Ok(scratch)
 }
 
-/// Rehearses the statements from `first` on. The first of them has made its table already if `has_begun`.
+/// Rehearses the statements that are not done.
 pub(super) fn rehearse(
     conn: &Connection,
     migration: &Migration,
-    (first, has_begun): (usize, bool),
-    equipment: &Equipment,
+    ledger: &Ledger,
+    options: &RunOptions,
 ) -> Result<Vec<Step>> {
+    let (first, has_begun, equipment) =
+        (ledger.done.len(), ledger.current.is_some(), &ledger.equipment(options));
     let mut scratch = scratch(conn, equipment)?;
     let mut steps = Vec::new();
     for (position, statement) in statements(migration).iter().enumerate().skip(first) {
@@ -135,6 +143,7 @@ pub(super) fn rehearse(
         check_children(&scratch, step)
             .map_err(|refusal| refused(migration, &step.statement, refusal))?;
     }
+    super::rebuild::mark(&mut steps, has_begun, options.sql.online_indexes);
     Ok(steps)
 }
 
@@ -150,6 +159,7 @@ fn rehearse_one(
     check_names(statement)?;
     let plain = || How::Plain { effects: Effects::default(), reads: Reads::new() };
     let mut sql = statement.text.clone();
+    let version: i64 = scratch.setting("schema_version")?;
     let how = match &statement.action {
         Action::CheckForeignKeys => scratch.prepare(&sql).map(|_| How::CheckForeignKeys)?,
         Action::Other => scratch.prepare(&sql).map(|_| plain())?,
@@ -166,7 +176,8 @@ fn rehearse_one(
             rehearse_rows(scratch, functions, &statement.text, &sql, has_begun)?
         }
     };
-    Ok(Step { position, statement: statement.clone(), sql, how })
+    let is_effective = scratch.setting::<i64>("schema_version")? != version;
+    Ok(Step { position, statement: statement.clone(), sql, how, is_effective, rebuild: None })
 }
 
 /// Runs a statement, whether or not it returns rows.

@@ -7,6 +7,7 @@ use super::block::{Block, Entry, Shape, Tables, fingerprint, read_rows};
 use super::ledger::Ledger;
 use super::left::LeftRow;
 use super::proposal::{Key, bind, values};
+use crate::db::foreign_keys::ForeignKey;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Position, Sql, Table};
@@ -27,14 +28,6 @@ pub(super) enum Restored {
     NotYet(String),
 }
 
-/// A foreign key, with its columns in pairs: the child's and the parent's.
-#[derive(Clone, Debug)]
-struct ForeignKey {
-    child: String,
-    parent: String,
-    columns: Vec<(String, String)>,
-}
-
 /// Undoes entries.
 #[derive(Debug)]
 pub(super) struct Restorer {
@@ -44,23 +37,7 @@ pub(super) struct Restorer {
 
 impl Restorer {
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
-        let sql = "SELECT t.name, k.\"table\", k.seq, k.\"from\", coalesce(k.\"to\", \
-                   (SELECT c.name FROM pragma_table_info(k.\"table\") AS c WHERE c.pk = k.seq + 1)) \
-                   FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k WHERE t.type = 'table' ORDER BY t.name, k.id, k.seq";
-        let mut foreign_keys: Vec<ForeignKey> = Vec::new();
-        for (child, parent, seq, from, to) in conn.all("list foreign keys", sql, [], |row| {
-            <(String, String, u32, String, Option<String>)>::try_from(row)
-        })? {
-            if seq == 0 {
-                foreign_keys.push(ForeignKey { child, parent, columns: Vec::new() });
-            }
-            foreign_keys
-                .last_mut()
-                .into_iter()
-                .for_each(|key| key.columns.extend(to.clone().map(|to| (from.clone(), to))));
-        }
-        foreign_keys.retain(|key| !key.columns.is_empty());
-        Ok(Self { tables: Tables::default(), foreign_keys })
+        Ok(Self { tables: Tables::default(), foreign_keys: ForeignKey::all(conn)? })
     }
 
     /// Undoes an entry, inside the caller's transaction.

@@ -77,6 +77,12 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     }
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
+        // Refused before the first write if it cannot be replicated.
+        runner.route(
+            ChangeRow::of(runner.job.conn(), id)?
+                .iter()
+                .any(|change| change.counters.change_records_written > 0),
+        )?;
         runner.retry_on_schema_change(|runner| undo_all(runner, cleared))?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
@@ -119,6 +125,7 @@ fn undo_all(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Result<()> {
         Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
     })?;
     super::end::empty_in_batches(runner, &runner.ledger.table("staged"))?;
+    crate::rebuild::clean_up(runner.job, true)?;
     let total = ChangeRow::rows_written(runner.job.conn(), id)?;
     runner.job.pace.stage(Stage::Clearing, 0, total);
     let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
@@ -177,6 +184,7 @@ fn save(
 }
 
 fn undo_schema(runner: &mut Runner<'_, '_>, record: &Record, inverse: &Inverse) -> Result<()> {
+    runner.route(false)?;
     runner.job.turn()?;
     let done = runner.transact(|conn, ledger| {
         if let Some(reason) = inverse.apply(conn)? {
@@ -202,11 +210,16 @@ fn undo_block(
     cleared: &mut Cleared,
 ) -> Result<()> {
     let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
+    let is_replicated = |shape: &super::block::Shape| {
+        crate::crdt::crsqlite::CrTable::exists(runner.job.conn(), &shape.table).unwrap_or(true)
+    };
+    runner.route(block.shapes.iter().any(is_replicated))?;
+    let records = block.shapes.iter().map(|shape| shape.columns.len() as u64).max().unwrap_or(1);
     loop {
-        let rows = runner.job.turn()?.min(suspects);
+        let rows = runner.job.turn()?.min(suspects).min(runner.route.rows_max(runner.job, records));
         let (ledger, time) = (&runner.ledger, runner.job.pace.share().time);
         let mut tried = 0;
-        let done = runner.job.session.transact(|conn| {
+        let done = runner.route.transact(runner.job, ledger, |conn| {
             let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
             let restored = match refusal.take().zip(rest.last()) {
                 Some((why, entry)) => restorer
@@ -225,7 +238,8 @@ fn undo_block(
             Err(RunError::TakenBack { message }) if tried <= 1 => refusal = Some(message),
             Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
             done => {
-                cleared.removed += runner.job.pace.after_batch(done?, tried as u64, 0);
+                let Some(done) = done? else { continue };
+                cleared.removed += runner.job.pace.after_batch(done, tried as u64, 0);
                 runner.job.pace.passed(tried as u64);
                 (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
                 if undone >= block.entries.len() {

@@ -2,12 +2,12 @@
 
 use rusqlite::Connection;
 
-use super::analyse::Verb;
 use super::check::{check_intact, start};
 use super::ledger::Ledger;
 use super::marks::{Marks, Pass, drain_all};
 use super::rehearse::{How, Step, rehearse, statements};
-use super::{batches, capture, end, follow, plain, watch};
+use super::replicated::Route;
+use super::{batches, capture, end, follow, plain, replicated, watch};
 use crate::db::{self, DbError};
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
@@ -29,6 +29,8 @@ pub(super) struct Runner<'r, 'a> {
     pub marks: Vec<Marks>,
     /// Rows that this process has written.
     pub rows_written: u64,
+    /// How the rows of the current statement are written.
+    pub route: Route,
 }
 
 impl<'r, 'a> Runner<'r, 'a> {
@@ -41,7 +43,16 @@ impl<'r, 'a> Runner<'r, 'a> {
         // The application's triggers fire, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
         db::fire_triggers(job.conn(), true)?;
-        Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0 })
+        Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0, route: Route::Local })
+    }
+
+    /// Chooses how the rows of the next statement are written.
+    pub fn route(&mut self, is_replicated: bool) -> Result<()> {
+        if is_replicated == matches!(self.route, Route::Local) {
+            capture::drop_temporary(self.job.conn(), "_dotfill_journal_*")?;
+            self.route = if is_replicated { replicated::prepare(self.job)? } else { Route::Local };
+        }
+        Ok(())
     }
 
     /// Runs `body` in a transaction that also saves the ledger as `body` leaves it.
@@ -112,14 +123,15 @@ impl<'r, 'a> Runner<'r, 'a> {
     /// Runs the statements that are left, and records that the file is verified.
     fn run_statements(&mut self) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
-        let first = (ledger.done.len(), ledger.current.is_some());
-        let steps =
-            rehearse(self.job.conn(), migration, first, &ledger.equipment(self.job.options))?;
+        let steps = rehearse(self.job.conn(), migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
         self.watch_and_count(&steps)?;
+        crate::rebuild::clean_up(self.job, false)?;
         let mut rest = steps.as_slice();
         while let Some(step) = rest.first() {
+            self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             let taken = match &step.how {
+                _ if let Some(part) = &step.rebuild => super::rebuild::run(self, rest, part),
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
                 }
@@ -128,6 +140,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             }?;
             rest = &rest[taken..];
         }
+        crate::rebuild::clean_up(self.job, true)?;
         self.record_proof()
     }
 
@@ -137,13 +150,18 @@ impl<'r, 'a> Runner<'r, 'a> {
         let begun = self.ledger.done.len() + usize::from(self.ledger.current.is_some());
         let mut changes = Vec::new();
         for step in steps.iter().filter(|step| step.position >= begun) {
-            let Some(batched) = step.batched() else { continue };
-            let driver = batched
-                .driver()
-                .filter(|driver| db::has_table(conn, &driver.name).unwrap_or(false));
+            let (table, verb, driver) = match (step.batched(), &step.rebuild) {
+                (_, Some(part)) if part.copies => (&part.table, "rebuild", Some(&part.table)),
+                (Some(batched), _) => (
+                    &batched.clauses.table,
+                    batched.verb.as_str(),
+                    batched.driver().map(|driver| &driver.name),
+                ),
+                (None, _) => continue,
+            };
+            let driver = driver.and_then(|name| db::Table::read_to_index(conn, name).ok());
             let rows_total = driver.map_or(Ok(0), |driver| driver.count_rows(conn))?;
-            let change =
-                ChangeRow::new(0, id, step.position, &batched.clauses.table, batched.verb.as_str());
+            let change = ChangeRow::new(0, id, step.position, table, verb);
             changes.push(ChangeRow { kind: ChangeKind::Statement, rows_total, ..change });
         }
         let mut wanted = watch::wanted(steps);
@@ -261,9 +279,7 @@ fn summarise(
         report.statements.push(StatementReport {
             line: statement.line,
             sql: statement.summary(),
-            verb: change
-                .and_then(|change| Verb::named(&change.column))
-                .map(|verb| verb.to_string()),
+            verb: change.map(|change| change.column.clone()),
             is_done: position < ledger.done.len(),
             rows_total: change.map_or(0, |change| change.rows_total),
             rows_visited: counters.rows_passed,
@@ -291,6 +307,8 @@ pub(crate) fn report(
     report.rows_total = script.statements.iter().map(|one| one.rows_total).sum();
     report.rows_skipped = script.statements.iter().map(|one| one.rows_skipped).sum();
     report.rows_user_owned = script.rows_left;
+    report.change_records_written =
+        ChangeRow::of(conn, id)?.iter().map(|change| change.counters.change_records_written).sum();
     report.digest = Some(Proof::read(conn, id)?.digest).filter(|digest| !digest.is_empty());
     report.script = Some(script);
     Ok(())

@@ -115,7 +115,7 @@ impl Batch<'_> {
                 self.record(conn, &block)?;
             }
         }
-        Ok(change.save(conn)?)
+        Ok(())
     }
 
     fn driver(&self) -> Option<&Marks> {
@@ -137,7 +137,7 @@ impl Batch<'_> {
                 end = stragglers::evaluate_again(conn, self.batched, piece, last)?;
             }
             match (self.source, self.pass) {
-                _ if last == 0 => {}
+                _ if !marks.any(conn, "1")? => {}
                 (Source::Ranges, Some(pass)) => defer_changed(conn, marks, pass, piece)?,
                 _ => self.judge_each(conn, marks, piece, end)?,
             }
@@ -213,9 +213,10 @@ impl Batch<'_> {
         (events, change): (&mut Vec<Event>, &mut ChangeRow),
     ) -> Result<usize> {
         let what = "store a row";
-        let mut statement = conn
-            .prepare_cached(&self.batched.query.store_sql(&self.batched.clauses))
-            .doing(what)?;
+        let sql = self.batched.query.store_sql(&self.batched.clauses);
+        // A function that only the application has fails for the rows whose triggers call it.
+        let mut statement =
+            crate::db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(what)?;
         let written = self
             .marks
             .iter()

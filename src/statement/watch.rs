@@ -17,7 +17,7 @@ use super::analyse::{Reads, Verb};
 use super::ledger::Ledger;
 use super::rehearse::Step;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Doing, KeyKind, ScanKey, ScanTerm, Sql, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
 
 const EVENTS: [&str; 3] = ["insert", "update", "delete"];
@@ -39,13 +39,6 @@ pub(super) fn label(column: &str) -> String {
     db::hex(column.to_ascii_lowercase().as_bytes())
 }
 
-/// The order of a table, over the columns `k1, k2, ..` or `o1, o2, ..` of a side table.
-pub(super) fn side_scan(table: &Table, prefix: char) -> ScanKey {
-    let term =
-        |(term, i): (&ScanTerm, usize)| ScanTerm { sql: format!("{prefix}{i}"), ..term.clone() };
-    ScanKey { terms: table.scan.terms.iter().zip(1..).map(term).collect(), stable: true }
-}
-
 /// Keeps the triggers of this file from recording what `conn` itself writes. Those of other migrations still do.
 pub(super) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<(), DbError> {
     let notes = format!("_dotfill_notes_{}_", ledger.n);
@@ -65,6 +58,11 @@ pub(super) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
 pub(super) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
     let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
     for step in steps.iter().rev() {
+        if let Some(part) = &step.rebuild {
+            // A rebuild notes the application's writes itself, and gives the table its name back.
+            dropped.push(part.table.clone());
+            continue;
+        }
         match step.ddl() {
             Some(Ddl::RenameTable { from, to }) => {
                 let names = wanted.iter_mut().map(|(name, _)| name).chain(&mut dropped);
@@ -153,13 +151,10 @@ impl Watch {
 
     fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
         let table = Table::read_to_index(conn, &self.table)?;
-        let declarations = |prefix| match table.key_kind {
-            KeyKind::WithoutRowid => db::keys::side_declarations(&table, prefix),
-            KeyKind::Integer | KeyKind::Rowid => format!("{prefix}1 INT"),
-        };
+        let declarations = |prefix| table.scan_declarations(prefix);
         let (notes, marks, keys, former) =
             (self.notes(), self.marks(), declarations('k'), declarations('o'));
-        let order = side_scan(&table, 'k').order();
+        let order = table.scan.over('k').order();
         conn.execute_batch(&format!(
             "CREATE TABLE {notes} (id INTEGER PRIMARY KEY, verb TEXT, changed TEXT, {keys}, {former});
              CREATE TABLE {marks} ({keys}, mark TEXT, is_behind INTEGER, todo INTEGER, follow INTEGER, \

@@ -15,6 +15,7 @@ use super::left::shown;
 use super::marks::{Frontier, Pass};
 use super::proposal::{Key, Piece, Verdict};
 use super::rehearse::{Step, place};
+use super::replicated::{Route, records_per_row};
 use super::run::Runner;
 use super::store::{Batch, Stored};
 use crate::db::quote::ident;
@@ -66,6 +67,14 @@ pub(super) struct Writer<'w> {
     suspects: u64,
 }
 
+/// The rows that some statements have passed, and have in all.
+pub(super) fn rows_of(changes: &[ChangeRow]) -> (u64, u64) {
+    let done = |change: &ChangeRow| {
+        if change.filled { change.rows_total } else { change.counters.rows_passed }
+    };
+    (changes.iter().map(done).sum(), changes.iter().map(|change| change.rows_total).sum())
+}
+
 impl<'w> Writer<'w> {
     pub fn new(
         runner: &Runner<'_, '_>,
@@ -78,20 +87,11 @@ impl<'w> Writer<'w> {
             changes.into_iter().partition(|change| change.position == step.position);
         let change = own.into_iter().next().ok_or(RunError::SchemaChanged)?;
         let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
-        let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
-                   AND name NOT GLOB '_dotfill_watch_*' AND name GLOB '*__crsql_*'";
-        let is_replicated =
-            runner.job.conn().has("list triggers", sql, [&batched.clauses.table])?;
-        let done = |change: &ChangeRow| {
-            if change.filled { change.rows_total } else { change.counters.rows_passed }
-        };
+        let is_replicated = !matches!(runner.route, Route::Local);
         Ok(Self {
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             feed: Feed::of(batched).filter(|_| !is_replicated),
-            others: (
-                others.iter().map(done).sum(),
-                others.iter().map(|change| change.rows_total).sum(),
-            ),
+            others: rows_of(&others),
             finds_collisions: batched.may_replace(),
             to_verify: None,
             evaluates_in_lock: false,
@@ -148,7 +148,11 @@ impl<'w> Writer<'w> {
         let (mut has_ended, mut balance) = (false, Balance::new());
         let has_calls = !self.batched.query.calls.is_empty();
         loop {
-            let rows = runner.job.turn()?.min(self.suspects);
+            let rows = runner
+                .job
+                .turn()?
+                .min(self.suspects)
+                .min(runner.route.rows_max(runner.job, records_per_row(self.batched)));
             runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
             let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
             while !has_ended
@@ -205,7 +209,8 @@ impl<'w> Writer<'w> {
             capture::uninstall(conn)?;
         } else if !feeds && self.capture.is_none() {
             let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
-            self.capture = Some(Capture::install(conn, &self.batched.effects.direct, colliding)?);
+            self.capture =
+                Some(Capture::install(conn, &self.batched.recorded_writes(conn)?, colliding)?);
         }
         // The watch triggers do nothing for our own writes, but they make an update of a range take two passes.
         let others = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name NOT GLOB ?2";
@@ -234,10 +239,23 @@ impl<'w> Writer<'w> {
             stored: Stored::default(),
         };
         let (queue, mut change) = (&mut self.queue, self.change.clone());
-        let done = runner.job.session.transact(|conn| batch.store(conn, queue, rows, &mut change));
+        let is_recorded = matches!(runner.route, Route::Extension);
+        let records =
+            if matches!(runner.route, Route::Local) { 0 } else { records_per_row(self.batched) };
+        let done = runner.route.transact(runner.job, &runner.ledger, |conn| {
+            let before = change.counters.rows_written;
+            batch.store(conn, queue, rows, &mut change)?;
+            change.counters.change_records_written += if is_recorded {
+                conn.value("count change records", "SELECT crsql_get_seq()", [])?
+            } else {
+                (change.counters.rows_written - before) * records
+            };
+            Ok(change.save(conn)?)
+        });
         let stored = batch.stored;
         match done {
-            Ok(done) => {
+            Ok(None) => Ok(()),
+            Ok(Some(done)) => {
                 let passed = change.counters.rows_passed - self.change.counters.rows_passed;
                 runner.rows_written +=
                     change.counters.rows_written - self.change.counters.rows_written;

@@ -19,7 +19,7 @@ mod tuning;
 mod window;
 
 use corrosion::Corrosion;
-pub(crate) use politeness::Politeness;
+pub(crate) use politeness::{Company, Politeness};
 #[cfg(test)]
 pub(crate) use tests::SimulatedClock;
 pub use tuning::{Limits, Tuning, TuningError};

@@ -30,7 +30,7 @@ pub struct StatementReport {
     pub line: usize,
     /// Its beginning.
     pub sql: String,
-    /// `update`, `delete` or `insert` if it runs in batches; `None` if it runs in one transaction.
+    /// `update`, `delete`, `insert` or `rebuild` if it runs in batches; `None` if it runs in one transaction.
     pub verb: Option<String>,
     /// Whether it is done and verified.
     pub is_done: bool,
