@@ -54,7 +54,7 @@ macro_rules! pages {
 }
 
 pages! {
-    clusters columns deltas design development files fleets functions glossary indexes measurements modes operations recipes results
+    clusters columns deltas design development files fleets functions glossary indexes measurements modes operations rebuilds recipes results sql
     servers sets trust tuning upgrading
 }
 

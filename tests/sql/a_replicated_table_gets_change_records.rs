@@ -1,0 +1,36 @@
+//! On a table of cr-sqlite a statement runs on one replica, and reaches the others as change records.
+
+use crate::common::{Replica, dotfill, extension, merge};
+
+#[test]
+fn a_file_and_its_rollback_reach_the_other_replica_in_small_transactions() {
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY NOT NULL, n INTEGER, note TEXT)";
+    let (here, there) =
+        (Replica::with_tables(schema, &["t"]), Replica::with_tables(schema, &["t"]));
+    here.connect().run("WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100) INSERT INTO t SELECT x, x, 'a' FROM c", []);
+    let file = here.folder().join("m.sql");
+    std::fs::write(&file, "UPDATE t SET n = n * 100, note = 'b'; DELETE FROM t WHERE id > 90; INSERT INTO t VALUES (0, 0, 'c')").expect("a file");
+    let command = |verb, more: &[&str]| {
+        dotfill(
+            &[&[verb, file.to_str().expect("a path"), "--db", here.db(), "--json"], more].concat(),
+        )
+    };
+    let flags =
+        ["--crsqlite", extension().to_str().expect("a path"), "--records-per-transaction", "20"];
+    let sum = "SELECT sum(n) + count(*) FROM t";
+
+    assert_eq!(
+        command("plan", &[]).expect_code(0).json["statements"][0]["fleet"]["change_records"],
+        200
+    );
+    command("run", &[]).expect_code(2).expect_words(&["--crsqlite"]);
+    assert_eq!(command("run", &flags).expect_code(0).counter("change_records_written"), 210);
+    assert_eq!(here.count("SELECT max(records) FROM (SELECT count(*) AS records FROM crsql_changes GROUP BY db_version)"), 20);
+    merge(&here, &there);
+    assert_eq!((here.count(sum), there.count(sum)), (409_591, 409_591));
+
+    command("rollback", &[]).expect_code(2);
+    command("rollback", &flags).expect_code(0);
+    merge(&here, &there);
+    assert_eq!((here.count(sum), there.count(sum)), (5150, 5150));
+}

@@ -1,0 +1,60 @@
+//! A rollback restores what the file has changed, and lists what the application's later writes keep from that.
+
+use crate::scene::{HUNDRED, Scene};
+
+const CHILD: &str = "CREATE TABLE child (t REFERENCES t ON DELETE CASCADE, what); INSERT INTO child VALUES (10, 'x'), (20, 'y');";
+
+#[test]
+fn a_row_whose_key_was_taken_is_not_restored_nor_its_children() {
+    let scene = Scene::new(&format!("{HUNDRED} {CHILD}"), "DELETE FROM t WHERE id <= 20");
+    scene.run();
+    scene.write("INSERT INTO t VALUES (10, 0, 'new')");
+    let report = scene.rollback();
+    assert_eq!(
+        scene.read("SELECT note FROM t WHERE id <= 20 UNION ALL SELECT what FROM child"),
+        "new,a,y"
+    );
+    assert!(
+        report.kept.len() == 2 && report.kept[1].contains("t (10): its key has been taken"),
+        "{:?}",
+        report.kept
+    );
+}
+
+#[test]
+fn what_the_application_has_written_or_refers_to_stays() {
+    let sql = "ALTER TABLE t ADD a; ALTER TABLE t ADD b; UPDATE t SET a = n, b = n WHERE id > 10; INSERT INTO t (id) SELECT id + 1 FROM t";
+    let scene = Scene::new(&format!("{HUNDRED} {CHILD}"), sql);
+    scene.run();
+    scene.write("UPDATE t SET b = 'mine' WHERE id = 10; INSERT INTO child VALUES (11, 'z')");
+    let kept = scene.rollback().kept.join("\n");
+    assert_eq!(
+        scene.read("SELECT id || coalesce(b, '') FROM t WHERE id % 10 OR b IS NOT NULL"),
+        "10mine,11"
+    );
+    assert_eq!(scene.read("SELECT name FROM pragma_table_info('t')"), "id,n,note,b");
+    assert!(
+        kept.contains("column \"t\".\"b\" stays")
+            && kept.contains("t (11): rows of \"child\" refer to it"),
+        "{kept}"
+    );
+}
+
+#[test]
+fn a_corrected_file_runs_after_a_rollback() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 10");
+    scene.run();
+    scene.edit("UPDATE t SET n = n * 100");
+    scene.rollback();
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM t WHERE n = id * 10"), "100");
+}
+
+#[test]
+fn no_undo_keeps_no_copy() {
+    let mut scene =
+        Scene::new(HUNDRED, "UPDATE t SET note = NULL WHERE n < 9; DELETE FROM t WHERE n > 50");
+    scene.options.sql.no_undo = true;
+    assert_eq!(scene.run().script.expect("a report").undo_bytes, 0);
+    assert!(scene.try_rollback().expect_err("no way back").to_string().contains("--no-undo"));
+}

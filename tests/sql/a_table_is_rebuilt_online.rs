@@ -1,0 +1,273 @@
+//! The twelve steps, and `--online-indexes`: the application writes throughout, and the end is as if the file had run after
+//! its last write.
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+
+use dotfill::engine::{self, RunOptions};
+use dotfill::migration::Migration;
+use dotfill::monitor::Quiet;
+
+use crate::common::kill;
+use crate::random_files_end_as_in_one_go::{Dice, TABLES};
+use crate::scene::{AfterCommit, HUNDRED, Scene, connect, contents};
+
+const AROUND: &str = "
+    CREATE UNIQUE INDEX t_n ON t (n); CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);
+    CREATE TABLE child (t REFERENCES t (id) ON DELETE CASCADE); INSERT INTO child VALUES (10), (990);
+    CREATE TRIGGER old AFTER DELETE ON t BEGIN SELECT 1; END;";
+
+/// As Django, Alembic, Prisma and Drizzle write a rebuild, and with the old table renamed first.
+const FORMS: [&str; 5] = [
+    "BEGIN; CREATE TABLE \"new__t\" (\"id\" integer NOT NULL PRIMARY KEY AUTOINCREMENT, \"note\" varchar(9) NOT NULL, \"n\" bigint NULL UNIQUE,
+     \"p\" bigint NULL REFERENCES \"parent\" (\"id\") DEFERRABLE INITIALLY DEFERRED);
+     INSERT INTO \"new__t\" (\"id\", \"n\", \"note\", \"p\") SELECT \"id\", \"n\", coalesce(\"note\", ''), NULL FROM \"t\";
+     DROP TABLE \"t\"; ALTER TABLE \"new__t\" RENAME TO \"t\"; CREATE INDEX \"t_p_1\" ON \"t\" (\"p\"); COMMIT;",
+    "CREATE TABLE _alembic_tmp_t (id INTEGER NOT NULL, n REAL, note TEXT, PRIMARY KEY (id), CONSTRAINT ok CHECK (_alembic_tmp_t.n < 9999));
+     INSERT INTO _alembic_tmp_t (id, n, note) SELECT t.id, CAST(t.n AS FLOAT) AS n, t.note FROM t;
+     DROP TABLE t; ALTER TABLE _alembic_tmp_t RENAME TO t; CREATE UNIQUE INDEX t_n ON t (n);",
+    "PRAGMA defer_foreign_keys=ON; PRAGMA foreign_keys=OFF;
+     CREATE TABLE \"new_t\" (\"id\" INTEGER NOT NULL PRIMARY KEY AUTOINCREMENT, \"n\" TEXT, \"note\" TEXT COLLATE NOCASE);
+     INSERT INTO \"new_t\" SELECT * FROM \"t\"; UPDATE sqlite_sequence SET seq = seq + 5 WHERE name = 'new_t'; DROP TABLE \"t\";
+     ALTER TABLE \"new_t\" RENAME TO \"t\"; CREATE TRIGGER new AFTER INSERT ON t BEGIN SELECT 2; END; PRAGMA foreign_key_check;",
+    "PRAGMA foreign_keys=OFF;--> statement-breakpoint
+     CREATE TABLE `__new_t` (`id` integer PRIMARY KEY NOT NULL, `n` integer, FOREIGN KEY (`n`) REFERENCES `parent`(`id`) ON UPDATE no action) WITHOUT ROWID;
+     INSERT INTO `__new_t`(\"id\", \"n\") SELECT \"id\", \"n\" FROM `t` WHERE n <> 50; DROP TABLE `t`; ALTER TABLE `__new_t` RENAME TO `t`;
+     PRAGMA foreign_keys=ON; CREATE UNIQUE INDEX `t_n` ON `t` (`n`);",
+    "PRAGMA foreign_keys = OFF; PRAGMA legacy_alter_table = ON; DROP INDEX t_n; ALTER TABLE t RENAME TO t_old;
+     CREATE TABLE t (id INT PRIMARY KEY, n INTEGER, note); INSERT INTO t SELECT * FROM t_old; DROP TABLE t_old; CREATE INDEX t_n ON t (n);",
+];
+
+const WRITES: &str = "PRAGMA foreign_keys = ON; UPDATE t SET note = NULL WHERE id IN (10, 990); DELETE FROM t WHERE id IN (30, 980);
+    UPDATE t SET id = 975 WHERE id = 20; REPLACE INTO t VALUES (965, 4, 'for 40'); INSERT INTO t VALUES (15, -1, 'new'), (2000, -2, 'last');
+    UPDATE t SET n = -5 WHERE id = 50; UPDATE t SET n = 5 WHERE id = 900; INSERT INTO child VALUES (15)";
+
+/// What the file leaves in one go, where foreign keys must not cascade.
+fn in_one_go(scene: &Scene, sql: &str) -> (crate::scene::Contents, String) {
+    let copy = scene.folder.path().join("plain.db");
+    connect(&copy).execute_batch(&format!("PRAGMA foreign_keys = OFF; {sql}")).expect(sql);
+    (contents(&copy), sequence(&copy))
+}
+
+fn sequence(db: &std::path::Path) -> String {
+    let all = "SELECT group_concat(name || seq) FROM sqlite_sequence";
+    connect(db).query_row(all, [], |row| row.get(0)).unwrap_or_default()
+}
+
+#[test]
+fn every_form_carries_writes_over() {
+    for (sql, online_indexes) in FORMS
+        .map(|sql| (sql, false))
+        .into_iter()
+        .chain([("CREATE INDEX by_note ON t (lower(note), n)", true)])
+    {
+        let mut scene = Scene::new(&format!("{HUNDRED} {AROUND}"), sql);
+        scene.options.sql.online_indexes = online_indexes;
+        let (before, copy) = (contents(&scene.db), scene.folder.path().join("plain.db"));
+        std::fs::copy(&scene.db, &copy).expect("a copy");
+        engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect("a plan");
+        scene.run_part(50.0);
+        scene.rollback();
+        assert_eq!(contents(&scene.db), before, "{sql}");
+        scene.run_part(50.0);
+        assert_eq!(scene.read("SELECT count(*) FROM t"), "100");
+        scene.write(WRITES);
+        connect(&copy).execute_batch(WRITES).expect("the same writes");
+        scene.run();
+        assert_eq!((contents(&scene.db), sequence(&scene.db)), in_one_go(&scene, sql), "{sql}");
+        assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_shadow*' OR name GLOB '_dotfill_retired*'"), "0");
+    }
+}
+
+#[test]
+fn random_writes_reach_the_new_table_whatever_its_key() {
+    for seed in 0..25 {
+        let mut dice = Dice(seed);
+        let [old, new] = [seed % 5, seed / 5]
+            .map(|at| TABLES[usize::try_from(at).expect("small")].replace('@', "INTEGER"));
+        let schema = format!(
+            "CREATE TABLE t {old}; CREATE UNIQUE INDEX a ON t (a);
+             WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 60) INSERT INTO t (k, a, b) SELECT 2 * x, x, x FROM c"
+        );
+        let sql = format!(
+            "CREATE TABLE n {new}; INSERT INTO n (k, a, b) SELECT k, a, b * 2 FROM t WHERE b % 5;
+             DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE UNIQUE INDEX a ON t (a)"
+        );
+        let scene = Scene::new(&schema, &sql);
+        let copy = scene.folder.path().join("plain.db");
+        std::fs::copy(&scene.db, &copy).expect("a copy");
+        let (conns, mut left) = ([connect(&scene.db), connect(&copy)], 40);
+        let writes = AfterCommit(parking_lot::Mutex::new(move || {
+            let is_copying =
+                "SELECT 1 FROM sqlite_schema WHERE name GLOB '_dotfill_rebuild_*_insert'";
+            for _ in (0..4).filter(|_| {
+                conns[0].prepare(is_copying).and_then(|mut s| s.exists([])).expect("the schema")
+            }) {
+                let (k, a) = (dice.below(130), dice.below(70));
+                let write = match dice.below(5) {
+                    _ if left == 0 => break,
+                    0 => format!("UPDATE OR REPLACE t SET a = {a} WHERE k = {k}"),
+                    1 => format!(
+                        "UPDATE t SET k = {k} WHERE a = {a} AND NOT EXISTS (SELECT 1 FROM t WHERE k = {k})"
+                    ),
+                    2 => format!(
+                        "DELETE FROM t WHERE k = {k}; REPLACE INTO t (k, a, b) VALUES ({k}, {a}, {k})"
+                    ),
+                    3 => format!("UPDATE t SET b = b + 1 WHERE k % 20 = {}", k % 20),
+                    _ => format!("DELETE FROM t WHERE a = {a}"),
+                };
+                left -= 1;
+                conns.iter().for_each(|conn| {
+                    conn.execute_batch(&write).expect("the application's write succeeds")
+                });
+            }
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &writes)
+            .unwrap_or_else(|error| panic!("{sql}: {error}"));
+        drop(writes);
+        assert_eq!(contents(&scene.db), in_one_go(&scene, &sql).0, "seed {seed}: {old} to {new}");
+    }
+}
+
+#[test]
+fn a_kill_at_any_commit_leaves_a_sound_database() {
+    let mut options = RunOptions::default();
+    options.tuning.batch_rows_max = 50;
+    kill::everywhere(
+        12,
+        &|folder| {
+            connect(&folder.join("a.db"))
+                .execute_batch(&format!("{HUNDRED} {AROUND}"))
+                .expect("rows")
+        },
+        &|folder, monitor| {
+            let db = folder.join("a.db");
+            assert_eq!(contents(&db)["'t'"].len(), 101);
+            assert!(
+                !connect(&db)
+                    .prepare("PRAGMA foreign_key_check")
+                    .and_then(|mut s| s.exists([]))
+                    .expect("a check")
+            );
+            engine::run(
+                &db,
+                &Migration::parse(FORMS[0], "m.sql".as_ref()).expect("a file"),
+                &options,
+                monitor,
+            )
+            .expect("a run");
+        },
+        &|folder| contents(&folder.join("a.db")),
+    );
+}
+
+#[test]
+fn a_row_that_the_new_definition_refuses_is_named_and_loses_no_work() {
+    for (column, cause) in [
+        ("note NOT NULL", "NOT NULL"),
+        ("note CHECK (note IS 'a')", "CHECK"),
+        ("note DEFAULT 1, UNIQUE (n)", "UNIQUE"),
+    ] {
+        let sql = format!(
+            "CREATE TABLE x (id INTEGER PRIMARY KEY, n, {column}); INSERT INTO x SELECT * FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t"
+        );
+        let scene =
+            Scene::new(&format!("{HUNDRED} UPDATE t SET note = NULL, n = 1 WHERE id = 900"), &sql);
+        scene.fails(&["row (900)", cause]);
+        assert_eq!(scene.read("SELECT count(*) FROM _dotfill_shadow_1"), "89");
+        scene.write("UPDATE t SET note = 'a', n = 90 WHERE id = 900; UPDATE t SET note = NULL, n = 2 WHERE id = 10");
+        scene.fails(&[cause, "row ("]);
+        scene.write("UPDATE t SET note = 'a', n = 1 WHERE id = 10");
+        scene.run();
+        assert_eq!(scene.read("SELECT count(*) FROM t WHERE n = id / 10"), "100");
+    }
+}
+
+#[test]
+fn a_write_without_a_trigger_is_found_by_the_comparison() {
+    let scene = Scene::new(HUNDRED, FORMS[1]);
+    scene.run_part(50.0);
+    let conn = connect(&scene.db);
+    conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+        .expect("a setting");
+    conn.execute_batch("UPDATE t SET note = 'silent' WHERE id = 10; DELETE FROM t WHERE id = 20")
+        .expect("writes");
+    scene.run();
+    assert_eq!(scene.read("SELECT note FROM t WHERE id <= 30"), "silent,a");
+}
+
+#[test]
+fn an_older_sqlite_keeps_its_connection_across_the_swap() {
+    let scene = Scene::new(&format!("{HUNDRED} {AROUND}"), FORMS[0]);
+    let mut shell = Command::new("sqlite3")
+        .arg("-bail")
+        .arg(&scene.db)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("sqlite3");
+    let (mut input, mut output) = (
+        shell.stdin.take().expect("a pipe"),
+        BufReader::new(shell.stdout.take().expect("a pipe")).lines(),
+    );
+    let mut ask = |sql: &str| {
+        writeln!(input, ".timeout 20000\n{sql};").expect("a line");
+        output.next().expect(sql).expect("an answer")
+    };
+    scene.run_part(50.0);
+    assert_eq!(ask(&format!("{WRITES}; SELECT count(*) FROM t")), "100");
+    scene.run();
+    assert_eq!(
+        ask(
+            "INSERT INTO t (note) VALUES ('x'); DELETE FROM t WHERE id = 10; SELECT max(id), (SELECT count(*) FROM child) FROM t"
+        ),
+        "2001|2"
+    );
+    assert_eq!(
+        ask(
+            "SELECT (SELECT * FROM pragma_integrity_check), (SELECT count(*) FROM pragma_foreign_key_check)"
+        ),
+        "ok|0"
+    );
+    drop(input);
+    assert!(shell.wait().expect("its end").success());
+}
+
+#[test]
+fn an_index_change_is_built_online_and_rolled_back() {
+    let mut scene = Scene::new(&format!("{HUNDRED} {AROUND}"), "");
+    let file = |columns: &str| {
+        let text = format!(
+            "id = \"i\"\n[[change]]\nkind = \"index\"\ntable = \"t\"\nname = \"i\"\nunique = true\ncolumns = [{columns}]"
+        );
+        Migration::parse(&text, "i.toml".as_ref()).expect("a file")
+    };
+    scene.options.sql.online_indexes = true;
+    let before = contents(&scene.db);
+    let error = engine::run(&scene.db, &file("\"note\""), &scene.options, &Quiet)
+        .expect_err("duplicates")
+        .to_string();
+    assert!(error.contains("row (20)") && contents(&scene.db) == before, "{error}");
+    engine::forget(&scene.db, "i").expect("forgotten");
+    let report =
+        engine::run(&scene.db, &file("\"note\", \"n\""), &scene.options, &Quiet).expect("an index");
+    assert_eq!(report.changes[0].index.as_ref().map(|index| index.entries), Some(100));
+    assert!(report.batches > 10 && contents(&scene.db).len() == before.len() + 1);
+    engine::rollback(&scene.db, &file("\"note\", \"n\""), &scene.options, &Quiet)
+        .expect("rolled back");
+    assert_eq!(contents(&scene.db), before);
+}
+
+#[test]
+fn another_open_migration_on_the_table_is_refused() {
+    let scene = Scene::new(HUNDRED, FORMS[1]);
+    let column = "id = \"c\"\n[[change]]\nkind = \"column\"\ntable = \"t\"\ncolumn = \"m\"\ntype = \"INT\"\nvalue = \"n + 1\"";
+    engine::run(
+        &scene.db,
+        &Migration::parse(column, "c.toml".as_ref()).expect("a file"),
+        &scene.options,
+        &Quiet,
+    )
+    .expect("a run");
+    scene.fails(&["m.sql:2", "another migration is open"]);
+}

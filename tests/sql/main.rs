@@ -1,0 +1,18 @@
+//! SQL files: the eight promises, against `SQLite` running the same file in one go and against a model.
+
+#[path = "../common/mod.rs"]
+#[allow(dead_code, unused_imports, reason = "each test program uses a part of it")]
+mod common;
+
+mod a_failure_keeps_the_work;
+mod a_file_is_followed;
+mod a_replicated_table_gets_change_records;
+mod a_rollback_keeps_later_writes;
+mod a_table_is_rebuilt_online;
+mod bad_files_are_refused;
+mod every_command_takes_a_sql_file;
+mod no_write_is_lost;
+mod random_files_end_as_in_one_go;
+mod scene;
+mod statements_end_as_in_one_go;
+mod the_application_wins;

@@ -1,0 +1,119 @@
+//! A `DELETE` or a `DROP` never takes what the application has written since the file read it.
+
+use dotfill::engine::RunError;
+
+use crate::scene::{HUNDRED, Scene};
+
+#[test]
+fn a_drop_waits_for_a_decision_if_the_application_has_written_there() {
+    for (drop, write, is_lost) in [
+        ("ALTER TABLE t DROP COLUMN n", "UPDATE t SET n = 42 WHERE id = 10", true),
+        ("ALTER TABLE t DROP COLUMN n", "INSERT INTO t (id, n) VALUES (5000, 7)", true),
+        ("ALTER TABLE t DROP COLUMN n", "UPDATE t SET n = 42 WHERE id = 990", false),
+        (
+            "ALTER TABLE t DROP COLUMN n",
+            "UPDATE t SET note = 'b'; DELETE FROM t WHERE id = 10",
+            false,
+        ),
+        (
+            "CREATE TABLE x AS SELECT sum(cents) FROM t; DROP TABLE t",
+            "UPDATE t SET n = 0 WHERE id = 20",
+            true,
+        ),
+    ] {
+        let mut scene = Scene::new(
+            &format!("{HUNDRED} ALTER TABLE t ADD cents"),
+            &format!("UPDATE t SET cents = n * 100; {drop}"),
+        );
+        scene.run_part(40.0);
+        scene.write(write);
+        if is_lost {
+            assert!(matches!(
+                scene.fails(&["is not dropped", "--drop-anyway"]),
+                RunError::Blocked { .. }
+            ));
+            assert_ne!(scene.read("SELECT count(n) FROM t"), "0");
+            scene.options.sql.drop_anyway = true;
+        }
+        scene.run();
+        assert!(scene.try_rollback().expect_err("no way back").to_string().contains("has dropped"));
+    }
+}
+
+#[test]
+fn a_row_is_deleted_only_if_it_matches_at_that_moment() {
+    for condition in [
+        "id NOT IN (SELECT t + 0 FROM uses)",
+        "NOT EXISTS (SELECT 1 FROM uses WHERE uses.t = t.id)",
+    ] {
+        let scene = Scene::new(
+            &format!("{HUNDRED} CREATE TABLE uses (t)"),
+            &format!("DELETE FROM t WHERE {condition}"),
+        );
+        scene.run_part(30.0);
+        scene.write("INSERT INTO uses VALUES (990)");
+        scene.run();
+        assert_eq!(scene.read("SELECT id FROM t"), "990");
+    }
+}
+
+#[test]
+fn children_that_were_not_copied_are_not_deleted() {
+    let schema = format!(
+        "{HUNDRED} UPDATE t SET note = 'open' WHERE id = 10; CREATE TABLE old (t, what);
+         CREATE TABLE items (t REFERENCES t ON DELETE CASCADE, what); INSERT INTO items SELECT id, 'first' FROM t"
+    );
+    let copy = "INSERT INTO old SELECT i.* FROM t JOIN items i ON i.t = t.id WHERE note = 'a';";
+    for delete in [
+        "DELETE FROM t WHERE note = 'a'",
+        "DELETE FROM items WHERE t IN (SELECT id FROM t WHERE note = 'a')",
+    ] {
+        let scene = Scene::new(&schema, &format!("{copy} {delete}"));
+        scene.run_part(30.0);
+        scene.write("UPDATE t SET note = 'a' WHERE id = 10; INSERT INTO items VALUES (20, 'late')");
+        scene.run();
+        assert_eq!(
+            scene.read("SELECT count(*) FROM (SELECT * FROM old UNION SELECT * FROM items)"),
+            "101",
+            "{delete}"
+        );
+    }
+}
+
+#[test]
+fn a_vacuum_stops_the_walk_of_a_table_without_a_key() {
+    let scene = Scene::new(
+        &format!("{HUNDRED} CREATE TABLE bare AS SELECT n FROM t; DELETE FROM bare WHERE n < 20"),
+        "UPDATE bare SET n = -n",
+    );
+    scene.run_part(50.0);
+    scene.write("VACUUM");
+    let before = scene.read("SELECT sum(n) FROM bare");
+    scene.fails(&["VACUUM", "forget"]);
+    assert_eq!(scene.read("SELECT sum(n) FROM bare"), before);
+    dotfill::engine::forget(&scene.db, "m").expect("it can be ended");
+    assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill*'"), "0");
+}
+
+#[test]
+fn a_vacuum_or_a_new_column_does_not_stop_a_table_with_a_key() {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE named (k TEXT PRIMARY KEY, n); INSERT INTO named SELECT id, n FROM t; DELETE FROM named WHERE n < 21"
+    );
+    let scene = Scene::new(&schema, "UPDATE named SET n = -n");
+    scene.run_part(50.0);
+    scene.write("VACUUM; ALTER TABLE named ADD other");
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM named WHERE n < 0"), "80");
+}
+
+#[test]
+fn a_write_that_fires_no_trigger_is_not_called_verified() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET n = -n");
+    scene.run_part(50.0);
+    let conn = crate::scene::connect(&scene.db);
+    conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+        .expect("a setting");
+    conn.execute("UPDATE t SET n = 0 WHERE id = 30", []).expect("a write");
+    assert!(matches!(scene.fails(&["t: 30"]), RunError::Unverified { .. }));
+}

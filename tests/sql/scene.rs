@@ -1,0 +1,161 @@
+//! A database and a SQL file in a folder of their own.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use dotfill::db::Datum;
+use dotfill::engine::{self, Outcome, RollbackReport, RunError, RunOptions, RunReport};
+use dotfill::migration::Migration;
+use dotfill::monitor::{Monitor, Progress, Quiet};
+use rusqlite::Connection;
+use tempfile::TempDir;
+
+/// `t(id, n, note)` with the keys 10, 20, .. 1000, and `n` from 1 to 100.
+pub const HUNDRED: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, note TEXT);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100)
+    INSERT INTO t SELECT x * 10, x, 'a' FROM c;";
+
+/// The application's schema and rows.
+pub type Contents = BTreeMap<String, Vec<String>>;
+
+pub struct Scene {
+    pub folder: TempDir,
+    pub db: PathBuf,
+    pub file: PathBuf,
+    pub options: RunOptions,
+}
+
+pub fn connect(db: &Path) -> Connection {
+    let conn = Connection::open(db).expect("a database");
+    conn.execute_batch("PRAGMA busy_timeout = 20000; PRAGMA synchronous = OFF").expect("pragmas");
+    conn
+}
+
+pub fn contents(db: &Path) -> Contents {
+    let conn = connect(db);
+    let rows = |sql: &str| -> Vec<Vec<Datum>> {
+        let mut statement = conn.prepare(sql).expect(sql);
+        let columns = statement.column_count();
+        let rows = statement.query_map([], |row| (0..columns).map(|at| row.get(at)).collect());
+        rows.expect(sql).collect::<Result<_, _>>().expect(sql)
+    };
+    assert_eq!(rows("PRAGMA integrity_check"), [[Datum::Text(b"ok".to_vec())]]);
+    let objects = "SELECT type, name, sql FROM sqlite_schema WHERE name NOT LIKE 'sqlite%' \
+                   AND (name NOT GLOB '_dotfill*' OR type = 'trigger') \
+                   AND name NOT IN (SELECT name FROM pragma_table_list WHERE type = 'shadow')";
+    let mut found = Contents::new();
+    for object in rows(objects) {
+        let mut lines = vec![object[2].to_string().replace([' ', '"'], "")];
+        if object[0].to_string() == "'table'" {
+            lines.extend(
+                rows(&format!("SELECT * FROM {}", object[1])).iter().map(|row| format!("{row:?}")),
+            );
+            lines[1..].sort();
+        }
+        found.insert(object[1].to_string(), lines);
+    }
+    found
+}
+
+/// Calls a function after each commit.
+pub struct AfterCommit<F>(pub parking_lot::Mutex<F>);
+
+impl<F: FnMut() + Send> Monitor for AfterCommit<F> {
+    fn progress(&self, _: &Progress) {}
+
+    fn note(&self, _: &str) {}
+
+    fn commit(&self, done: bool) {
+        if done {
+            self.0.lock()();
+        }
+    }
+}
+
+impl Scene {
+    pub fn new(schema: &str, sql: &str) -> Self {
+        // In memory if possible: each run syncs several times.
+        let folder =
+            tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).expect("a folder");
+        let (db, file) = (folder.path().join("a.db"), folder.path().join("m.sql"));
+        connect(&db).execute_batch(&format!("PRAGMA journal_mode = WAL; {schema}")).expect(schema);
+        let mut scene = Self { folder, db, file, options: RunOptions::default() };
+        scene.options.tuning.batch_rows_max = 7;
+        scene.edit(sql);
+        scene
+    }
+
+    pub fn edit(&self, sql: &str) {
+        std::fs::write(&self.file, sql).expect("a file");
+    }
+
+    pub fn migration(&self) -> Migration {
+        Migration::load(&self.file).expect("a migration")
+    }
+
+    pub fn try_run(&self) -> Result<RunReport, RunError> {
+        engine::run(&self.db, &Migration::load(&self.file)?, &self.options, &Quiet)
+    }
+
+    #[track_caller]
+    pub fn run(&self) -> RunReport {
+        let report =
+            self.try_run().unwrap_or_else(|error| panic!("{error}\n{}", self.migration().text));
+        assert_eq!(report.outcome, Outcome::Complete);
+        report
+    }
+
+    /// Stops when a part of the rows is done.
+    #[track_caller]
+    pub fn run_part(&self, percent: f64) {
+        let mut options = self.options.clone();
+        options.tuning.stage_percent = Some(percent);
+        let report = engine::run(&self.db, &self.migration(), &options, &Quiet).expect("a run");
+        assert_eq!(report.outcome, Outcome::Interrupted);
+    }
+
+    /// Expects the run to fail with these words.
+    #[track_caller]
+    pub fn fails(&self, words: &[&str]) -> RunError {
+        let error = self.try_run().expect_err("a failure");
+        assert!(
+            words.iter().all(|word| error.to_string().contains(word)),
+            "{error}\nlacks one of {words:?}"
+        );
+        error
+    }
+
+    pub fn try_rollback(&self) -> Result<RollbackReport, RunError> {
+        engine::rollback(&self.db, &self.migration(), &self.options, &Quiet)
+    }
+
+    #[track_caller]
+    pub fn rollback(&self) -> RollbackReport {
+        self.try_rollback().unwrap_or_else(|error| panic!("{error}\n{}", self.migration().text))
+    }
+
+    /// Writes as the application.
+    #[track_caller]
+    pub fn write(&self, sql: &str) {
+        connect(&self.db).execute_batch(sql).expect(sql);
+    }
+
+    /// The first column of all rows, with commas between them.
+    #[track_caller]
+    pub fn read(&self, sql: &str) -> String {
+        let conn = connect(&self.db);
+        let mut statement = conn.prepare(sql).expect(sql);
+        let rows = statement.query_map([], |row| row.get::<_, Datum>(0)).expect(sql);
+        rows.map(|value| value.expect(sql).to_string().replace('\'', ""))
+            .collect::<Vec<_>>()
+            .join(",")
+    }
+
+    /// What `SQLite` makes of a copy with the file in one go; `None` if it fails.
+    pub fn in_one_go(&self) -> Option<Contents> {
+        let copy = self.folder.path().join("plain.db");
+        std::fs::copy(&self.db, &copy).expect("a copy");
+        let sql = std::fs::read_to_string(&self.file).expect("the file");
+        connect(&copy).execute_batch(&sql).ok().map(|()| contents(&copy))
+    }
+}

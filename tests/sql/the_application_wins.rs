@@ -1,0 +1,179 @@
+//! The application writes between all transactions of a run, while readers are ahead of the writer. A model says after
+//! each transaction what dotfill may have done.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dotfill::engine::{self, Outcome};
+use rusqlite::Connection;
+
+use crate::random_files_end_as_in_one_go::{Dice, TABLES};
+use crate::scene::{AfterCommit, HUNDRED, Scene, connect};
+
+/// The cells `a` and `b` by `who`, a name that never changes.
+type Rows = BTreeMap<i64, (i64, i64)>;
+
+fn rows(conn: &Connection, table: &str) -> Rows {
+    let mut select = conn.prepare(&format!("SELECT who, a, b FROM {table}")).expect("a query");
+    let rows = select.query_map([], |row| Ok((row.get(0)?, (row.get(1)?, row.get(2)?))));
+    rows.expect("rows").collect::<Result<_, _>>().expect("rows")
+}
+
+#[derive(Default)]
+struct Model {
+    rows: Rows,
+    /// Rows that the application has inserted, or whose `a` it has changed.
+    owned: BTreeSet<i64>,
+    /// Rows that have not matched the update at some time.
+    excused: BTreeSet<i64>,
+    /// Rows that the application has not touched, but for writing the same values back.
+    untouched: BTreeSet<i64>,
+    updated: BTreeSet<i64>,
+}
+
+impl Model {
+    /// Judges what dotfill has done since the application's last write.
+    fn judge(&mut self, conn: &Connection) {
+        let (now, archive) = (rows(conn, "t"), rows(conn, "archive"));
+        for (who, (a, b)) in &self.rows {
+            match now.get(who) {
+                None => assert!(
+                    archive.get(who) == Some(&(*a, *b)) && b % 2 == 0,
+                    "{who} was deleted without its copy"
+                ),
+                Some(row) if row == &(*a, *b) => {}
+                Some(row) => {
+                    assert!(!self.owned.contains(who), "{who} is the application's");
+                    assert!(self.updated.insert(*who), "{who} was updated twice");
+                    assert!(
+                        b % 3 != 0 && *row == (a * 100 + b, *b),
+                        "{who} was judged by old values"
+                    );
+                }
+            }
+        }
+        self.rows = now;
+    }
+
+    fn write(&mut self, conn: &Connection, dice: &mut Dice, new: i64) {
+        let whos: Vec<i64> = self.rows.keys().copied().collect();
+        let who = whos[usize::try_from(dice.below(whos.len() as u64)).expect("small")];
+        let (key, value) = (dice.below(400), 1 + dice.below(9));
+        let before = self.rows[&who];
+        let kind = dice.below(7);
+        let sql = match kind {
+            0 => format!("UPDATE t SET a = {value} WHERE who = {who}"),
+            1 | 2 => format!("UPDATE t SET b = {value} WHERE who = {who}"),
+            3 => format!("UPDATE t SET a = a, b = b WHERE who = {who}"),
+            4 => format!("UPDATE OR IGNORE t SET k = {key} WHERE who = {who}"),
+            5 => format!("REPLACE INTO t (k, a, b, who) VALUES ({key}, {value}, {value}, {new})"),
+            _ => format!("DELETE FROM t WHERE who = {who}"),
+        };
+        conn.execute_batch(&sql).expect("the application's write succeeds");
+        self.rows = rows(conn, "t");
+        self.owned.insert(new);
+        self.owned.extend(self.rows.get(&who).filter(|row| row.0 != before.0).map(|_| who));
+        self.excused.extend(self.rows.iter().filter(|(_, row)| row.1 % 3 == 0).map(|(who, _)| who));
+        self.untouched.retain(|other| {
+            (*other != who || kind == 3) && (kind != 5 || self.rows.contains_key(other))
+        });
+    }
+}
+
+#[test]
+fn random_writes_end_as_the_model_says() {
+    let seeds =
+        std::env::var("DOTFILL_TEST_FILES").map_or(15, |seeds| seeds.parse().expect("a number"));
+    for seed in 0..seeds {
+        let mut dice = Dice(seed);
+        let table = TABLES[usize::try_from(seed % 5).expect("small")].replace('@', "INTEGER");
+        let schema = format!(
+            "CREATE TABLE t {table}; ALTER TABLE t ADD who; CREATE TABLE archive (who INTEGER PRIMARY KEY, a, b);
+             WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 90)
+             INSERT INTO t (k, a, b, who) SELECT 4 * x, x, x % 10, x FROM c"
+        );
+        let order = if seed % 2 == 0 { "" } else { "ORDER BY a" };
+        let sql = format!(
+            "UPDATE t SET a = a * 100 + b WHERE b % 3 <> 0;
+             INSERT INTO archive SELECT who, a, b FROM t WHERE b % 2 = 0 {order};
+             DELETE FROM t WHERE b % 2 = 0"
+        );
+        let scene = Scene::new(&schema, &sql);
+        let conn = connect(&scene.db);
+        let mut model = Model { rows: rows(&conn, "t"), ..Model::default() };
+        model.untouched = model.rows.keys().copied().collect();
+        model.excused =
+            model.rows.iter().filter(|(_, row)| row.1 % 3 == 0).map(|(who, _)| *who).collect();
+        let (mut new, shared) = (1000, &mut model);
+        let monitor = AfterCommit(parking_lot::Mutex::new(move || {
+            shared.judge(&conn);
+            let is_watched = conn
+                .prepare("SELECT 1 FROM sqlite_schema WHERE type = 'trigger'")
+                .and_then(|mut s| s.exists([]));
+            if is_watched.expect("the schema") && new < 1060 {
+                new += 1;
+                shared.write(&conn, &mut dice, new);
+            }
+        }));
+        let report =
+            engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).expect("a run");
+        drop(monitor);
+        assert_eq!(report.outcome, Outcome::Complete);
+        for (who, (_, b)) in &model.rows {
+            let is_done = model.updated.contains(who)
+                || model.owned.contains(who)
+                || model.excused.contains(who);
+            assert!(is_done, "seed {seed}: {who} was not updated");
+            assert!(
+                b % 2 == 1 || !model.untouched.contains(who),
+                "seed {seed}: {who} was not deleted"
+            );
+        }
+        assert!(
+            model.updated.len() > 30 && report.script.expect("a report").rows_left > 0,
+            "premise"
+        );
+    }
+}
+
+#[test]
+fn rows_that_are_left_are_counted_and_listed() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 100 WHERE note = 'a'");
+    scene.run_part(50.0);
+    scene.write("UPDATE t SET n = 42 WHERE id IN (10, 990); INSERT INTO t VALUES (15, 7, 'new')");
+    let report = scene.run().script.expect("a report");
+    assert_eq!((report.rows_left, report.rows_left_matching), (2, 1));
+    let mut listed = Vec::new();
+    engine::rows_left(&scene.db, "m", &mut |row| {
+        listed.push((row.key, row.matches));
+        true
+    })
+    .expect("a list");
+    assert_eq!(listed, [("15".to_owned(), Some(false)), ("990".to_owned(), Some(true))]);
+}
+
+#[test]
+fn a_row_that_the_application_has_inserted_is_neither_overwritten_nor_an_error() {
+    for insert in ["INSERT", "REPLACE"] {
+        let schema = format!("{HUNDRED} CREATE TABLE copy (id INTEGER PRIMARY KEY, n)");
+        let scene =
+            Scene::new(&schema, &format!("{insert} INTO copy SELECT id, n FROM t; DELETE FROM t"));
+        scene.run_part(20.0);
+        scene.write("INSERT INTO copy VALUES (990, 'mine')");
+        scene.run();
+        assert_eq!(
+            scene.read("SELECT count(*) || max(n) FROM copy UNION ALL SELECT id FROM t"),
+            "100mine,990"
+        );
+    }
+}
+
+#[test]
+fn a_row_that_never_stops_changing_is_written_with_its_latest_values() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET note = n");
+    let conn = connect(&scene.db);
+    let hot = AfterCommit(parking_lot::Mutex::new(move || {
+        conn.execute("UPDATE t SET n = n + 1 WHERE id = 500 AND note = 'a'", []).expect("a write");
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &hot).expect("a run");
+    assert_eq!(scene.read("SELECT count(*) FROM t WHERE note = n"), "100");
+}
