@@ -239,6 +239,13 @@ fn agent() -> Arg {
         "The Corrosion agent's configuration file, if it is not detected")
 }
 
+fn user_triggers() -> Arg {
+    arg!(--"user-triggers" <POLICY>
+        "skip: do not fire your triggers; allow: fire them even if they write replicated tables")
+    .value_parser(["allow", "skip"])
+    .hide_possible_values(true)
+}
+
 /// What may change while a job runs; each has the name of its field in [`crate::throttle::Tuning`].
 fn limits() -> [Arg; 8] {
     [
@@ -268,10 +275,7 @@ fn tuning() -> impl Iterator<Item = Arg> {
         arg!(--"no-wait" "Exit with 5 instead of waiting for another process"),
         arg!(--crsqlite <PATH> "The cr-sqlite extension; sets of replicated tables need it"),
         agent(),
-        arg!(--"user-triggers" <POLICY>
-            "allow: fire your triggers even if they write replicated tables")
-        .value_parser(["allow"])
-        .hide_possible_values(true),
+        user_triggers(),
         linked(),
     ];
     let all = [threads()].into_iter().chain(limits()).chain(more);
@@ -319,6 +323,7 @@ fn begin() -> Vec<Command> {
                     .value_parser(value_parser!(u64).range(1..))
                     .default_value("1"),
                 arg!(--exact "Count all rows instead of sampling them"),
+                user_triggers(),
             ])
             .args(functions::args())
 .after_help(PLAN_HELP),

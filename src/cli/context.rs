@@ -173,11 +173,13 @@ impl Context {
         let threads = if self.part.is_one_of_many { Some(1) } else { self.get("threads") };
         let limits = Limits(self.limits()).over(&Tuning::default())?;
         let (threads, stage_percent) = (threads.unwrap_or_default(), self.get("stage"));
+        let triggers = self.get::<String>("user-triggers");
         Ok(RunOptions {
             tuning: Tuning { threads, stage_percent, ..limits },
             crsqlite: self.get("crsqlite"),
             agent: self.get("agent"),
-            user_triggers_allowed: self.get::<String>("user-triggers").is_some(),
+            user_triggers_allowed: triggers.as_deref() == Some("allow"),
+            user_triggers_skipped: triggers.as_deref() == Some("skip"),
             lease: Duration::from_secs(self.get("lease-seconds").unwrap_or_default()),
             no_wait: self.flag("no-wait"),
             sql: super::script::options(self),

@@ -96,7 +96,7 @@ fn is_local(change: &ChangePlan, replicas: u64) -> bool {
 /// The first rows before and after, as a table of SQL literals.
 fn examples(change: &ChangePlan) -> String {
     const CELL_WIDTH: usize = 24;
-    const SOURCES_MAX: usize = 4;
+    const SOURCES_MAX: usize = 3;
     let Some(first) = change.examples.first() else { return String::new() };
     let literal = |value: &serde_json::Value, width: usize| {
         let literal = from_json(value).map_or_else(|| value.to_string(), |datum| datum.to_string());
@@ -107,13 +107,13 @@ fn examples(change: &ChangePlan) -> String {
         }
     };
     let column = shown(&change.column);
-    let names: Vec<&String> = first.row.keys().take(SOURCES_MAX).collect();
-    let mut head: Vec<String> = names.iter().map(|name| shown(name)).collect();
+    let names = first.key.keys().chain(first.sources.keys().take(SOURCES_MAX));
+    let mut head: Vec<String> = names.map(|name| shown(name)).collect();
     head.extend(change.column_exists.then(|| format!("{column} before")));
     head.push(format!("{column} after"));
     let line = |example: &Example| {
-        let mut cells: Vec<_> =
-            names.iter().map(|name| literal(&example.row[*name], CELL_WIDTH)).collect();
+        let values = example.key.values().chain(example.sources.values().take(SOURCES_MAX));
+        let mut cells: Vec<_> = values.map(|value| literal(value, CELL_WIDTH)).collect();
         cells.extend(change.column_exists.then(|| literal(&example.before, CELL_WIDTH)));
         cells.push(literal(&example.after, 2 * CELL_WIDTH));
         cells

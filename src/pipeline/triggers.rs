@@ -129,10 +129,11 @@ pub(crate) fn blame(
                 let mut targets = resolved.iter().filter_map(column);
                 targets.any(|t| trigger.updates.iter().any(|one| one.is(table, &t.column)))
             };
-            let found: Vec<_> = fired.into_iter().filter(fills).collect();
+            let mut found = culprits(conn, &fired, "IGNORE");
+            found.extend(fired.into_iter().filter(fills));
             if !found.is_empty() {
                 let message = format!(
-                    "{rows} rows of {table} differ from the derived value, because {} overwrites \
+                    "{rows} rows of {table} differ from the derived value, because {} overwrites or ignores \
                      what dotfill writes; {SKIP_HINT}",
                     names(&found)
                 );
@@ -162,7 +163,7 @@ fn culprits<'t>(
 ) -> Vec<&'t UserTrigger> {
     // The error at hand matters more than a failure to explain it.
     let all = application_triggers(conn).unwrap_or_default();
-    let raised = message.replace('\'', "''");
+    let raised = message.replace('\'', "''").to_lowercase();
     let function = message.strip_prefix("a trigger calls ").and_then(|rest| rest.split('(').next());
     let is_culprit = |trigger: &&UserTrigger| {
         let sql = all.iter().find(|one| one.name == trigger.name).map_or("", |one| &one.sql);
@@ -173,7 +174,7 @@ fn culprits<'t>(
                 Some(_) => updated.any(|one| message.contains(&format!(" {table}.{}", one.column))),
             }
         };
-        sql.contains(&raised)
+        sql.to_lowercase().contains(&raised)
             || function.is_some_and(|name| sql.contains(name))
             || trigger.writes.iter().any(is_written)
     };

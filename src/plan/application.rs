@@ -26,7 +26,7 @@ pub(super) fn needs(path: &Path, adds_columns: bool) -> Vec<String> {
     }
     needs.push(
         "exclude the tables _dotfill_* from schema tools (Alembic's autogenerate, drizzle-kit push): \
-         if they are dropped, writes fail until the next `dotfill run`",
+         if they are dropped, writes fail until the migration is run again",
     );
     needs.into_iter().map(str::to_owned).collect()
 }

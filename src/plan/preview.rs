@@ -16,8 +16,10 @@ const ROWS: usize = 3;
 /// One row that a run would fill. Long values are shortened.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Example {
-    /// The key columns and the columns that the value reads, by name.
-    pub row: Map<String, Value>,
+    /// The key columns, by name.
+    pub key: Map<String, Value>,
+    /// The other columns that the value reads, by name.
+    pub sources: Map<String, Value>,
     /// The cell now; null if the column does not exist yet.
     pub before: Value,
     /// The cell after the run.
@@ -42,22 +44,23 @@ pub(super) fn examples(sample: &Connection, target: &Target) -> Result<Vec<Examp
     );
     let terms = table.scan.terms.len();
     let rows = sample.all(what, &candidates, [], |row| {
-        let named = names
+        let mut named = names
             .iter()
             .zip(terms + 1..)
-            .map(|(name, at)| Ok(((*name).clone(), shown(row.get(at)?))));
-        let named = named.collect::<rusqlite::Result<Map<_, _>>>()?;
-        Ok((Position::from_row(row, terms)?, shown(row.get(terms)?), named))
+            .map(|(name, at)| Ok::<_, rusqlite::Error>(((*name).clone(), shown(row.get(at)?))));
+        let key = named.by_ref().take(table.key.len()).collect::<Result<_, _>>()?;
+        let (sources, before) = (named.collect::<Result<_, _>>()?, shown(row.get(terms)?));
+        Ok((Position::from_row(row, terms)?, Example { key, sources, before, after: Value::Null }))
     })?;
     let chosen = target.filter.as_ref().map_or(String::new(), |sql| format!(" AND (\n{sql}\n)"));
     let fill = target.set(&target.derived(), &(table.scan.is_at() + &chosen));
     let fill = format!("{fill} RETURNING {column}");
     let mut examples = Vec::new();
-    for (at, before, row) in rows {
+    for (at, example) in rows {
         match sample.first(what, &fill, params_from_iter(&at.0), |row| row.get(0)) {
             Err(error) if error.is_row_error() => {}
             after => {
-                examples.extend(after?.map(|after| Example { row, before, after: shown(after) }))
+                examples.extend(after?.map(|after| Example { after: shown(after), ..example }))
             }
         }
         if examples.len() == ROWS {

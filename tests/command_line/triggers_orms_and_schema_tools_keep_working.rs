@@ -120,6 +120,16 @@ fn a_failure_names_the_trigger_that_caused_it() {
 }
 
 #[test]
+fn a_trigger_that_ignores_our_writes_is_named() {
+    let folder = with(
+        "CREATE TRIGGER locked BEFORE UPDATE ON t WHEN OLD.id = 2 BEGIN SELECT RAISE(IGNORE); END",
+    );
+    folder.run("run", &["--quiet"]).expect(3).says(&["\"locked\""]);
+    folder.run("run", &["--user-triggers", "skip"]).expect(0);
+    assert_eq!(column(&folder, "label"), "l-1,l-2,l-3");
+}
+
+#[test]
 fn saving_a_row_with_the_value_that_it_holds_claims_nothing() {
     let folder = Folder::with_rows(6);
     folder.run("run", &[]).expect(0);
@@ -161,13 +171,16 @@ fn rows_that_replace_removes_leave_their_set() {
     );
     folder.run("run", &[]).expect(0);
     write(&folder, "REPLACE INTO tags VALUES (10, 2, 'x')");
+    folder.run("run", &[]).expect(0);
     assert_eq!(folder.number("SELECT sum(id) FROM visible"), 5);
     // The triggers follow the table's unique indexes.
     write(&folder, "CREATE UNIQUE INDEX once ON tags (upper(tag))");
     folder.run("run", &[]).expect(0);
     write(&folder, "REPLACE INTO tags VALUES (12, 1, 'Y')");
-    assert_eq!(folder.number("SELECT sum(id) FROM visible"), 3);
+    // Both the parent that gained a row and the one that lost it are dirty.
+    assert_eq!(folder.number("SELECT sum(DISTINCT k1) FROM _dotfill_dirty_1"), 4);
     folder.run("run", &[]).expect(0);
+    assert_eq!(folder.number("SELECT sum(id) FROM visible"), 3);
     folder.run("verify", &[]).expect(0);
 }
 
@@ -231,7 +244,7 @@ fn rollback_says_how_to_drop_the_column_and_run_begins_again() {
 fn plan_shows_rows_and_what_the_application_needs() {
     let folder = with("ALTER TABLE t ADD label TEXT; UPDATE t SET label = 'mine' WHERE id = 1");
     let plan = folder.run("plan", &["--json"]).expect(0).json();
-    let first = serde_json::json!({ "row": { "id": 2, "a": "2" }, "before": null, "after": "l-2" });
+    let first = serde_json::json!({ "key": { "id": 2 }, "sources": { "a": "2" }, "before": null, "after": "l-2" });
     assert_eq!(plan["changes"][0]["examples"][0], first);
     let text = folder.run("plan", &[]).expect(0).stdout;
     for word in ["'l-3'", "BEGIN IMMEDIATE", "autogenerate"] {
