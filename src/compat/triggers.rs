@@ -50,6 +50,14 @@ const CONVERSIONS: &[(&str, &str, &str)] =
 
 const WHAT: &str = "replace the triggers of an earlier release";
 
+/// Whether any change in this database has triggers that wait to be replaced.
+pub fn any_earlier(conn: &Connection) -> Result<bool, DbError> {
+    let sql =
+        "SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_[0-9]*'";
+    let texts = conn.all("list dotfill's triggers", sql, [], |row| row.get::<_, String>(0))?;
+    Ok(texts.iter().any(|sql| marker::of_trigger(sql).is_none()))
+}
+
 /// Whether `schema`, all that a change needs, has triggers, and an earlier release created them.
 pub fn are_earlier(conn: &Connection, schema: &str) -> Result<bool, DbError> {
     Ok(has_triggers(schema) && Earlier::find(conn, schema)?.is_some())

@@ -73,6 +73,9 @@ pub(crate) fn run(
         if options.close || Settings::read(&conn, migration.id.as_str())? != Settings::default() {
             return Ok(None);
         }
+        if crate::compat::triggers::any_earlier(&conn)? {
+            return Ok(None);
+        }
         let (verified, _) = watch(&mut conn, share, |conn| verify(conn, migration, resolved))?;
         return Ok(verified.unwrap_or(None).map(|report| report.timed(began)));
     }

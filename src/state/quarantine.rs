@@ -176,7 +176,7 @@ pub fn buffered_operations(conn: &Connection, migration: Option<&str>) -> Result
     conn.value("count the buffered operations", sql, [migration])
 }
 
-/// Removes what is kept of a migration in the tables of version 3. The caller holds a write
+/// Removes the refusals, modes and fleet of a migration. The caller holds a write
 /// transaction, and knows that nothing waits.
 pub fn forget_refusals(conn: &Connection, migration: &str) -> Result<(), DbError> {
     if !knows_quarantine(conn)? {

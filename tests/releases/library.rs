@@ -1,0 +1,40 @@
+//! An application written against the library of release 2026-11.
+#![allow(deprecated, reason = "the former names are the subject")]
+
+use dotfill::admit::{AdmitError, Registry};
+use dotfill::engine::{self, Destination, ExportOptions, LookOptions, RunOptions};
+use dotfill::migration::{Delivery, Migration};
+use dotfill::monitor::{Quiet, Stage};
+use dotfill::plan::{self, PlanError, PlanOptions};
+use dotfill::state::Phase;
+use dotfill::status::StatusReader;
+use dotfill::{delta, verify};
+
+use crate::scene::Scene;
+
+#[test]
+fn the_former_names_still_do_their_work() {
+    let scene = Scene::with("app.sql");
+    let (db, out) = (&scene.path("app.db"), scene.path("out"));
+    let migration = Migration::load(&scene.path("labels.toml")).unwrap();
+    let plan: Result<_, PlanError> = plan::plan(db, &migration, &PlanOptions::default());
+    plan.unwrap();
+    engine::run(db, &migration, &RunOptions::default(), &Quiet).unwrap();
+
+    let status = StatusReader::open(db).unwrap().one("labels").unwrap().unwrap();
+    assert!(status.is_proven() && matches!(status.phase, Phase::Open));
+    let registry = || -> Result<Registry, AdmitError> { Ok(Registry::of_database(&scene.conn())?) };
+    assert_eq!(
+        registry().unwrap().sets().map(|set| set.table.as_str()).collect::<Vec<_>>(),
+        ["posts"]
+    );
+
+    let to = Destination::Folder(out.clone());
+    let exported = engine::export(db, &migration, to, &ExportOptions::default(), &Quiet).unwrap();
+    assert_eq!(delta::verify_chain(&out).unwrap().rows, [exported.rows]);
+    assert!(delta::survey(&out, 0, &mut |_| true).unwrap().unwrap().whole);
+    let digest: verify::DigestReport =
+        engine::digest(db, &migration, &LookOptions::default(), &Quiet).unwrap();
+    assert_eq!(digest.rows, 3);
+    assert_eq!((Delivery::Native.as_str(), Stage::Proving.as_str()), ("replicate", "verifying"));
+}

@@ -1,0 +1,24 @@
+//! What each release stored still opens, and what was written against it still works.
+//!
+//! `fixtures/RELEASE` was recorded by `tools/fixtures.py` with that release's program, and never changes.
+#![allow(clippy::unwrap_used, reason = "a test that cannot continue has failed")]
+#![allow(clippy::pedantic, reason = "tests are written to be read, not to be called")]
+
+mod documents;
+mod library;
+mod names;
+mod scene;
+mod scripts;
+mod stored;
+
+/// Every release, oldest first.
+const RELEASES: [&str; 2] = ["2026-11", "2026-12"];
+
+#[test]
+fn every_recorded_release_is_tested() {
+    let entries = std::fs::read_dir(scene::fixture("")).unwrap().map(Result::unwrap);
+    let folders = entries.filter(|entry| entry.path().is_dir());
+    let mut names: Vec<_> = folders.map(|entry| entry.file_name()).collect();
+    names.sort();
+    assert_eq!(names, RELEASES);
+}
