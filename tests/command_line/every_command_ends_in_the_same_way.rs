@@ -40,8 +40,11 @@ fn ends(folder: &Folder, command: &str, code: usize, id: Option<&str>) {
     };
     assert!(text.starts_with(&begins), "{command}: {text}");
     assert_eq!(said["reason"].is_null(), code == 0, "{command}: {text}");
-    for old in ["migration", "error", "exit_code"] {
-        assert!(said.get(old).is_none(), "{command} says {old}: {text}");
+    // Where a key of an earlier release is present, it agrees with today's.
+    for (old, new) in
+        [("migration", &said["id"]), ("error", &said["reason"]), ("exit_code", &code.into())]
+    {
+        assert!(said.get(old).is_none_or(|value| value == new), "{command}, {old}: {text}");
     }
 }
 

@@ -122,7 +122,7 @@ fn derived_cells_get_clock_rows_at_version_0() {
 fn an_upgrade_that_fails_at_its_end_changes_nothing() {
     let scene = Scene::stored("2026-11", "crsqlite");
     // It refuses the second clock row that the upgrade adds.
-    scene.sql("ALTER TABLE people__crsql_clock ADD no CHECK (key <> 3 OR col_name <> 'loud')");
+    scene.sql("ALTER TABLE people__crsql_clock ADD no INT CHECK (key <> 3 OR col_name <> 'loud')");
     let before = scene.rows(SCHEMA);
     scene.ends(1, "pause upper");
     assert_eq!(scene.rows(SCHEMA), before);

@@ -72,7 +72,7 @@ def main() -> None:
         text(LEFT, 24, title, 'font-size="16" font-weight="bold"'),
         *grid(axes),
     ]
-    for line, (trial, (_, name, colour)) in enumerate(zip(trials, SERIES)):
+    for line, (trial, (_, name, colour)) in enumerate(zip(trials, SERIES, strict=False)):
         p99, longest = (duration(trial[f"wait_{key}_seconds"]) for key in ("p99", "max"))
         legend = f"{name}: p99 {p99}, longest {longest}; done in {duration(trial['seconds'])}"
         parts.append(text(LEFT, 45 + 18 * line, f"&#9679; {legend}", f'fill="{colour}"'))
