@@ -40,20 +40,23 @@ pub enum RunError {
         /// What the operator can do.
         remedy: String,
     },
-    /// Somebody else has taken the lease: stop, write nothing more.
+    /// Another process has taken the lease, so this one must not write any more.
     #[error("another dotfill process has taken over this migration; this process stopped writing")]
     Replaced,
-    /// What was asked for is more than one transaction may write: ask for fewer rows.
+    /// Internal: the batch is too large for one transaction, and is retried with fewer rows.
+    #[doc(hidden)]
     #[error("the rows exceed the size limit of one transaction")]
     TooMuch,
-    /// The schema changed under us: look again, then go on.
+    /// Internal: the schema has changed, and must be read again before the job continues.
+    #[doc(hidden)]
     #[error("the schema of the database changed while the job was running")]
     SchemaChanged,
     /// A trigger with RAISE(ROLLBACK) ended our transaction, or a constraint failed as it was
     /// committed: one of its rows is the cause, and it does not say which.
+    #[doc(hidden)]
     #[error("the database rolled back dotfill's transaction: {message}; none of it was written")]
     TakenBack {
-        /// What `SQLite` said.
+        /// `SQLite`'s message.
         message: String,
     },
     /// The database refuses a value that another replica has.
@@ -67,7 +70,7 @@ pub enum RunError {
         table: String,
         /// The key, as SQL literals.
         key: String,
-        /// What `SQLite` said.
+        /// `SQLite`'s message.
         message: String,
     },
     /// An index cannot be built, or is not what its table holds.
@@ -91,7 +94,7 @@ pub enum RunError {
         table: String,
         /// The key, as SQL literals.
         key: String,
-        /// What `SQLite` said.
+        /// `SQLite`'s message.
         message: String,
     },
     /// A row's expression failed, so nothing is verified of it.
@@ -101,7 +104,7 @@ pub enum RunError {
         table: String,
         /// The key, as SQL literals.
         key: String,
-        /// What `SQLite` said.
+        /// `SQLite`'s message.
         message: String,
     },
     /// The old form holds something that is not an element.
@@ -138,15 +141,15 @@ pub enum RunError {
         /// How far it is, from 0 to 100.
         percent: f64,
     },
-    /// The migration has failed for good, here or in the process that ran it.
+    /// The migration has failed permanently, in this process or in the one that ran it.
     #[error("migration {migration} has failed: {message}")]
     Failed {
         /// The migration.
         migration: String,
-        /// The row, the reason, and what was taken back; the same for everybody.
+        /// The row, the reason, and what was rolled back; the same for every process.
         message: String,
     },
-    /// The rows were verified before, and do not hold what they should now.
+    /// The rows were verified before, and no longer hold the expected values.
     #[error(
         "migration {migration}: {rows} rows do not hold the derived value{}; {remedy}",
         such_as(example.as_deref())
@@ -163,8 +166,8 @@ pub enum RunError {
         /// What to do.
         remedy: String,
     },
-    /// Others have altered a table, or built it anew without our triggers, while the job was at work.
-    /// What was committed stays; the same command looks at the table again and goes on.
+    /// Another connection altered or rebuilt a table while the job was running. Committed batches stay;
+    /// the same command reads the table's definition again and continues.
     #[error(
         "migration {migration}: table {table} was altered while the job was running; repeat the \
          command"
@@ -234,7 +237,7 @@ pub enum RunError {
         /// What would be lost, and what helps.
         problem: String,
     },
-    /// A thread of dotfill panicked: a defect. What was committed is sound.
+    /// A thread of dotfill panicked: a bug. Committed batches are intact.
     #[error("a thread of dotfill panicked while {doing}; please report this with the log")]
     Panicked {
         /// What it was doing.
@@ -339,7 +342,7 @@ pub enum Stop {
     Window(String),
     /// The requested part of the rows is done.
     Stage(String),
-    /// A budget was passed.
+    /// A budget was exceeded.
     Budget(String),
 }
 
@@ -354,5 +357,5 @@ impl Stop {
     }
 }
 
-/// The result of whatever a job does.
+/// The result of an operation on a migration.
 pub type Result<T, E = RunError> = std::result::Result<T, E>;

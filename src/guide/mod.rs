@@ -48,7 +48,7 @@ pages! {
     files: "migrate thousands of databases, such as one per customer, with one command",
     tuning: "throttle, pause and monitor a migration; several processes at once",
     results: "exit codes and JSON output",
-    servers: "migrate at service startup; indexes on PostgreSQL and CockroachDB",
+    servers: "migrate at service startup; indexes and constraints on PostgreSQL and CockroachDB",
     fleets: "replicated tables on cr-sqlite and Corrosion",
     clusters: "start, control and finish a migration on every node of a cluster",
     deltas: "copy derived values to replicas that join late or cannot derive",
