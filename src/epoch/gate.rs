@@ -127,7 +127,9 @@ impl Facts {
         let id = migration.id.as_str();
         // Read first: an acknowledgement must not claim a later mode than the one that was compared.
         let ModeRow { mode, round, is_closing, .. } = ModeRow::read(conn, id)?;
-        let has_follower = Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free());
+        // A node's service follows all the time, but gives up the lease for a moment between two jobs.
+        let has_follower = Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free())
+            || FleetRow::read(conn, id)?.is_some_and(|fleet| Cluster::is_place(&fleet.place));
         let agreement = compare(conn, sets, all, has_follower, cancel)?;
         let phase = MigrationRow::read(conn, id)?.map_or(Phase::Filling, |row| row.phase);
         let [waiting, pending] = if has_follower {

@@ -66,7 +66,7 @@ fn run(options: &Options) -> Outcome<String> {
         let (api, seed) = (trial.fleet.nodes[number].client(), trial.random.below(u64::MAX));
         applications.push(Application::start(api, (number, nodes), ROWS, seed));
     }
-    let mut remark = String::new();
+    let (mut remark, mut longest) = (String::new(), Duration::ZERO);
     for (step, fault) in STEPS.into_iter().zip(trial.shuffle_faults()) {
         if step == "close column.toml" {
             let upgraded = |_: &mut Fleet| {
@@ -82,6 +82,7 @@ fn run(options: &Options) -> Outcome<String> {
         let took = trial
             .step(step, fault)
             .map_err(|Failed(why)| Failed(format!("{remark}{name} ({fault:?}): {why}")))?;
+        longest = longest.max(took);
         writeln!(remark, "{name} ({fault:?}): done {:.1} s after the fault", took.as_secs_f64())?;
     }
     let (mut model, mut slowest) = (Model::new(), f64::MAX);
@@ -97,6 +98,10 @@ fn run(options: &Options) -> Outcome<String> {
         model.len()
     )?;
     ensure(slowest >= RATE_MIN, format!("{remark}, which is less than {RATE_MIN}"))?;
+    ensure(
+        longest <= GATE_PATIENCE,
+        format!("{remark}; an order took more than {GATE_PATIENCE:?}"),
+    )?;
     Ok(remark)
 }
 
@@ -179,7 +184,7 @@ impl Trial {
         let mut command =
             self.command.take().ok_or_else(|| Failed("no command runs".to_owned()))?;
         let took =
-            self.fleet.wait_for(GATE_PATIENCE, "the order", |_| Ok(command.try_wait()?.is_some()));
+            self.fleet.wait_for(REST_PATIENCE, "the order", |_| Ok(command.try_wait()?.is_some()));
         command.kill()?;
         let (status, log) = (command.wait()?, std::fs::read_to_string(self.command_log())?);
         match took {
