@@ -224,17 +224,24 @@ impl CrTable {
     /// The statement that has the filled cells of some rows stay managed, whatever alters the table. `rows` is what
     /// follows `FROM`, up to a condition.
     pub fn keep_managed(&self, column: &str, key: &str, rows: &str) -> String {
-        let (clock, column) = (&self.clock, text(column));
         if self.alter_stamps {
-            return format!(
-                "INSERT INTO {clock} (key, col_name, col_version, db_version, site_id, seq) \
-                 SELECT {key}, {column}, 0, 0, 0, 0 FROM {rows} \
-                 ON CONFLICT (key, col_name) DO UPDATE SET col_version = 0 WHERE col_version <> 0"
-            );
+            return self.add_managed(column, key, rows)
+                + " ON CONFLICT (key, col_name) DO UPDATE SET col_version = 0 WHERE col_version <> 0";
         }
+        let (clock, column) = (&self.clock, text(column));
         format!(
             "UPDATE {clock} SET col_version = 0 WHERE col_name = {column} AND col_version <> 0 \
              AND key IN (SELECT {key} FROM {rows})"
+        )
+    }
+
+    /// As [`Self::keep_managed`] where an alter stamps cells, but fails if one of them has a clock row.
+    pub fn add_managed(&self, column: &str, key: &str, rows: &str) -> String {
+        format!(
+            "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq) \
+             SELECT {key}, {}, 0, 0, 0, 0 FROM {rows}",
+            self.clock,
+            text(column)
         )
     }
 

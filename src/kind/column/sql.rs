@@ -189,9 +189,19 @@ impl<'a> FillSql<'a> {
 
     /// Has the cells of a range that were filled stay managed. One that looks unwritten does anyhow.
     pub fn keep_managed(&self, cr: &CrTable, filter: Filter) -> String {
+        let key = cr.key_of_row(&self.target.table);
+        cr.keep_managed(&self.target.column, &key, &self.filled_rows(filter))
+    }
+
+    /// As [`Self::keep_managed`], for cells without a clock row.
+    pub(super) fn add_managed(&self, cr: &CrTable, filter: Filter) -> String {
+        let key = cr.key_of_row(&self.target.table);
+        cr.add_managed(&self.target.column, &key, &self.filled_rows(filter))
+    }
+
+    fn filled_rows(&self, filter: Filter) -> String {
         let held = format!(" AND NOT ({})", self.target.is_unwritten(&self.target.column_sql()));
-        let rows = self.managed_rows(filter, &held);
-        cr.keep_managed(&self.target.column, &cr.key_of_row(&self.target.table), &rows)
+        self.managed_rows(filter, &held)
     }
 
     /// Gives the clock rows of a range's managed cells back, which are empty again.
@@ -212,13 +222,18 @@ impl<'a> FillSql<'a> {
     /// `db_version` and the publisher's ordinal. `dotfill_seq` counts the records of a version
     /// ([`crate::crdt::crsqlite::register`]); a window function costs twice as much.
     pub fn publish(&self, cr: &CrTable, filter: Filter) -> String {
+        self.publish_new(cr, filter)
+            + " ON CONFLICT (key, col_name) DO UPDATE SET db_version = excluded.db_version, \
+               site_id = excluded.site_id, seq = excluded.seq, ts = excluded.ts"
+    }
+
+    /// As [`Self::publish`], but fails if a cell has a clock row.
+    pub(super) fn publish_new(&self, cr: &CrTable, filter: Filter) -> String {
         let next = self.range.next_parameter();
         format!(
             "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq, ts) \
              SELECT {}, {}, 0, ?{next}, ?{}, dotfill_seq(?{next}), '0' FROM {} \
-             WHERE {} AND {} IS NOT NULL \
-             ON CONFLICT (key, col_name) DO UPDATE SET db_version = excluded.db_version, \
-             site_id = excluded.site_id, seq = excluded.seq, ts = excluded.ts",
+             WHERE {} AND {} IS NOT NULL",
             cr.clock,
             cr.key_of_row(&self.target.table),
             text(&self.target.column),

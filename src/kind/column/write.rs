@@ -129,13 +129,13 @@ impl Batch<'_> {
         self.conn.run(&format!("fill rows up to {}", range.through), sql, values)
     }
 
-    /// Executes a statement that writes clock rows. A row that cr-sqlite has never seen has no key
-    /// number yet, and gets one.
+    /// Writes clock rows with `sql`. Usually the cells have none yet, so the plain `insert` is tried first: it takes a
+    /// third less time than an upsert. A row that cr-sqlite has never seen has no key number yet, and gets one.
     fn write_clocks(
         &self,
         cr: &CrTable,
         range: &Range,
-        sql: &str,
+        (insert, sql): (Option<String>, &str),
         extra: &[&dyn ToSql],
     ) -> Result<u64, DbError> {
         // Has the records of this statement counted from 0.
@@ -143,6 +143,12 @@ impl Batch<'_> {
             self.conn.value::<i64>("count change records", "SELECT dotfill_seq(-1)", []).map(drop)
         };
         start()?;
+        if let Some(insert) = insert.filter(|_| !self.change.null_clocks) {
+            match self.run(range, &insert, extra) {
+                Err(error) if error.is_row_error() && !self.is_over() => start()?,
+                other => return other,
+            }
+        }
         match self.run(range, sql, extra) {
             Err(error) if error.is_row_error() => {
                 self.run(range, &cr.create_keys(&self.target.table, range), &[])?;
@@ -157,8 +163,9 @@ impl Batch<'_> {
     pub(super) fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
         let keeps = |cr: &&CrTable| cr.alter_stamps || self.change.null_clocks;
         let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
-        let sql = FillSql::new(self.target, range).keep_managed(cr, filter);
-        self.write_clocks(cr, range, &sql, &[]).map(drop)
+        let sql = FillSql::new(self.target, range);
+        let insert = cr.alter_stamps.then(|| sql.add_managed(cr, filter));
+        self.write_clocks(cr, range, (insert, &sql.keep_managed(cr, filter)), &[]).map(drop)
     }
 
     /// The statements of a batch. One that fails has changed nothing; those before it are undone
@@ -176,8 +183,9 @@ impl Batch<'_> {
         let all = || {
             let publisher = Publisher::advance(self.conn, &self.change.migration)?;
             let version: [&dyn ToSql; 2] = [&publisher.db_version, &publisher.ordinal];
-            let sql = sql.publish(cr, filter);
-            let change_records_written = self.write_clocks(cr, range, &sql, &version)?;
+            let (insert, upsert) = (Some(sql.publish_new(cr, filter)), sql.publish(cr, filter));
+            let change_records_written =
+                self.write_clocks(cr, range, (insert, &upsert), &version)?;
             if change_records_written == 0 {
                 let what = "take an unused version back";
                 self.conn.execute_batch("ROLLBACK TO batch").doing(what)?;

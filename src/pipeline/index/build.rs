@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::PreparedIndex;
 use super::look::{is_interrupted, look, problem};
-use crate::db::Doing;
 use crate::db::quote::ident;
+use crate::db::{Doing, Sql};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::index::resolve::Found;
 use crate::monitor::Stage;
@@ -19,7 +19,10 @@ use crate::state;
 /// The longest gap that is left to others after the build.
 const GAP_MAX: Duration = Duration::from_secs(1);
 
-/// Threads that sort entries. Each takes as much memory as the page cache.
+/// The page cache during the build. `SQLite` sorts runs of that size as linked lists, which is fastest while they fit
+/// the processor's cache.
+const SORTER_KIB: i64 = 1024;
+/// Threads that sort runs.
 const SORTER_THREADS_MAX: usize = 4;
 
 /// How often the build begins again because others changed the schema or a row meanwhile.
@@ -162,7 +165,10 @@ pub fn build_index(
     let what = format!("build index {}", ident(&ready.target.name));
     let create = ready.target.create();
     let done = session.transact_interruptible(|conn| {
-        conn.execute_batch(&create).doing(&what)?;
+        let usual: i64 = conn.setting("cache_size")?;
+        conn.pragma_update(None, "cache_size", -SORTER_KIB).doing(&what)?;
+        let built = conn.execute_batch(&create);
+        built.and(conn.pragma_update(None, "cache_size", usual)).doing(&what)?;
         after.made.save(conn)?;
         Ok(after.change.save(conn)?)
     })?;
