@@ -322,6 +322,7 @@ fn begin() -> Vec<Command> {
                 arg!(--replicas <N> "Estimate the cost for this many replicas")
                     .value_parser(value_parser!(u64).range(1..))
                     .default_value("1"),
+                online_indexes(),
                 arg!(--exact "Count all rows instead of sampling them"),
                 user_triggers(),
             ])
@@ -339,6 +340,10 @@ fn begin() -> Vec<Command> {
             ])
             .group(ArgGroup::new("place").required(true).args(["db", "url"])),
     ]
+}
+
+fn online_indexes() -> Arg {
+    arg!(--"online-indexes" "Build each index by a copy of its table, so that writers do not wait for it")
 }
 
 fn left() -> Arg {
@@ -387,6 +392,7 @@ fn run() -> Command {
             arg!(--close "Close the migration once it is verified"),
             arg!(--deltas <"DIR|-">
                 "Also export the values to a folder for `apply`; - for standard output"),
+            online_indexes(),
             arg!(--retry "Retry a migration that has failed permanently"),
         ])
         .args(sql_files().map(|arg| arg.help_heading("SQL files")))

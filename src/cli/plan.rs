@@ -33,7 +33,37 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     if run.user_triggers_skipped {
         plan.changes.iter_mut().for_each(|change| change.triggers.clear());
     }
-    context.tell(&Ending::done(&plan.migration), &plan, || render(&plan))
+    context.tell(&Ending::done(&plan.migration), &plan, || {
+        render(&plan) + &online_indexes(&plan, context, &run)
+    })
+}
+
+/// What `--online-indexes` would cost for each new index whose columns exist.
+fn online_indexes(plan: &Plan, context: &Context, options: &RunOptions) -> String {
+    let options = RunOptions { sql: engine::SqlOptions::default(), ..options.clone() };
+    let ways = |index: &IndexPlan| {
+        let file =
+            crate::Migration::parse(&index.sql, "dotfill plan of an index.sql".as_ref()).ok()?;
+        let ways = engine::plan_script(&context.db, &file, &options, false)
+            .ok()?
+            .statements
+            .pop()?
+            .index_ways?;
+        let [_, online, advice] = super::script::index_ways(&engine::IndexWays {
+            locking_seconds: index.cost.lock_seconds,
+            ..ways
+        });
+        Some(format!(
+            "\nindex {} with --online-indexes\n{}",
+            ident(&index.name),
+            output::aligned(&[online, advice])
+        ))
+    };
+    plan.indexes
+        .iter()
+        .filter(|index| !index.exists && !index.replicated)
+        .filter_map(ways)
+        .collect()
 }
 
 /// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
@@ -54,6 +84,7 @@ fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
         crsqlite,
         user_triggers_allowed: true,
         user_triggers_skipped,
+        sql: super::script::options(context),
         ..RunOptions::default()
     })
 }

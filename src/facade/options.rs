@@ -77,6 +77,12 @@ impl Options {
         self
     }
 
+    /// Builds each index by a copy of its table, so that other writers do not wait for it.
+    pub fn online_indexes(mut self, online_indexes: bool) -> Self {
+        self.run.sql.online_indexes = online_indexes;
+        self
+    }
+
     /// Skips and counts the rows for which a statement of a SQL file fails.
     pub fn skip_errors(mut self, skip_errors: bool) -> Self {
         self.run.sql.skip_errors = skip_errors;

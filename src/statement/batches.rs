@@ -415,15 +415,14 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         grain_max: writer.range_rows_max(runner, GRAIN_MAX).into(),
     };
     let cut: Cut<'_, Range> = &|hand_out| {
-        let mut after = start.clone();
-        while let Some(range) = reading.snapshot(|conn| {
-            Ok(Splitter::new(table, walk.grain(), after.take()).next_range(conn)?)
-        })? {
-            after = Some(range.through.clone());
-            if !hand_out(range) {
-                break;
-            }
-        }
+        let mut splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
+        while !splitter.is_done()
+            && let Some(range) = reading.snapshot(|conn| {
+                splitter.resize(walk.grain());
+                Ok(splitter.next_range(conn)?)
+            })?
+            && hand_out(range)
+        {}
         Ok(())
     };
     let propose = |range| walk.propose(reading, range);

@@ -22,6 +22,9 @@ use crate::state::{self, ChangeRow, MigrationRow, Phase};
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
 
+/// How often entries that wait for others are tried again, while that helps.
+const RETRIES: u32 = 16;
+
 /// Why a file cannot be rolled back, if it cannot.
 pub(super) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
     if let Some(line) = ledger.dropped_at {
@@ -218,7 +221,7 @@ fn undo_block(
     loop {
         let rows = runner.job.turn()?.min(suspects).min(runner.route.rows_max(runner.job, records));
         let (ledger, time) = (&runner.ledger, runner.job.pace.share().time);
-        let mut tried = 0;
+        let (mut tried, may_wait) = (0, suspects >= block.entries.len() as u64);
         let done = runner.route.transact(runner.job, ledger, |conn| {
             let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
             let restored = match refusal.take().zip(rest.last()) {
@@ -226,9 +229,13 @@ fn undo_block(
                     .leave(conn, ledger, block, entry, why)
                     .map(|()| tried = 1)
                     .map(|()| 0)?,
-                None => {
-                    undo_entries(conn, (restorer, ledger), (block, rest), (rows, time), &mut tried)?
-                }
+                None => undo_entries(
+                    conn,
+                    (restorer, ledger),
+                    (block, rest),
+                    (rows, time, may_wait),
+                    &mut tried,
+                )?,
             };
             save(conn, ledger, record, undone + tried, block.entries.len())?;
             Ok(restored)
@@ -250,43 +257,49 @@ fn undo_block(
     }
 }
 
-/// Undoes the last of `entries`, at most `rows` and for about `time`. Counts them in `tried`, and returns how many were restored.
+/// Undoes the last of `entries`: `rows` of them, for about `time`. While an entry waits for others and `may_wait`, it continues
+/// beyond that. Counts them in `tried`, and returns how many were restored.
 fn undo_entries(
     conn: &Connection,
     (restorer, ledger): (&mut Restorer, &Ledger),
     (block, entries): (&Block, &[super::block::Entry]),
-    (rows, time): (u64, Duration),
+    (rows, time, may_wait): (u64, Duration, bool),
     tried: &mut usize,
 ) -> Result<u64, DbError> {
     let (began, mut restored, mut waiting) = (Instant::now(), 0, Vec::new());
-    for entry in entries.iter().rev() {
-        // An entry that has to wait may need any of the others in its block.
-        if *tried as u64 >= rows.saturating_mul(if waiting.is_empty() { 1 } else { 64 })
-            || *tried > 0 && waiting.is_empty() && began.elapsed() > time
-        {
-            break;
-        }
-        *tried += 1;
+    let mut attempt = |entry, waiting: &mut Vec<_>| {
         match restorer.restore(conn, ledger, block, entry)? {
             Restored::Yes => restored += 1,
-            Restored::No(why) => restorer.leave(conn, ledger, block, entry, why)?,
+            // The children of a deleted row whose unique key is taken must not be restored meanwhile.
             Restored::NotYet(why)
-                if block.shapes[entry.shape].verb == Verb::Delete
-                    && !why.starts_with("FOREIGN KEY") =>
+                if block.shapes[entry.shape].verb != Verb::Delete
+                    || why.starts_with("FOREIGN KEY") =>
             {
-                restorer.leave(conn, ledger, block, entry, why)?;
+                waiting.push((entry, why));
             }
-            Restored::NotYet(_) if rows > 1 => waiting.push(entry),
-            Restored::NotYet(why) => restorer.leave(conn, ledger, block, entry, why)?,
-        }
-    }
-    for entry in waiting.into_iter().rev() {
-        match restorer.restore(conn, ledger, block, entry)? {
-            Restored::Yes => restored += 1,
             Restored::No(why) | Restored::NotYet(why) => {
                 restorer.leave(conn, ledger, block, entry, why)?
             }
         }
+        Ok::<_, DbError>(())
+    };
+    for entry in entries.iter().rev() {
+        let is_enough = *tried as u64 >= rows || *tried > 0 && began.elapsed() > time;
+        if is_enough && (waiting.is_empty() || !may_wait) {
+            break;
+        }
+        *tried += 1;
+        attempt(entry, &mut waiting)?;
     }
+    for _ in 0..RETRIES {
+        let before = std::mem::take(&mut waiting);
+        before.iter().rev().try_for_each(|(entry, _)| attempt(entry, &mut waiting))?;
+        if waiting.len() == before.len() {
+            break;
+        }
+    }
+    waiting
+        .into_iter()
+        .try_for_each(|(entry, why)| restorer.leave(conn, ledger, block, entry, why))?;
     Ok(restored)
 }
