@@ -2,8 +2,8 @@
 
 use std::error::Error;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use rusqlite::Connection;
@@ -33,7 +33,7 @@ impl Builder {
     /// Adds the public functions of a Python (`.py`) or JavaScript (`.js`, `.mjs`, `.cjs`) file.
     /// The interpreter is the one on `PATH`.
     pub fn file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.sources.push(Source::File(path.into()));
+        self.sources.push(Source::File(path.into(), OnceLock::new()));
         self
     }
 

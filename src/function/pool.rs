@@ -50,6 +50,7 @@ struct Shared {
     queue: Receiver<Batch>,
     /// Batches that are queued or running.
     unfinished: AtomicUsize,
+    is_closing: AtomicBool,
     /// The worker that listed the functions, until a thread takes it.
     first: Mutex<Option<Worker>>,
 }
@@ -58,7 +59,8 @@ impl Pool {
     pub fn new(source: Source, first: Worker, workers: usize, timeout: Duration) -> Self {
         let (send, queue) = unbounded();
         let first = Mutex::new(Some(first));
-        let shared = Shared { source, timeout, queue, unfinished: AtomicUsize::new(0), first };
+        let (unfinished, is_closing) = Default::default();
+        let shared = Shared { source, timeout, queue, unfinished, is_closing, first };
         Self { workers, shared: Arc::new(shared), queue: Some(send), threads: Mutex::default() }
     }
 
@@ -88,6 +90,7 @@ impl Pool {
 impl Drop for Pool {
     fn drop(&mut self) {
         self.queue = None;
+        self.shared.is_closing.store(true, Ordering::Relaxed);
         let first = self.shared.first.lock().take();
         first.into_iter().for_each(Worker::finish);
         // A closure cannot be interrupted, and has no process that could be left behind.
@@ -99,7 +102,12 @@ impl Drop for Pool {
 
 impl Shared {
     fn serve(&self) {
-        let mut worker = self.first.lock().take();
+        // No batch waits while this worker starts: the others take it. If it cannot start, its
+        // first batch tries again and reports why.
+        let is_closing = || self.is_closing.load(Ordering::Relaxed);
+        let start = || Some(self.source.start(false, self.timeout, &is_closing).ok()?.0);
+        let first = self.first.lock().take();
+        let mut worker = first.or_else(start);
         for batch in &self.queue {
             let reply = self.run(&mut worker, &batch);
             self.unfinished.fetch_sub(1, Ordering::Relaxed);

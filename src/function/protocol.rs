@@ -12,10 +12,12 @@
 //! `{"error": TEXT}`, which fails that call alone. The first request has id 0 and no calls; its
 //! response shows that the worker is ready.
 //!
-//! The workers for Python and JavaScript add `functions` or `error` to the first response, and may
-//! answer only the first calls of a request.
+//! The workers for Python and JavaScript add `functions` and `interpreter`, or `error`, to the
+//! first response, and may answer only the first calls of a request.
 
+use std::collections::HashMap;
 use std::fmt;
+use std::path::PathBuf;
 
 use rusqlite::types::ValueRef;
 use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
@@ -47,6 +49,15 @@ pub(super) struct Response {
     #[serde(default)]
     pub functions: Vec<Signature>,
     pub error: Option<String>,
+    pub interpreter: Option<Interpreter>,
+}
+
+/// The interpreter that a worker runs in. What is on `PATH` may be a version manager's script,
+/// which takes ten times as long to start, so further workers are started with this.
+#[derive(Clone, Debug, Deserialize)]
+pub(super) struct Interpreter {
+    pub program: PathBuf,
+    pub environment: HashMap<String, String>,
 }
 
 /// A function's name, and the numbers of arguments that it accepts.

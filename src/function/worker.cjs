@@ -159,10 +159,11 @@
     process.execArgv = [];
     /** @type {Record<string, unknown>} */
     let functions = {};
+    const interpreter = { program: process.execPath, environment: { ...process.env } };
     let greeting;
     try {
       functions = await load(realpathSync(path));
-      greeting = { id: 0, results: [], functions: describe(functions) };
+      greeting = { id: 0, results: [], functions: describe(functions), interpreter };
     } catch (error) {
       greeting = { id: 0, results: [], error: explain(error) };
     }

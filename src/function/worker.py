@@ -129,11 +129,16 @@ def encode(value: object) -> object:
 
 def encode_text(text: str) -> object:
     """Text that was not UTF-8 in the database goes back as the same bytes."""
+    return text if is_utf8(text) else {"text": text.encode(errors="surrogateescape").hex()}
+
+
+def is_utf8(text: str) -> bool:
+    """Whether the text has no surrogate, which stands for a byte that is not UTF-8."""
     try:
         text.encode()
     except UnicodeEncodeError:
-        return {"text": text.encode(errors="surrogateescape").hex()}
-    return text
+        return False
+    return True
 
 
 def dump(value: object) -> str:
@@ -189,6 +194,8 @@ def main() -> None:
     sys.stdout = sys.stderr
     greeting: dict[str, object] = {"id": 0, "results": []}
     functions: dict[str, Function] = {}
+    if DESCRIBE and sys.executable and is_utf8(dump([sys.executable, dict(os.environ)])):
+        greeting["interpreter"] = {"program": sys.executable, "environment": dict(os.environ)}
     try:
         module = load(sys.argv[1])
         functions = vars(module)

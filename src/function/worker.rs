@@ -5,12 +5,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::FunctionError;
 use super::process::{Broken, Process};
-use super::protocol::{Answer, Numbers, Response, Signature, request};
+use super::protocol::{Answer, Interpreter, Numbers, Response, Signature, request};
 use crate::db::Datum;
 use crate::db::quote::shown;
 
@@ -24,16 +24,24 @@ pub(super) type Closure =
 
 #[derive(Clone)]
 pub(super) enum Source {
-    File(PathBuf),
-    Command { name: String, command: String },
-    Closure { name: String, arguments: Option<usize>, closure: Closure },
+    /// With the interpreter of its first worker, once that has started.
+    File(PathBuf, OnceLock<Interpreter>),
+    Command {
+        name: String,
+        command: String,
+    },
+    Closure {
+        name: String,
+        arguments: Option<usize>,
+        closure: Closure,
+    },
 }
 
 impl Source {
     /// How the user named it.
     pub fn label(&self) -> String {
         match self {
-            Self::File(path) => format!("--functions {}", path.display()),
+            Self::File(path, _) => format!("--functions {}", path.display()),
             Self::Command { name, command } => format!("--function {name}={command}"),
             Self::Closure { name, .. } => format!("the closure {name}"),
         }
@@ -41,7 +49,7 @@ impl Source {
 
     pub fn numbers(&self) -> Numbers {
         match self {
-            Self::File(path) if is_javascript(path) => Numbers::Doubles,
+            Self::File(path, _) if is_javascript(path) => Numbers::Doubles,
             _ => Numbers::Exact,
         }
     }
@@ -67,8 +75,12 @@ impl Source {
                 shell.args(["-c", command]);
                 Some(name.as_str())
             }
-            Self::File(path) => {
-                let (interpreter, flag, source) = interpreter_for(path).map_err(failed)?;
+            Self::File(path, known) => {
+                let (mut interpreter, flag, source) = interpreter_for(path).map_err(failed)?;
+                if let Some(known) = known.get() {
+                    interpreter.clone_from(&known.program);
+                    shell.envs(&known.environment);
+                }
                 let path = std::path::absolute(path).map_err(|error| failed(error.to_string()))?;
                 shell.args(["-c", REDIRECT, "sh"]).arg(interpreter).args([flag, source]).arg(path);
                 shell.args(describe.then_some("describe"));
@@ -82,7 +94,10 @@ impl Source {
             Ok(Response { error: Some(error), .. }) => {
                 Err(failed(format!("it cannot be loaded: {error}")))
             }
-            Ok(Response { functions, .. }) => {
+            Ok(Response { functions, interpreter, .. }) => {
+                if let (Self::File(_, known), Some(interpreter)) = (self, interpreter) {
+                    known.get_or_init(|| interpreter);
+                }
                 Ok((Worker::Program(program), name.map_or(functions, |name| signature(name, None))))
             }
             Err(Broken::Stopped) => Err(FunctionError::Interrupted),
