@@ -1,5 +1,6 @@
 //! The options that name the user's own code, and starting it once for the whole command.
 
+use std::fmt::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -10,6 +11,7 @@ use super::Failure;
 use super::args::Cli;
 use crate::error::RunError;
 use crate::function::Functions;
+use crate::watch::doctor::shell::word;
 
 /// The options, for each command that evaluates the statements of a `.sql` file or fires triggers for them.
 pub(super) fn args() -> impl Iterator<Item = Arg> {
@@ -61,6 +63,17 @@ pub(super) fn start(cli: &Cli, cancel: &Arc<AtomicBool>) -> Result<Functions, Fa
         RunError::Function(error) => Failure::refused(error.to_string()),
         other => other.into(),
     })
+}
+
+/// The options as they were given, for a suggested command that needs the same code.
+pub(super) fn repeated(cli: &Cli) -> String {
+    let mut words = String::new();
+    for name in ["functions", "function", "load-extension", "workers", "function-timeout"] {
+        for value in cli.args.try_get_raw(name).ok().flatten().into_iter().flatten() {
+            let _ = write!(words, " --{name} {}", word(&value.to_string_lossy()));
+        }
+    }
+    words
 }
 
 fn all<'c, T: Clone + Send + Sync + 'static>(

@@ -89,7 +89,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "writers",
         "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
     ));
-    lines.extend(output::next(context.command("run"), "runs it"));
+    lines.extend(output::next(with_functions(context, "run"), "runs it"));
     let statements: String = plan
         .statements
         .iter()
@@ -255,7 +255,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     match outcome {
         Outcome::Done if is_closed => {}
         Outcome::Done if script.is_followed => lines.extend(output::next(
-            context.command("close"),
+            with_functions(context, "close"),
             "when no client writes the old form any more",
         )),
         Outcome::Done if script.can_roll_back => {
@@ -266,7 +266,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             lines.extend(output::next(context.command("close"), &frees));
         }
         Outcome::Done => {}
-        _ => lines.extend(output::next(context.command("run"), "continues")),
+        _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
     }
     let closed = if is_closed { ", closed" } else { "" };
     let state = match &report.reason {
@@ -356,4 +356,9 @@ pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
         written.is_ok()
     })?;
     Ok(written.and_then(|()| output.into_inner()?.finish()).map_err(failed)?)
+}
+
+/// A suggested command that evaluates statements, with the code that this command was given.
+fn with_functions(context: &Context, verb: &str) -> String {
+    context.command(verb) + &super::functions::repeated(&context.cli)
 }

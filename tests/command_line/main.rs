@@ -27,6 +27,7 @@ mod every_command_ends_in_the_same_way;
 mod every_hint_can_be_pasted;
 mod every_journal_mode_is_waited_for;
 mod few_threads_are_no_panic;
+mod functions_of_the_user;
 mod help_is_as_recorded;
 mod init_leads_to_a_filled_column;
 mod input_is_read_as_people_save_it;
