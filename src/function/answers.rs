@@ -2,6 +2,8 @@
 //! share, and beyond it in a temporary database.
 
 use std::collections::HashMap;
+use std::hash::{BuildHasher, BuildHasherDefault, Hasher, RandomState};
+use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rusqlite::{Connection, OptionalExtension, Row, params};
@@ -14,7 +16,7 @@ const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// An evaluation takes its memory from the budget in steps of this size.
 const STEP_BYTES: usize = 64 << 10;
 /// What an entry needs besides its key and its answer.
-const ENTRY_BYTES: usize = 2 * size_of::<(Box<[u8]>, Entry)>();
+const ENTRY_BYTES: usize = 2 * (size_of::<Slot>() + size_of::<(u64, usize)>());
 
 static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -34,9 +36,38 @@ pub(super) struct Entry {
     pub sites: u32,
 }
 
+/// An entry in memory.
+struct Slot {
+    /// Where its key is in [`Answers::keys`].
+    key: Range<usize>,
+    /// `None` once it has moved to the disk.
+    entry: Option<Entry>,
+}
+
+/// For keys that are hashes already.
+#[derive(Default)]
+struct Prehashed(u64);
+
+impl Hasher for Prehashed {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 = bytes.first_chunk().map_or(0, |hash| u64::from_ne_bytes(*hash));
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Answers {
-    memory: HashMap<Box<[u8]>, Entry>,
+    /// In the order of their first use. Answers and later passes come in that order too, so the
+    /// slot after the last one is tried before the index.
+    slots: Vec<Slot>,
+    next_slot: usize,
+    keys: Vec<u8>,
+    /// Slots by the hash of their key. A second key with the same hash is kept on the disk.
+    index: HashMap<u64, usize, BuildHasherDefault<Prehashed>>,
+    hasher: RandomState,
     /// Bytes that are in use, and bytes that were taken from the budget.
     bytes: usize,
     reserved_bytes: usize,
@@ -50,28 +81,52 @@ impl Answers {
         key: &[u8],
         change: impl FnOnce(&mut Entry) -> T,
     ) -> Result<T, DbError> {
-        if let Some(entry) = self.memory.get_mut(key) {
+        let found = self.find(key);
+        if let Some(entry) = found.ok().and_then(|slot| self.slots[slot].entry.as_mut()) {
             return Ok(change(entry));
         }
         let stored = self.disk.as_ref().map(|disk| read(disk, key)).transpose()?.flatten();
-        let is_new = stored.is_none();
+        let free_hash = found.err().flatten().filter(|_| stored.is_none());
         let mut entry = stored.unwrap_or_default();
         let result = change(&mut entry);
-        if is_new && self.reserve(key.len() + ENTRY_BYTES) {
-            self.memory.insert(key.into(), entry);
-        } else {
-            self.write(key, &entry)?;
+        match free_hash.filter(|_| self.reserve(key.len() + ENTRY_BYTES)) {
+            Some(hash) => {
+                self.index.insert(hash, self.slots.len());
+                let place = self.keys.len()..self.keys.len() + key.len();
+                self.keys.extend_from_slice(key);
+                self.slots.push(Slot { key: place, entry: Some(entry) });
+                self.next_slot = self.slots.len();
+            }
+            None => self.write(key, &entry)?,
         }
         Ok(result)
     }
 
     pub fn store(&mut self, key: &[u8], answer: Answer) -> Result<(), DbError> {
-        if !self.reserve(answer.bytes())
-            && let Some(entry) = self.memory.remove(key)
-        {
-            return self.write(key, &Entry { answer: Some(answer), ..entry });
+        if self.reserve(answer.bytes()) {
+            return self.update(key, |entry| entry.answer = Some(answer));
         }
-        self.update(key, |entry| entry.answer = Some(answer))
+        let in_memory = self.find(key).ok().and_then(|slot| self.slots[slot].entry.take());
+        let entry = match (in_memory, &self.disk) {
+            (None, Some(disk)) => read(disk, key)?,
+            (entry, _) => entry,
+        };
+        self.write(key, &Entry { answer: Some(answer), ..entry.unwrap_or_default() })
+    }
+
+    /// The slot of `key`; or else its hash, unless another key has that.
+    fn find(&mut self, key: &[u8]) -> Result<usize, Option<u64>> {
+        let has_key = |slot: &Slot| self.keys[slot.key.clone()] == *key;
+        let mut slot = self.next_slot;
+        if !self.slots.get(slot).is_some_and(has_key) {
+            let hash = self.hasher.hash_one(key);
+            slot = *self.index.get(&hash).ok_or(Some(hash))?;
+            if !has_key(&self.slots[slot]) {
+                return Err(None);
+            }
+        }
+        self.next_slot = slot + 1;
+        Ok(slot)
     }
 
     fn reserve(&mut self, bytes: usize) -> bool {

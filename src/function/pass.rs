@@ -211,8 +211,7 @@ impl State {
         self.key.extend(u32::try_from(site.twin_of).unwrap_or(u32::MAX).to_le_bytes());
         self.key.extend(0_u32.to_le_bytes());
         let arguments = (0..context.len()).map(|at| context.get_raw(at));
-        let numbers = self.found.functions.get(site.function).pool.source().numbers();
-        write_arguments(arguments, numbers, &mut self.key).map_err(io::Error::from)?;
+        write_arguments(arguments, site.numbers, &mut self.key).map_err(io::Error::from)?;
         let counts = !site.repeats && !self.only_recalls;
         let (answer, is_listed) = loop {
             match self.look_up(number, counts)? {

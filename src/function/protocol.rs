@@ -99,6 +99,7 @@ pub(super) fn write_arguments<'v>(
             ValueRef::Real(r) if doubles && r.fract() == 0.0 => {
                 serde_json::to_writer(out, &json!({ "real": format!("{r:?}") }))
             }
+            ValueRef::Integer(i) => serde_json::to_writer(out, &i),
             ValueRef::Text(bytes) if let Ok(text) = std::str::from_utf8(bytes) => {
                 serde_json::to_writer(out, text)
             }

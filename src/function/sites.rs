@@ -2,7 +2,7 @@
 //! of its own. The functions are never registered under their real names, so a view, trigger,
 //! index or constraint in the database cannot call them.
 
-use super::protocol::Signature;
+use super::protocol::{Numbers, Signature};
 use super::{FunctionError, Functions};
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
 
@@ -27,6 +27,7 @@ pub(super) struct Site {
     pub name: String,
     /// An index into the pool's functions.
     pub function: usize,
+    pub numbers: Numbers,
     /// The first site with the same text. For one row, such sites get the same answer.
     pub twin_of: usize,
     /// In a join's or subquery's condition, `SQLite` repeats a row's call for each row of the other
@@ -116,6 +117,7 @@ pub(super) fn rewrite(
                 number,
                 name: format!("{prefix}{}", signature.name.to_ascii_lowercase()),
                 function,
+                numbers: functions.get(function).pool.source().numbers(),
                 twin_of: twin.unwrap_or(number),
                 repeats: text.is_some() && matches!(scope.clause, "on" | "where") && scope.repeats,
                 limited: false,
