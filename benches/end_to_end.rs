@@ -47,5 +47,42 @@ fn end_to_end(c: &mut Criterion) {
     group.finish();
 }
 
-criterion_group!(benches, end_to_end);
+/// SQL files, each beside `SQLite` running the same file in one go.
+fn sql_files(c: &mut Criterion) {
+    const IN_PLACE: &str = "UPDATE machines SET app = upper(app)";
+    const LOOKUP: &str =
+        "UPDATE machines SET region = (SELECT team FROM apps WHERE name = machines.app)";
+    let fixture = common::plain();
+    let apps = "CREATE TABLE apps (name TEXT PRIMARY KEY, team); INSERT INTO apps SELECT DISTINCT app, 't' || app FROM machines";
+    let in_one_go = |db: &std::path::Path, sql| {
+        rusqlite::Connection::open(db).and_then(|conn| conn.execute_batch(sql)).expect(sql)
+    };
+    in_one_go(&fixture.db, apps);
+    for (name, sql, no_undo) in [
+        ("update in place", IN_PLACE, false),
+        ("without undo log", IN_PLACE, true),
+        ("lookup", LOOKUP, false),
+    ] {
+        let migration = dotfill::Migration::parse(sql, "m.sql".as_ref()).expect("a file");
+        let mut options = RunOptions::default();
+        options.sql.no_undo = no_undo;
+        let mut group = c.benchmark_group(format!("SQL file, {name}"));
+        group.sample_size(10).throughput(Throughput::Elements(common::ROWS));
+        group.bench_function("in one go", |b| {
+            b.iter_batched(
+                || common::copy(&fixture),
+                |db| in_one_go(&db, sql),
+                BatchSize::PerIteration,
+            );
+        });
+        group.bench_function("dotfill", |b| {
+            let online =
+                |db: std::path::PathBuf| run(&db, &migration, &options, &Quiet).expect("a run");
+            b.iter_batched(|| common::copy(&fixture), online, BatchSize::PerIteration);
+        });
+        group.finish();
+    }
+}
+
+criterion_group!(benches, end_to_end, sql_files);
 criterion_main!(benches);

@@ -21,7 +21,7 @@ pub struct Race {
     pub flags: &'static [&'static str],
     /// A query that counts what is wrong afterwards. The database as it was before `setup` is attached as `before`.
     pub wrong: &'static str,
-    /// How many times as fast as the plain SQL dotfill must be.
+    /// How many times as fast as the plain SQL dotfill must be; 0 if it is only reported.
     pub speed_min: f64,
 }
 
@@ -43,6 +43,53 @@ const IN_PLACE_WRONG: &str =
                               WHERE a.app IS NOT upper(b.app)";
 const LOOKUP: &str = "ALTER TABLE machines ADD COLUMN team TEXT;
                       UPDATE machines SET team = (SELECT team FROM apps WHERE name = machines.app);";
+
+const WHOLE: &str =
+    "UPDATE machines SET app = upper(app) WHERE id + 0 IN (SELECT id + 0 FROM machines);";
+
+macro_rules! rebuild {
+    ($more:literal) => {
+        concat!(
+            "BEGIN;
+             CREATE TABLE new_machines (id INTEGER PRIMARY KEY, app TEXT NOT NULL COLLATE NOCASE, region TEXT, note TEXT);
+             INSERT INTO new_machines (id, app, region, note) SELECT id, coalesce(app, ''), region, note FROM machines;
+             DROP TABLE machines;
+             ALTER TABLE new_machines RENAME TO machines;",
+            $more,
+            "COMMIT;"
+        )
+    };
+}
+const REBUILD: &str = rebuild!("");
+const REBUILD_INDEXED: &str =
+    rebuild!("CREATE INDEX machines_note ON machines (substr(note, 1, 16));");
+const REBUILD_WRONG: &str =
+    "SELECT count(*) FROM before.machines AS b LEFT JOIN main.machines AS a USING (id)
+                             WHERE (a.app, a.region) IS NOT (b.app, b.region)";
+
+/// An update in place, which also runs beside the foreground.
+pub const IN_PLACE_RACE: Race = Race {
+    title: "A SQL file: an update in place",
+    ids: ["in_place_sql", "in_place_run"],
+    setup: "",
+    sql: IN_PLACE,
+    file: ("in-place.sql", IN_PLACE),
+    flags: &[],
+    wrong: IN_PLACE_WRONG,
+    speed_min: 0.7,
+};
+
+/// A rebuild, which also runs beside the foreground.
+pub const REBUILD_RACE: Race = Race {
+    title: "A SQL file: a rebuild",
+    ids: ["rebuild_sql", "rebuild_run"],
+    setup: "",
+    sql: REBUILD,
+    file: ("rebuild.sql", REBUILD),
+    flags: &[],
+    wrong: REBUILD_WRONG,
+    speed_min: 0.6,
+};
 
 /// All of them.
 pub static RACES: &[Race] = &[
@@ -102,16 +149,7 @@ pub static RACES: &[Race] = &[
                   - (SELECT count(*) FROM main.machines INDEXED BY machines_app WHERE app >= ''))",
         speed_min: 1.2,
     },
-    Race {
-        title: "A SQL file: an update in place",
-        ids: ["in_place_sql", "in_place_run"],
-        setup: "",
-        sql: IN_PLACE,
-        file: ("in-place.sql", IN_PLACE),
-        flags: &[],
-        wrong: IN_PLACE_WRONG,
-        speed_min: 0.7,
-    },
+    IN_PLACE_RACE,
     Race {
         title: "A SQL file: an update in place, --no-undo",
         ids: ["no_undo_sql", "no_undo_run"],
@@ -134,5 +172,26 @@ pub static RACES: &[Race] = &[
         wrong: "SELECT count(*) FROM before.machines AS b LEFT JOIN main.machines AS a USING (id)
                 WHERE a.team IS NOT 'team-' || (substr(b.app, 5) % 300)",
         speed_min: 1.2,
+    },
+    REBUILD_RACE,
+    Race {
+        title: "A SQL file: a rebuild, with an index on random values",
+        ids: ["rebuild_random_sql", "rebuild_random_run"],
+        setup: "",
+        sql: REBUILD_INDEXED,
+        file: ("rebuild.sql", REBUILD_INDEXED),
+        flags: &[],
+        wrong: REBUILD_WRONG,
+        speed_min: 0.0,
+    },
+    Race {
+        title: "A SQL file: a statement that is evaluated whole",
+        ids: ["whole_sql", "whole_run"],
+        setup: "",
+        sql: WHOLE,
+        file: ("whole.sql", WHOLE),
+        flags: &[],
+        wrong: IN_PLACE_WRONG,
+        speed_min: 0.0,
     },
 ];

@@ -59,12 +59,18 @@ pub fn targets(results: &Results) -> Vec<Target> {
         faster("derive, cr-sqlite", "crsqlite_derive", "crsqlite_update", 3.0),
         faster("replicate, cr-sqlite", "crsqlite_replicate", "crsqlite_update_there", 1.5),
     ];
-    let races =
-        RACES.iter().map(|race| faster(race.title, race.ids[1], race.ids[0], race.speed_min));
+    let races = RACES
+        .iter()
+        .filter(|race| race.speed_min > 0.0)
+        .map(|race| faster(race.title, race.ids[1], race.ids[0], race.speed_min));
     targets.extend(races);
     targets.extend([resumed(results), writer_share(results), wal(results)]);
     targets.extend(polite(results, "plain", "plain_derive", 5.0, 0.4));
     targets.extend(polite(results, "cr-sqlite", "crsqlite_derive", 10.0, 0.25));
+    targets.extend([
+        waits(results, "a SQL file", "in_place_run"),
+        waits(results, "a rebuild", "rebuild_run"),
+    ]);
     targets.push(quiet(results));
     targets.push(memory(results));
     match &results.files {
@@ -120,6 +126,17 @@ fn speed(results: &Results, text: &str, mine: &str, theirs: &str, least: f64) ->
 
 fn own_seconds(sample: &Sample) -> f64 {
     sample.took.own_seconds.unwrap_or(sample.took.seconds)
+}
+
+fn waits(results: &Results, job: &str, id: &str) -> Target {
+    let text = format!("foreground, {job}: p99 <= 5 ms, longest wait <= 100 ms");
+    let Some(felt) = results.felt(id) else { return not_run(text) };
+    if let Some(why) = blame(felt.scene.name, &felt.fate) {
+        return target(text, why, false);
+    }
+    let [p99, longest] =
+        [0.99, 1.0].map(|share| felt.percentile_ms(share).unwrap_or(f64::INFINITY));
+    target(text, format!("{p99:.2} ms, {longest:.1} ms"), p99 <= 5.0 && longest <= 100.0)
 }
 
 fn resumed(results: &Results) -> Target {
