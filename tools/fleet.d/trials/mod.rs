@@ -11,6 +11,7 @@ mod proof;
 mod random;
 mod scene;
 mod services;
+mod statement;
 mod steered;
 mod users;
 
@@ -41,6 +42,7 @@ const TRIALS: &[Trial] = &[
     ("a column is steered from one node, whatever is killed meanwhile", steered::column),
     ("a set is steered from one node, and waits for one that is cut off", steered::set),
     ("a fleet ends equal under steady writes and random faults", random::column_and_set),
+    ("a SQL file on one node reaches all, once, and is rolled back", statement::file),
     ("a node that joins after close is fed by export and apply", joiner::fed),
 ];
 
