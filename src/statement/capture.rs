@@ -171,32 +171,37 @@ impl Capture {
         if events.iter().all(|event| !event.is_collision) {
             return Ok(events);
         }
-        let (mut settled, mut collisions) = (Vec::with_capacity(events.len()), Vec::<Event>::new());
+        let mut settled = Vec::with_capacity(events.len());
+        // The rows that may be replaced, and whether each has been updated meanwhile: it is then the row that is being
+        // written, unless a foreign key action has updated it.
+        let mut collisions = Vec::<(Event, bool)>::new();
         for event in events {
             let shape = &self.shapes[event.shape];
             if event.is_collision {
-                collisions.retain(|other| other.key != event.key);
-                collisions.push(event);
+                collisions.retain(|(other, is_updated)| other.key != event.key && !is_updated);
+                collisions.push((event, false));
                 continue;
             }
-            let is_same_table = collisions
-                .first()
-                .is_some_and(|first| self.shapes[first.shape].table == shape.table);
-            if is_same_table && shape.verb != Verb::Delete {
-                let Some(table) = self.tables.get(conn, &shape.table)? else { continue };
+            let table = collisions.first().map(|(first, _)| &self.shapes[first.shape].table);
+            if table == Some(&shape.table)
+                && let Some(table) = self.tables.get(conn, &shape.table)?
+            {
                 let exists =
                     format!("SELECT 1 FROM main.{} WHERE {}", table.sql(), table.scan.is_at());
-                for row in collisions.drain(..) {
-                    let is_updated = shape.verb == Verb::Update && row.key == event.former_key;
-                    let remains = || {
-                        conn.has(
-                            "look for a replaced row",
-                            &exists,
-                            params_from_iter(row.key.position().0),
-                        )
-                    };
-                    if !is_updated && (row.key == event.key || !remains()?) {
-                        settled.push(row);
+                let remains = |key: &Key| {
+                    conn.has("look for a replaced row", &exists, params_from_iter(key.position().0))
+                };
+                for (mut row, is_updated) in std::mem::take(&mut collisions) {
+                    match shape.verb {
+                        Verb::Delete if row.key == event.key => {}
+                        Verb::Delete => collisions.push((row, is_updated)),
+                        Verb::Update if row.key == event.former_key => {
+                            (row.key, row.former_key) = (event.key.clone(), event.key.clone());
+                            collisions.push((row, true));
+                        }
+                        _ if row.key == event.key || !remains(&row.key)? => settled.push(row),
+                        // This may be a foreign key action, with the write itself still to come.
+                        _ => collisions.push((row, is_updated)),
                     }
                 }
             }
