@@ -192,8 +192,8 @@ fn it_ends_in_the_first_modes_and_after_the_last_only() {
     for (steps, says) in [
         (0, None),
         (1, None),
-        (2, Some("--to read-new-write-new --db FILE` goes on")),
-        (3, Some("--to compact-old --db FILE` goes on")),
+        (2, Some("--to read-new-write-new --db FILE` continues")),
+        (3, Some("--to compact-old --db FILE` continues")),
     ] {
         let db = plain_db(&format!("{PROJECTS}; {ROWS}"));
         let job = Plain::new(db.db(), &tags("reject"));
