@@ -165,7 +165,7 @@ fn a_failure_in_one_partition_is_everybodys_and_leaves_nothing() {
 #[test]
 fn what_postgresql_has_not_for_partitioned_tables_is_refused_before_anything_is_built() {
     let unique = EVENTS.replace("['lower(events.email)']", "['email']\nunique = true");
-    let words = "must include all partitioning columns";
+    let words = "is part of the partition key";
     let scene = scene(&unique);
     scene.ensure(&[]).expect_code(2).expect_words(&[words]);
     assert_eq!(indexes(&scene), [""; 0]);

@@ -31,7 +31,9 @@ fn what_differs_is_shown() {
     refused(&index("(lower(email) text_pattern_ops)"), &["another operator class"]);
     refused(&index("(lower(email), id)"), &["found (lower(email), id)"]);
     refused(&index("(lower(email)) INCLUDE (id)"), &["included: wanted nothing, found (id)"]);
-    refused(&index("(lower(email)) NULLS NOT DISTINCT"), &["found unique, NULLs not distinct"]);
+    if crate::server::shared().version() >= 15 {
+        refused(&index("(lower(email)) NULLS NOT DISTINCT"), &["found unique, NULLs not distinct"]);
+    }
     refused(
         &index("(lower(email)) WHERE gone IS NULL"),
         &["condition: wanted none, found (gone IS NULL)"],

@@ -1,6 +1,7 @@
 //! What people index, as they write it in `CREATE INDEX`: built, and known again.
 
 use crate::scene::Scene;
+use crate::server::shared;
 
 /// The keys of each change, and the index that the server then has.
 const KINDS: [(&str, &str); 11] = [
@@ -31,10 +32,12 @@ const KINDS: [(&str, &str); 11] = [
 
 #[test]
 fn each_is_what_the_server_would_make_of_it() {
+    let exists = |(keys, _): &(&str, &str)| shared().version() >= 15 || !keys.contains("nulls_");
+    let kinds: Vec<_> = KINDS.into_iter().filter(exists).collect();
     let change = |(n, (keys, _)): (usize, &(&str, &str))| {
         format!("[[change]]\nkind = 'index'\nname = 'i{n}'\ntable = 'users'\n{keys}\n")
     };
-    let changes: String = KINDS.iter().enumerate().map(change).collect();
+    let changes: String = kinds.iter().enumerate().map(change).collect();
     let scene = Scene::new(&format!("id = 'kinds'\n{changes}"));
     scene.sql.run(
         "CREATE FUNCTION label(users) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT $1.email'",
@@ -42,11 +45,11 @@ fn each_is_what_the_server_would_make_of_it() {
     let hows = |word: &str| {
         let output = scene.ensure(&[]).expect_complete();
         let indexes = output.json["indexes"].as_array().unwrap().clone();
-        assert_eq!(indexes.len(), KINDS.len());
+        assert_eq!(indexes.len(), kinds.len());
         assert!(indexes.iter().all(|index| index["how"] == word), "{indexes:?}");
     };
     hows("built");
-    for (n, (keys, wanted)) in KINDS.iter().enumerate() {
+    for (n, (keys, wanted)) in kinds.iter().enumerate() {
         let found = scene.sql.cell(&format!("SELECT pg_get_indexdef('i{n}'::regclass)"));
         assert_eq!(found.split_once(" USING ").unwrap().1, *wanted, "{keys}");
     }
@@ -59,6 +62,9 @@ fn equal_nulls_are_told_as_the_duplicates_that_they_are() {
         "id = 'm'\n[[change]]\nkind = 'index'\nname = 'i'\ntable = 'users'\ncolumns = ['gone']\n\
          unique = true\nnulls_distinct = false\n",
     );
+    if shared().version() < 15 {
+        return scene.ensure(&[]).expect_code(2).expect_words(&["NULLS"]);
+    }
     let output = scene.ensure(&[]).expect_code(1);
     assert_eq!(output.json["examples"][0]["key"][0], "NULL");
     assert_eq!(output.json["examples"][0]["rows"], 2000);

@@ -124,6 +124,11 @@ impl Server {
         own(&file);
     }
 
+    /// Its major version. Some tests use features that the oldest supported version lacks.
+    pub fn version(&self) -> u32 {
+        fs::read_to_string(self.folder.join("data/PG_VERSION")).unwrap().trim().parse().unwrap()
+    }
+
     /// Where it keeps its files.
     pub fn folder(&self) -> &Path {
         &self.folder

@@ -14,9 +14,11 @@ fn timeouts_of_the_role_and_the_database_are_not_ours() {
     scene.sql.run(&format!(
         "ALTER DATABASE {database} SET lock_timeout = '20ms';
          ALTER DATABASE {database} SET statement_timeout = '50ms';
-         ALTER DATABASE {database} SET idle_session_timeout = '100ms';
          ALTER DATABASE {database} SET default_transaction_read_only = on"
     ));
+    if crate::server::shared().version() >= 14 {
+        scene.sql.run(&format!("ALTER DATABASE {database} SET idle_session_timeout = '100ms'"));
+    }
     let running: Vec<_> = (0..3).map(|_| scene.start(&[])).collect();
     scene.building();
     std::thread::sleep(Duration::from_millis(300));
