@@ -17,6 +17,7 @@ pub(crate) mod foreign_keys;
 pub(crate) mod index;
 pub(crate) mod keys;
 pub(crate) mod locks;
+pub(crate) mod mapped;
 pub(crate) mod math;
 mod memory;
 mod names;

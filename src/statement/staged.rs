@@ -6,9 +6,7 @@
 //! of [`crate::db::encode`]: whether a proposal is inexact, then for each its key and three blobs (old values, guards, new
 //! values). `first` is the number of its first proposal.
 
-use std::fs::File;
-use std::io::{self, BufWriter, Write};
-use std::os::unix::fs::FileExt;
+use std::io;
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -26,6 +24,7 @@ use super::recheck;
 use super::rehearse::place;
 use super::run::Runner;
 use super::write::Writer;
+use crate::db::mapped::SpillWriter;
 use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
 use crate::error::{Result, RunError};
 use crate::function;
@@ -38,7 +37,7 @@ const FAILURES_MAX: usize = 1000;
 
 /// The proposals of one snapshot, in a file without a name.
 struct Spill {
-    file: BufWriter<File>,
+    file: SpillWriter,
     /// For each frame, its proposals and its bytes.
     frames: Vec<(u64, usize)>,
 }
@@ -48,8 +47,8 @@ impl Spill {
         // The temporary folder is often in memory.
         let folder =
             db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let file = tempfile::tempfile_in(folder).map_err(failed)?;
-        Ok(Self { file: BufWriter::new(file), frames: Vec::new() })
+        let file = SpillWriter::create(folder).map_err(failed)?;
+        Ok(Self { file, frames: Vec::new() })
     }
 
     fn push(&mut self, proposals: &mut Proposals) -> Result<(), DbError> {
@@ -62,7 +61,7 @@ impl Spill {
             }
         }
         let frame = compress(&plain)?;
-        self.file.write_all(&frame).map_err(failed)?;
+        self.file.push(&frame).map_err(failed)?;
         self.frames.push((proposals.rows.len() as u64, frame.len()));
         proposals.truncate(0);
         proposals.is_inexact = false;
@@ -194,22 +193,24 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
 
 /// Copies the frames into `table`; returns how many proposals they have.
 fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64> {
-    let file = spill.file.into_inner().map_err(|error| failed(error.into_error()))?;
+    let file = spill.file.finish().map_err(failed)?;
     let (mut frames, mut first, mut offset) =
         (spill.frames.into_iter().filter(|(rows, _)| *rows > 0).peekable(), 0, 0);
-    let (sql, mut frame) = (format!("INSERT INTO {table} VALUES (?1, ?2)"), Vec::new());
+    let sql = format!("INSERT INTO {table} VALUES (?1, ?2)");
     while frames.peek().is_some() {
         runner.job.turn()?;
         let share = runner.job.pace.share();
+        let map = file.map_from(offset).map_err(failed)?;
+        let mut rest = &map[..];
         let done = runner.job.session.transact(|conn| {
             let (began, start) = (std::time::Instant::now(), offset);
             while let Some((rows, bytes)) = frames.next_if(|_| {
                 offset == start
                     || began.elapsed() < share.time / 4 && offset - start < share.pages * 512
             }) {
-                frame.resize(bytes, 0);
-                file.read_exact_at(&mut frame, offset).map_err(failed)?;
-                conn.run("store proposals", &sql, (first, &frame))?;
+                let frame = rest.split_off(..bytes);
+                let frame = frame.ok_or_else(|| failed(io::ErrorKind::UnexpectedEof.into()))?;
+                conn.run("store proposals", &sql, (first, frame))?;
                 (first, offset) = (first + rows, offset + bytes as u64);
             }
             Ok(())

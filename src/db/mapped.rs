@@ -1,0 +1,41 @@
+//! Reads a temporary file of our own through a memory map, without a copy.
+//!
+//! Only files without a name are mapped. Any other file can be truncated by another process, and reading the map would
+//! then kill this one.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+use std::path::Path;
+
+use memmap2::{Mmap, MmapOptions};
+
+/// A file without a name, while it is written.
+pub(crate) struct SpillWriter(BufWriter<File>);
+
+/// The same file once it is complete. Nothing can change it any more.
+pub(crate) struct SpillFile(File);
+
+impl SpillWriter {
+    /// Creates the file in `folder`.
+    pub(crate) fn create(folder: &Path) -> io::Result<Self> {
+        tempfile::tempfile_in(folder).map(|file| Self(BufWriter::new(file)))
+    }
+
+    pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all(bytes)
+    }
+
+    pub(crate) fn finish(self) -> io::Result<SpillFile> {
+        self.0.into_inner().map(SpillFile).map_err(io::IntoInnerError::into_error)
+    }
+}
+
+impl SpillFile {
+    /// Maps the bytes from `offset` on. The pages that are read count as memory of the process until the map is
+    /// dropped, so callers map again for each batch.
+    #[expect(unsafe_code, reason = "a map is sound only while nobody changes the file")]
+    pub(crate) fn map_from(&self, offset: u64) -> io::Result<Mmap> {
+        // SAFETY: the file has no name, and its only descriptor is private to this type, which does not write.
+        unsafe { MmapOptions::new().offset(offset).map(&self.0) }
+    }
+}
