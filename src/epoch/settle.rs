@@ -329,7 +329,9 @@ fn report(
 ) -> Result<Option<String>> {
     let before = Meeting::at(&job.db, &fleet.place)?.read(job.id(), &fleet.replica)?;
     let is_marked = noted(job.conn(), sets)?.iter().all(|(_, unmarked)| *unmarked == 0);
-    let is_known = |ack: &Ack| is_marked && ack.is_closing && ack.round == row.round;
+    let is_known = |ack: &Ack| {
+        is_marked && ack.is_closing && ack.round == row.round && !ack.sources_digest.is_empty()
+    };
     if let Some(ack) = before.filter(is_known) {
         return Ok(Some(ack.sources_digest));
     }

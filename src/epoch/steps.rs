@@ -363,10 +363,13 @@ impl<'r, 'a> Walk<'r, 'a> {
             return event(self.job, "cohort", &detail);
         }
         if let Some(fleet) = fleet.filter(|_| to.is_after(Mode::ReadNewWriteBoth)) {
-            // If objects were written after the comparison, settling compares again and reports that.
-            if !self.caught_up {
-                tell(self.job, &fleet, after, Some(facts.own))?;
+            // The others must know at once: from now on the forms may differ. If objects were written after the
+            // comparison, the digest of the old form is unknown until settling has compared again.
+            let mut own = facts.own;
+            if self.caught_up {
+                own.sources_digest.clear();
             }
+            tell(self.job, &fleet, after, Some(own))?;
             self.settle(false)?;
         }
         if to == Mode::CompactOld { self.compact(asked) } else { Ok(()) }

@@ -67,6 +67,8 @@ pub(super) struct Attempt {
     pub is_due: bool,
     /// No action is due before then.
     pub rests_until: Option<Instant>,
+    /// Whether another node is known to refuse all old writes.
+    pub has_peer_ahead: bool,
     /// What the next action waits for.
     pub waits_for: String,
     pub action_trouble: Option<Trouble>,
@@ -86,17 +88,19 @@ pub(super) struct Attempt {
     pub was_done: bool,
 }
 
-/// An error, or a gate that does not hold. It is reported as a failure once it has lasted for `patience`.
+/// An error, or a gate that does not hold. It is a failure once it occurs again after `patience`.
 #[derive(Clone, Debug)]
 pub(super) struct Trouble {
     pub message: String,
+    /// When it first occurred, and when it last did.
     pub since: Instant,
+    pub last: Instant,
     pub patience: Duration,
 }
 
 impl Trouble {
     pub fn is_failure(&self) -> bool {
-        self.since.elapsed() >= self.patience
+        self.last.saturating_duration_since(self.since) >= self.patience
     }
 }
 

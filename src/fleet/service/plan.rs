@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::Node;
 use super::job::{Job, Local, State};
-use crate::cluster::Refusing;
+use crate::cluster::{Refusing, Report};
 use crate::crdt::positions::Position;
 use crate::engine;
 use crate::epoch::{Ack, waits_for_others};
@@ -69,7 +69,14 @@ impl Node<'_> {
             }
             _ => Next::Nothing,
         };
+        let is_ahead = |peer: &Report| Mode::named(&peer.mode) == Some(Mode::ReadNewWriteNew);
+        let has_peer_ahead = state.attempt.action_trouble.is_some()
+            && self.peers(conn, &job.id)?.iter().any(is_ahead);
         job.update(&state, |attempt| {
+            // That node's writes of the new form may have overtaken its acknowledgement, and failed our gate.
+            if has_peer_ahead && !std::mem::replace(&mut attempt.has_peer_ahead, true) {
+                attempt.rests_until = None;
+            }
             // The worker has finished an action since the snapshot: look again.
             if attempt.is_due || state.attempt.is_due {
                 return;

@@ -23,6 +23,8 @@ const RETRY_SOON: Duration = Duration::from_secs(1);
 const RETRY_LATER: Duration = Duration::from_secs(15);
 /// An action that did not succeed rests at least this many times as long as it took.
 const REST_FACTOR: u32 = 5;
+/// The limit of that rest while the cause may be temporary.
+const TEMPORARY_REST_MAX: Duration = Duration::from_secs(8);
 /// How long an error may last that could be temporary, before it is reported as a failure.
 const ERROR_PATIENCE: Duration = Duration::from_secs(10);
 /// The same for a gate that fails on this node. Forms differ for a moment when versions arrive out of order.
@@ -67,8 +69,9 @@ impl Node<'_> {
         job.update(state, |attempt| {
             let has_failed = trouble.is_some();
             let rest = self.replace_trouble(&mut attempt.action_trouble, trouble);
-            attempt.rests_until =
-                has_failed.then(|| Instant::now() + rest.max(began.elapsed() * REST_FACTOR));
+            let longest = if rest == RETRY_SOON { TEMPORARY_REST_MAX } else { Duration::MAX };
+            let rest = rest.max((began.elapsed() * REST_FACTOR).min(longest));
+            attempt.rests_until = has_failed.then(|| Instant::now() + rest);
             attempt.wants_ack |= has_failed;
             attempt.is_due = false;
         });
@@ -103,8 +106,9 @@ impl Node<'_> {
     }
 
     fn trouble(&self, message: &str, patience: Duration) -> Trouble {
+        let now = Instant::now();
         let db = format!("--db {}", word(&self.db.display().to_string()));
-        Trouble { message: message.replace("--db FILE", &db), since: Instant::now(), patience }
+        Trouble { message: message.replace("--db FILE", &db), since: now, last: now, patience }
     }
 
     /// The options of a job that the service can interrupt, with the order's present limits.
