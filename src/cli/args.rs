@@ -335,7 +335,7 @@ fn begin() -> Vec<Command> {
                 arg!(migration: [MIGRATION] ... "Only these migrations: files, a folder, or one id"),
                 arg!(--db <FILE> "The database file"),
                 arg!(--watch "Refresh every second until nothing is running").conflicts_with("url"),
-                arg!(--url <URL> "The server that `ensure` builds indexes on")
+                arg!(--url <URL> "The server that `ensure` migrates")
                     .requires("migration"),
             ])
             .group(ArgGroup::new("place").required(true).args(["db", "url"])),
@@ -671,9 +671,9 @@ fn quarantine() -> Command {
 }
 
 fn ensure() -> Command {
-    let about = "Build a migration's indexes on PostgreSQL, once however many processes call it";
+    let about = "Build indexes and validate constraints on PostgreSQL, once for all callers";
     Command::new("ensure").about(about).after_help(super::ensure::HELP).args([
-        arg!(migration: <MIGRATION> "The migration file (TOML), with changes of the kind \"index\""),
+        arg!(migration: <MIGRATION> "A TOML file with changes of the kinds \"index\" and \"constraint\""),
         arg!(--url <URL> "postgres://USER@HOST:PORT/DATABASE, or env:NAME for an environment variable")
             .required(true),
         arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h; a running build \

@@ -27,7 +27,7 @@ pub enum Datum {
     Blob(Vec<u8>),
 }
 
-/// Appends the encoding of `value` that DESIGN's dots use: a tag byte (0 NULL, 1 INTEGER, 2 REAL,
+/// Appends the encoding of `value` that dots use: a tag byte (0 NULL, 1 INTEGER, 2 REAL,
 /// 3 TEXT, 4 BLOB), then i64 LE, f64 bits LE, or u64 LE length and the bytes.
 #[inline]
 pub fn encode(value: ValueRef<'_>, out: &mut Vec<u8>) {

@@ -152,7 +152,7 @@ struct Row {
     cell: Cell,
 }
 
-/// What DESIGN says that a plain table should hold.
+/// What the guide says that a plain table should hold.
 struct Model {
     schema: Schema,
     /// True from the first run on: writes are noted.
