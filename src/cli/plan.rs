@@ -43,7 +43,8 @@ fn online_indexes(plan: &Plan, context: &Context, options: &RunOptions) -> Strin
     let options = RunOptions { sql: engine::SqlOptions::default(), ..options.clone() };
     let ways = |index: &IndexPlan| {
         let file =
-            crate::Migration::parse(&index.sql, "dotfill plan of an index.sql".as_ref()).ok()?;
+            crate::migration::Migration::parse(&index.sql, "dotfill plan of an index.sql".as_ref())
+                .ok()?;
         let ways = engine::plan_script(&context.db, &file, &options, false)
             .ok()?
             .statements

@@ -54,8 +54,8 @@ macro_rules! pages {
 }
 
 pages! {
-    clusters columns deltas design development files fleets functions glossary indexes measurements modes operations rebuilds recipes results sql
-    servers sets trust tuning upgrading
+    clusters columns deltas design development files fleets functions glossary indexes measurements modes operations rebuilds recipes results
+    servers sets sql trust tuning upgrading
 }
 
 #[test]
