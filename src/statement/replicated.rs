@@ -154,6 +154,7 @@ pub(super) fn cost(
             * (value_bytes + records * (RECORD_BYTES + key_bytes + names as u64)),
         could_be_derived: batched.verb == Verb::Update
             && batched.is_repeatable
+            && batched.query.calls.is_empty()
             && batched.other_reads.is_empty()
             && !reads_itself,
     }
