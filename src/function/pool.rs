@@ -16,6 +16,10 @@ use super::protocol::Answer;
 use super::worker::{Source, Worker};
 use crate::threads;
 
+/// How long a worker waits at most for each one that starts before it, and for all that exit before it.
+const START_TURN: Duration = Duration::from_millis(100);
+const EXIT_TURN: Duration = Duration::from_millis(300);
+
 /// Calls of one function, for one worker.
 pub(super) struct Batch {
     pub meter: Arc<Meter>,
@@ -51,6 +55,9 @@ struct Shared {
     /// Batches that are queued or running.
     unfinished: AtomicUsize,
     is_closing: AtomicBool,
+    /// Held while a worker starts or exits. Dozens of interpreters that do so at once take every
+    /// core from the application.
+    turn: Mutex<()>,
     /// The worker that listed the functions, until a thread takes it.
     first: Mutex<Option<Worker>>,
 }
@@ -59,8 +66,8 @@ impl Pool {
     pub fn new(source: Source, first: Worker, workers: usize, timeout: Duration) -> Self {
         let (send, queue) = unbounded();
         let first = Mutex::new(Some(first));
-        let (unfinished, is_closing) = Default::default();
-        let shared = Shared { source, timeout, queue, unfinished, is_closing, first };
+        let (unfinished, is_closing, turn) = Default::default();
+        let shared = Shared { source, timeout, queue, unfinished, is_closing, turn, first };
         Self { workers, shared: Arc::new(shared), queue: Some(send), threads: Mutex::default() }
     }
 
@@ -73,8 +80,9 @@ impl Pool {
         let mut threads = self.threads.lock();
         let busy = self.shared.unfinished.load(Ordering::Relaxed);
         if threads.len() < self.workers && threads.len() <= busy {
-            let shared = self.shared.clone();
-            match threads::detached(move || shared.serve()) {
+            let (shared, earlier) =
+                (self.shared.clone(), u32::try_from(threads.len()).unwrap_or(0));
+            match threads::detached(move || shared.serve(earlier)) {
                 Ok(thread) => threads.push(thread),
                 Err(error) if threads.is_empty() => return Err(FunctionError::Db(error)),
                 // The workers that exist take the batch.
@@ -101,11 +109,16 @@ impl Drop for Pool {
 }
 
 impl Shared {
-    fn serve(&self) {
+    fn serve(&self, earlier_workers: u32) {
         // No batch waits while this worker starts: the others take it. If it cannot start, its
         // first batch tries again and reports why.
         let is_closing = || self.is_closing.load(Ordering::Relaxed);
-        let start = || Some(self.source.start(false, self.timeout, &is_closing).ok()?.0);
+        let start = || {
+            let _turn = self.turn.try_lock_for(START_TURN * earlier_workers);
+            let started =
+                (!is_closing()).then(|| self.source.start(false, self.timeout, &is_closing));
+            Some(started?.ok()?.0)
+        };
         let first = self.first.lock().take();
         let mut worker = first.or_else(start);
         for batch in &self.queue {
@@ -113,6 +126,7 @@ impl Shared {
             self.unfinished.fetch_sub(1, Ordering::Relaxed);
             let _ = batch.reply.send((batch.span, reply));
         }
+        let _turn = self.turn.try_lock_for(EXIT_TURN);
         worker.into_iter().for_each(Worker::finish);
     }
 
