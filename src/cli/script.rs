@@ -89,7 +89,13 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         "writers",
         "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
     ));
-    lines.extend(output::next(with_functions(context, "run"), "runs it"));
+    match plan.statements.iter().find(|one| one.failure.is_some()) {
+        Some(failing) => lines.push((
+            "FAILS",
+            format!("at line {}: correct the statement or the data before the run", failing.line),
+        )),
+        None => lines.extend(output::next(with_functions(context, "run"), "runs it")),
+    }
     let statements: String = plan
         .statements
         .iter()
@@ -137,6 +143,7 @@ fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
             .iter()
             .map(|why| ("method", format!("evaluated before the first write: {why}"))),
     );
+    lines.extend(plan.warnings.iter().map(|warning| ("warning", shown(warning))));
     lines.extend(plan.triggers.iter().map(|trigger| ("trigger", shown(trigger))));
     lines.extend(plan.cascades.iter().map(|cascade| ("cascade", shown(cascade))));
     lines.extend(
@@ -287,6 +294,11 @@ fn statement(report: &StatementReport) -> String {
         _ => format!("{verb}d"),
     };
     let mut parts = vec![format!("{} {done}", rows(report.rows_written))];
+    if verb == "rebuild"
+        && report.sql.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("create"))
+    {
+        parts[0] = format!("{} for {}", parts[0], report.sql);
+    }
     if !report.is_done {
         parts.push(format!(
             "{} of {} visited",

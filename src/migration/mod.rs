@@ -88,6 +88,13 @@ impl Migration {
                 refused(None, problem)
             })?;
         let text = String::from_utf8(bytes).map_err(|error| {
+            if error.as_bytes().starts_with(b"SQLite format 3\0") {
+                return refused(
+                    None,
+                    "this is a database; name the migration file first, and the database with --db"
+                        .into(),
+                );
+            }
             let offset = error.utf8_error().valid_up_to();
             let lines = error.as_bytes()[..offset].split(|byte| *byte == b'\n').count();
             refused(Some(lines), format!("byte {offset} is not UTF-8; save the file as UTF-8"))

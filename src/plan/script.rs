@@ -61,6 +61,8 @@ pub struct StatementPlan {
     pub triggers: Vec<String>,
     /// What foreign key actions do for it.
     pub cascades: Vec<String>,
+    /// What cannot be rolled back of it, and what can stop it.
+    pub warnings: Vec<String>,
     /// Indexes that would spare a subquery its scan.
     pub indexes_advised: Vec<String>,
     /// The table whose online rebuild it is a part of.

@@ -57,7 +57,7 @@ pub(crate) fn copy(
     checkpointing(&db, &kicked, || {
         std::thread::scope(|scope| {
             let thread = threads::spawn(scope, || comparer.run());
-            let copied = copy_rows(job, &mut shadow, (change, others), passed, &suspects);
+            let copied = copy_rows(job, &mut shadow, (&mut *change, others), passed, &suspects);
             leave.store(copied.is_err(), Ordering::Relaxed);
             copied?;
             let join = move |_: &crate::pipeline::progress::Watch<'_>| match thread {
@@ -78,6 +78,10 @@ pub(crate) fn copy(
             Ok(())
         })
     })?;
+    if shadow.rebuild.selection.condition.is_some() {
+        let count = format!("SELECT count(*) FROM {}", shadow.progress.table("shadow"));
+        change.counters.rows_written = job.conn().value("count the copied rows", &count, [])?;
+    }
     Ok(shadow)
 }
 

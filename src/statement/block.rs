@@ -8,8 +8,9 @@
 //! 3. blob: for each entry its key, then its former key if it has one (see [`Key::write`]);
 //! 4. blob: for each entry the old values of its shape's columns; NULL if the file keeps no undo log.
 //!
-//! Each entry but a deletion has a fingerprint: the first five bytes of the BLAKE3 hash of the encoded values that its
-//! guards and then its columns hold after the transaction.
+//! Each entry but a deletion has a fingerprint: the low five bytes (LE) of the 64-bit XXH3 hash of the encoded values
+//! that its guards and then its columns hold after the transaction. It only tells a changed row from an unchanged one;
+//! BLAKE3 for each row would cost a twelfth of a cheap update. The log's own integrity is protected by BLAKE3.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -36,7 +37,7 @@ thread_local! {
 
 #[inline]
 pub(super) fn fingerprint(encoded: &[u8]) -> Fingerprint {
-    let [a, b, c, d, e, ..] = *blake3::hash(encoded).as_bytes();
+    let [a, b, c, d, e, ..] = xxhash_rust::xxh3::xxh3_64(encoded).to_le_bytes();
     [a, b, c, d, e]
 }
 

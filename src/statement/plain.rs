@@ -7,7 +7,7 @@ use super::capture::{self, Capture};
 use super::connection::enforce_foreign_keys;
 use super::ledger::Ledger;
 use super::marks::{Mark, Marks};
-use super::rehearse::{How, Step, cut, place, run_to_end};
+use super::rehearse::{How, Step, cut, place, run_to_end, with_foreign_key_hint};
 use super::replicated::Route;
 use super::run::Runner;
 use super::schema_undo::Inverse;
@@ -129,6 +129,7 @@ fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
         }
         other => return other,
     };
+    let message = with_foreign_key_hint(&message);
     let problem = format!(
         "{message}; earlier statements are kept: correct the statement or the data, then repeat the command"
     );
@@ -278,7 +279,7 @@ pub(super) fn check_no_write_is_lost(
                 at: place(migration, &step.statement),
                 problem: format!(
                     "{what} is not dropped: it holds writes that the file has not carried over, for example in row ({key}); {again}move the \
-                     DROP into a later file; or add --drop-anyway to lose those writes"
+                     DROP into a later file that first carries those writes over; or add --drop-anyway to lose those writes"
                 ),
             });
         }

@@ -14,7 +14,7 @@ use super::left::shown;
 use super::proposal::{Proposals, bind, values};
 use super::propose::{Evaluation, row_error};
 use super::query::Rows;
-use super::rehearse::{How, Step, run_to_end};
+use super::rehearse::{How, Step, cut, run_to_end};
 use super::replicated;
 use super::sample::{Sample, indexed_table, ratio};
 use crate::crdt::reader;
@@ -24,7 +24,7 @@ use crate::db::{self, Datum, DbError, Doing, Range, Sql};
 use crate::error::{Result, RunError};
 use crate::function::AskOptions;
 use crate::migration::Migration;
-use crate::migration::script::Ddl;
+use crate::migration::script::{Action, Ddl};
 use crate::pipeline::options::RunOptions;
 use crate::plan::{IndexWays, SampleRow, ScriptPlan, StatementPlan};
 use crate::rebuild::{Rebuild, try_copy, used_bytes};
@@ -67,6 +67,7 @@ pub fn plan(
             plan.point_of_no_return.get_or_insert(step.statement.line);
         }
         let mut planned = describe(step);
+        planned.warnings = warnings(&conn, &steps, step)?;
         let limit = if is_exact { Duration::MAX } else { EVALUATION_TIME };
         let before = used_bytes(&sample.conn)?;
         let tried = match &step.how {
@@ -104,6 +105,34 @@ pub fn plan(
         plan.statements.push(planned);
     }
     Ok(plan)
+}
+
+/// What a user would not expect of `step`.
+fn warnings(conn: &Connection, steps: &[Step], step: &Step) -> Result<Vec<String>, DbError> {
+    let mut warnings = Vec::new();
+    if step.statement.action == Action::Rows
+        && let Some([kind, name, _]) = db::relation(conn, &cut(&step.sql).table)?
+        && kind != "table"
+    {
+        warnings.push(format!(
+            "`rollback` does not undo writes to {}, which is not an ordinary table",
+            ident(&name)
+        ));
+    }
+    if let Some(table) = step.dropped_table().filter(|_| step.rebuild.is_none())
+        && db::relation(conn, table)?.is_some()
+    {
+        let earlier = steps.iter().filter(|earlier| earlier.position < step.position);
+        let mut read =
+            earlier.filter_map(Step::batched).flat_map(|batched| batched.reads().into_keys());
+        warnings.extend(read.any(|name| name.eq_ignore_ascii_case(table)).then(|| {
+            format!(
+                "this is not an online rebuild (see `dotfill guide rebuilds`): the run stops here if the application writes rows of {} that were already read",
+                ident(table)
+            )
+        }));
+    }
+    Ok(warnings)
 }
 
 /// The mean bytes of a key and of the new values, among some rows.
@@ -229,9 +258,10 @@ fn try_batched(
             ratio(sampled, conn.value("count rows", &sql, params_from_iter(range.parameters()))?);
     }
     planned.is_exact = is_all && widest <= 1.0;
-    planned.rows_matching = scaled(proposals.rows.len() as u64, scale);
+    planned.rows_matching = proposals.rows.len() as u64;
     planned.sample = shown_rows(conn, batched, &proposals)?;
     let (writing, undo_bytes) = try_storing(conn, batched, &proposals, planned)?;
+    planned.rows_matching = scaled(planned.rows_matching, scale);
     let readers = if planned.evaluated_whole.is_some() {
         1
     } else {
@@ -333,6 +363,8 @@ fn try_storing(
         let stored = first
             .and_then(|first| bind(&mut statement, first, proposals.new_values(row)))
             .and_then(|_| statement.raw_execute());
+        // A conflict clause or a trigger ignores the row.
+        planned.rows_matching -= u64::from(stored == Ok(0));
         if let Err(error) = stored.doing(what) {
             let failure = format!(
                 "row ({}): {}",

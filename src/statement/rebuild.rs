@@ -228,9 +228,10 @@ pub(super) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
         Err(RunError::Row { table, key, message }) => Err(RunError::Statement {
             at,
             problem: format!(
-                "table {}, row ({}): {message}; the table is unchanged and the copy so far is kept: correct the row and repeat the command",
+                "table {}, row ({}): {}; the table is unchanged and the copy so far is kept: correct the row and repeat the command",
                 ident(&table),
-                db::quote::shown(&key)
+                db::quote::shown(&key),
+                super::rehearse::with_foreign_key_hint(&message)
             ),
         }),
         done => done.map(|()| group.len()),

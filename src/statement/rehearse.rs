@@ -92,6 +92,16 @@ pub(super) fn refused(
     MigrationError { at: place(migration, statement), problem }.into()
 }
 
+/// Adds to `SQLite`'s message why a foreign key matters here, although the `sqlite3` shell ignores it by default.
+pub(super) fn with_foreign_key_hint(message: &str) -> String {
+    if !message.contains("FOREIGN KEY") && !message.contains("REFERENCES column") {
+        return message.to_owned();
+    }
+    format!(
+        "{message} (foreign keys must hold after each batch, unless the file begins with PRAGMA foreign_keys = OFF)"
+    )
+}
+
 /// An empty database with the application's schema.
 pub(super) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connection, DbError> {
     let what = "copy the schema";

@@ -14,7 +14,7 @@ use super::feed::Feed;
 use super::left::shown;
 use super::marks::{Frontier, Pass};
 use super::proposal::{Key, Piece, Verdict};
-use super::rehearse::{Step, place};
+use super::rehearse::{Step, place, with_foreign_key_hint};
 use super::replicated::{Route, records_per_row};
 use super::run::Runner;
 use super::store::{Batch, Stored};
@@ -350,6 +350,7 @@ impl<'w> Writer<'w> {
                 .for_each(|current| current.failed_row = Some(key.position().to_text()));
             Ok(())
         })?;
+        let message = with_foreign_key_hint(message);
         let correct = if self.source == Source::Staged && self.change.counters.rows_written > 0 {
             "the row"
         } else {

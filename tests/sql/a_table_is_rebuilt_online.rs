@@ -184,6 +184,25 @@ fn a_row_that_the_new_definition_refuses_is_named_and_loses_no_work() {
 }
 
 #[test]
+fn only_the_rows_that_are_kept_count_as_copied() {
+    let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY, n); INSERT INTO x SELECT id, n FROM t WHERE n <= 7;
+               DROP TABLE t; ALTER TABLE x RENAME TO t";
+    assert_eq!(Scene::new(HUNDRED, sql).run().rows_written, 7);
+}
+
+#[test]
+fn plan_warns_of_steps_that_are_not_an_online_rebuild() {
+    let sql = "CREATE TABLE x (n UNIQUE); INSERT OR IGNORE INTO x SELECT n % 7 FROM t; INSERT INTO f SELECT note FROM t;
+               DROP TABLE t; ALTER TABLE x RENAME TO t";
+    let scene = Scene::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), sql);
+    let plan =
+        engine::plan_script(&scene.db, &scene.migration(), &scene.options, true).expect("a plan");
+    assert_eq!(plan.statements[1].rows_matching, 7);
+    assert!(plan.statements[2].warnings[0].contains("does not undo writes to \"f\""), "{plan:?}");
+    assert!(plan.statements[3].warnings[0].contains("not an online rebuild"), "{plan:?}");
+}
+
+#[test]
 fn a_write_without_a_trigger_is_found_by_the_comparison() {
     let scene = Scene::new(HUNDRED, FORMS[1]);
     scene.run_part(50.0);
