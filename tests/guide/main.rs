@@ -38,7 +38,7 @@ macro_rules! pages {
     ($($name:ident)*) => {
         $(#[test]
         fn $name() {
-            play(concat!("src/guide/", stringify!($name), ".md"), 250);
+            play(concat!("src/guide/", stringify!($name), ".md"), 300);
         })*
 
         #[test]
