@@ -55,7 +55,7 @@ fn sql_files(c: &mut Criterion) {
     let fixture = common::plain();
     let apps = "CREATE TABLE apps (name TEXT PRIMARY KEY, team); INSERT INTO apps SELECT DISTINCT app, 't' || app FROM machines";
     let in_one_go = |db: &std::path::Path, sql| {
-        rusqlite::Connection::open(db).and_then(|conn| conn.execute_batch(sql)).expect(sql)
+        rusqlite::Connection::open(db).and_then(|conn| conn.execute_batch(sql)).expect(sql);
     };
     in_one_go(&fixture.db, apps);
     for (name, sql, no_undo) in [

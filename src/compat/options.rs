@@ -88,7 +88,7 @@ fn parse(path: &Path) -> Result<Limits, String> {
         match (key.as_str(), value.as_str()) {
             ("pause-file", Some(_)) => {}
             ("bytes-per-second" | "wal-bytes-max", Some(size)) => {
-                *value = json!(parse_bytes(size)?)
+                *value = json!(parse_bytes(size)?);
             }
             (key, _) if key != "paused" && known.get(key).is_some() => {}
             (key, _) => return Err(format!("{key:?} is not a tuning flag with a valid value")),

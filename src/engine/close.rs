@@ -199,10 +199,10 @@ fn drain_last(conn: &Connection, prepared: &mut [Ready]) -> Result<bool> {
             let Some(drainer) = subject.and_then(|one| one.drainer(id, Then::Derive)) else {
                 continue;
             };
-            let drained = drainer.drain(conn, ready.notes(conn)?)?;
+            let done = drainer.drain(conn, ready.notes(conn)?)?;
             drop(drainer);
-            notes += drained.notes;
-            ready.change_mut().counters += drained.counters;
+            notes += done.notes;
+            ready.change_mut().counters += done.counters;
         }
         if notes == 0 {
             return Ok(true);

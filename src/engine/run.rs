@@ -256,7 +256,9 @@ impl Run<'_, '_> {
         for (at, &index) in order.iter().enumerate() {
             if passes.is_empty() {
                 passes = fill_together(self.job, &order[at..])?;
-                passes.iter().for_each(|pass| self.count(pass.counters.0, pass.counters.1));
+                for pass in &passes {
+                    self.count(pass.counters.0, pass.counters.1);
+                }
             }
             let pass = passes.extract_if(.., |pass| pass.position == index).next();
             self.change(index, pass, prepared)?;

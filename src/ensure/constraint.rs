@@ -233,7 +233,7 @@ impl Catalog<'_> {
             return self
                 .parts()
                 .any(|(_, row)| row.is_some())
-                .then(|| Found { partitions, ..wanted });
+                .then_some(Found { partitions, ..wanted });
         };
         let differs = (!self.wanted.matches(row)).then(|| "another rule".to_owned());
         Some(Found {

@@ -62,6 +62,10 @@ pub(crate) fn apply(
     target: &Target,
     call: &Call<'_>,
 ) -> Result<report::Report, Fault> {
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method alone is tied to one lifetime"
+    )]
     for_each_change(migration, target, call, |job| job.run())
 }
 
@@ -71,6 +75,10 @@ pub(crate) fn inspect(
     target: &Target,
     call: &Call<'_>,
 ) -> Result<report::Report, Fault> {
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method alone is tied to one lifetime"
+    )]
     for_each_change(migration, target, call, |job| job.status())
 }
 

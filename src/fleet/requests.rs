@@ -292,7 +292,7 @@ impl Judge<'_> {
         }
         // Before old writes are refused, a difference may be in flight and can be corrected in either form.
         let is_back = |row: &ModeRow| row.closed() == ClosedObjects::All && row.mode.is_after(to);
-        if self.local_mode()?.filter(is_back).is_none() {
+        if !self.local_mode()?.as_ref().is_some_and(is_back) {
             return Ok(());
         }
         blocks_going_back(self.cluster.db(), migration, self.cancel)?.map_or(Ok(()), |blocker| {

@@ -105,7 +105,9 @@ pub(super) fn fill_all(
 }
 
 fn save(job: &mut Job<'_>, group: &mut [Prepared], filled: bool) -> Result<()> {
-    group.iter_mut().for_each(|ready| ready.change.filled = filled);
+    for ready in &mut *group {
+        ready.change.filled = filled;
+    }
     job.session.transact_again(|conn| {
         for Prepared { subject, change } in &*group {
             if let Some(set) = subject.as_set().filter(|_| filled) {
@@ -172,7 +174,7 @@ fn run(
 ) -> Result<Vec<Findings>> {
     let (db, readers, subject) = (&*job.db.clone(), &*Arc::clone(&job.pace.readers), &subjects[0]);
     let (rows_total, by_readers) = (changes[0].rows_total.into(), ahead.is_some());
-    let shared = &Shared { rows_total, by_readers, ..Shared::default() };
+    let shared = &Shared { by_readers, rows_total, ..Shared::default() };
     let count = || count_rows(readers, subject.table(), &shared.rows_total);
     if job.pace.tuning().stage_percent.is_some() {
         // A part of the rows can only be done of a known number.

@@ -44,12 +44,12 @@ pub(super) fn examples(sample: &Connection, target: &Target) -> Result<Vec<Examp
     );
     let terms = table.scan.terms.len();
     let rows = sample.all(what, &candidates, [], |row| {
-        let mut named = names
+        let mut cells = names
             .iter()
             .zip(terms + 1..)
             .map(|(name, at)| Ok::<_, rusqlite::Error>(((*name).clone(), shown(row.get(at)?))));
-        let key = named.by_ref().take(table.key.len()).collect::<Result<_, _>>()?;
-        let (sources, before) = (named.collect::<Result<_, _>>()?, shown(row.get(terms)?));
+        let key = cells.by_ref().take(table.key.len()).collect::<Result<_, _>>()?;
+        let (sources, before) = (cells.collect::<Result<_, _>>()?, shown(row.get(terms)?));
         Ok((Position::from_row(row, terms)?, Example { key, sources, before, after: Value::Null }))
     })?;
     let chosen = target.filter.as_ref().map_or(String::new(), |sql| format!(" AND (\n{sql}\n)"));
@@ -60,7 +60,7 @@ pub(super) fn examples(sample: &Connection, target: &Target) -> Result<Vec<Examp
         match sample.first(what, &fill, params_from_iter(&at.0), |row| row.get(0)) {
             Err(error) if error.is_row_error() => {}
             after => {
-                examples.extend(after?.map(|after| Example { after: shown(after), ..example }))
+                examples.extend(after?.map(|after| Example { after: shown(after), ..example }));
             }
         }
         if examples.len() == ROWS {

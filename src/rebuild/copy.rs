@@ -35,7 +35,7 @@ pub(crate) type Equip<'e> = &'e (dyn Fn(&Connection) -> Result<(), DbError> + Sy
 /// [`RunError::Row`] for a row that the new definition refuses; the rows before it stay copied.
 pub(crate) fn copy(
     job: &mut Job<'_>,
-    rebuild: Rebuild,
+    rebuild: &Rebuild,
     (change, others): (&mut ChangeRow, (u64, u64)),
     equip: Equip<'_>,
 ) -> Result<Shadow> {
@@ -57,7 +57,8 @@ pub(crate) fn copy(
     checkpointing(&db, &kicked, || {
         std::thread::scope(|scope| {
             let thread = threads::spawn(scope, || comparer.run());
-            let copied = copy_rows(job, &mut shadow, (&mut *change, others), passed, &suspects);
+            let copied = copy_rows(job, &mut shadow, (&mut *change, others), &passed, &suspects);
+            drop(passed);
             leave.store(copied.is_err(), Ordering::Relaxed);
             copied?;
             let join = move |_: &crate::pipeline::progress::Watch<'_>| match thread {
@@ -86,8 +87,8 @@ pub(crate) fn copy(
 }
 
 /// Finds the shadow of an earlier run, or makes a new one.
-fn begin(job: &mut Job<'_>, rebuild: Rebuild) -> Result<Shadow> {
-    let Rebuild { source, definition, indexes, selection, .. } = &rebuild;
+fn begin(job: &mut Job<'_>, rebuild: &Rebuild) -> Result<Shadow> {
+    let Rebuild { source, definition, indexes, selection, .. } = rebuild;
     let old = db::definition(job.conn(), "table", &source.name)?.unwrap_or_default();
     let texts = [&old, definition, &selection.with, &selection.alias]
         .into_iter()
@@ -123,7 +124,7 @@ fn copy_rows(
     job: &mut Job<'_>,
     shadow: &mut Shadow,
     (change, others): (&mut ChangeRow, (u64, u64)),
-    passed: Sender<Position>,
+    passed: &Sender<Position>,
     suspects: &Receiver<Position>,
 ) -> Result<()> {
     let total = others.1 + change.rows_total;
@@ -316,7 +317,9 @@ impl Comparer<'_> {
                             .collect(),
                         differing => differing?,
                     };
-                    differing.into_iter().for_each(|(key, _)| drop(self.suspect.send(key)));
+                    for (key, _) in differing {
+                        let _ = self.suspect.send(key);
+                    }
                     Ok(())
                 })?;
             }

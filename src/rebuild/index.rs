@@ -57,7 +57,7 @@ fn build(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<f64> {
     let rebuild = Rebuild::adding_index(job.conn(), table, &ready.target.name, &create)?;
     let mut after = ready.clone();
     after.change.rows_total = rebuild.source.count_rows(job.conn())?;
-    let shadow = copy(job, rebuild, (&mut after.change, (0, 0)), &|_| Ok(()))?;
+    let shadow = copy(job, &rebuild, (&mut after.change, (0, 0)), &|_| Ok(()))?;
     (after.change.filled, after.change.counters.rows_written, after.made.made) = (true, 0, true);
     loop {
         job.turn()?;

@@ -46,7 +46,7 @@ impl Shadow {
             .iter()
             .enumerate()
             .map(|(at, (name, _))| (name.clone(), self.index_name(at)));
-        exchange(conn, (&self.rebuild.result.name, &self.name()), indexes.collect())?;
+        exchange(conn, (&self.rebuild.result.name, &self.name()), &indexes.collect::<Vec<_>>())?;
         Ok(true)
     }
 
@@ -73,7 +73,7 @@ impl Shadow {
         for (name, _) in &triggers {
             conn.execute_batch(&format!("DROP TRIGGER {}", ident(name))).doing(WHAT)?;
         }
-        exchange(conn, (&source.name, &retired), pairs)?;
+        exchange(conn, (&source.name, &retired), &pairs)?;
         triggers.iter().try_for_each(|(_, sql)| conn.execute_batch(sql)).doing(WHAT)
     }
 }
@@ -123,7 +123,7 @@ impl Object {
 fn exchange(
     conn: &Connection,
     (left, right): (&str, &str),
-    indexes: Vec<(String, String)>,
+    indexes: &[(String, String)],
 ) -> Result<(), DbError> {
     let unsound = |problem: &str| {
         let problem = format!(

@@ -20,6 +20,7 @@ use crate::{compat, input};
 
 /// What comes after the header.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a public type; few items exist at a time")]
 pub enum Item {
     /// Rows of one change.
     Segment(Segment),

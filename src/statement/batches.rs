@@ -349,14 +349,14 @@ struct Walk<'w> {
 
 impl Walk<'_> {
     /// Proposes the changes of a range, and learns how large the next one should be.
-    fn propose(&self, reading: &Reading, range: Range) -> Result<Piece> {
+    fn propose(&self, reading: &Reading, range: &Range) -> Result<Piece> {
         let (mut began, rows) = (Instant::now(), range.rows.max(1));
         let (mut piece, answers) = reading.resolve(&self.batched.query.calls, |conn| {
             began = Instant::now();
             let driver =
                 self.batched.driver().and_then(|driver| Marks::of(&self.marks, &driver.name));
             let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
-            let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, &range));
+            let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query: &self.batched.query, skipped: &skipped };
@@ -425,7 +425,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         {}
         Ok(())
     };
-    let propose = |range| walk.propose(reading, range);
+    let propose = |range: Range| walk.propose(reading, &range);
     let threads = runner.job.threads();
     let (threads, ahead) =
         supply.map_or((threads, 8 * threads), |supply| (supply.readers, 2 * supply.readers));

@@ -37,8 +37,8 @@ thread_local! {
 
 #[inline]
 pub(super) fn fingerprint(encoded: &[u8]) -> Fingerprint {
-    let [a, b, c, d, e, ..] = xxhash_rust::xxh3::xxh3_64(encoded).to_le_bytes();
-    [a, b, c, d, e]
+    let [low @ .., _, _, _] = xxhash_rust::xxh3::xxh3_64(encoded).to_le_bytes();
+    low
 }
 
 /// One kind of entry: what was done to which columns of a table.

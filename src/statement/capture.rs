@@ -97,7 +97,7 @@ impl Capture {
             let stored = table.columns.iter().filter(|column| !column.generated);
             let stored: Vec<String> = stored.map(|column| column.name.clone()).collect();
             let mut add = |event: String, call: String| {
-                triggers.push((event, table.sql(), format!("SELECT {call};")))
+                triggers.push((event, table.sql(), format!("SELECT {call};")));
             };
             if writes.inserts {
                 let call = capture.call(

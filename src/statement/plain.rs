@@ -218,7 +218,7 @@ pub(super) fn change_schema(
         Ddl::Drop { .. } => ledger.watches.remove(at).remove(conn)?,
         Ddl::RenameTable { to, .. } => ledger.watches[at].table.clone_from(to),
         Ddl::RenameColumn { from, to, .. } => {
-            Marks::rename_column(conn, &mut ledger.watches[at], from, to)?
+            Marks::rename_column(conn, &mut ledger.watches[at], from, to)?;
         }
         _ => {}
     }

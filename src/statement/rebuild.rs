@@ -258,7 +258,7 @@ fn copy_and_swap(
     let equipment = runner.ledger.equipment(runner.job.options);
     let shadow = rebuild::copy(
         runner.job,
-        described,
+        &described,
         (&mut change, super::write::rows_of(&others)),
         &|conn| equipment.equip(conn),
     )?;

@@ -230,13 +230,11 @@ fn rehearse_rows(
         run_to_end(scratch, &empty)?;
         create = Some(if calls.is_empty() { empty } else { without_calls(scratch, &table)? });
     }
-    Ok(match analyse(scratch, functions, sql)? {
-        Some(batched) => How::Batched { batched: Box::new(batched), create },
-        None => {
-            let effects = Effects::of(scratch, sql)?;
-            How::Plain { effects, reads: reads(scratch, sql).unwrap_or_default() }
-        }
-    })
+    if let Some(batched) = analyse(scratch, functions, sql)? {
+        return Ok(How::Batched { batched: Box::new(batched), create });
+    }
+    let effects = Effects::of(scratch, sql)?;
+    Ok(How::Plain { effects, reads: reads(scratch, sql).unwrap_or_default() })
 }
 
 /// Creates a table of `CREATE TABLE .. AS` again, with columns that are named after the calls as they were written.

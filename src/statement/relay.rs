@@ -49,8 +49,10 @@ pub(super) fn register(conn: &Connection) -> rusqlite::Result<()> {
         parts
             .map(|statement| {
                 JOURNAL.with_borrow_mut(|journal| {
-                    journal.iter_mut().for_each(|journal| journal.push(statement.clone()))
-                })
+                    if let Some(journal) = journal {
+                        journal.push(statement);
+                    }
+                });
             })
             .map(|()| 0)
     })

@@ -147,7 +147,7 @@ impl Row<'_> {
     fn read(&self, key: &Key) -> Result<Option<Vec<u8>>, DbError> {
         let mut found = None;
         read_rows(self.conn, self.table, self.shape, &[key], &mut |_, values| {
-            found = Some(values.to_vec())
+            found = Some(values.to_vec());
         })
         .doing(WHAT)?;
         Ok(found)

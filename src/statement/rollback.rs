@@ -224,7 +224,7 @@ fn undo_block(
         let (mut tried, may_wait) = (0, suspects >= block.entries.len() as u64);
         let done = runner.route.transact(runner.job, ledger, |conn| {
             let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
-            let restored = match refusal.take().zip(rest.last()) {
+            let count = match refusal.take().zip(rest.last()) {
                 Some((why, entry)) => restorer
                     .leave(conn, ledger, block, entry, why)
                     .map(|()| tried = 1)
@@ -238,7 +238,7 @@ fn undo_block(
                 )?,
             };
             save(conn, ledger, record, undone + tried, block.entries.len())?;
-            Ok(restored)
+            Ok(count)
         });
         match done {
             // A deferred constraint, or a trigger that rolls back, does not name its row.
@@ -266,10 +266,10 @@ fn undo_entries(
     (rows, time, may_wait): (u64, Duration, bool),
     tried: &mut usize,
 ) -> Result<u64, DbError> {
-    let (began, mut restored, mut waiting) = (Instant::now(), 0, Vec::new());
+    let (began, mut count, mut waiting) = (Instant::now(), 0, Vec::new());
     let mut attempt = |entry, waiting: &mut Vec<_>| {
         match restorer.restore(conn, ledger, block, entry)? {
-            Restored::Yes => restored += 1,
+            Restored::Yes => count += 1,
             // The children of a deleted row whose unique key is taken must not be restored meanwhile.
             Restored::NotYet(why)
                 if block.shapes[entry.shape].verb != Verb::Delete
@@ -278,7 +278,7 @@ fn undo_entries(
                 waiting.push((entry, why));
             }
             Restored::No(why) | Restored::NotYet(why) => {
-                restorer.leave(conn, ledger, block, entry, why)?
+                restorer.leave(conn, ledger, block, entry, why)?;
             }
         }
         Ok::<_, DbError>(())
@@ -301,5 +301,5 @@ fn undo_entries(
     waiting
         .into_iter()
         .try_for_each(|(entry, why)| restorer.leave(conn, ledger, block, entry, why))?;
-    Ok(restored)
+    Ok(count)
 }

@@ -48,7 +48,7 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
     };
     Ok(Some(Standing {
         phase: row.phase,
-        digest: row.digest.to_vec(),
+        digest: row.digest.clone(),
         is_current,
         is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
         is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),

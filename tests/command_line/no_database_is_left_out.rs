@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::common::without_read_override;
-use crate::many_files_are_done_side_by_side::{Tenants, is_filled, summary, tells};
+use crate::many_files_are_done_side_by_side::{Tenants, is_filled, tells};
 use crate::tool::eventually;
 
 #[test]

@@ -261,7 +261,7 @@ fn the_first_format_is_read_and_a_later_one_is_refused() {
     scene.until_done("owner");
 
     let is_refused = |words: &[&str]| {
-        dotfill(&["fleet", "status", "owner", "--db", a.db()]).expect_code(2).expect_words(words)
+        dotfill(&["fleet", "status", "owner", "--db", a.db()]).expect_code(2).expect_words(words);
     };
     a.run(
         "UPDATE dotfill_replicas SET node_site = 'bb {\"format\":3,\"done\":[]}' WHERE node = 'b'",

@@ -117,9 +117,9 @@ fn random_writes_reach_the_new_table_whatever_its_key() {
                     _ => format!("DELETE FROM t WHERE a = {a}"),
                 };
                 left -= 1;
-                conns.iter().for_each(|conn| {
-                    conn.execute_batch(&write).expect("the application's write succeeds")
-                });
+                for conn in &conns {
+                    conn.execute_batch(&write).expect("the application's write succeeds");
+                }
             }
         }));
         engine::run(&scene.db, &scene.migration(), &scene.options, &writes)
@@ -138,7 +138,7 @@ fn a_kill_at_any_commit_leaves_a_sound_database() {
         &|folder| {
             connect(&folder.join("a.db"))
                 .execute_batch(&format!("{HUNDRED} {AROUND}"))
-                .expect("rows")
+                .expect("rows");
         },
         &|folder, monitor| {
             let db = folder.join("a.db");

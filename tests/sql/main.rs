@@ -1,4 +1,5 @@
 //! SQL files: the eight promises, against `SQLite` running the same file in one go and against a model.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 #[path = "../common/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "each test program uses a part of it")]

@@ -26,7 +26,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const FOLLOWERS_MAX: usize = 256;
 
 /// Follows the databases until the run is stopped.
-pub(super) fn run(work: &Work<'_>, files: &Files) -> Result<(), Failure> {
+pub(super) fn run(work: &Work<'_>, files: &Files) {
     let open_max = files::workers_max();
     let runs_max = work.workers.min(open_max.div_ceil(2));
     let followers_max =
@@ -48,7 +48,6 @@ pub(super) fn run(work: &Work<'_>, files: &Files) -> Result<(), Failure> {
         // `--max-failures` must end the running followers too.
         work.context.cancel.store(true, std::sync::atomic::Ordering::Relaxed);
     });
-    Ok(())
 }
 
 struct Follower<'scope, 'env> {

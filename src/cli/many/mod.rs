@@ -89,7 +89,10 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     let sent = Instant::now();
     gate.obey_during(|| {
         let is_complete = work.process_all(listed, (verb != "plan").then_some(files))?;
-        if is_complete && context.flag("follow") { follow::run(&work, files) } else { Ok(()) }
+        if is_complete && context.flag("follow") {
+            follow::run(&work, files);
+        }
+        Ok(())
     })?;
     if verb == "pause" {
         steer::await_pause(&control, sent, context);
@@ -106,7 +109,7 @@ pub fn run(files: &Files, context: &Context) -> Result<Outcome, Failure> {
     }
     if verb == "stop" && outcome == Outcome::Done && control.has_run() {
         outcome = Outcome::InProgress;
-        headline = "the run was asked to stop, and is still finishing its batch".to_owned();
+        "the run was asked to stop, and is still finishing its batch".clone_into(&mut headline);
     }
     let id = ids.first().filter(|_| context.part.sequence.is_none());
     let reason = (outcome != Outcome::Done).then_some(headline.as_str());

@@ -56,7 +56,9 @@ impl Implied {
         block.charge(n * CELL_BYTES * shape.key.len())?;
         let mut columns = vec![Column::default(); shape.key.len()];
         let Some(db) = receiver else {
-            columns.iter_mut().for_each(|keys| (0..n).for_each(|_| keys.push(ValueRef::Null)));
+            for keys in &mut columns {
+                (0..n).for_each(|_| keys.push(ValueRef::Null));
+            }
             return Ok(columns);
         };
         let refuse = |problem| DeltaError::Place { place: block.file.to_owned(), problem };

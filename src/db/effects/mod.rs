@@ -69,7 +69,9 @@ impl Effects {
                 // A view, a common table expression, or a trigger that is not the application's.
                 Some(_) => continue,
             };
-            write.into_iter().for_each(|write| write.add_to(writes));
+            if let Some(write) = write {
+                write.add_to(writes);
+            }
         }
         Ok(effects)
     }

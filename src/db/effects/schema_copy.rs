@@ -158,7 +158,9 @@ impl SchemaCopy {
         self.conn.prepare(sql).map(drop).doing(WHAT)?;
         self.conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>).doing(WHAT)?;
         let mut reads = BTreeMap::new();
-        seen.try_iter().for_each(|column| *reads.entry(column).or_default() += 1);
+        for column in seen.try_iter() {
+            *reads.entry(column).or_default() += 1;
+        }
         Ok(Ok(reads))
     }
 

@@ -159,7 +159,7 @@ impl Node<'_> {
         local: &Local,
         mark: Mark,
     ) -> Result<Option<Reading>> {
-        let report = match engine::digest(self.db, migration, &self.look_options(job), &Quiet) {
+        let report = match engine::digest(self.db, migration, &Self::look_options(job), &Quiet) {
             Err(RunError::Refused { .. } | RunError::Unfit { .. }) => return Ok(None),
             report => report?,
         };

@@ -88,7 +88,7 @@ impl Node<'_> {
         }
     }
 
-    pub(super) fn look_options(&self, job: &Job) -> LookOptions {
+    pub(super) fn look_options(job: &Job) -> LookOptions {
         LookOptions { threads: 1, cancel: Arc::clone(&job.is_over), ..LookOptions::default() }
     }
 
@@ -170,7 +170,7 @@ impl Node<'_> {
             None if is_awaited || memory.checks.is_ready() => {
                 let late = memory
                     .checks
-                    .run(|| LateRows::find(self.db, migration, &self.look_options(job)))?;
+                    .run(|| LateRows::find(self.db, migration, &Self::look_options(job)))?;
                 late.describe(&job.id, self.db)
             }
             None => return Ok(()),

@@ -116,12 +116,11 @@ impl Node<'_> {
             }
             return Ok(());
         }
-        let job = match jobs.get(id) {
-            Some(job) => Arc::clone(job),
-            None => {
-                let job = self.start_job(scope, conn, id, order.clone())?;
-                Arc::clone(jobs.entry(id.to_owned()).or_insert(job))
-            }
+        let job = if let Some(job) = jobs.get(id) {
+            Arc::clone(job)
+        } else {
+            let job = self.start_job(scope, conn, id, order.clone())?;
+            Arc::clone(jobs.entry(id.to_owned()).or_insert(job))
         };
         job.receive(order);
         let planned = self.plan(&job, conn);

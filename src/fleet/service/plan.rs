@@ -98,7 +98,7 @@ impl Node<'_> {
     fn apply_limits(&self, job: &Job, state: &State) -> Result<()> {
         if state.has_new_limits {
             engine::ask(self.db, &job.id, |settings, _| {
-                settings.asked = state.order.wanted.limits.clone()
+                settings.asked = state.order.wanted.limits.clone();
             })?;
             job.state.lock().has_new_limits = false;
         }

@@ -143,7 +143,7 @@ impl Node<'_> {
             }
         };
         job.update(state, |attempt| {
-            (attempt.has_retried, attempt.follows_since) = (true, Some(Instant::now()))
+            (attempt.has_retried, attempt.follows_since) = (true, Some(Instant::now()));
         });
         let options = RunOptions { follow: true, retry, ..self.run_options(job) };
         let report = engine::run(self.db, &migration, &options, self.monitor)?;
@@ -258,7 +258,7 @@ impl Node<'_> {
 
     /// Forgets a closed migration that has late rows. It is then run and closed again.
     fn reopen(&self, job: &Job, state: &State, migration: &Migration) -> Result<()> {
-        let look = LookOptions { cancel: Arc::clone(&job.wake), ..self.look_options(job) };
+        let look = LookOptions { cancel: Arc::clone(&job.wake), ..Self::look_options(job) };
         let late = LateRows::find(self.db, migration, &look)?;
         if late.stale > 0 && !late.has_old_form && state.attempt.may_reopen {
             // The next service must not take the missing migration for one that an operator has forgotten.

@@ -38,7 +38,8 @@ impl UserTrigger {
             if CrTable::exists(conn, table)? {
                 replicated.push(table.clone());
             }
-            updates.extend(Dependency::on(table, &Vec::from_iter(what.updates.iter().cloned())));
+            updates
+                .extend(Dependency::on(table, &what.updates.iter().cloned().collect::<Vec<_>>()));
         }
         let (effect, writes) = (describe_writes(writes), writes.keys().cloned().collect());
         Ok(Self { name, writes, replicated, effect, updates, error: None })

@@ -142,7 +142,7 @@ impl EpochSet {
                 "CREATE TABLE {MERGING_TABLE} (token INTEGER);\n\
                  CREATE TABLE {STOOD_TABLE} (same INTEGER);\n"
             ));
-            self.refuse_writes(&mut triggers, &*self.by(Local, self.old_replicated), true);
+            self.refuse_writes(&mut triggers, &self.by(Local, self.old_replicated), true);
             self.refuse_keys(&mut triggers);
         }
         if target.closed == ClosedObjects::All {

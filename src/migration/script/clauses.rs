@@ -211,12 +211,13 @@ impl RowByRow {
         let (verb, names) = with(tokens, tokens.all());
         let all = verb..tokens.all().end;
         let combines = "distinct group having window union except intersect values";
-        let combined = tokens
+        let is_compound = tokens
             .outer(all.clone())
             .any(|at| tokens.find(at..at + 1, combines).is_some() && !tokens.is(at + 1, "from"));
         let from = tokens.find(all.clone(), "from")?;
         let from_end = tokens.find(all.clone(), "where order limit").unwrap_or(all.end);
-        if combined || tokens.is(from + 1, "(") || aggregates(tokens, all.clone(), is_aggregate) {
+        if is_compound || tokens.is(from + 1, "(") || aggregates(tokens, all.clone(), is_aggregate)
+        {
             return None;
         }
         let (table, mut at) = tokens.qualified_name(from + 1);

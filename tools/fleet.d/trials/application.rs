@@ -153,7 +153,7 @@ impl Writer {
         let old_form = |machine: &Machine| {
             update(format!(
                 "region = '{}'",
-                Vec::from_iter(machine.regions.iter().cloned()).join(",")
+                machine.regions.iter().cloned().collect::<Vec<_>>().join(",")
             ))
         };
         let same = |sql: String| [vec![sql.clone()], vec![sql]];
