@@ -506,7 +506,7 @@ mod tests {
         assert_eq!(left, 1, "temporary files were left behind");
         let text = std::fs::read_to_string(&path).expect("read");
         for (text, want) in [
-            (text.replace("\"format\": 2", "\"format\": 1"), "format is 1"),
+            (text.replace("\"format\": 2", "\"format\": 0"), "format is 0"),
             (text.replace("compact-old", "read-nothing"), "read-nothing"),
             (text.replace("\"replica\": \"A1\"", "\"replica\": \"b\""), "of replica b"),
             (text.replace("\"verified\"", "\"proven\""), "unknown field `proven`"),

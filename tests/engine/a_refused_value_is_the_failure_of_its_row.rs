@@ -101,7 +101,7 @@ fn triggers_keep_their_own_conflict_clauses() {
         "",
         "CREATE TRIGGER logs AFTER UPDATE OF c ON t BEGIN
            INSERT OR IGNORE INTO p VALUES ('v1');
-           UPDATE t SET src = \"it's text\" WHERE id = NEW.id AND NEW.id < 0;
+           UPDATE p SET name = \"it's text\" WHERE NEW.id < 0;
          END",
     );
     Job::new(db.db(), one_column("t", "c", "TEXT", "src", "")).run();

@@ -62,7 +62,7 @@ fn the_reverting_of_what_fails(case: Case) {
         job.options.tuning.batch_rows_max = case.pick(250, 750, 0);
         match job.try_run(monitor) {
             Err(RunError::Failed { message, .. }) => {
-                assert!(message.contains("was dropped"), "{message}");
+                assert!(message.contains("rolled back"), "{message}");
                 Ok(())
             }
             other => other.map(drop),

@@ -31,7 +31,7 @@ fn another_definition_is_refused_and_shown() {
             "where: a > 'x' instead of none",
         ),
         ("CREATE INDEX i ON t(a)", "columns = ['a']\nunique = true", "unique: no instead of yes"),
-        ("CREATE VIEW i AS SELECT 1", "columns = ['a']", "another definition: it is a view"),
+        ("CREATE VIEW i AS SELECT 1", "columns = ['a']", "a different definition: it is a view"),
     ];
     for (there, rest, says) in cases {
         let db = plain_db(&format!("{TABLE}{there}"));

@@ -244,12 +244,10 @@ fn a_failed_migration_says_why() {
 #[test]
 fn a_lost_column_is_wrong_while_open_and_owed_once_closed() {
     let case = Case::plain(OWNER).filled();
-    let [insert, source, target, key] =
-        ["insert", "source", "target", "key"].map(|it| format!("_dotfill_1_{it}"));
-    case.sql(&format!(
-        "DROP TRIGGER {insert}; DROP TRIGGER {source}; DROP TRIGGER {target}; DROP TRIGGER {key}; \
-         ALTER TABLE machines DROP COLUMN owner"
-    ));
+    for trigger in ["insert", "source", "target", "same_value", "key"] {
+        case.sql(&format!("DROP TRIGGER _dotfill_1_{trigger}"));
+    }
+    case.sql("ALTER TABLE machines DROP COLUMN owner");
     let finding = case.only(Severity::Wrong, &["column machines.owner", "lost"]);
     assert!(next(&finding).contains("ALTER TABLE \"machines\" ADD COLUMN \"owner\" TEXT"));
     let case = Case::plain(OWNER).filled();
