@@ -71,7 +71,10 @@ fn a_page_and_its_numbers_are_served_while_it_runs() {
         client
     };
     let _stalled: Vec<_> = requests.iter().cycle().take(120).map(connect).collect();
-    assert!(get("/metrics").unwrap().contains("dotfill_paused{migration=\"labels\"} 1"));
+    // The page reads the database; the metrics follow the job's next report of progress.
+    eventually("the metrics say that it pauses", || {
+        get("/metrics").unwrap().contains("dotfill_paused{migration=\"labels\"} 1")
+    });
     folder.run("resume", &[]).expect(0);
     assert_eq!(running.end().expect(0).json()["outcome"], "done");
     assert_eq!(get("/"), None, "nobody listens any more");

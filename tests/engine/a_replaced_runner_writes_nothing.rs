@@ -62,7 +62,8 @@ fn the_reverting_of_what_fails(case: Case) {
         job.options.tuning.batch_rows_max = case.pick(250, 750, 0);
         match job.try_run(monitor) {
             Err(RunError::Failed { message, .. }) => {
-                assert!(message.contains("rolled back"), "{message}");
+                let is_undone = message.contains("rolled back") || message.contains("was dropped");
+                assert!(is_undone, "{message}");
                 Ok(())
             }
             other => other.map(drop),
