@@ -4,17 +4,28 @@
 use rusqlite::{Connection, ffi};
 
 /// Turns the statistics off, so that threads that evaluate expressions do not queue for that lock
-/// at every allocation. Also keeps statement journals of up to 8 MiB in memory: an `UPDATE` that calls a function
-/// copies every page that it changes there, and by default spills to a temporary file after 64 KiB. Without effect
-/// once `SQLite` is in use.
+/// at every allocation. Without effect once `SQLite` is in use.
 ///
 /// To be called at the start of a program, before it has other threads.
 #[expect(unsafe_code, reason = "SQLite can be configured through its C interface only")]
 pub fn without_memory_statistics() {
-    // SAFETY: each option takes one int. SQLite refuses the call, and changes nothing, once it is
+    // SAFETY: the option takes one int. SQLite refuses the call, and changes nothing, once it is
     // initialized; the documentation above asks for a call before there are other threads.
     unsafe {
         ffi::sqlite3_config(ffi::SQLITE_CONFIG_MEMSTATUS, 0_i32);
+    }
+}
+
+/// Keeps statement journals of up to 8 MiB in memory. An `UPDATE` that calls a function copies every page that it
+/// changes there, and by default spills to a temporary file after 64 KiB.
+///
+/// Only for the start of the `dotfill` program: a larger journal is spilled with one write, which the Unix VFS reports
+/// as a full disk. Our own VFS splits that write, but an application's connections do not use it.
+#[doc(hidden)]
+#[expect(unsafe_code, reason = "SQLite can be configured through its C interface only")]
+pub fn with_large_statement_journals() {
+    // SAFETY: as in `without_memory_statistics`.
+    unsafe {
         ffi::sqlite3_config(ffi::SQLITE_CONFIG_STMTJRNL_SPILL, 8_i32 << 20);
     }
 }

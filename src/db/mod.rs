@@ -42,7 +42,7 @@ pub(crate) use error::{Doing, is_busy, is_row_error};
 pub(crate) use extension::load_extension;
 pub(crate) use file::{beside, let_go, make_closed_durable, make_durable, sync_database};
 pub(crate) use memory::PagesWritten;
-pub use memory::without_memory_statistics;
+pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{begins_as_database, fire_triggers, is_database, is_in_wal_mode};

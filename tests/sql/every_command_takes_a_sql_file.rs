@@ -9,6 +9,14 @@ fn command(scene: &Scene, verb: &str, more: &[&str]) -> Output {
 }
 
 #[test]
+fn one_statement_may_change_more_pages_than_its_journal_keeps_in_memory() {
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, body, n); INSERT INTO t VALUES (1, zeroblob(10000000), 1)";
+    let scene = Scene::new(schema, "UPDATE t SET n = n * 1000");
+    command(&scene, "run", &[]).expect_code(0);
+    assert_eq!(scene.read("SELECT n || ' ' || length(body) FROM t"), "1000 10000000");
+}
+
+#[test]
 fn plan_shows_rows_triggers_an_index_and_the_point_of_no_return() {
     let schema = format!(
         "{HUNDRED} CREATE TABLE items (t, cents); INSERT INTO items VALUES (10, 5), (10, 6); CREATE TABLE log (id);

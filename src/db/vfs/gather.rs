@@ -8,7 +8,7 @@
 use std::ffi::c_int;
 
 /// The largest write. `SQLite`'s Unix VFS takes less than 128 KiB at once.
-const GATHER_BYTES_MAX: usize = 120 << 10;
+pub(super) const WRITE_BYTES_MAX: usize = 120 << 10;
 
 const FRAME_HEADER_BYTES: usize = 24;
 
@@ -34,7 +34,7 @@ impl Gather {
         if !std::mem::take(&mut self.just_synced) && data.len() == FRAME_HEADER_BYTES {
             self.may_wait = data[4..8] == [0; 4];
         }
-        if offset != self.end || self.bytes.len() + data.len() > GATHER_BYTES_MAX {
+        if offset != self.end || self.bytes.len() + data.len() > WRITE_BYTES_MAX {
             self.flush(sink)?;
         }
         let held = self.bytes.len();

@@ -1,8 +1,8 @@
 //! A VFS that gathers consecutive writes to the WAL. `SQLite` writes each frame with two system calls, which costs
 //! a bulk update about a quarter of its time.
 //!
-//! It is `SQLite`'s Unix VFS, with some methods of the database file and of its WAL replaced. Every other file, and
-//! all locking, is unchanged. [`gather`] decides what may wait.
+//! It is `SQLite`'s Unix VFS, with some methods of the database file, its WAL and its statement journals replaced. Every
+//! other file, and all locking, is unchanged. [`gather`] decides what may wait.
 //!
 //! # Invariants
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.
@@ -21,7 +21,7 @@ use std::sync::OnceLock;
 
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
-use self::gather::Gather;
+use self::gather::{Gather, WRITE_BYTES_MAX};
 
 const NAME: &CStr = c"dotfill";
 const UNIX: &CStr = c"unix";
@@ -47,7 +47,7 @@ pub(super) fn name() -> Option<&'static CStr> {
     }
 }
 
-/// What `pMethods` of a database file or a WAL points to, from [`open`] to [`close`].
+/// What `pMethods` of one of those files points to, from [`open`] to [`close`].
 #[repr(C)]
 struct Methods {
     /// The table that `SQLite` calls. It is the first field, so a pointer to it is a pointer to this struct.
@@ -107,6 +107,9 @@ unsafe extern "C" fn open(
             // A WAL of this connection that was closed in exclusive locking mode may have left frames behind.
             gather.borrow_mut().discard();
             gather
+        } else if flags & ffi::SQLITE_OPEN_SUBJOURNAL != 0 {
+            ours.xWrite = Some(write_in_parts);
+            Rc::default()
         } else {
             return code;
         };
@@ -167,6 +170,22 @@ unsafe extern "C" fn write(
         let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
         let mut gather = methods(wal).gather.borrow_mut();
         let written = gather.write(data, at, &mut |data, at| write_through(wal, data, at));
+        written.err().unwrap_or(ffi::SQLITE_OK)
+    }
+}
+
+/// Writes to a statement journal, which `SQLite` spills in one piece: see [`super::with_large_statement_journals`].
+unsafe extern "C" fn write_in_parts(
+    journal: *mut sqlite3_file,
+    from: *const c_void,
+    n: c_int,
+    at: i64,
+) -> c_int {
+    // SAFETY: see `methods`; SQLite passes `n` readable bytes.
+    unsafe {
+        let data = std::slice::from_raw_parts(from.cast::<u8>(), usize::try_from(n).unwrap_or(0));
+        let mut parts = data.chunks(WRITE_BYTES_MAX).zip((at..).step_by(WRITE_BYTES_MAX));
+        let written = parts.try_for_each(|(part, at)| write_through(journal, part, at));
         written.err().unwrap_or(ffi::SQLITE_OK)
     }
 }
