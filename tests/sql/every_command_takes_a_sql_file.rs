@@ -10,10 +10,11 @@ fn command(scene: &Scene, verb: &str, more: &[&str]) -> Output {
 
 #[test]
 fn one_statement_may_change_more_pages_than_its_journal_keeps_in_memory() {
-    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, body, n); INSERT INTO t VALUES (1, zeroblob(10000000), 1)";
+    let schema = "CREATE TABLE t (id INTEGER PRIMARY KEY, body, n);
+                  INSERT INTO t VALUES (1, zeroblob(10000000), 1), (2, zeroblob(10000000), 2)";
     let scene = Scene::new(schema, "UPDATE t SET n = n * 1000");
     command(&scene, "run", &[]).expect_code(0);
-    assert_eq!(scene.read("SELECT n || ' ' || length(body) FROM t"), "1000 10000000");
+    assert_eq!(scene.read("SELECT n || ' ' || length(body) FROM t"), "1000 10000000,2000 10000000");
 }
 
 #[test]
