@@ -12,7 +12,7 @@
 //!
 //! # The format
 //! The table `_dotfill_ensure (index_name text PRIMARY KEY, verdict jsonb)` is in the schema of the changed
-//! table. `verdict` is a [`Verdict`] with the member `version`, which is 1 if absent. A higher version is
+//! table. `verdict` is a `Verdict` with the member `version`, which is 1 if absent. A higher version is
 //! refused.
 
 use serde::{Deserialize, Serialize};
