@@ -19,8 +19,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use rusqlite::Connection;
 
-use super::DbError;
+use super::{DbError, Sql};
+
+/// The bytes of a database's pages that are in use.
+pub(crate) fn used_bytes(conn: &Connection) -> Result<u64, DbError> {
+    let pages = conn.setting::<u64>("page_count")?.saturating_sub(conn.setting("freelist_count")?);
+    Ok(pages * conn.setting::<u64>("page_size")?)
+}
+
+/// The `file:` URI of a database, with every byte of its path escaped.
+pub(crate) fn file_uri(db: &Path, query: &str) -> String {
+    let name: String =
+        db.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02X}")).collect();
+    format!("file:{name}?{query}")
+}
 
 /// The file with this suffix (`-wal`, `-shm`, `-journal`) that belongs to a database: beside the
 /// database itself if `db` is a symbolic link to it.

@@ -40,7 +40,9 @@ pub(crate) use default::default_value;
 pub use error::DbError;
 pub(crate) use error::{Doing, is_busy, is_row_error};
 pub(crate) use extension::load_extension;
-pub(crate) use file::{beside, let_go, make_closed_durable, make_durable, sync_database};
+pub(crate) use file::{
+    beside, file_uri, let_go, make_closed_durable, make_durable, sync_database, used_bytes,
+};
 pub(crate) use memory::PagesWritten;
 pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, check_single};

@@ -150,7 +150,7 @@ impl Range {
 
     /// What the rows weigh; their text and BLOBs are not read for that.
     fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
-        let stored = table.columns.iter().filter(|column| !column.generated);
+        let stored = table.stored_columns();
         let sums: Vec<String> =
             stored.map(|c| format!("total(octet_length({}))", ident(&c.name))).collect();
         let sql = format!("SELECT CAST({} AS INTEGER) FROM {}", sums.join(" + "), table.rows(self));

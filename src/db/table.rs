@@ -230,6 +230,11 @@ impl Table {
         self.columns.iter().find(|c| c.name.eq_ignore_ascii_case(name))
     }
 
+    /// The columns that are not generated, in declared order.
+    pub(crate) fn stored_columns(&self) -> impl Iterator<Item = &Column> + Clone {
+        self.columns.iter().filter(|column| !column.generated)
+    }
+
     /// These columns and all from which generated ones among them are computed, in declared order:
     /// `SQLite` names only what a statement sets, so this is what a trigger has to hear of.
     pub fn with_bases(&self, names: &[String]) -> Vec<String> {

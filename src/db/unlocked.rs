@@ -7,7 +7,6 @@
 
 use std::fs::Metadata;
 use std::io::ErrorKind;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +16,7 @@ use rustix::process::{getegid, geteuid};
 
 use super::locks::LockWatch;
 use super::open::{is_cut_short, writable};
-use super::{DbError, Doing, beside, is_in_wal_mode};
+use super::{DbError, Doing, beside, file_uri, is_in_wal_mode};
 
 /// How often a read is tried while the file keeps changing.
 const TRIES: u32 = 3;
@@ -87,13 +86,11 @@ pub(super) fn open(path: &Path) -> Result<Connection, DbError> {
     if !matches!((size("-wal"), size("-shm")), (None, _) | (Some(0), None)) {
         return unusable("this user cannot read its write-ahead log");
     }
-    let name: String =
-        path.as_os_str().as_bytes().iter().map(|byte| format!("%{byte:02X}")).collect();
     let flags = OpenFlags::SQLITE_OPEN_READ_ONLY
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     OPENED.fetch_add(1, Ordering::Relaxed);
-    Connection::open_with_flags(format!("file:{name}?immutable=1"), flags)
+    Connection::open_with_flags(file_uri(path, "immutable=1"), flags)
         .doing(format!("open {}", path.display()))
 }
 

@@ -161,7 +161,7 @@ fn statements(
     match &set.target.old {
         OldForm::Column { column, .. } => columns.push(column.clone()),
         OldForm::Rows { .. } => {
-            let rest = table.columns.iter().filter(|column| !column.generated);
+            let rest = table.stored_columns();
             let rest = rest.map(|column| column.name.clone());
             columns.extend(rest.filter(|name| !table.key.iter().any(|key| key.name == *name)));
         }

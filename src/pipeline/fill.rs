@@ -159,7 +159,7 @@ fn fill_with_restarts(
 /// Where to begin: the checkpoint, unless rows may have been renumbered since it was written.
 fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Position> {
     let (scan, schema) = (&subject.table().scan, job.session.schema_version());
-    let position = change.checkpoint.as_deref().and_then(Position::from_text)?;
+    let position = change.checkpoint_position()?;
     let holds = scan.stable || change.checkpoint_schema == Some(schema);
     (position.0.len() == scan.terms.len() && holds).then_some(position)
 }

@@ -13,7 +13,7 @@ use super::read_ahead::RANGES_MAX;
 use super::session::{Committed, Session};
 use super::verify::Findings;
 use super::verify::trailing::Trailing;
-use crate::db::{Position, Range, Sql};
+use crate::db::{Range, Sql};
 use crate::error::{Result, RunError, Stop};
 use crate::kind::Subject;
 use crate::kind::column::{Target, together};
@@ -93,7 +93,7 @@ impl<'w> Writer<'w> {
         }
         job.pace.wal.copy_now();
         // Values in another table may lie behind the last row.
-        let end = self.changes[0].checkpoint.as_deref().and_then(Position::from_text);
+        let end = self.changes[0].checkpoint_position();
         self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
     }
 

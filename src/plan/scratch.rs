@@ -17,6 +17,7 @@ use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::{
     Datum, DbError, Doing, Pick, Position, Range, Splitter, Sql, Table, absent, beside, clock,
+    used_bytes,
 };
 use crate::error::Result;
 
@@ -127,7 +128,7 @@ impl Scratch {
     ) -> Result<u64, DbError> {
         let name = table.sql();
         let what = format!("sample rows of {name}");
-        let stored = table.columns.iter().filter(|column| !column.generated);
+        let stored = table.stored_columns();
         let columns = list(stored.map(|column| ident(&column.name)));
         let copy = |select: &str, parameters: &[&dyn ToSql], into: &str, most| {
             copy_rows(original, select, parameters, &self.conn, into, most).doing(&what)
@@ -206,13 +207,6 @@ fn weight(value: &ToSqlOutput<'_>) -> u64 {
         ToSqlOutput::Borrowed(ValueRef::Text(bytes) | ValueRef::Blob(bytes)) => bytes.len() as u64,
         _ => 8,
     }
-}
-
-/// Bytes of a database that are in use.
-pub(super) fn used_bytes(conn: &Connection) -> Result<u64, DbError> {
-    let pages =
-        conn.setting::<u64>("page_count")?.saturating_sub(conn.setting::<u64>("freelist_count")?);
-    Ok(pages * conn.setting::<u64>("page_size")?)
 }
 
 /// A few stretches of a table, in order and disjoint, with at most `most` of its `rows` together:

@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::plan::Rebuild;
 use super::shadow::Shadow;
 use super::state::Progress;
-use crate::db::{DbError, Doing, Pick, Range, Sql};
+use crate::db::{DbError, Doing, Pick, Range, used_bytes};
 
 /// Copies and compares the rows of `sample`, and leaves it as it was. Returns the seconds, and the bytes of the copy.
 pub(crate) fn try_copy(sample: &Connection, rebuild: Rebuild) -> Result<(f64, u64), DbError> {
@@ -19,10 +19,4 @@ pub(crate) fn try_copy(sample: &Connection, rebuild: Rebuild) -> Result<(f64, u6
     shadow.insert(&trial, Pick::Range(&all))?;
     shadow.compare(&trial, Pick::Range(&all))?;
     Ok((began.elapsed().as_secs_f64(), used_bytes(&trial)?.saturating_sub(before)))
-}
-
-/// The bytes of a database's pages that are in use.
-pub(crate) fn used_bytes(conn: &Connection) -> Result<u64, DbError> {
-    let pages = conn.setting::<u64>("page_count")?.saturating_sub(conn.setting("freelist_count")?);
-    Ok(pages * conn.setting::<u64>("page_size")?)
 }

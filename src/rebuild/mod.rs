@@ -26,7 +26,7 @@ mod state;
 mod swap;
 
 pub(crate) use copy::copy;
-pub(crate) use estimate::{try_copy, used_bytes};
+pub(crate) use estimate::try_copy;
 pub(crate) use index::build_index;
 pub(crate) use plan::{Rebuild, Selection, check};
 pub(crate) use state::{clean_up, forget, rebuilt_by_other};

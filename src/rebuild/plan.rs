@@ -44,7 +44,7 @@ pub(crate) struct Selection {
 impl Selection {
     /// Copies every row as it is.
     pub fn unchanged(table: &Table) -> Self {
-        let stored = table.columns.iter().filter(|column| !column.generated);
+        let stored = table.stored_columns();
         let columns: Vec<String> = stored.map(|column| column.name.clone()).collect();
         let values = columns.iter().map(|name| ident(name)).collect();
         Self {

@@ -83,9 +83,7 @@ fn copy_last_row(conn: &Connection, table: &Table, from: &str, to: &str) -> Resu
     if table.key_kind != KeyKind::Integer {
         return Ok(());
     }
-    let columns = list(
-        table.columns.iter().filter(|column| !column.generated).map(|column| ident(&column.name)),
-    );
+    let columns = list(table.stored_columns().map(|column| ident(&column.name)));
     let (from, to, last) = (ident(from), ident(to), table.scan.sorted("", true));
     conn.execute_batch(&format!("INSERT OR IGNORE INTO {to} ({columns}) SELECT {columns} FROM {from} ORDER BY {last} LIMIT 1")).doing(WHAT)
 }

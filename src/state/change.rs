@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::compat::marker::{check_proof, mark_proof};
 use crate::compat::state::source;
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Doing, Position, Sql};
 
 words! {
     /// Where a migration or one of its changes stands.
@@ -230,6 +230,11 @@ const CHANGE_COLUMNS: &str = "n, migration, position, table_name, column_name, s
     rows_passed, rows_written, rows_skipped, change_records_written, kind, reads, was_plain";
 
 impl ChangeRow {
+    /// The position in the table that the checkpoint names, if it names one.
+    pub(crate) fn checkpoint_position(&self) -> Option<Position> {
+        self.checkpoint.as_deref().and_then(Position::from_text)
+    }
+
     /// A new change of kind [`ChangeKind::Column`], without dependencies.
     pub fn new(n: i64, migration: &str, position: usize, table: &str, column: &str) -> Self {
         Self {

@@ -353,8 +353,7 @@ impl Walk<'_> {
         let (mut began, rows) = (Instant::now(), range.rows.max(1));
         let (mut piece, answers) = reading.resolve(&self.batched.query.calls, |conn| {
             began = Instant::now();
-            let driver =
-                self.batched.driver().and_then(|driver| Marks::of(&self.marks, &driver.name));
+            let driver = Marks::of_driver(&self.marks, self.batched);
             let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let skipped = skipped.transpose()?.unwrap_or_default();
@@ -399,7 +398,7 @@ impl Walk<'_> {
 fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
     let (batched, Some(pass)) = (writer.batched, writer.pass.clone()) else { return Ok(()) };
     let Some(table) = batched.driver() else { return Ok(()) };
-    let start = writer.change.checkpoint.as_deref().and_then(Position::from_text);
+    let start = writer.change.checkpoint_position();
     let has_calls = !batched.query.calls.is_empty();
     let supply = has_calls.then(|| Supply::new(&runner.job.options.functions));
     runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);

@@ -94,7 +94,7 @@ impl Capture {
         let (mut capture, mut triggers) = (Self::default(), Vec::new());
         for (name, writes) in writes.iter().filter(|(name, _)| !name.starts_with("sqlite_")) {
             let Some(table) = capture.tables.get(conn, name)?.cloned() else { continue };
-            let stored = table.columns.iter().filter(|column| !column.generated);
+            let stored = table.stored_columns();
             let stored: Vec<String> = stored.map(|column| column.name.clone()).collect();
             let mut add = |event: String, call: String| {
                 triggers.push((event, table.sql(), format!("SELECT {call};")));

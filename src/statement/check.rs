@@ -147,8 +147,7 @@ fn check_edits(
         ),
         None => format!("statement {} has run here, and is no longer in the file", position + 1),
     };
-    let remedy = if phase != Some(Phase::Closed) && ledger.keeps_undo && ledger.dropped_at.is_none()
-    {
+    let remedy = if phase != Some(Phase::Closed) && ledger.can_roll_back() {
         format!(
             "to run the corrected file, first `dotfill rollback {id} --db FILE`; or restore the old text, and put the correction into a new file"
         )

@@ -154,6 +154,11 @@ impl Ledger {
         conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
     }
 
+    /// Whether the file keeps an undo log, and has not passed its point of no return.
+    pub fn can_roll_back(&self) -> bool {
+        self.keeps_undo && self.dropped_at.is_none()
+    }
+
     /// The name of one of its tables.
     pub fn table(&self, what: &str) -> String {
         format!("_dotfill_{what}_{}", self.n)

@@ -150,6 +150,11 @@ impl Marks {
         all.iter().find(|marks| marks.table.name.eq_ignore_ascii_case(table))
     }
 
+    /// Those of the table whose rows a statement goes through.
+    pub fn of_driver<'m>(all: &'m [Self], batched: &Batched) -> Option<&'m Self> {
+        Self::of(all, &batched.driver()?.name)
+    }
+
     /// The marks for which `condition` holds, in the table's order, at most `limit`.
     pub fn select(
         &self,

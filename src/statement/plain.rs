@@ -268,7 +268,7 @@ pub(super) fn check_no_write_is_lost(
             );
             let key = db::quote::shown(&super::left::shown(conn, Some(&marks.table), &key)?);
             let id = migration.id.as_str();
-            let again = if ledger.keeps_undo && ledger.dropped_at.is_none() {
+            let again = if ledger.can_roll_back() {
                 format!(
                     "stop what writes it, then `dotfill rollback {id} --db FILE` and run the file again; or "
                 )

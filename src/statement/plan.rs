@@ -20,14 +20,14 @@ use super::sample::{Sample, indexed_table, ratio};
 use crate::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::quote::ident;
-use crate::db::{self, Datum, DbError, Doing, Range, Sql};
+use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::error::{Result, RunError};
 use crate::function::AskOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 use crate::pipeline::options::RunOptions;
 use crate::plan::{IndexWays, SampleRow, ScriptPlan, StatementPlan};
-use crate::rebuild::{Rebuild, try_copy, used_bytes};
+use crate::rebuild::{Rebuild, try_copy};
 
 /// The rows that are shown of each statement.
 const SHOWN: usize = 3;

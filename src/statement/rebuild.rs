@@ -119,8 +119,7 @@ fn selection(batched: &Batched) -> Option<Selection> {
     let reads_either = batched.other_reads.contains_key(&source.name)
         || batched.other_reads.contains_key(&target.name);
     let (names, items) = (Tokens::new(columns).ok()?, Tokens::new(&cut.columns).ok()?);
-    let stored =
-        target.columns.iter().filter(|column| !column.generated).map(|column| column.name.clone());
+    let stored = target.stored_columns().map(|column| column.name.clone());
     let listed = names
         .items(names.inside(0))
         .into_iter()

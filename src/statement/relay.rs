@@ -173,8 +173,7 @@ fn journal_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
 
 /// The events and bodies of the triggers for one table. With `guarded`, a change requires the row that it has replaced.
 fn journal(table: &Table, guarded: Option<&Ledger>) -> Vec<(&'static str, String)> {
-    let stored =
-        table.columns.iter().filter(|column| !column.generated).map(|column| ident(&column.name));
+    let stored = table.stored_columns().map(|column| ident(&column.name));
     let hidden = (table.key_kind == db::KeyKind::Rowid).then(|| table.scan.terms[0].sql.clone());
     let columns: Vec<String> = stored.chain(hidden).collect();
     let keys: Vec<String> = table.scan.terms.iter().map(|term| term.sql.clone()).collect();

@@ -264,7 +264,7 @@ fn summarise(
 ) -> Result<ScriptReport, DbError> {
     let changes = ChangeRow::of(conn, migration.id.as_str())?;
     let mut report = ScriptReport {
-        can_roll_back: ledger.keeps_undo && ledger.dropped_at.is_none(),
+        can_roll_back: ledger.can_roll_back(),
         dropped_at_line: ledger.dropped_at,
         is_followed: ledger.follows,
         ..ScriptReport::default()

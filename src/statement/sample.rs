@@ -93,9 +93,7 @@ impl Sample {
 
     /// Makes the real tables readable, and nothing more.
     fn attach(&self, db: &Path) -> bool {
-        let name: String =
-            db.as_os_str().as_encoded_bytes().iter().map(|byte| format!("%{byte:02X}")).collect();
-        self.conn.execute("ATTACH ?1 AS _dotfill_source", [format!("file:{name}?mode=ro")]).is_ok()
+        self.conn.execute("ATTACH ?1 AS _dotfill_source", [db::file_uri(db, "mode=ro")]).is_ok()
     }
 
     /// Copies about `wanted` of a table's `rows`; returns how many.
@@ -106,11 +104,7 @@ impl Sample {
         (wanted, rows): (u64, u64),
         bytes_max: usize,
     ) -> Result<u64, DbError> {
-        let stored = table
-            .columns
-            .iter()
-            .filter(|column| !column.generated)
-            .map(|column| ident(&column.name));
+        let stored = table.stored_columns().map(|column| ident(&column.name));
         let rowid = &table.scan.terms[0].sql;
         let names: Vec<String> =
             stored.chain((table.key_kind == KeyKind::Rowid).then(|| rowid.clone())).collect();

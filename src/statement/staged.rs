@@ -227,7 +227,7 @@ fn evaluate(
     (skips_errors, at): (bool, String),
 ) -> Result<Evaluated> {
     let batched = writer.batched;
-    let driver = batched.driver().and_then(|driver| Marks::of(marks, &driver.name));
+    let driver = Marks::of_driver(marks, batched);
     let seen = (
         driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.0,
         recheck::others_seen(conn, batched, marks)?,

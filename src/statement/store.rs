@@ -119,7 +119,7 @@ impl Batch<'_> {
     }
 
     fn driver(&self) -> Option<&Marks> {
-        self.batched.driver().and_then(|driver| Marks::of(self.marks, &driver.name))
+        Marks::of_driver(self.marks, self.batched)
     }
 
     fn record(&mut self, conn: &Connection, block: &[u8]) -> Result<(), DbError> {

@@ -63,7 +63,7 @@ pub(super) fn store_picked(
     rounds_max: usize,
 ) -> Result<bool> {
     let (batched, all) = (writer.batched, runner.marks.clone());
-    let Some(marks) = batched.driver().and_then(|driver| Marks::of(&all, &driver.name)) else {
+    let Some(marks) = Marks::of_driver(&all, batched) else {
         return Ok(false);
     };
     let (mut stuck, mut before) = (0, None);
@@ -112,7 +112,7 @@ pub(super) fn list_left(
     reading: &Reading,
 ) -> Result<()> {
     let (batched, step) = (writer.batched, writer.step);
-    let marks = batched.driver().and_then(|driver| Marks::of(&runner.marks, &driver.name)).cloned();
+    let marks = Marks::of_driver(&runner.marks, batched).cloned();
     let (Some(marks), Some(pass)) = (marks, &writer.pass) else { return Ok(()) };
     let is_left = |mark: &super::marks::Mark| {
         pass.why_left(mark).filter(|_| mark.done_by != Some(pass.position))

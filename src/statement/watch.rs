@@ -172,7 +172,7 @@ impl Watch {
                 "OLD.{name} IS NOT NEW.{name} COLLATE BINARY OR typeof(OLD.{name}) <> typeof(NEW.{name})"
             )
         };
-        let stored = table.columns.iter().filter(|column| !column.generated);
+        let stored = table.stored_columns();
         let labels: Vec<String> = stored
             .map(|column| {
                 format!(

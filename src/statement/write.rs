@@ -19,7 +19,7 @@ use super::replicated::{Route, records_per_row};
 use super::run::Runner;
 use super::store::{Batch, Stored};
 use crate::db::quote::ident;
-use crate::db::{self, Position, Sql};
+use crate::db::{self, Sql};
 use crate::error::{Result, RunError};
 use crate::monitor::Stage;
 use crate::state::ChangeRow;
@@ -113,7 +113,7 @@ impl<'w> Writer<'w> {
         change: &ChangeRow,
         staged: Option<(i64, i64)>,
     ) -> Option<Pass> {
-        let checkpoint = change.checkpoint.as_deref().and_then(Position::from_text);
+        let checkpoint = change.checkpoint_position();
         Pass::new(
             step.position,
             batched,
@@ -293,8 +293,7 @@ impl<'w> Writer<'w> {
             }
         }
         if let Some(pass) = self.pass.as_mut().filter(|_| self.source == Source::Ranges) {
-            pass.frontier =
-                Frontier::Through(self.change.checkpoint.as_deref().and_then(Position::from_text));
+            pass.frontier = Frontier::Through(self.change.checkpoint_position());
         }
         for record in stored.records {
             let _ = self.to_verify.as_ref().map(|verifiers| verifiers.send(record));

@@ -358,7 +358,7 @@ impl EpochSet {
             OldForm::Column { column, .. } => Some(column),
             OldForm::Rows { .. } => {
                 let is_key = |name: &String| target.table.key.iter().any(|key| key.name == *name);
-                let columns = target.table.columns.iter().filter(|column| !column.generated);
+                let columns = target.table.stored_columns();
                 columns.map(|column| &column.name).find(|name| !is_key(name))
             }
         };
