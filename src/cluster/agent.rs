@@ -4,6 +4,7 @@
 //! between the parts of a key (`API__ADDR`). Relative paths start at its working directory.
 
 mod process;
+mod start;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use process::{Process, is_same_file};
 use serde_json::Value;
+pub(crate) use start::AgentStart;
 use toml::Table;
 
 use crate::db::DbError;
@@ -35,7 +37,7 @@ pub struct Agent {
     /// The configuration file.
     pub config: PathBuf,
     db: PathBuf,
-    url: String,
+    address: SocketAddr,
     token: Option<String>,
 }
 
@@ -54,11 +56,16 @@ impl Agent {
 
     /// The running agents that are configured for `db`, the most likely one first.
     fn running(db: &Path) -> impl Iterator<Item = Self> {
+        Self::with_processes(db).map(|(agent, _)| agent)
+    }
+
+    fn with_processes(db: &Path) -> impl Iterator<Item = (Self, Process)> {
         let agents = Process::agents(db).into_iter().flat_map(|process| {
-            let configs = process.configs.iter();
-            configs.filter_map(|file| Self::read(file, Some(&process)).ok()).collect::<Vec<_>>()
+            let read =
+                |file: &PathBuf| Some((Self::read(file, Some(&process)).ok()?, process.clone()));
+            process.configs.iter().filter_map(read).collect::<Vec<_>>()
         });
-        agents.filter(move |agent| is_same_file(&agent.db, db))
+        agents.filter(move |(agent, _)| is_same_file(&agent.db, db))
     }
 
     fn read(config: &Path, process: Option<&Process>) -> Result<Self, DbError> {
@@ -88,7 +95,7 @@ impl Agent {
         Ok(Self {
             config: config.to_owned(),
             db: process.map_or_else(|| db.to_owned(), |process| process.resolve(db)),
-            url: url(address),
+            address,
             token: setting(TOKEN).map(str::to_owned),
         })
     }
@@ -108,7 +115,8 @@ impl Agent {
     }
 
     fn post(&self, statements: &[String]) -> Result<String, ureq::Error> {
-        let mut request = client().post(&self.url).header("content-type", "application/json");
+        let mut request =
+            client().post(url(self.address)).header("content-type", "application/json");
         if let Some(token) = &self.token {
             request = request.header("authorization", format!("Bearer {token}"));
         }
@@ -161,7 +169,7 @@ mod tests {
         let found = Agent::beside(&db).expect("an agent");
         let named = Agent::configured(&folder.path().join("c.toml"), &db).expect("an agent");
         for agent in [found, named] {
-            assert_eq!(agent.url, "http://127.0.0.1:2/v1/transactions");
+            assert_eq!(url(agent.address), "http://127.0.0.1:2/v1/transactions");
             assert_eq!(agent.token.as_deref(), Some("t"));
         }
         process.wait().expect("it ends with its input");
@@ -188,7 +196,7 @@ mod tests {
              authz.bearer-token = \"t\"\n",
         );
         let agent = agent.expect("an agent");
-        assert_eq!(agent.url, "http://127.0.0.1:9000/v1/transactions");
+        assert_eq!(url(agent.address), "http://127.0.0.1:9000/v1/transactions");
         assert_eq!(agent.token.as_deref(), Some("t"));
         for (text, want) in [
             ("[db]\npath = \"/x\"\n", "names no api.addr"),

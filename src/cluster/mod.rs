@@ -32,7 +32,7 @@ use crate::db::quote::{ident, list, text};
 use crate::db::{self, Access, Datum, DbError, Doing, Sql, has_table};
 use crate::threads;
 
-pub(crate) use agent::Agent;
+pub(crate) use agent::{Agent, AgentStart};
 pub use report::{Answer, AtRest, Refusing, Report, RowDigests};
 pub use stamp::Stamp;
 

@@ -18,7 +18,7 @@ use super::session::{self, Session, give_up_soon};
 use super::verify::again::Touched;
 use super::wal::Wal;
 use super::{marks, settings, triggers};
-use crate::cluster::wake_agent;
+use crate::cluster::{AgentStart, wake_agent};
 use crate::crdt::crsqlite;
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError};
@@ -122,14 +122,19 @@ impl<'a> Planned<'a> {
             monitor.warn(&why);
         }
         give_up_soon(&mut conn)?;
+        let agent_start = AgentStart::watch(db, &conn)?;
+        agent_start.wait();
         pace.wal.begin(&conn)?;
         let lease =
             claim::lease(&mut conn, migration, (begins, claiming), options, &SystemClock::new())?;
         // In WAL mode for sure by now: there are locks to be seen.
         pace.locks = LockWatch::new(db);
         pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
-        let pulse = Pulse::start(&pace.file, db, &lease, options.lease);
+        let for_pulse = agent_start.clone();
+        let must_wait = Box::new(move || for_pulse.is_under_way());
+        let pulse = Pulse::start(&pace.file, db, &lease, options.lease, must_wait);
         let mut session = Session::new(conn, lease, monitor, &options.cancel)?;
+        session.yield_to(agent_start);
         let id = migration.id.as_str();
         let skips_triggers = triggers::are_skipped(session.conn(), id, options)?;
         if skips_triggers != triggers::was_skipped(session.conn(), id)? {

@@ -12,6 +12,7 @@ use rusqlite::{Connection, TransactionBehavior};
 use super::alarm::Alarm;
 use super::firing::Firing;
 use super::share::Share;
+use crate::cluster::AgentStart;
 use crate::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
 use crate::error::{Result, RunError};
@@ -75,6 +76,7 @@ pub struct Session<'a> {
     sampled: Option<(Instant, bool)>,
     within: Option<Share>,
     cancel: Arc<AtomicBool>,
+    agent_start: AgentStart,
 }
 
 /// What a committed transaction says besides its own result.
@@ -186,10 +188,16 @@ impl<'a> Session<'a> {
             sampled: None,
             within: None,
             cancel: Arc::clone(cancel),
+            agent_start: AgentStart::default(),
         };
         session.schema_version = session.conn.setting("schema_version")?;
         session.data_version = session.conn.setting("data_version")?;
         Ok(session)
+    }
+
+    /// Holds back this session's transactions while the database's agent starts.
+    pub(crate) fn yield_to(&mut self, agent_start: AgentStart) {
+        self.agent_start = agent_start;
     }
 
     /// The fencing token of our lease.
@@ -306,6 +314,7 @@ impl<'a> Session<'a> {
         let locked_out = LOCKED_OUT.get();
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
+        self.agent_start.wait();
         let behavior = TransactionBehavior::Immediate;
         let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
         let began = Instant::now();
@@ -381,6 +390,7 @@ impl<'a> Session<'a> {
 
     /// Gives the lease back.
     pub fn release(&self) -> Result<(), DbError> {
+        self.agent_start.wait();
         self.lease.release(&self.conn)
     }
 }

@@ -111,6 +111,8 @@ impl Node {
         let log = File::options().create(true).append(true).open(self.dir.join("agent.log"))?;
         let mut command = self.host.command(&self.program);
         command.arg("--config").arg(self.config()).arg("agent").env("RUST_LOG", "warn");
+        // The end of the log is to show the reason of a panic.
+        command.env("RUST_BACKTRACE", "0");
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.process = Some(command.spawn()?);
         Ok(())
@@ -156,7 +158,7 @@ impl Node {
     /// The last lines of the agent's log.
     pub fn log_tail(&self) -> String {
         let text = std::fs::read_to_string(self.dir.join("agent.log")).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().rev().take(5).collect();
+        let lines: Vec<&str> = text.lines().rev().take(10).collect();
         lines.into_iter().rev().collect::<Vec<_>>().join("\n")
     }
 

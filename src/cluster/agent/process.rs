@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs;
+use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -11,6 +12,7 @@ use std::path::{Path, PathBuf};
 const DEFAULT_CONFIGS: [&str; 2] = ["/etc/corrosion/config.toml", "corrosion.toml"];
 
 /// A process that has the word `agent` on its command line.
+#[derive(Clone, Debug)]
 pub(super) struct Process {
     /// `/proc/PID`.
     folder: PathBuf,
@@ -60,9 +62,60 @@ impl Process {
         if is_same_file(&plain, &through_proc) { plain } else { through_proc }
     }
 
-    fn has_open(&self, file: &Path) -> bool {
+    /// `/proc/PID`.
+    pub fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// False as soon as it has exited, even if its parent has not collected it.
+    pub fn is_alive(&self) -> bool {
+        fs::read_link(self.folder.join("cwd")).is_ok()
+    }
+
+    /// Whether a TCP socket listens on `port` in the network of this process. Port 0 stands for any port.
+    pub fn sees_listener(&self, port: u16) -> bool {
+        const LISTENS: &str = "0A";
+        let port = if port == 0 { String::new() } else { format!(":{port:04X}") };
+        let local_address = |line: String| {
+            let mut fields = line.split_whitespace();
+            let address = fields.nth(1)?;
+            (fields.nth(1)? == LISTENS).then(|| address.to_owned())
+        };
+        let tables = ["net/tcp", "net/tcp6"].map(|table| fs::File::open(self.folder.join(table)));
+        tables.into_iter().flatten().any(|table| {
+            // The kernel lists listening sockets before connections, of which there may be many.
+            let lines = BufReader::new(table).lines().map_while(Result::ok).skip(1);
+            lines.map_while(local_address).any(|address| address.ends_with(&port))
+        })
+    }
+
+    pub fn has_open(&self, file: &Path) -> bool {
         let mut descriptors = fs::read_dir(self.folder.join("fd")).into_iter().flatten().flatten();
         descriptors.any(|descriptor| is_same_file(&descriptor.path(), file))
+    }
+}
+
+/// The processes and threads that were created between two checks. An agent creates threads before it opens its
+/// database, so it is among them even if an old process has become the agent by `exec`.
+#[derive(Debug, Default)]
+pub(super) struct Newcomers {
+    /// The id that the kernel had assigned last at the previous check.
+    last_id: Option<u32>,
+}
+
+impl Newcomers {
+    /// Whether one of them may belong to an agent. True at the first check.
+    pub fn may_include_agent(&mut self) -> bool {
+        /// With more newcomers than this, reading every process is no slower.
+        const IDS_MAX: u32 = 200;
+        let load = fs::read_to_string("/proc/loadavg").unwrap_or_default();
+        let now = load.split_whitespace().nth(4).and_then(|id| id.parse().ok()).unwrap_or(0);
+        match self.last_id.replace(now) {
+            Some(before) if now.wrapping_sub(before) <= IDS_MAX => {
+                (before + 1..=now).any(|id| Process::read(format!("/proc/{id}").into()).is_some())
+            }
+            _ => true,
+        }
     }
 }
 

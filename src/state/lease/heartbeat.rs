@@ -24,6 +24,9 @@ const TICK: (Duration, Duration) = (Duration::from_millis(20), Duration::from_se
 /// How long it waits for a lock: whoever ends the job waits for that.
 const TRY: Duration = Duration::from_millis(250);
 
+/// Says whether a beat has to be postponed.
+type MustWait = Box<dyn Fn() -> bool + Send>;
+
 /// Beats until it is stopped or dropped.
 #[derive(Debug)]
 pub(crate) struct Pulse {
@@ -34,10 +37,21 @@ pub(crate) struct Pulse {
 impl Pulse {
     /// Begins to beat for the holder of `lease`. Where no thread is to be had, only the writer's
     /// transactions count heartbeats.
-    pub(crate) fn start(file: &NamedFile, db: &Path, lease: &Lease, period: Duration) -> Self {
+    pub(crate) fn start(
+        file: &NamedFile,
+        db: &Path,
+        lease: &Lease,
+        period: Duration,
+        must_wait: MustWait,
+    ) -> Self {
         let (end, ended) = bounded(0);
-        let beating =
-            Beating { file: file.clone(), db: db.to_owned(), lease: lease.clone(), ended };
+        let beating = Beating {
+            file: file.clone(),
+            db: db.to_owned(),
+            lease: lease.clone(),
+            ended,
+            must_wait,
+        };
         let tick = (period / LOOKS).clamp(TICK.0, TICK.1);
         let thread = threads::detached(move || beating.run(tick)).ok();
         Self { end: Some(end), thread }
@@ -67,6 +81,7 @@ struct Beating {
     db: PathBuf,
     lease: Lease,
     ended: Receiver<()>,
+    must_wait: MustWait,
 }
 
 impl Beating {
@@ -89,7 +104,7 @@ impl Beating {
                 continue;
             }
             looks += 1;
-            if looks < 2 {
+            if looks < 2 || (self.must_wait)() {
                 continue;
             }
             let beat = if beats < BEATS {

@@ -1,16 +1,18 @@
 //! Agents that restart, links that break, and dotfill killed.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::scene::{
-    ROWS, Random, agree, drain, ensure, fleet, no_records, owner_clocks, owners, rest,
+    REST_PATIENCE, ROWS, Random, agree, drain, ensure, fleet, no_records, owner_clocks, owners,
+    rest,
 };
 use super::users::{Crowd, SLOWLY, owners_of};
 use crate::failed::{Outcome, fail};
 use crate::fleet::Fleet;
 use crate::node::Node;
 use crate::options::Options;
-use crate::program;
+use crate::program::{self, Ended};
 
 /// How long nodes are watched after a restart.
 const WATCHED: Duration = Duration::from_secs(20);
@@ -55,6 +57,38 @@ fn bytes_of_restart(fleet: &mut Fleet) -> Outcome<Option<u64>> {
     fleet.wait_until_joined()?;
     std::thread::sleep(WATCHED);
     Ok(fleet.bytes_sent()?.zip(before).map(|(after, before)| after - before))
+}
+
+/// The trial: an agent is killed and started again and again, while dotfill fills and rolls back its database.
+pub fn start_beside_job(options: &Options) -> Outcome<String> {
+    const STARTS: u32 = 60;
+    let mut fleet = fleet(options)?;
+    let (mut random, stop) = (Random(options.seed), AtomicBool::new(false));
+    let mut jobs = ["run", "rollback"]
+        .map(|name| program::command(&fleet, &fleet.nodes[0], name, &["--batch-rows-max", "20"]));
+    let mut restart = || {
+        fleet.nodes[0].kill()?;
+        std::thread::sleep(Duration::from_millis(random.below(100)));
+        fleet.nodes[0].start()?;
+        let answers = |fleet: &mut Fleet| Ok(fleet.nodes[0].api.query("SELECT 1").is_ok());
+        fleet.wait_for(REST_PATIENCE, "the agent to start", answers).map(drop)
+    };
+    let rounds = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| -> Outcome<u32> {
+            let mut rounds = 0;
+            while !stop.load(Ordering::Relaxed) {
+                for job in &mut jobs {
+                    Ended::from(job.output()?).expect(0)?;
+                }
+                rounds += 1;
+            }
+            Ok(rounds)
+        });
+        let restarted = (0..STARTS).try_for_each(|_| restart());
+        stop.store(true, Ordering::Relaxed);
+        restarted.and(writer.join().unwrap_or_else(|_| fail("the jobs' thread has panicked")))
+    })?;
+    Ok(format!("{STARTS} starts beside {rounds} rounds of `run` and `rollback`"))
 }
 
 /// The trial: the last node is cut off during the backfill, and users write on both sides.

@@ -33,6 +33,7 @@ const TRIALS: &[Trial] = &[
     ("inserts, source updates and deletes end right after a drain", users::sources),
     ("a schema reload while the migration is open changes nothing", users::reload),
     ("restarted agents send nothing again and nothing diverges", fault::restart),
+    ("an agent starts beside a job that writes without a pause", fault::start_beside_job),
     ("a partition heals: all nodes are equal after drains", fault::partition),
     ("dotfill killed at random points resumes, and all are equal", fault::kill),
     ("a node without the column is refused before anything is written", gate::column),
