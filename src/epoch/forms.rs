@@ -94,10 +94,11 @@ impl Agreement {
         self.added += u64::from(!only[1].is_empty());
         if self.examples.len() < EXAMPLES_MAX {
             let key = list(key.iter().map(ToString::to_string));
-            let [old, new] = only.map(|o| if o.is_empty() { "nothing".to_owned() } else { o });
-            self.examples.push(format!(
-                "{table} ({key}): only the old form has {old}, only the new one {new}"
-            ));
+            let sides =
+                ["old", "new"].iter().zip(&only).filter(|(_, elements)| !elements.is_empty());
+            let sides =
+                sides.map(|(form, elements)| format!("only the {form} form has {elements}"));
+            self.examples.push(format!("{table} ({key}): {}", list(sides)));
         }
     }
 }

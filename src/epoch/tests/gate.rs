@@ -193,7 +193,7 @@ fn views_that_differ_are_shown_by_their_first_objects() {
         assert!(!views.holds);
         assert_eq!(
             views.evidence,
-            "1 of 2 objects differ; projects (7): only the old form has 'b', only the new one nothing"
+            "1 of 2 objects differ; projects (7): only the old form has 'b'"
         );
     }
 }
