@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::common::{Records, Replica, apply, dotfill, merge, migration_file};
+use crate::common::{
+    ChangeRecord, Records, Replica, apply, dotfill, eventually, merge, migration_file,
+};
 use crate::fleet::{COLUMN, SCHEMA, SET, Scene, Service};
 
 const OWNERS: &str =
@@ -20,7 +22,11 @@ const FIVE: [&str; 5] = [
 
 /// Sends only the records that `from` has written itself.
 fn send_own(from: &Replica, to: &Replica) {
-    for record in Records::of(from).changes.iter().filter(|one| one.site_id == from.site_id()) {
+    send_where(from, to, |record| record.site_id == from.site_id());
+}
+
+fn send_where(from: &Replica, to: &Replica, is_sent: impl Fn(&ChangeRecord) -> bool) {
+    for record in Records::of(from).changes.iter().filter(|record| is_sent(record)) {
         to.execute_batch("BEGIN IMMEDIATE").unwrap();
         apply(to, record);
         to.execute_batch("COMMIT").unwrap();
@@ -138,6 +144,40 @@ fn an_epoch_closes_again_after_one_node_alone_went_back() {
     assert_eq!(scene.on_both("SELECT round || ' ' || closing FROM _dotfill_modes"), ["1 0"; 2]);
 }
 
+#[test]
+fn a_node_with_dirty_objects_is_verified_between_two_jobs_of_its_service() {
+    let scene = Scene::new();
+    let a = &scene.nodes[0];
+    drop(scene.start(SET));
+    a.run("INSERT INTO projects VALUES ('P2', '[\"c\"]')", []);
+    let place = format!("crsqlite:{}", crate::common::extension().display());
+    dotfill(&["ack", "tags", "--db", a.db(), "--fleet", &place, "--replica", "a"]).expect_code(0);
+    let said = "SELECT (ack ->> 'verified') || ' ' || (ack ->> 'objects') FROM dotfill_replicas WHERE node = 'a'";
+    assert_eq!(a.value::<String>(said, []), "1 2");
+}
+
+#[test]
+fn a_gate_that_was_overtaken_by_writes_of_the_new_form_is_tried_again() {
+    let scene = Scene::new();
+    let [a, b] = &scene.nodes;
+    let [_a, late] = scene.start(SET);
+    let mode = |mode| ["mode", "tags", mode, "--oldest-client", "2.0"];
+    scene.command(0, &mode("read-new-write-both")).expect_code(0);
+    drop(late);
+    scene.order(0, &mode("read-new-write-new"));
+    let has_stepped = "SELECT count(*) FROM dotfill_replicas WHERE mode = 'read-new-write-new'";
+    eventually("the step of a", || a.value::<u32>(has_stepped, []) == 1);
+    a.run("INSERT INTO adds VALUES ('P1', 'c', x'0c')", []);
+    send_where(a, b, |record| record.table == "adds");
+    let _returned = Service::of("b", b);
+    let has_failed =
+        "SELECT count(*) FROM _dotfill_events WHERE detail LIKE '%refused; views-agree%'";
+    eventually("the gate of b", || b.value::<u32>(has_failed, []) > 0);
+    send_own(a, b);
+    scene.command(0, &mode("read-new-write-new")).expect_code(0);
+    assert_eq!(scene.on_both("SELECT count(*) || '' FROM shown"), ["3"; 2]);
+}
+
 /// Inserts objects, adds elements and deletes objects, in the form that is allowed. Returns the elements that stay.
 fn write_steadily(node: &Replica, name: &str, stop: &AtomicBool) -> u64 {
     let mut round = 0;
@@ -195,7 +235,7 @@ fn only_real_divergence_is_called_that() {
     };
     assert_eq!(rows(), ["equal"; 2]);
     a.run("INSERT INTO machines (id, app) VALUES (3, 'mail')", []);
-    crate::common::eventually("a row in flight", || {
+    eventually("a row in flight", || {
         std::thread::sleep(Duration::from_millis(150));
         rows() != ["equal"; 2]
     });

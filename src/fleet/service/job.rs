@@ -88,6 +88,16 @@ pub(super) struct Attempt {
     pub was_done: bool,
 }
 
+impl Attempt {
+    /// Ends the rest after a failed gate, once: the writes of a node that refuses old writes may have overtaken its
+    /// acknowledgement, and failed that gate.
+    pub fn notice_peer_ahead(&mut self) {
+        if !std::mem::replace(&mut self.has_peer_ahead, true) {
+            self.rests_until = None;
+        }
+    }
+}
+
 /// An error, or a gate that does not hold. It is a failure once it occurs again after `patience`.
 #[derive(Clone, Debug)]
 pub(super) struct Trouble {
@@ -228,5 +238,30 @@ impl Job {
         let _state = self.state.lock();
         self.is_over.store(true, Ordering::Relaxed);
         self.wake.store(true, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_gate_is_no_failure_until_it_has_been_tried_again() {
+        let patience = Duration::from_millis(1);
+        let since = Instant::now().checked_sub(patience * 2).unwrap();
+        let tried_once = Trouble { message: String::new(), since, last: since, patience };
+        assert!(!tried_once.is_failure());
+        assert!(Trouble { last: since + patience, ..tried_once }.is_failure());
+    }
+
+    #[test]
+    fn a_gate_is_tried_again_once_when_another_node_has_passed_it() {
+        let rests_until = Some(Instant::now() + Duration::from_mins(1));
+        let mut attempt = Attempt { rests_until, ..Attempt::default() };
+        attempt.notice_peer_ahead();
+        assert_eq!(attempt.rests_until, None);
+        attempt.rests_until = rests_until;
+        attempt.notice_peer_ahead();
+        assert_eq!(attempt.rests_until, rests_until);
     }
 }

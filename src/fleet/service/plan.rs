@@ -73,9 +73,8 @@ impl Node<'_> {
         let has_peer_ahead = state.attempt.action_trouble.is_some()
             && self.peers(conn, &job.id)?.iter().any(is_ahead);
         job.update(&state, |attempt| {
-            // That node's writes of the new form may have overtaken its acknowledgement, and failed our gate.
-            if has_peer_ahead && !std::mem::replace(&mut attempt.has_peer_ahead, true) {
-                attempt.rests_until = None;
+            if has_peer_ahead {
+                attempt.notice_peer_ahead();
             }
             // The worker has finished an action since the snapshot: look again.
             if attempt.is_due || state.attempt.is_due {
