@@ -15,6 +15,7 @@ mod scene;
 mod shim;
 
 mod a_kill_at_any_file_operation_is_resumed;
+mod a_power_cut_at_any_commit_is_resumed;
 mod a_slow_disk_changes_nothing;
 mod an_error_at_any_file_operation_is_told_and_resumed;
 mod others_write_meanwhile;

@@ -5,6 +5,8 @@
  *
  *   FAULT_FOLDER  the folder, an absolute path without symbolic links
  *   FAULT_LOG     a file outside of it, to which each operation is appended: "NUMBER NAME PATH"
+ *   FAULT_DATA    another, to which each pwrite, ftruncate, fsync and unlink is appended with its data:
+ *                 a line "NAME OFFSET LENGTH PATH", then LENGTH bytes
  *   FAULT_AT      the number of the operation, from 1; 0 or absent: none
  *   FAULT_ACTION  before    killed before it
  *                 after     killed after it
@@ -39,7 +41,7 @@ enum verdict { PASS, KILL_AFTER, TEAR, ERROR };
 
 static const char *folder;
 static size_t folder_length;
-static int log_fd = -1;
+static int log_fd = -1, data_fd = -1;
 static long fault_at;
 static enum action action;
 static int fault_errno;
@@ -52,8 +54,17 @@ static const struct { const char *name; enum action action; int error; } ACTIONS
   {"delay-on", DELAY_ON, 0},
 };
 
+/* Opens a log: not under one of the low numbers, and not inherited. */
+static int open_log(const char *log) {
+  int fd = log ? (int)syscall(SYS_openat, AT_FDCWD, log, O_WRONLY | O_APPEND | O_CREAT, 0600) : -1;
+  if (fd < 0) return -1;
+  int high = fcntl(fd, F_DUPFD_CLOEXEC, 200);
+  close(fd);
+  return high;
+}
+
 __attribute__((constructor)) static void begin(void) {
-  const char *log = getenv("FAULT_LOG"), *at = getenv("FAULT_AT"), *want = getenv("FAULT_ACTION");
+  const char *at = getenv("FAULT_AT"), *want = getenv("FAULT_ACTION");
   folder = getenv("FAULT_FOLDER");
   folder_length = folder ? strlen(folder) : 0;
   fault_at = at ? atol(at) : 0;
@@ -62,12 +73,8 @@ __attribute__((constructor)) static void begin(void) {
       action = ACTIONS[i].action;
       fault_errno = ACTIONS[i].error;
     }
-  /* Not one of the low numbers, and not inherited. */
-  int fd = log ? (int)syscall(SYS_openat, AT_FDCWD, log, O_WRONLY | O_APPEND | O_CREAT, 0600) : -1;
-  if (fd >= 0) {
-    log_fd = fcntl(fd, F_DUPFD_CLOEXEC, 200);
-    close(fd);
-  }
+  log_fd = open_log(getenv("FAULT_LOG"));
+  data_fd = open_log(getenv("FAULT_DATA"));
 }
 
 static int is_below(const char *path) {
@@ -117,25 +124,46 @@ static enum verdict next(const char *name, const char *path) {
   }
 }
 
-static enum verdict next_of_fd(const char *name, int fd) {
+/* Whether a descriptor is of a file or a folder below the folder; its path. */
+static int is_watched(int fd, char *path) {
   struct stat seen;
-  char link[64], path[PATH_MAX];
-  int saved = errno;
-  enum verdict verdict = PASS;
+  char link[64];
   snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-  ssize_t length = readlink(link, path, sizeof path - 1);
-  if (length > 0 && fstat(fd, &seen) == 0 && (S_ISREG(seen.st_mode) || S_ISDIR(seen.st_mode))) {
-    path[length] = 0;
-    if (is_below(path)) verdict = next(name, path);
-  }
+  ssize_t length = readlink(link, path, PATH_MAX - 1);
+  if (length <= 0 || fstat(fd, &seen) != 0) return 0;
+  path[length] = 0;
+  return (S_ISREG(seen.st_mode) || S_ISDIR(seen.st_mode)) && is_below(path);
+}
+
+static enum verdict next_of_fd(const char *name, int fd) {
+  char path[PATH_MAX];
+  int saved = errno;
+  enum verdict verdict = is_watched(fd, path) ? next(name, path) : PASS;
   errno = saved;
   return verdict;
+}
+
+/* Appends an operation to FAULT_DATA, in one system call. */
+static void record(const char *name, const char *path, off64_t at, const void *data, size_t n) {
+  char line[PATH_MAX + 64];
+  int length = snprintf(line, sizeof line, "%s %lld %zu %s\n", name, (long long)at, n, path);
+  struct iovec parts[] = {{line, (size_t)length}, {(void *)data, n}};
+  if (data_fd >= 0 && is_below(path)) (void)!syscall(SYS_writev, data_fd, parts, 2);
+}
+
+/* Records an operation on a descriptor unless it has failed, and returns its result. A write is
+ * recorded when it is done and a sync before it begins, so no sync seems to cover more than it has. */
+static ssize_t recorded(const char *name, int fd, off64_t at, const void *data, ssize_t result) {
+  char path[PATH_MAX];
+  if (data_fd >= 0 && result >= 0 && is_watched(fd, path)) record(name, path, at, data, (size_t)result);
+  return result;
 }
 
 static enum verdict next_of_path(const char *name, int dir, const char *given) {
   char path[PATH_MAX];
   int saved = errno;
   absolute(dir, given, path);
+  if (strcmp(name, "unlink") == 0) record(name, path, 0, NULL, 0);
   enum verdict verdict = is_below(path) ? next(name, path) : PASS;
   errno = saved;
   return verdict;
@@ -171,12 +199,14 @@ ssize_t write(int fd, const void *data, size_t n) {
 
 ssize_t pwrite(int fd, const void *data, size_t n, off_t at) {
   REAL(pwrite);
-  WRITE(next_of_fd("pwrite", fd), real(fd, data, n, at), real(fd, data, n / 2, at))
+  WRITE(next_of_fd("pwrite", fd), recorded("pwrite", fd, at, data, real(fd, data, n, at)),
+        real(fd, data, n / 2, at))
 }
 
 ssize_t pwrite64(int fd, const void *data, size_t n, off64_t at) {
   REAL(pwrite64);
-  WRITE(next_of_fd("pwrite", fd), real(fd, data, n, at), real(fd, data, n / 2, at))
+  WRITE(next_of_fd("pwrite", fd), recorded("pwrite", fd, at, data, real(fd, data, n, at)),
+        real(fd, data, n / 2, at))
 }
 
 ssize_t writev(int fd, const struct iovec *parts, int n) {
@@ -194,15 +224,26 @@ ssize_t pwritev64(int fd, const struct iovec *parts, int n, off64_t at) {
   WRITE(next_of_fd("pwritev", fd), real(fd, parts, n, at), real(fd, parts, n / 2, at))
 }
 
-int fsync(int fd) { REAL(fsync); WHOLE(next_of_fd("fsync", fd), real(fd)) }
+int fsync(int fd) {
+  REAL(fsync);
+  recorded("fsync", fd, 0, NULL, 0);
+  WHOLE(next_of_fd("fsync", fd), real(fd))
+}
 
-int fdatasync(int fd) { REAL(fdatasync); WHOLE(next_of_fd("fsync", fd), real(fd)) }
+int fdatasync(int fd) {
+  REAL(fdatasync);
+  recorded("fsync", fd, 0, NULL, 0);
+  WHOLE(next_of_fd("fsync", fd), real(fd))
+}
 
-int ftruncate(int fd, off_t n) { REAL(ftruncate); WHOLE(next_of_fd("ftruncate", fd), real(fd, n)) }
+int ftruncate(int fd, off_t n) {
+  REAL(ftruncate);
+  WHOLE(next_of_fd("ftruncate", fd), (int)recorded("ftruncate", fd, n, NULL, real(fd, n)))
+}
 
 int ftruncate64(int fd, off64_t n) {
   REAL(ftruncate64);
-  WHOLE(next_of_fd("ftruncate", fd), real(fd, n))
+  WHOLE(next_of_fd("ftruncate", fd), (int)recorded("ftruncate", fd, n, NULL, real(fd, n)))
 }
 
 int rename(const char *from, const char *to) {

@@ -1,7 +1,7 @@
 //! Builds `shim.c` and runs the binary with it.
 
 use std::fs;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -81,6 +81,42 @@ pub fn operations(args: &[String], folder: &Path, stdout: &Path) -> Vec<String> 
     assert!(output.status.success(), "{args:?}: {said}");
     let operations = fs::read_to_string(&log).unwrap();
     operations.lines().map(|line| line.split_once(' ').unwrap().1.to_owned()).collect()
+}
+
+/// An operation that changes a file, or makes its changes durable.
+#[derive(Clone, Debug)]
+pub struct Recorded {
+    /// `pwrite`, `ftruncate`, `fsync` or `unlink`.
+    pub name: String,
+    pub path: PathBuf,
+    /// Where the data are written; for `ftruncate` the new length.
+    pub offset: usize,
+    pub data: Vec<u8>,
+}
+
+/// Runs `dotfill ARGS..` to its end; what it did to the files below `folder`, with the data, in order.
+#[track_caller]
+pub fn record(args: &[String], folder: &Path) -> Vec<Recorded> {
+    let data = folder.with_extension("data");
+    let mut command = watched(args, folder, &folder.with_extension("log"));
+    let output = command.env("FAULT_DATA", &data).output().unwrap();
+    assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    let (mut data, mut all) = (BufReader::new(fs::File::open(data).unwrap()), Vec::new());
+    while let Some(line) = data.by_ref().lines().next() {
+        let line = line.unwrap();
+        let [name, offset, length, path] = line.splitn(4, ' ').collect::<Vec<_>>()[..] else {
+            panic!("not an operation: {line}");
+        };
+        let mut bytes = vec![0; length.parse().unwrap()];
+        data.read_exact(&mut bytes).unwrap();
+        all.push(Recorded {
+            name: name.to_owned(),
+            path: path.into(),
+            offset: offset.parse().unwrap(),
+            data: bytes,
+        });
+    }
+    all
 }
 
 /// Runs `dotfill ARGS..` to its end, with a fault of the operations below `folder`.

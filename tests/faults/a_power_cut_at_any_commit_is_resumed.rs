@@ -1,0 +1,147 @@
+//! A power cut during a SQL file. One run is recorded with its data. A cut keeps what was synced, and of each later
+//! write any of its sectors. The database must then be sound, and the same command must end as the file does in one go.
+
+use std::collections::{BTreeMap, HashSet};
+use std::fs;
+use std::path::Path;
+
+use dotfill::engine::{self, RunOptions};
+use dotfill::migration::Migration;
+use dotfill::monitor::Quiet;
+use rusqlite::Connection;
+use rusqlite::types::Value;
+
+use crate::scene::words;
+use crate::shim::{Recorded, record};
+
+const SECTOR: usize = 512;
+const SCHEMA: &str = "PRAGMA page_size = 1024; PRAGMA journal_mode = WAL;
+    CREATE TABLE t (id INTEGER PRIMARY KEY, a TEXT, b); CREATE UNIQUE INDEX t_a ON t (a); CREATE TABLE child (t REFERENCES t);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 100) INSERT INTO t SELECT x, printf('%050d', x), x FROM c;
+    INSERT INTO child VALUES (1), (70)";
+
+/// Which of the sectors that are not synced reach the disk.
+#[derive(Clone, Copy, Debug)]
+enum Kept {
+    All,
+    None,
+    /// All but one in so many, chosen by a seed.
+    AllBut(u64, u64),
+}
+
+impl Kept {
+    fn keeps_next(&mut self) -> bool {
+        let Self::AllBut(one_in, seed) = self else { return matches!(self, Self::All) };
+        *seed =
+            seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (*seed >> 33) % *one_in != 0
+    }
+}
+
+/// What the file `name`, which held `bytes`, holds after a cut that follows `done`.
+fn after_cut(name: &str, mut bytes: Vec<u8>, done: &[Recorded], mut kept: Kept) -> Vec<u8> {
+    let own: Vec<&Recorded> = done.iter().filter(|one| one.path.ends_with(name)).collect();
+    let synced = own.iter().rposition(|one| one.name == "fsync").unwrap_or(0);
+    for (at, one) in own.into_iter().enumerate() {
+        let mut is_kept = || at < synced || kept.keeps_next();
+        match one.name.as_str() {
+            "unlink" => bytes.clear(),
+            "ftruncate" if is_kept() => bytes.resize(one.offset, 0),
+            _ => {}
+        }
+        let mut start = one.offset;
+        while start < one.offset + one.data.len() {
+            let end = (start + 1).next_multiple_of(SECTOR).min(one.offset + one.data.len());
+            if is_kept() {
+                bytes.resize(bytes.len().max(end), 0);
+                bytes[start..end].copy_from_slice(&one.data[start - one.offset..end - one.offset]);
+            }
+            start = end;
+        }
+    }
+    bytes
+}
+
+/// The application's schema and rows, once the database has proved sound.
+fn contents(db: &Path) -> BTreeMap<String, String> {
+    let client = Connection::open(db).unwrap();
+    let rows = |sql: &str| {
+        let mut statement = client.prepare(sql).unwrap();
+        let width = statement.column_count();
+        let rows = statement.query_map([], |row| (0..width).map(|at| row.get(at)).collect());
+        format!("{:?}", rows.unwrap().collect::<Result<Vec<Vec<Value>>, _>>().unwrap())
+    };
+    assert_eq!(rows("PRAGMA integrity_check"), rows("SELECT 'ok'"));
+    assert_eq!(rows("PRAGMA foreign_key_check"), "[]");
+    let own = "FROM sqlite_schema WHERE name NOT GLOB '*_dotfill*'";
+    let mut tables = client.prepare(&format!("SELECT name {own} AND type = 'table'")).unwrap();
+    let tables = tables.query_map([], |row| row.get::<_, String>(0)).unwrap().map(Result::unwrap);
+    let mut found: BTreeMap<_, _> =
+        tables.map(|name| (name.clone(), rows(&format!("SELECT * FROM {name}")))).collect();
+    found.insert("schema".to_owned(), rows(&format!("SELECT name, tbl_name {own} ORDER BY 1")));
+    found
+}
+
+/// With `is_atomic`, the application must find everything as before the file or as after it.
+#[track_caller]
+fn check(sql: &str, is_atomic: bool) {
+    let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
+    let root = folder.path().canonicalize().unwrap();
+    let (live, plain, cut) = (root.join("live"), root.join("plain.db"), root.join("cut.db"));
+    fs::create_dir(&live).unwrap();
+    fs::write(live.join("m.sql"), sql).unwrap();
+    Connection::open(&plain).unwrap().execute_batch(SCHEMA).unwrap();
+    let (start, before) = (fs::read(&plain).unwrap(), contents(&plain));
+    fs::write(live.join("t.db"), &start).unwrap();
+    Connection::open(&plain).unwrap().execute_batch(sql).unwrap();
+    let (want, migration) = (contents(&plain), Migration::load(&live.join("m.sql")).unwrap());
+    let done = record(&words(&live, "run @m.sql --db @t.db --batch-rows-max 30"), &live);
+    assert!(
+        after_cut("t.db", start.clone(), &done, Kept::All) == fs::read(live.join("t.db")).unwrap(),
+        "the record is complete"
+    );
+    assert_eq!(contents(&live.join("t.db")), want);
+
+    // Every commit is a write to the WAL. Just before a sync, the most is at stake.
+    let cuts = done.iter().zip(0..).flat_map(|(one, at)| match one.name.as_str() {
+        "pwrite" if one.path.ends_with("t.db-wal") => {
+            vec![(at + 1, Kept::All), (at + 1, Kept::AllBut(30, at as u64))]
+        }
+        "fsync" => vec![(at, Kept::None), (at, Kept::AllBut(2, at as u64))],
+        _ => Vec::new(),
+    });
+    let mut seen = HashSet::new();
+    for (count, kept) in cuts.chain([(done.len(), Kept::None)]) {
+        let files = [("t.db", start.clone()), ("t.db-wal", Vec::new())]
+            .map(|(name, bytes)| after_cut(name, bytes, &done[..count], kept));
+        fs::write(&cut, &files[0]).unwrap();
+        fs::write(cut.with_extension("db-wal"), &files[1]).unwrap();
+        let (found, when) = (contents(&cut), format!("after {count} operations, keeping {kept:?}"));
+        assert!(
+            found == want || count < done.len() && (found == before || !is_atomic),
+            "{when}: {found:?}"
+        );
+        // Recovery leaves the same file after many cuts.
+        if seen.insert(fs::read(&cut).unwrap()) {
+            engine::run(&cut, &migration, &RunOptions::default(), &Quiet)
+                .unwrap_or_else(|error| panic!("{when}: {error}"));
+            assert_eq!(contents(&cut), want, "{when}");
+        }
+    }
+    assert!(seen.len() > 10, "premise: the cuts left {} states", seen.len());
+}
+
+#[test]
+fn of_a_rebuild() {
+    let sql = "PRAGMA foreign_keys = OFF; CREATE TABLE n (id INTEGER PRIMARY KEY, a TEXT NOT NULL, b INT);
+               INSERT INTO n SELECT id, a, b * 2 FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE UNIQUE INDEX t_a ON t (a)";
+    check(sql, true);
+}
+
+#[test]
+fn of_statements_in_batches() {
+    check(
+        "UPDATE t SET b = b * 100; CREATE TABLE x AS SELECT id, b FROM t WHERE id % 3; DELETE FROM t WHERE id > 80",
+        false,
+    );
+}
