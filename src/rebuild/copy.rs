@@ -79,7 +79,7 @@ pub(crate) fn copy(
             Ok(())
         })
     })?;
-    if shadow.rebuild.selection.condition.is_some() {
+    if shadow.rebuild.selection.condition.is_some() || shadow.ignores_rows() {
         let count = format!("SELECT count(*) FROM {}", shadow.progress.table("shadow"));
         change.counters.rows_written = job.conn().value("count the copied rows", &count, [])?;
     }
@@ -88,16 +88,7 @@ pub(crate) fn copy(
 
 /// Finds the shadow of an earlier run, or makes a new one.
 fn begin(job: &mut Job<'_>, rebuild: &Rebuild) -> Result<Shadow> {
-    let Rebuild { source, definition, indexes, selection, .. } = rebuild;
-    let old = db::definition(job.conn(), "table", &source.name)?.unwrap_or_default();
-    let texts = [&old, definition, &selection.with, &selection.alias]
-        .into_iter()
-        .chain(indexes.iter().map(|(_, sql)| sql));
-    let texts =
-        texts.chain(&selection.columns).chain(&selection.values).chain(&selection.condition);
-    let digest = blake3::hash(texts.map(|text| format!("{text}\0")).collect::<String>().as_bytes())
-        .to_hex()
-        .to_string();
+    let (source, digest) = (&rebuild.source, rebuild.digest(job.conn())?);
     if let Some(progress) = Progress::read(job.conn(), job.id())? {
         let shadow = Shadow::new(rebuild.clone(), progress);
         if shadow.progress.digest == digest
@@ -277,8 +268,13 @@ impl Shadow {
 
     /// Copies noted rows until few are left.
     pub(crate) fn catch_up(&self, job: &mut Job<'_>) -> Result<()> {
-        while self.catch_up_once(job, &crossbeam::channel::never())? {}
-        Ok(())
+        loop {
+            let has_more = self.note_orphans(job)?;
+            while self.catch_up_once(job, &crossbeam::channel::never())? {}
+            if !has_more {
+                return Ok(());
+            }
+        }
     }
 }
 

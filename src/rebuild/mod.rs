@@ -14,12 +14,16 @@
 //! is rebuilding a table. `digest` covers both definitions and the copy: if one of them changes, the copy begins again.
 //! `stage` is `copying`, `copied` or `ending`. `n` names the tables `_dotfill_shadow_<n>`, `_dotfill_changed_<n>` (noted
 //! keys), `_dotfill_mapped_<n>` (each row's key in the shadow, unless that is its own), `_dotfill_retired_<n>` (the old
-//! rows, after the swap) and `_dotfill_witness_<n>` (one row with rowid 2, which a `VACUUM` renumbers).
+//! rows, after the swap) and `_dotfill_witness_<n>` (one row with rowid 2, which a `VACUUM` renumbers). Only some rebuilds have
+//! `_dotfill_parents_<n>` ([`parents`]) and `_dotfill_ignored_<n>` ([`ignored`]).
 
+mod compare;
 mod copy;
 mod definition;
 mod estimate;
+mod ignored;
 mod index;
+mod parents;
 mod plan;
 mod shadow;
 mod state;
@@ -28,5 +32,5 @@ mod swap;
 pub(crate) use copy::copy;
 pub(crate) use estimate::try_copy;
 pub(crate) use index::build_index;
-pub(crate) use plan::{Rebuild, Selection, check};
+pub(crate) use plan::{Conflicts, Rebuild, Selection, check, has_blobs};
 pub(crate) use state::{clean_up, forget, rebuilt_by_other};

@@ -7,7 +7,8 @@ use rusqlite::Connection;
 use crate::crdt::crsqlite::CrTable;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Sql, Table};
+use crate::db::{self, DbError, KeyKind, Sql, Table};
+use crate::migration::script::tokens::Tokens;
 
 /// A table to build from the rows of another, whose place it takes.
 #[derive(Clone, Debug)]
@@ -34,27 +35,48 @@ pub(crate) struct Selection {
     /// Columns of the result, and the result column of a `SELECT` for each.
     pub columns: Vec<String>,
     pub values: Vec<String>,
+    /// Joins that neither drop nor repeat a row of the source, or nothing.
+    pub joins: String,
     pub condition: Option<String>,
-    /// Whether the values depend on the row alone, so that they can be compared later.
-    pub is_pure: bool,
+    /// The positions of the values that are random or depend on other tables, and so cannot be compared later.
+    pub uncompared: Vec<usize>,
+    pub conflicts: Conflicts,
     /// Whether the rows are only moved: no constraint of the table is new, so none is checked.
     pub is_unchanged: bool,
 }
 
+/// What becomes of a row that the new definition refuses.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Conflicts {
+    /// It stops the run.
+    #[default]
+    Fail,
+    /// `OR IGNORE`: it is left out.
+    Ignore,
+    /// `ON CONFLICT DO NOTHING`: it is left out if it is a duplicate, and stops the run otherwise.
+    DoNothing,
+}
+
 impl Selection {
+    pub(super) fn is_compared(&self, at: usize) -> bool {
+        !self.uncompared.contains(&at)
+    }
+
+    /// The column of the source that value number `at` is, if it is nothing else.
+    pub(super) fn source_column(&self, at: usize) -> Option<String> {
+        let tokens = Tokens::new(self.values.get(at).filter(|_| self.is_compared(at))?).ok()?;
+        let (name, next) = tokens.qualified_name(0);
+        let has_only_alias =
+            next == tokens.all().end || tokens.is(next, "as") && next + 2 == tokens.all().end;
+        (has_only_alias && !tokens.word(next - 1).starts_with('\'')).then_some(name)
+    }
+
     /// Copies every row as it is.
     pub fn unchanged(table: &Table) -> Self {
         let stored = table.stored_columns();
         let columns: Vec<String> = stored.map(|column| column.name.clone()).collect();
         let values = columns.iter().map(|name| ident(name)).collect();
-        Self {
-            alias: table.name.clone(),
-            columns,
-            values,
-            is_pure: true,
-            is_unchanged: true,
-            ..Self::default()
-        }
+        Self { alias: table.name.clone(), columns, values, is_unchanged: true, ..Self::default() }
     }
 }
 
@@ -79,6 +101,21 @@ impl Rebuild {
         })
     }
 
+    /// A hash of both definitions and of the copy.
+    pub(super) fn digest(&self, conn: &Connection) -> Result<String, DbError> {
+        let Self { source, definition, indexes, selection, .. } = self;
+        let old = db::definition(conn, "table", &source.name)?.unwrap_or_default();
+        let has_clauses = !selection.joins.is_empty() || selection.conflicts != Conflicts::Fail;
+        let clauses = has_clauses.then(|| format!("{} {:?}", selection.joins, selection.conflicts));
+        let mut texts = vec![&old, definition, &selection.with, &selection.alias];
+        texts.extend(
+            indexes.iter().map(|(_, sql)| sql).chain(&selection.columns).chain(&selection.values),
+        );
+        texts.extend(selection.condition.iter().chain(&clauses));
+        let text: String = texts.into_iter().flat_map(|text| [text.as_str(), "\0"]).collect();
+        Ok(blake3::hash(text.as_bytes()).to_hex().to_string())
+    }
+
     /// The rebuild that adds the index `name`, whose statement is `create`, to a table.
     pub fn adding_index(
         conn: &Connection,
@@ -92,6 +129,12 @@ impl Rebuild {
         rebuild.indexes.push((name.to_owned(), create.to_owned()));
         Ok(rebuild)
     }
+}
+
+/// Whether a table declares a BLOB column that the application could write through a BLOB handle.
+pub(crate) fn has_blobs(table: &Table) -> bool {
+    table.key_kind != KeyKind::WithoutRowid
+        && table.columns.iter().any(|column| column.type_name.to_ascii_uppercase().contains("BLOB"))
 }
 
 /// The names and texts of the indexes that were created for a table.

@@ -1,18 +1,17 @@
-//! The copy of a table that is being rebuilt: its tables and triggers, and the statements that fill and compare it.
+//! The copy of a table that is being rebuilt: its tables and triggers, and the statements that fill it.
 
 use rusqlite::{Connection, params_from_iter};
 
 use super::definition;
 use super::plan::Rebuild;
 use super::state::{Progress, Stage};
-use crate::db::keys::{given, parameters};
+use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
-use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, ScanKey, Sql};
+use crate::db::{self, Datum, DbError, Doing, KeyKind, Pick, Position, Range, ScanKey, Sql};
 use crate::error::{Result, RunError};
-use crate::migration::script::tokens::Tokens;
 
-const WHAT: &str = "copy rows";
+pub(super) const WHAT: &str = "copy rows";
 
 /// The shadow of one rebuild.
 #[derive(Clone, Debug)]
@@ -20,19 +19,16 @@ pub(crate) struct Shadow {
     pub(super) rebuild: Rebuild,
     pub(super) progress: Progress,
     /// The order of the source, as the selection names its columns, and over the columns `k1, k2, ..` of our tables.
-    scan: ScanKey,
-    side: ScanKey,
+    pub(super) scan: ScanKey,
+    pub(super) side: ScanKey,
     /// Whether a row has the same rowid in both tables.
     pub(super) keeps_rowids: bool,
 }
 
-/// The name of the column that a result column of a `SELECT` is, if it is nothing else.
-fn bare_column(value: &str) -> Option<String> {
-    let tokens = Tokens::new(value).ok()?;
-    let (name, next) = tokens.qualified_name(0);
-    let has_only_alias =
-        next == tokens.all().end || tokens.is(next, "as") && next + 2 == tokens.all().end;
-    (has_only_alias && !tokens.word(next - 1).starts_with('\'')).then_some(name)
+/// The condition that two positions are equal.
+pub(super) fn equal(left: ScanKey, right: ScanKey) -> String {
+    let pairs = left.terms.into_iter().zip(right.terms);
+    all(pairs.map(|(a, b)| format!("{} = {}{}", a.sql, b.sql, a.collate)))
 }
 
 impl Shadow {
@@ -44,17 +40,13 @@ impl Shadow {
             Some(column) => table.key_kind == KeyKind::Integer && column.name == table.key[0].name,
             None => ["rowid", "oid", "_rowid_"].contains(&name.to_ascii_lowercase().as_str()),
         };
-        let given = selection
-            .columns
-            .iter()
-            .zip(&selection.values)
-            .find(|(column, _)| is_rowid(result, column));
+        let given = selection.columns.iter().position(|column| is_rowid(result, column));
         let keeps_rowids = match (given, source.key_kind, result.key_kind) {
             (_, KeyKind::WithoutRowid, _)
             | (_, _, KeyKind::WithoutRowid)
             | (None, _, KeyKind::Integer) => false,
-            (Some((_, value)), ..) => {
-                bare_column(value).is_some_and(|name| is_rowid(source, &name))
+            (Some(at), ..) => {
+                selection.source_column(at).is_some_and(|name| is_rowid(source, &name))
             }
             (None, ..) => {
                 selection.columns.push(result.scan.terms[0].sql.clone());
@@ -104,14 +96,22 @@ impl Shadow {
         triggers.extend(
             replaced.into_iter().map(|trigger| (trigger.name, trigger.event, trigger.body)),
         );
-        let named = |(what, event, body)| {
-            let name = format!("_dotfill_rebuild_{}_{what}", self.progress.n);
-            (
-                name.clone(),
-                format!("CREATE TRIGGER {name} {event} ON {} BEGIN {body} END", source.sql()),
-            )
-        };
-        Ok(triggers.into_iter().map(named).collect())
+        let named =
+            |(what, event, body): (&str, String, String)| self.trigger(what, &event, source, &body);
+        Ok(triggers.into_iter().map(named).chain(self.parent_triggers(conn)?).collect())
+    }
+
+    /// The name and the text of one trigger of the rebuild.
+    pub(super) fn trigger(
+        &self,
+        what: &str,
+        event: &str,
+        table: &db::Table,
+        body: &str,
+    ) -> (String, String) {
+        let name = format!("_dotfill_rebuild_{}_{what}", self.progress.n);
+        let sql = format!("CREATE TRIGGER {name} {event} ON {} BEGIN {body} END", table.sql());
+        (name, sql)
     }
 
     /// Creates the shadow, our tables beside it, and the triggers.
@@ -142,6 +142,8 @@ impl Shadow {
                 self.side.order()
             ));
         }
+        statements.extend(self.parents_table(conn)?);
+        statements.extend(self.ignored_tables());
         statements.extend(self.triggers(conn)?.into_iter().map(|(_, sql)| sql));
         statements
             .iter()
@@ -158,6 +160,7 @@ impl Shadow {
         for table in ["shadow", "changed", "witness"]
             .into_iter()
             .chain((!self.keeps_rowids).then_some("mapped"))
+            .chain(self.ignores_rows().then_some("ignored"))
         {
             is_intact &= db::has_table(conn, &self.progress.table(table))?;
         }
@@ -165,7 +168,7 @@ impl Shadow {
     }
 
     /// Selects `more` and the values of the rows that are picked.
-    fn select(&self, more: &str, pick: Pick<'_>) -> String {
+    pub(super) fn select(&self, more: &str, pick: Pick<'_>) -> String {
         let (source, selection) = (&self.rebuild.source, &self.rebuild.selection);
         let picked =
             if let Pick::Range(range) = pick { self.scan.within(range) } else { self.scan.is_at() };
@@ -175,38 +178,48 @@ impl Shadow {
         let (with, values, alias) =
             (&selection.with, selection.values.join(", "), ident(&selection.alias));
         format!(
-            "{with} SELECT {more}{values} FROM {} AS {alias} NOT INDEXED WHERE {filter}",
-            source.sql()
+            "{with} SELECT {more}{values} FROM {} AS {alias} NOT INDEXED {} WHERE {filter}",
+            source.sql(),
+            selection.joins
         )
+    }
+
+    /// The statement that copies the rows that are picked, with `conflict` after `INSERT OR`.
+    pub(super) fn insert_sql(&self, conflict: &str, pick: Pick<'_>) -> String {
+        let columns = list(self.rebuild.selection.columns.iter().map(|name| ident(name)));
+        format!("INSERT OR {conflict} INTO {} ({columns}) {}", self.name(), self.select("", pick))
     }
 
     /// Copies the rows that are picked, which the shadow must not have. Returns how many they are.
     pub(super) fn insert(&self, conn: &Connection, pick: Pick<'_>) -> Result<u64, DbError> {
-        let Rebuild { source, result, selection, .. } = &self.rebuild;
-        let columns = list(selection.columns.iter().map(|name| ident(name)));
-        let sql =
-            format!("INSERT OR ABORT INTO {} ({columns}) {}", self.name(), self.select("", pick));
+        let sql = self.insert_sql("ABORT", pick);
         match pick {
+            Pick::One(key) if self.ignores_rows() => self.insert_or_ignore(conn, key),
             _ if self.keeps_rowids => conn.run(WHAT, &sql, params_from_iter(pick.parameters())),
             Pick::Range(range) => range
-                .one_by_one(conn, source)?
+                .one_by_one(conn, &self.rebuild.source)?
                 .iter()
                 .map(|row| self.insert(conn, Pick::One(&row.through.0)))
                 .sum(),
             Pick::One(key) => {
-                let sql = format!("{sql} RETURNING {}", result.scan.columns());
-                let Some(target) = conn.all(WHAT, &sql, params_from_iter(key), db::cells)?.pop()
-                else {
-                    return Ok(0);
-                };
-                let sql = format!(
-                    "INSERT INTO {} VALUES ({})",
-                    self.progress.table("mapped"),
-                    parameters(key.len() + target.len())
-                );
-                conn.run(WHAT, &sql, params_from_iter(key.iter().chain(&target)))
+                let sql = format!("{sql} RETURNING {}", self.rebuild.result.scan.columns());
+                let target = conn.all(WHAT, &sql, params_from_iter(key), db::cells)?.pop();
+                target.map_or(Ok(0), |target| self.map(conn, key, &target))
             }
         }
+    }
+
+    /// Records that the copy of the row at `key` is at `target`.
+    pub(super) fn map(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        target: &[Datum],
+    ) -> Result<u64, DbError> {
+        let (mapped, values) =
+            (self.progress.table("mapped"), parameters(key.len() + target.len()));
+        let sql = format!("INSERT INTO {mapped} VALUES ({values})");
+        conn.run(WHAT, &sql, params_from_iter(key.iter().chain(target)))
     }
 
     /// Deletes the copies of the rows that have one of the notes `first..=last`.
@@ -222,6 +235,7 @@ impl Shadow {
             self.progress.table("changed")
         );
         let values = [first, last];
+        self.reconsider_ignored(conn, &keys, values)?;
         let (shadow, target) = (self.name(), &self.rebuild.result.scan);
         if self.keeps_rowids {
             return conn
@@ -279,112 +293,6 @@ impl Shadow {
             parameters(key.0.len())
         );
         conn.run(WHAT, &sql, params_from_iter(&key.0)).map(drop)
-    }
-
-    /// The condition that the copy `s` does not hold the values `q.v0, q.v1, ..`.
-    fn differs(&self) -> String {
-        let Rebuild { result, selection, .. } = &self.rebuild;
-        let same = selection.columns.iter().enumerate().filter(|_| selection.is_pure).map(|(at, name)| {
-            let column = format!("s.{}", ident(name));
-            // The plus has the column's affinity applied to the value, as the copy has. SQLite chooses a rowid for NULL.
-            let is_chosen = result.key_kind == KeyKind::Integer && result.key[0].name.eq_ignore_ascii_case(name);
-            let chosen = if is_chosen { format!(" OR q.v{at} IS NULL") } else { String::new() };
-            format!("({column} IS +q.v{at} COLLATE BINARY OR typeof({column}) = 'real' AND {column} IS CAST(q.v{at} AS REAL){chosen})")
-        });
-        format!(
-            "NOT ({})",
-            all([format!("s.{} IS NOT NULL", result.scan.terms[0].sql)].into_iter().chain(same))
-        )
-    }
-
-    /// The condition that the copy `s` refers to a row that does not exist.
-    fn is_orphan(&self, conn: &Connection) -> String {
-        let orphan = |key: &db::foreign_keys::ForeignKey| {
-            let given =
-                all(key.columns.iter().map(|(child, _)| format!("s.{} IS NOT NULL", ident(child))));
-            let same = all(key
-                .columns
-                .iter()
-                .map(|(child, parent)| format!("p.{} = +s.{}", ident(parent), ident(child))));
-            format!(
-                "{given} AND NOT EXISTS (SELECT 1 FROM {} AS p WHERE {same})",
-                ident(&key.parent)
-            )
-        };
-        // A table that refers to itself may do so by columns that only the copy has.
-        let compiles = |condition: &String| {
-            conn.prepare_cached(&format!("SELECT 1 FROM {} AS s WHERE {condition}", self.name()))
-                .is_ok()
-        };
-        self.rebuild
-            .foreign_keys
-            .iter()
-            .map(orphan)
-            .filter(compiles)
-            .chain(["0".to_owned()])
-            .collect::<Vec<_>>()
-            .join(" OR ")
-    }
-
-    /// Compares the rows that are picked with their copies. Returns the keys of those that differ, each with whether it only
-    /// breaks a foreign key.
-    pub(super) fn compare(
-        &self,
-        conn: &Connection,
-        pick: Pick<'_>,
-    ) -> Result<Vec<(Position, bool)>, DbError> {
-        let what = "compare a table with its copy";
-        let (shadow, mapped, target) =
-            (self.name(), self.progress.table("mapped"), &self.rebuild.result.scan);
-        let values = list((0..self.rebuild.selection.values.len()).map(|at| format!("v{at}")));
-        let (keys, own) = (self.side.columns(), self.side.qualified("q").columns());
-        let rows = format!(
-            "WITH q({keys}, {values}) AS NOT MATERIALIZED ({})",
-            self.select(&format!("{}, ", self.scan.columns()), pick)
-        );
-        let equal = |left: ScanKey, right: ScanKey| {
-            all(left
-                .terms
-                .iter()
-                .zip(&right.terms)
-                .map(|(a, b)| format!("{} = {}{}", a.sql, b.sql, a.collate)))
-        };
-        let (copies, held, held_keys) = if self.keeps_rowids {
-            (format!("LEFT JOIN {shadow} AS s ON s.{} = q.k1", target.columns()), &shadow, target)
-        } else {
-            let (by_source, by_target) = (
-                equal(self.side.qualified("m"), self.side.qualified("q")),
-                equal(target.qualified("s"), target.over('s').qualified("m")),
-            );
-            (
-                format!(
-                    "LEFT JOIN {mapped} AS m ON {by_source} LEFT JOIN {shadow} AS s ON {by_target}"
-                ),
-                &mapped,
-                &self.side,
-            )
-        };
-        let picked = if let Pick::Range(range) = pick {
-            held_keys.within(range)
-        } else {
-            given(held_keys.terms.iter().map(|term| term.sql.clone()))
-        };
-        let (differs, is_orphan, bounds) =
-            (self.differs(), self.is_orphan(conn), || params_from_iter(pick.parameters()));
-        let sql = format!(
-            "{rows} SELECT count(*) = (SELECT count(*) FROM {held} WHERE {picked}) AND total({differs} OR {is_orphan}) = 0 FROM q {copies}"
-        );
-        if conn.value(what, &sql, bounds())? {
-            return Ok(Vec::new());
-        }
-        let held_keys = held_keys.columns();
-        let sql = format!(
-            "{rows} SELECT NOT ({differs}), {own} FROM q {copies} WHERE {differs} OR {is_orphan} \
-             UNION ALL SELECT 0, {held_keys} FROM {held} WHERE {picked} AND ({held_keys}) NOT IN (SELECT {keys} FROM q)"
-        );
-        conn.all(what, &sql, bounds(), |row| {
-            Ok((Position(db::cells(row)?.split_off(1)), row.get(0)?))
-        })
     }
 
     /// The error for a row of the source that the new definition refuses.

@@ -11,7 +11,8 @@ use crate::pipeline::wal::checkpointing;
 const WHAT: &str = "remove the copy of a table";
 
 /// The tables of a rebuild, without their number.
-const TABLES: [&str; 5] = ["retired", "shadow", "mapped", "changed", "witness"];
+const TABLES: [&str; 7] =
+    ["retired", "shadow", "mapped", "ignored", "parents", "changed", "witness"];
 
 words! {
     /// How far a rebuild is.

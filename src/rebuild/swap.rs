@@ -26,16 +26,19 @@ const LAST_NOTES: u64 = 256;
 
 impl Shadow {
     /// Swaps inside the caller's transaction, which has foreign keys off; `statements` are the author's. Returns false, and
-    /// has done nothing, if the shadow has to catch up first.
+    /// has not swapped, if the shadow has to catch up first.
     pub(crate) fn swap(
         &self,
         conn: &Connection,
         statements: &mut dyn FnMut(&Connection) -> Result<()>,
     ) -> Result<bool> {
-        if self.is_behind(conn, LAST_NOTES)? {
+        if !self.copy_last_notes(conn)? {
             return Ok(false);
         }
-        self.copy_noted(conn, LAST_NOTES)?;
+        self.note_blob_writes(conn)?;
+        if self.note_last_orphans(conn)? || !self.copy_last_notes(conn)? {
+            return Ok(false);
+        }
         conn.pragma_update(None, "ignore_check_constraints", false).doing(WHAT)?;
         self.progress.end(conn)?;
         self.retire_source(conn)?;
@@ -48,6 +51,16 @@ impl Shadow {
             .map(|(at, (name, _))| (name.clone(), self.index_name(at)));
         exchange(conn, (&self.rebuild.result.name, &self.name()), &indexes.collect::<Vec<_>>())?;
         Ok(true)
+    }
+
+    /// Copies noted rows until none is left, or too many are: copying a row may note others. Returns whether none is left.
+    fn copy_last_notes(&self, conn: &Connection) -> Result<bool> {
+        while !self.is_behind(conn, LAST_NOTES)? {
+            if !self.copy_noted(conn, LAST_NOTES)? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// Stands in for the author's `INSERT` into `target`. It copies the last row, from which `sqlite_sequence` follows.

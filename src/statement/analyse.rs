@@ -18,6 +18,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table
 use crate::function::{Calls, Functions};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
+use crate::rebuild::Selection;
 
 /// Columns by table, as the schema spells them. A table may be read without any of its columns.
 pub(super) type Reads = BTreeMap<String, BTreeSet<String>>;
@@ -57,6 +58,8 @@ pub(super) struct Batched {
     pub is_repeatable: bool,
     /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
     pub defers_foreign_keys: bool,
+    /// How it makes its rows, if it can be the copy of an online rebuild.
+    pub selection: Option<Selection>,
 }
 
 impl From<rusqlite::Error> for Refusal {
@@ -131,15 +134,12 @@ fn analyse_clauses(
         _ => return Ok(None),
     };
     query.calls = calls;
-    let calls = |names: &str| {
-        Tokens::new(sql)
-            .is_ok_and(|all| all.all().any(|at| all.is_any(at, names) && all.is(at + 1, "(")))
-    };
     let effects = Effects::of(scratch, &query.store_sql(&clauses))?;
     let refers = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"table\" = ?1 COLLATE NOCASE";
     let mut batched = Batched {
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
-        is_repeatable: !calls("random randomblob"),
+        is_repeatable: !is_random(sql),
+        selection: None,
         own_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
         verb,
@@ -149,7 +149,15 @@ fn analyse_clauses(
         effects,
     };
     batched.separate_own_reads(scratch)?;
+    batched.selection = super::selection::of(scratch, &batched);
     Ok(Some(batched))
+}
+
+/// Whether SQL calls one of `SQLite`'s random functions.
+pub(super) fn is_random(sql: &str) -> bool {
+    Tokens::new(sql).is_ok_and(|all| {
+        all.all().any(|at| all.is_any(at, "random randomblob") && all.is(at + 1, "("))
+    })
 }
 
 /// What a statement reads, also through views.

@@ -47,6 +47,7 @@ mod rollback;
 mod run;
 mod sample;
 mod schema_undo;
+mod selection;
 mod staged;
 mod store;
 mod stragglers;

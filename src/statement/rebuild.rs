@@ -8,7 +8,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::analyse::{Batched, Refusal, Verb};
+use super::analyse::Refusal;
 use super::connection::enforce_foreign_keys;
 use super::ledger::Ledger;
 use super::marks::{Marks, drain_all};
@@ -22,8 +22,6 @@ use crate::db::{self, Doing, Table};
 use crate::error::{Result, RunError};
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
-use crate::migration::script::clauses::{Body, RowByRow};
-use crate::migration::script::tokens::Tokens;
 use crate::rebuild::{self, Rebuild, Selection};
 use crate::state::{ChangeRow, Phase};
 
@@ -100,55 +98,7 @@ fn recognise(steps: &[Step]) -> Option<(String, usize, usize)> {
             && !matches!(step.ddl(), Some(Ddl::Drop { .. }))
     };
     let end = last + 1 + steps[last + 1..].iter().take_while(belongs).count();
-    (is_dropped && is_fresh && selection(batched).is_some()).then(|| (table.clone(), copy, end))
-}
-
-/// How an `INSERT` makes one row of each row of its source; `None` if it does more than that.
-fn selection(batched: &Batched) -> Option<Selection> {
-    let (source, target) = (batched.driver()?, batched.target.as_ref()?);
-    let Body::Insert { columns, select, upsert, create: None } = &batched.clauses.body else {
-        return None;
-    };
-    let cut = RowByRow::cut(&Tokens::new(select).ok()?, &[], &|_, _| false)?;
-    let is_plain = batched.verb == Verb::Insert
-        && upsert.is_empty()
-        && cut.joins.is_empty()
-        && cut.filter.order.is_empty();
-    let conflicts = target.resolves_conflicts
-        || matches!(batched.clauses.conflict.as_deref(), Some("IGNORE" | "REPLACE"));
-    let reads_either = batched.other_reads.contains_key(&source.name)
-        || batched.other_reads.contains_key(&target.name);
-    let (names, items) = (Tokens::new(columns).ok()?, Tokens::new(&cut.columns).ok()?);
-    let stored = target.stored_columns().map(|column| column.name.clone());
-    let listed = names
-        .items(names.inside(0))
-        .into_iter()
-        .map(|item| super::query::declared(target, &names.name(item.start)));
-    let values =
-        items.items(items.skip(0, "all")..items.all().end).into_iter().flat_map(|item| match items
-            .word(item.end - 1)
-        {
-            "*" => source.columns.iter().map(|column| ident(&column.name)).collect(),
-            _ => vec![items.text(item).to_owned()],
-        });
-    let condition_is_pure =
-        cut.filter.condition.is_none() || batched.is_repeatable && batched.other_reads.is_empty();
-    let selection = Selection {
-        with: format!("{}{}", batched.clauses.with, cut.with),
-        alias: cut.alias,
-        columns: if columns.is_empty() { stored.collect() } else { listed.collect() },
-        values: values.collect(),
-        condition: cut.filter.condition,
-        is_pure: batched.is_repeatable && batched.other_reads.is_empty(),
-        is_unchanged: false,
-    };
-    (is_plain
-        && condition_is_pure
-        && !conflicts
-        && !reads_either
-        && batched.query.calls.is_empty()
-        && batched.effects.triggers.is_empty())
-    .then_some(selection)
+    (is_dropped && is_fresh && batched.selection.is_some()).then(|| (table.clone(), copy, end))
 }
 
 /// Gives the statements of each rebuild their part; with `online_indexes`, each other `CREATE INDEX` too.
@@ -204,7 +154,7 @@ fn describe(runner: &Runner<'_, '_>, group: &[Step], copy: &Step, table: &str) -
             .doing("copy the schema")?;
         run_to_end(&finished, &step.sql).doing("copy the schema")?;
     }
-    let selected = copy.batched().and_then(selection);
+    let selected = copy.batched().and_then(|batched| batched.selection.clone());
     let checks_foreign_keys = selected.is_some() && copy.statement.foreign_keys;
     let selection = selected.unwrap_or_else(|| Selection::unchanged(&source));
     Ok(Rebuild::new(source, &finished, selection, checks_foreign_keys)?)
@@ -248,6 +198,13 @@ fn copy_and_swap(
     let described = describe(runner, group, copy, table)?;
     enforce_foreign_keys(runner.job.conn(), false)?;
     db::fire_triggers(runner.job.conn(), true)?;
+    if let Some(batched) = copy.batched().filter(|batched| !batched.other_reads.is_empty()) {
+        // A later statement may drop a table in which the copy looks values up.
+        runner.transact_drained(None, |_, ledger| {
+            ledger.note_reads(&batched.other_reads);
+            Ok(())
+        })?;
+    }
     let (own, others): (Vec<_>, Vec<_>) = ChangeRow::of(runner.job.conn(), runner.job.id())?
         .into_iter()
         .partition(|change| change.position == copy.position);
@@ -292,11 +249,20 @@ fn copy_and_swap(
                     let kept = kept.map(|at| ledger.watches.remove(at));
                     for step in group {
                         match step.batched() {
-                            Some(batched) => shadow.seed(conn, &batched.clauses.table)?,
+                            Some(batched) => {
+                                shadow.seed(conn, &batched.clauses.table)?;
+                                shadow.keep_sequence(conn, &batched.clauses.table)?;
+                            }
                             None => run_one(conn, ledger, step)?,
                         }
                         ledger.done.push(step.statement.digest.clone());
                     }
+                    // The copy is in no undo log, even if the file has created the table that it replaces.
+                    let dropping = group
+                        .iter()
+                        .find(|step| step.is_effective && step.dropped_table().is_some());
+                    ledger.dropped_at =
+                        ledger.dropped_at.or(dropping.map(|step| step.statement.line));
                     ledger.watches.extend(kept);
                     ledger.verified = ledger.last_record(conn)?;
                     ledger.watch_all(conn, &watch::wanted(later))?;

@@ -60,6 +60,11 @@ pub(super) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
     for step in steps.iter().rev() {
         if let Some(part) = &step.rebuild {
             // A rebuild notes the application's writes itself, and gives the table its name back.
+            let looked_up =
+                step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
+            let is_dropped =
+                |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+            wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), true)));
             dropped.push(part.table.clone());
             continue;
         }

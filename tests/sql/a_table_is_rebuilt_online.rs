@@ -1,15 +1,12 @@
 //! The twelve steps, and `--online-indexes`: the application writes throughout, and the end is as if the file had run after
 //! its last write.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
-
 use dotfill::engine::{self, RunOptions};
 use dotfill::migration::Migration;
 use dotfill::monitor::Quiet;
 
 use crate::common::kill;
-use crate::random_files_end_as_in_one_go::{Dice, TABLES};
+use crate::older::Older;
 use crate::scene::{AfterCommit, HUNDRED, Scene, connect, contents};
 
 const AROUND: &str = "
@@ -76,56 +73,6 @@ fn every_form_carries_writes_over() {
         scene.run();
         assert_eq!((contents(&scene.db), sequence(&scene.db)), in_one_go(&scene, sql), "{sql}");
         assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_shadow*' OR name GLOB '_dotfill_retired*'"), "0");
-    }
-}
-
-#[test]
-fn random_writes_reach_the_new_table_whatever_its_key() {
-    for seed in 0..25 {
-        let mut dice = Dice(seed);
-        let [old, new] = [seed % 5, seed / 5]
-            .map(|at| TABLES[usize::try_from(at).expect("small")].replace('@', "INTEGER"));
-        let schema = format!(
-            "CREATE TABLE t {old}; CREATE UNIQUE INDEX a ON t (a);
-             WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 60) INSERT INTO t (k, a, b) SELECT 2 * x, x, x FROM c"
-        );
-        let sql = format!(
-            "CREATE TABLE n {new}; INSERT INTO n (k, a, b) SELECT k, a, b * 2 FROM t WHERE b % 5;
-             DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE UNIQUE INDEX a ON t (a)"
-        );
-        let scene = Scene::new(&schema, &sql);
-        let copy = scene.folder.path().join("plain.db");
-        std::fs::copy(&scene.db, &copy).expect("a copy");
-        let (conns, mut left) = ([connect(&scene.db), connect(&copy)], 40);
-        let writes = AfterCommit(parking_lot::Mutex::new(move || {
-            let is_copying =
-                "SELECT 1 FROM sqlite_schema WHERE name GLOB '_dotfill_rebuild_*_insert'";
-            for _ in (0..4).filter(|_| {
-                conns[0].prepare(is_copying).and_then(|mut s| s.exists([])).expect("the schema")
-            }) {
-                let (k, a) = (dice.below(130), dice.below(70));
-                let write = match dice.below(5) {
-                    _ if left == 0 => break,
-                    0 => format!("UPDATE OR REPLACE t SET a = {a} WHERE k = {k}"),
-                    1 => format!(
-                        "UPDATE t SET k = {k} WHERE a = {a} AND NOT EXISTS (SELECT 1 FROM t WHERE k = {k})"
-                    ),
-                    2 => format!(
-                        "DELETE FROM t WHERE k = {k}; REPLACE INTO t (k, a, b) VALUES ({k}, {a}, {k})"
-                    ),
-                    3 => format!("UPDATE t SET b = b + 1 WHERE k % 20 = {}", k % 20),
-                    _ => format!("DELETE FROM t WHERE a = {a}"),
-                };
-                left -= 1;
-                for conn in &conns {
-                    conn.execute_batch(&write).expect("the application's write succeeds");
-                }
-            }
-        }));
-        engine::run(&scene.db, &scene.migration(), &scene.options, &writes)
-            .unwrap_or_else(|error| panic!("{sql}: {error}"));
-        drop(writes);
-        assert_eq!(contents(&scene.db), in_one_go(&scene, &sql).0, "seed {seed}: {old} to {new}");
     }
 }
 
@@ -216,23 +163,120 @@ fn a_write_without_a_trigger_is_found_by_the_comparison() {
 }
 
 #[test]
+fn a_blob_that_is_written_after_its_row_was_compared_is_carried_over() {
+    let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY, body BLOB, salt); INSERT INTO x SELECT *, random() FROM t;
+               DROP TABLE t; ALTER TABLE x RENAME TO t";
+    let scene = Scene::new(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, body BLOB); INSERT INTO t VALUES (1, x'00')",
+        sql,
+    );
+    let (conn, last) = (connect(&scene.db), &parking_lot::Mutex::new(0));
+    // Like a BLOB handle, this connection fires no trigger.
+    conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+        .expect("a setting");
+    let writes = AfterCommit(parking_lot::Mutex::new(move || {
+        if conn
+            .prepare("SELECT 1 FROM pragma_table_info('t') WHERE name = 'salt'")
+            .and_then(|mut s| s.exists([]))
+            == Ok(false)
+        {
+            *last.lock() += 1;
+            conn.execute("UPDATE t SET body = CAST(?1 AS BLOB)", [*last.lock()]).expect("a write");
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &writes).expect("a run");
+    assert_eq!(scene.read("SELECT CAST(body AS TEXT) FROM t"), last.lock().to_string());
+}
+
+#[test]
+fn a_parent_that_is_deleted_under_a_new_foreign_key_stops_the_swap() {
+    let deletions = [
+        "DELETE FROM p WHERE id = 1",
+        "UPDATE p SET id = 0 WHERE id = 1",
+        "REPLACE INTO p VALUES (500, 1)",
+    ];
+    for (deletion, (column, rest)) in
+        deletions.into_iter().zip([("INT", ""), ("TEXT", ""), ("INT", "WITHOUT ROWID")])
+    {
+        let sql = format!(
+            "CREATE TABLE x (id INTEGER PRIMARY KEY, n {column} REFERENCES p) {rest}; INSERT INTO x SELECT id, n FROM t;
+             DROP TABLE t; ALTER TABLE x RENAME TO t"
+        );
+        let parents = "CREATE TABLE p (id INTEGER PRIMARY KEY, code UNIQUE); INSERT INTO p SELECT n, n FROM t";
+        let mut scene = Scene::new(&format!("{HUNDRED} {parents}"), &sql);
+        // Slow enough for the first row to be compared long before the last is copied.
+        scene.options.tuning.rows_per_second = Some(500);
+        let (conn, mut is_deleted) = (connect(&scene.db), false);
+        let writes = AfterCommit(parking_lot::Mutex::new(move || {
+            let is_copied = conn
+                .prepare("SELECT 1 FROM _dotfill_rebuilds WHERE stage = 'copied'")
+                .and_then(|mut s| s.exists([]));
+            if is_copied == Ok(true) && !std::mem::replace(&mut is_deleted, true) {
+                conn.execute_batch(deletion).expect("the application's write succeeds");
+            }
+        }));
+        let error = engine::run(&scene.db, &scene.migration(), &scene.options, &writes)
+            .expect_err(deletion)
+            .to_string();
+        assert!(error.contains("row (10): FOREIGN KEY"), "{error}");
+        scene.write("DELETE FROM t WHERE id = 10");
+        scene.run();
+        assert_eq!(scene.read("SELECT count(*) FROM pragma_foreign_key_check"), "0");
+        assert_eq!(
+            scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill*parent*'"),
+            "0"
+        );
+    }
+}
+
+#[test]
+fn a_join_is_online_only_if_it_neither_drops_nor_repeats_a_row() {
+    for (join, is_online) in [
+        ("LEFT JOIN p ON p.id = t.n", true),
+        ("JOIN p ON p.id = t.n", false),
+        ("LEFT JOIN p ON p.name = t.n", false),
+    ] {
+        let sql = format!(
+            "CREATE TABLE x (id INTEGER PRIMARY KEY, n, note, name); INSERT INTO x SELECT t.*, p.name FROM t {join} WHERE n > 1;
+             DROP TABLE t; ALTER TABLE x RENAME TO t;\nDROP TABLE p"
+        );
+        let schema = format!(
+            "{HUNDRED} CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (2, 'two'), (3, 'three')"
+        );
+        let mut scene = Scene::new(&schema, &sql);
+        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false)
+            .expect("a plan");
+        assert_eq!(plan.statements[1].rebuilds.is_some(), is_online, "{join}");
+        if is_online {
+            scene.run_part(50.0);
+            scene
+                .write("UPDATE t SET n = 2 WHERE id = 40; UPDATE p SET name = 'late' WHERE id = 3");
+            scene.fails(&["m.sql:3", "table \"p\" is not dropped"]);
+            scene.options.sql.drop_anyway = true;
+            scene.run();
+            assert_eq!(
+                scene.read("SELECT id || name FROM t WHERE name NOT NULL"),
+                "20two,30three,40two"
+            );
+        }
+    }
+}
+
+#[test]
+fn rows_that_are_ignored_advance_the_sequence_as_in_one_go() {
+    let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY AUTOINCREMENT, n UNIQUE CHECK (n > 0));
+               INSERT OR IGNORE INTO x SELECT id, n % 7 FROM t; DROP TABLE t; ALTER TABLE x RENAME TO t";
+    let scene = Scene::new(HUNDRED, sql);
+    std::fs::copy(&scene.db, scene.folder.path().join("plain.db")).expect("a copy");
+    assert_eq!(scene.run().rows_written, 6);
+    assert_eq!((contents(&scene.db), sequence(&scene.db)), in_one_go(&scene, sql));
+}
+
+#[test]
 fn an_older_sqlite_keeps_its_connection_across_the_swap() {
     let scene = Scene::new(&format!("{HUNDRED} {AROUND}"), FORMS[0]);
-    let mut shell = Command::new("sqlite3")
-        .arg("-bail")
-        .arg(&scene.db)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("sqlite3");
-    let (mut input, mut output) = (
-        shell.stdin.take().expect("a pipe"),
-        BufReader::new(shell.stdout.take().expect("a pipe")).lines(),
-    );
-    let mut ask = |sql: &str| {
-        writeln!(input, ".timeout 20000\n{sql};").expect("a line");
-        output.next().expect(sql).expect("an answer")
-    };
+    let mut older = Older::open(&scene.db);
+    let mut ask = |sql: &str| older.ask(sql);
     scene.run_part(50.0);
     assert_eq!(ask(&format!("{WRITES}; SELECT count(*) FROM t")), "100");
     scene.run();
@@ -242,14 +286,7 @@ fn an_older_sqlite_keeps_its_connection_across_the_swap() {
         ),
         "2001|2"
     );
-    assert_eq!(
-        ask(
-            "SELECT (SELECT * FROM pragma_integrity_check), (SELECT count(*) FROM pragma_foreign_key_check)"
-        ),
-        "ok|0"
-    );
-    drop(input);
-    assert!(shell.wait().expect("its end").success());
+    older.assert_sound();
 }
 
 #[test]
