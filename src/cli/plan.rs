@@ -69,7 +69,7 @@ fn online_indexes(plan: &Plan, context: &Context, options: &RunOptions) -> Strin
 
 /// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what
 /// no flag would allow.
-fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
+pub(super) fn run_options(context: &Context, id: &str) -> Result<RunOptions, Failure> {
     let user_triggers_skipped = match context.get::<String>("user-triggers") {
         Some(policy) => policy == "skip",
         None => triggers::was_skipped(&db::open(&context.db, db::Access::Read)?, id)?,

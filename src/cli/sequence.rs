@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome};
 use super::part::Answer;
-use super::{Context, Failure, dispatch, status};
+use super::{Context, Failure, dispatch, script, status};
+use crate::engine::ScriptPlan;
 use crate::files::{Files, migrations};
 use crate::migration::{Migration, MigrationId};
 use crate::state::Phase;
@@ -127,6 +128,8 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     }
     let (mut answers, mut not_started) = (Vec::<Answer>::new(), Vec::new());
     let mut is_stale = false;
+    let mut previews =
+        if verb == "plan" { previews(sequence, &standings, context)? } else { HashMap::new() };
     for at in order {
         let has_failed = answers.last().is_some_and(|last| last.outcome != Outcome::Done);
         if has_failed && verb != "verify" || context.is_cancelled() {
@@ -139,9 +142,31 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
         }
         let step = Step::new(sequence, &standings, at, context);
         is_stale |= step.reason_to_skip().is_none();
-        answers.extend(step.context.capture(|context| step.run(context)));
+        answers.extend(step.context.capture(|context| match previews.remove(&at) {
+            Some(plan) => script::tell_plan(context, &plan?),
+            None => step.run(context),
+        }));
     }
     summarize(&answers, &not_started, context)
+}
+
+/// The plans of the SQL files that will run first and have not begun, each on what those before it leave; by position.
+fn previews(
+    sequence: &Sequence,
+    standings: &[Option<Standing>],
+    context: &Context,
+) -> Result<HashMap<usize, Result<ScriptPlan, Failure>>, Failure> {
+    let is_finished = |at: &usize| standings[*at].as_ref().is_some_and(is_verified);
+    let is_new_script = |at: &usize| {
+        sequence.migrations[*at].script().is_some()
+            && standings[*at].as_ref().is_none_or(|one| one.phase == Phase::RolledBack)
+    };
+    let positions: Vec<usize> =
+        (0..standings.len()).filter(|at| !is_finished(at)).take_while(is_new_script).collect();
+    let Some(first) = positions.first() else { return Ok(HashMap::new()) };
+    let options = super::plan::run_options(context, &sequence.ids[*first])?;
+    let files: Vec<&Migration> = positions.iter().map(|at| &sequence.migrations[*at]).collect();
+    Ok(positions.into_iter().zip(script::plan_in_order(context, &files, &options)?).collect())
 }
 
 /// One migration of the sequence, with its standing and those of the others.

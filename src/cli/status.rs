@@ -139,6 +139,12 @@ fn notes(one: &MigrationStatus, context: &Context) -> String {
     let (verb, flag) = match one.phase {
         _ if one.running => return text,
         Phase::Filling => ("run", ""),
+        // Only the error knows what helps: the same command alone would fail again.
+        Phase::Failed if one.is_sql => {
+            let advice =
+                super::filled_in(one.failure.as_deref().unwrap_or_default(), Some(id), &context.db);
+            return format!("{text}  {id}: {advice}\n");
+        }
         Phase::Failed => ("run", " --retry"),
         Phase::RollingBack => ("rollback", ""),
         _ => return text,
@@ -151,7 +157,7 @@ fn notes(one: &MigrationStatus, context: &Context) -> String {
 fn running(one: &MigrationStatus) -> String {
     let Some(owner) = &one.owner else {
         return match &one.failure {
-            Some(reason) if one.is_resumable() && one.percent < 100.0 => {
+            Some(reason) if one.is_resumable() && one.percent < 100.0 && !one.is_sql => {
                 format!("no; failed: {reason}")
             }
             _ if one.orphans > 0 => {

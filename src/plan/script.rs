@@ -23,7 +23,7 @@ pub struct ScriptPlan {
     pub lock_seconds: f64,
     /// The size of the undo log.
     pub undo_bytes: u64,
-    /// The line of the first statement that drops a table or a column: the file cannot be rolled back after it.
+    /// The line of the first statement that drops a column, or a table that the file has not created: it cannot be rolled back after it.
     pub point_of_no_return: Option<usize>,
     /// Whether a run switches the database to WAL mode.
     pub switches_to_wal: bool,
@@ -51,6 +51,10 @@ pub struct StatementPlan {
     pub sample: Vec<SampleRow>,
     /// The first row of the sample for which it fails, and why.
     pub failure: Option<String>,
+    /// Whether that failure will stop a run. False if it may be due to rows that the sample lacks, or is skipped.
+    pub stops_run: bool,
+    /// The writes that `rollback` will not undo.
+    pub not_undone: Option<String>,
     /// The time that it takes.
     pub seconds: f64,
     /// The longest time for which it holds the write lock.

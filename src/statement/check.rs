@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::follow;
 use super::ledger::Ledger;
 use super::marks::Marks;
-use super::rehearse::{Step, place, refused, rehearse, statements};
+use super::rehearse::{Step, place, refused, rehearse, scratch, statements};
 use crate::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
@@ -22,18 +22,21 @@ use crate::state::{self, ChangeRow, MigrationRow, Phase};
 pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
     let conn = reader(db)?;
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    judge(&snapshot, migration, options).map(drop)
+    judge(&snapshot, &mut None, migration, options).map(drop)
 }
 
-/// Where a file stands, and the statements that are left.
+/// Where a file stands, and the statements that are left. `schema` is an empty database with the schema that earlier files
+/// will leave, if there are any; afterwards it has the schema that this file leaves.
 pub(super) fn judge(
     conn: &Connection,
+    schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>)> {
     let ledger = continued(conn, migration, options)?;
     let ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
-    let steps = rehearse(conn, migration, &ledger, options)?;
+    let before = schema.take().map_or_else(|| scratch(conn, &ledger.equipment(options)), Ok)?;
+    let steps = rehearse(schema.insert(before), migration, &ledger, options)?;
     check_is_free(conn, migration, &steps)?;
     for step in &steps {
         super::rebuild::check(conn, migration, &ledger, step)?;

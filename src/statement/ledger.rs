@@ -21,6 +21,7 @@ use super::analyse::Verb;
 use super::connection::Equipment;
 use super::watch::Watch;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::migration::script::Ddl;
 use crate::monitor::Bottleneck;
 use crate::pipeline::options::RunOptions;
 
@@ -44,11 +45,23 @@ pub(super) struct Ledger {
     pub done: Vec<String>,
     /// The statement after these, if it has begun.
     pub current: Option<Current>,
-    /// The line of the first statement that has dropped a table or a column.
+    /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
     pub watches: Vec<Watch>,
     /// The last block whose rows were read back.
     pub verified: i64,
+    /// The tables that the file has created, by their latest names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub created: Vec<Created>,
+}
+
+/// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Created {
+    pub table: String,
+    /// The last record of the undo log before it got that name, and before it was dropped.
+    pub since: i64,
+    pub until: Option<i64>,
 }
 
 /// A statement that has begun to run in batches.
@@ -157,6 +170,45 @@ impl Ledger {
     /// Whether the file keeps an undo log, and has not passed its point of no return.
     pub fn can_roll_back(&self) -> bool {
         self.keeps_undo && self.dropped_at.is_none()
+    }
+
+    /// The entry of an existing table that the file has created.
+    pub fn created_mut(&mut self, table: &str) -> Option<&mut Created> {
+        self.created
+            .iter_mut()
+            .find(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether record `id` of the undo log is about a `table` that the file has created and dropped.
+    pub fn is_discarded(&self, table: &str, id: i64) -> bool {
+        self.created.iter().any(|one| {
+            one.table.eq_ignore_ascii_case(table)
+                && one.since < id
+                && one.until.is_some_and(|until| id <= until)
+        })
+    }
+
+    /// Keeps track of the tables that the file has created, and of its point of no return. `ddl`, in this `line`, is about to
+    /// change the schema; `record` is the last one of the undo log. Returns whether it drops a table that the file has created.
+    pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
+        match (ddl, ddl.removes_from().and_then(|table| self.created_mut(table))) {
+            (Ddl::Create { kind, name }, _) if kind == "table" => {
+                self.created.push(Created { table: name.clone(), since: record, until: None });
+            }
+            (Ddl::RenameTable { to, .. }, Some(created)) => {
+                (created.table, created.since) = (to.clone(), record)
+            }
+            (Ddl::Drop { .. }, Some(created)) => {
+                created.until = Some(record);
+                return true;
+            }
+            (Ddl::Drop { kind, .. }, None) if kind != "table" => {}
+            (Ddl::Drop { .. } | Ddl::DropColumn { .. }, _) => {
+                self.dropped_at = self.dropped_at.or(Some(line))
+            }
+            _ => {}
+        }
+        false
     }
 
     /// The name of one of its tables.

@@ -162,17 +162,20 @@ pub(super) fn run_one(conn: &Connection, ledger: &mut Ledger, step: &Step) -> Re
 /// Records that writes to a view or a virtual table will not be rolled back, unless the file has created it.
 pub(super) fn note_unrecorded(
     conn: &Connection,
-    ledger: &Ledger,
+    ledger: &mut Ledger,
     step: &Step,
     table: &str,
 ) -> Result<(), DbError> {
+    if ledger.created_mut(table).is_some() {
+        return Ok(());
+    }
     let Some([kind, name, _]) = db::relation(conn, table)?.filter(|[kind, ..]| kind != "table")
     else {
         return Ok(());
     };
     let kind = if kind == "view" { "view" } else { "virtual table" };
     let what = format!(
-        "what line {} has written to the {kind} {} was not recorded",
+        "what line {} has written to the {kind} {} stays: it is not in the undo log",
         step.statement.line,
         ident(&name)
     );
@@ -201,12 +204,12 @@ pub(super) fn change_schema(
     let created =
         created.map(|name| Ddl::Create { kind: "table".to_owned(), name: name.to_owned() });
     let Some(ddl) = created.as_ref().or(step.ddl()) else { return Ok(()) };
-    let dropped =
-        step.dropped_table().map(|table| db::relation(conn, table)).transpose()?.flatten();
-    if dropped.is_some() || matches!(ddl, Ddl::DropColumn { .. }) {
-        ledger.dropped_at.get_or_insert(step.statement.line);
+    let mut inverse = Inverse::of(conn, ddl)?;
+    if step.is_effective
+        && ledger.note_schema_change(ddl, step.statement.line, ledger.last_record(conn)?)
+    {
+        inverse = step.dropped_table().map(|table| Inverse::creating(conn, table)).transpose()?;
     }
-    let inverse = Inverse::of(conn, ddl)?;
     run(conn).doing("change the schema")?;
     inverse.map_or(Ok(()), |inverse| record(conn, ledger, step, &inverse))?;
     let Some(at) = ddl.changed_table().and_then(|table| {

@@ -7,6 +7,7 @@ use rusqlite::config::DbConfig;
 use super::analyse::{Batched, Reads, Refusal, analyse, reads};
 use super::connection::{Equipment, enforce_foreign_keys};
 use super::constants::with_one_instant;
+use super::explain::{explained, faulty_line};
 use super::ledger::Ledger;
 use crate::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
@@ -17,7 +18,7 @@ use crate::function::{Functions, restore_names};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Statement};
-use crate::migration::{Migration, MigrationError, nearest};
+use crate::migration::{Migration, MigrationError};
 use crate::pipeline::options::RunOptions;
 
 /// One statement, as it will run.
@@ -126,31 +127,32 @@ pub(super) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connec
     Ok(scratch)
 }
 
-/// Rehearses the statements that are not done.
+/// Rehearses the statements that are not done on `scratch`, which then has the schema that they leave.
 pub(super) fn rehearse(
-    conn: &Connection,
+    scratch: &mut Connection,
     migration: &Migration,
     ledger: &Ledger,
     options: &RunOptions,
 ) -> Result<Vec<Step>> {
     let (first, has_begun, equipment) =
         (ledger.done.len(), ledger.current.is_some(), &ledger.equipment(options));
-    let mut scratch = scratch(conn, equipment)?;
     let mut steps = Vec::new();
     for (position, statement) in statements(migration).iter().enumerate().skip(first) {
         let step = rehearse_one(
-            &mut scratch,
+            scratch,
             &equipment.functions,
             position,
             statement,
             has_begun && position == first,
         );
         steps.push(step.map_err(|refusal| {
-            refused(migration, statement, explained(&scratch, &equipment.functions, refusal))
+            let line = faulty_line(scratch, &equipment.functions, statement, &refusal);
+            let statement = Statement { line: line.unwrap_or(statement.line), ..statement.clone() };
+            refused(migration, &statement, explained(scratch, &equipment.functions, refusal))
         })?);
     }
     for step in &steps {
-        check_children(&scratch, step)
+        check_children(scratch, step)
             .map_err(|refusal| refused(migration, &step.statement, refusal))?;
     }
     super::rebuild::mark(&mut steps, has_begun, options.sql.online_indexes);
@@ -304,42 +306,5 @@ fn check_children(scratch: &Connection, step: &Step) -> Result<(), Refusal> {
             ident(table)
         ))),
         _ => Ok(()),
-    }
-}
-
-/// Adds the name that a typing mistake most likely meant.
-fn explained(scratch: &Connection, functions: &Functions, Refusal(problem): Refusal) -> Refusal {
-    let problem = restore_names(&problem);
-    let (message, _) = problem.split_once(';').unwrap_or((&problem, ""));
-    let (names, missing) = match message.split_once(": ") {
-        Some(("no such table", name)) => {
-            ("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')", name)
-        }
-        Some(("no such column", name)) => (
-            "SELECT c.name FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c WHERE t.type = 'table'",
-            name,
-        ),
-        Some(("no such function", name)) => {
-            let known: Vec<&str> = functions.names().collect();
-            let remedy = match nearest(name, &known) {
-                _ if known.iter().any(|known| known.eq_ignore_ascii_case(name)) => {
-                    "your functions can be called from UPDATE, DELETE, INSERT and CREATE TABLE .. AS, but not from a view, a \
-                     trigger, an index or a constraint"
-                        .to_owned()
-                }
-                Some(meant) => format!("did you mean {meant}?"),
-                None => "correct the name, or supply it with --functions FILE".to_owned(),
-            };
-            return Refusal(format!("{message}; {remedy}"));
-        }
-        _ => return Refusal(problem),
-    };
-    let names: Vec<String> =
-        scratch.all("list names", names, [], |row| row.get(0)).unwrap_or_default();
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let missing = missing.rsplit('.').next().unwrap_or_default();
-    match nearest(missing, &names).filter(|name| !name.eq_ignore_ascii_case(missing)) {
-        Some(name) => Refusal(format!("{message}; did you mean {}?", ident(name))),
-        None => Refusal(problem),
     }
 }

@@ -212,6 +212,13 @@ fn undo_block(
     (record, block): (&Record, &Block),
     cleared: &mut Cleared,
 ) -> Result<()> {
+    if block.shapes.iter().all(|shape| runner.ledger.is_discarded(&shape.table, record.id)) {
+        runner.job.turn()?;
+        let done = runner.transact(|conn, ledger| Ok(save(conn, ledger, record, 0, 0)?))?;
+        runner.job.pace.after_share(done, 0);
+        runner.job.pace.passed(block.entries.len() as u64);
+        return Ok(());
+    }
     let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
     let is_replicated = |shape: &super::block::Shape| {
         crate::crdt::crsqlite::CrTable::exists(runner.job.conn(), &shape.table).unwrap_or(true)

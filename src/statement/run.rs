@@ -5,8 +5,9 @@ use rusqlite::Connection;
 use super::check::{check_intact, start};
 use super::ledger::Ledger;
 use super::marks::{Marks, Pass, drain_all};
-use super::rehearse::{How, Step, rehearse, statements};
+use super::rehearse::{How, Step, rehearse, scratch, statements};
 use super::replicated::Route;
+use super::schema_undo::Inverse;
 use super::{batches, capture, end, follow, plain, replicated, watch};
 use crate::db::{self, DbError};
 use crate::error::{Result, RunError};
@@ -123,7 +124,8 @@ impl<'r, 'a> Runner<'r, 'a> {
     /// Runs the statements that are left, and records that the file is verified.
     fn run_statements(&mut self) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
-        let steps = rehearse(self.job.conn(), migration, ledger, self.job.options)?;
+        let mut scratch = scratch(self.job.conn(), &ledger.equipment(self.job.options))?;
+        let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
         self.watch_and_count(&steps)?;
         crate::rebuild::clean_up(self.job, false)?;
@@ -234,6 +236,9 @@ fn is_interruption(error: &RunError) -> bool {
 
 /// Runs a SQL file under its lease: then follows or closes it, where the options ask for that.
 pub(crate) fn run(job: &mut Job<'_>, rows_written: &mut u64) -> Result<()> {
+    if statements(job.migration).is_empty() {
+        job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
+    }
     let Some(ledger) = start(job)? else { return Ok(()) };
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
@@ -304,6 +309,9 @@ pub(crate) fn report(
     script.undo_bytes = ledger.summarise_log(conn)?.1;
     report.phase = Phase::of(conn, id)?.map(|phase| phase.to_string()).unwrap_or_default();
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
+    if script.can_roll_back {
+        script.not_undone = Inverse::impossible(conn, &ledger)?;
+    }
     report.rows_total = script.statements.iter().map(|one| one.rows_total).sum();
     report.rows_skipped = script.statements.iter().map(|one| one.rows_skipped).sum();
     report.rows_user_owned = script.rows_left;

@@ -23,6 +23,10 @@ const WHAT: &str = "copy a sample of rows";
 
 pub(super) struct Sample {
     pub conn: Connection,
+    /// Whether it has all rows of the tables that are used.
+    pub is_whole: bool,
+    /// Whether its rows hold what they would hold in a run, after the statements so far.
+    pub is_faithful: bool,
     /// By the name of a table in lower case: how many real rows one of its rows stands for.
     scales: HashMap<String, f64>,
 }
@@ -32,11 +36,16 @@ impl Sample {
     pub fn take(
         source: &Connection,
         db: &Path,
-        steps: &[Step],
+        steps: &[&Step],
         equipment: &Equipment,
         is_exact: bool,
     ) -> Result<Self, DbError> {
-        let mut sample = Self { conn: scratch(source, equipment)?, scales: HashMap::new() };
+        let mut sample = Self {
+            conn: scratch(source, equipment)?,
+            is_whole: is_exact,
+            is_faithful: true,
+            scales: HashMap::new(),
+        };
         super::connection::enforce_foreign_keys(&sample.conn, false)?;
         db::fire_triggers(&sample.conn, false)?;
         let (mut changed, mut looked_up): (Vec<String>, Vec<String>) = Default::default();

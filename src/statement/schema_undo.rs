@@ -4,6 +4,7 @@
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use super::ledger::Ledger;
 use crate::db::expr::plain;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Sql, Table};
@@ -62,6 +63,26 @@ impl Inverse {
                 ident(&table)
             ))),
         })
+    }
+
+    /// Creates `table` again, empty, with its indexes and triggers: earlier records of the undo log expect them.
+    pub fn creating(conn: &Connection, table: &str) -> Result<Self, DbError> {
+        let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND tbl_name = ?1 COLLATE NOCASE \
+                   AND name NOT GLOB '_dotfill*' ORDER BY rowid";
+        conn.all("read the schema", sql, [table], |row| row.get(0)).map(Self::Execute)
+    }
+
+    /// What the undo log of a file cannot undo.
+    pub fn impossible(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbError> {
+        let log = ledger.table("undo");
+        let sql = format!("SELECT data FROM {log} WHERE kind = 'schema' ORDER BY id");
+        let records = conn.all("read the undo log", &sql, [], |row| {
+            Ok(serde_json::from_slice(row.get_ref(0)?.as_bytes().unwrap_or_default()))
+        })?;
+        let what = |record| if let Self::Impossible(what) = record { Some(what) } else { None };
+        let mut all: Vec<String> = records.into_iter().flatten().filter_map(what).collect();
+        all.dedup();
+        Ok(all)
     }
 
     /// Undoes the statement, inside the caller's transaction. Returns what stays, and why.

@@ -10,11 +10,12 @@ use super::analyse::Batched;
 use super::block::dense;
 use super::calls::Balance;
 use super::capture::{self, Capture};
+use super::explain::with_remedy;
 use super::feed::Feed;
 use super::left::shown;
 use super::marks::{Frontier, Pass};
 use super::proposal::{Key, Piece, Verdict};
-use super::rehearse::{Step, place, with_foreign_key_hint};
+use super::rehearse::{Step, place};
 use super::replicated::{Route, records_per_row};
 use super::run::Runner;
 use super::store::{Batch, Stored};
@@ -349,17 +350,10 @@ impl<'w> Writer<'w> {
                 .for_each(|current| current.failed_row = Some(key.position().to_text()));
             Ok(())
         })?;
-        let message = with_foreign_key_hint(message);
-        let correct = if self.source == Source::Staged && self.change.counters.rows_written > 0 {
-            "the row"
-        } else {
-            "the row or the statement"
-        };
+        let is_editable = self.source != Source::Staged || self.change.counters.rows_written == 0;
         Ok(RunError::Statement {
             at: place(runner.job.migration, &self.step.statement),
-            problem: format!(
-                "{row}: {message}; the rows before it are kept: correct {correct} and repeat the command, or add --skip-errors to leave such rows as they are"
-            ),
+            problem: format!("{row}: {}", with_remedy(message, is_editable)),
         })
     }
 }

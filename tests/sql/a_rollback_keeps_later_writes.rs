@@ -1,6 +1,6 @@
 //! A rollback restores what the file has changed, and lists what the application's later writes keep from that.
 
-use crate::scene::{HUNDRED, Scene};
+use crate::scene::{HUNDRED, Scene, contents};
 
 const CHILD: &str = "CREATE TABLE child (t REFERENCES t ON DELETE CASCADE, what); INSERT INTO child VALUES (10, 'x'), (20, 'y');";
 
@@ -57,4 +57,32 @@ fn no_undo_keeps_no_copy() {
     scene.options.sql.no_undo = true;
     assert_eq!(scene.run().script.expect("a report").undo_bytes, 0);
     assert!(scene.try_rollback().expect_err("no way back").to_string().contains("--no-undo"));
+}
+
+#[test]
+fn dropping_a_table_that_the_file_has_created_keeps_the_way_back() {
+    let sql = "CREATE TABLE m AS SELECT id, n FROM t; CREATE INDEX m_id ON m (id); DELETE FROM m WHERE n > 50;
+               ALTER TABLE m RENAME TO kept; DELETE FROM t WHERE id NOT IN (SELECT id FROM kept); DROP TABLE kept;
+               ALTER TABLE t RENAME TO m; CREATE TABLE t (n); INSERT INTO t SELECT n FROM m; UPDATE t SET n = 0; DROP TABLE t;
+               CREATE VIRTUAL TABLE f USING fts5(note); INSERT INTO f SELECT note FROM m";
+    let scene = Scene::new(HUNDRED, sql);
+    let before = contents(&scene.db);
+    let plan = dotfill::engine::plan_script(&scene.db, &scene.migration(), &scene.options, false)
+        .expect("a plan");
+    assert!(
+        plan.point_of_no_return.is_none()
+            && plan.statements.iter().all(|one| one.warnings.is_empty()),
+        "{plan:?}"
+    );
+    assert!(
+        scene
+            .run()
+            .script
+            .is_some_and(|script| script.can_roll_back && script.not_undone.is_empty())
+    );
+    assert_eq!(scene.rollback().kept, [""; 0]);
+    assert_eq!(contents(&scene.db), before);
+
+    scene.edit("ALTER TABLE t RENAME TO old; CREATE TABLE IF NOT EXISTS old (a); DROP TABLE old");
+    assert!(scene.run().script.is_some_and(|script| !script.can_roll_back));
 }

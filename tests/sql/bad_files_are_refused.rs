@@ -35,6 +35,13 @@ fn a_bad_second_statement_keeps_the_first_from_running() {
 }
 
 #[test]
+fn an_error_names_the_line_of_the_fault() {
+    Scene::new(HUNDRED, "\nUPDATE t\nSET n = 1\nWHER n = 2").fails(&["m.sql:4", "syntax error"]);
+    Scene::new(HUNDRED, "UPDATE t SET n = 1,\n  note = nite\nWHERE n = 2")
+        .fails(&["m.sql:2", "nite"]);
+}
+
+#[test]
 fn a_renamed_file_does_not_run_twice() {
     let mut scene = Scene::new(HUNDRED, "UPDATE t SET n = n * 10");
     scene.run();

@@ -97,3 +97,82 @@ fn a_damaged_undo_log_is_found() {
     scene.write("UPDATE _dotfill_undo_1 SET data = zeroblob(9) WHERE id = 2");
     command(&scene, "verify", &["--json"]).expect_code(3);
 }
+
+#[test]
+fn plan_fails_if_it_shows_that_the_run_will() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET n = 0;\nCREATE UNIQUE INDEX i ON t (n)");
+    let reason = &command(&scene, "plan", &["--json"]).expect_code(1).json["reason"];
+    assert!(
+        reason.as_str().is_some_and(|why| why.contains("line 2 will fail: UNIQUE")),
+        "{reason}"
+    );
+    scene.edit("UPDATE t SET n = json(note)");
+    command(&scene, "plan", &[]).expect_code(1);
+    command(&scene, "run", &["--dry-run", "--skip-errors"]).expect_code(0);
+
+    // The sample does not cascade, so it still has the child.
+    scene.write(
+        "CREATE TABLE c (t REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES (10), (10)",
+    );
+    scene.edit("DELETE FROM t WHERE id = 10; CREATE UNIQUE INDEX i ON c (t)");
+    assert!(command(&scene, "plan", &[]).expect_code(0).stdout.contains("may fail"));
+    scene.run();
+}
+
+#[test]
+fn plan_of_a_folder_previews_each_file_on_what_the_earlier_ones_leave() {
+    let scene = Scene::new(HUNDRED, "ALTER TABLE t ADD m; UPDATE t SET m = n * 7");
+    let plan = |second: &str| {
+        std::fs::write(scene.file.with_file_name("n.sql"), second).expect("a file");
+        dotfill(&[
+            "plan",
+            scene.folder.path().to_str().expect("a path"),
+            "--db",
+            scene.db.to_str().expect("a path"),
+        ])
+    };
+    let said = plan("UPDATE t SET m = m + 1").expect_code(0).stdout;
+    assert!(said.contains("row (10): m 7 -> 8"), "{said}");
+    assert!(plan("UPDATE t SET missing = m").expect_code(2).stderr.contains("n.sql:1"));
+}
+
+#[test]
+fn the_advice_is_true() {
+    let scene =
+        Scene::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), "-- nothing yet");
+    assert!(command(&scene, "run", &[]).expect_code(0).stderr.contains("has no statement to run"));
+    scene.edit("INSERT INTO f SELECT note FROM t");
+    assert!(command(&scene, "plan", &[]).expect_code(0).stdout.contains("except for line 1"));
+    assert!(
+        command(&scene, "run", &[])
+            .expect_code(0)
+            .stdout
+            .contains("to the virtual table \"f\" stays")
+    );
+
+    let scene = Scene::new(HUNDRED, "UPDATE t SET note = n; ALTER TABLE t DROP COLUMN n");
+    scene.run_part(50.0);
+    scene.write("UPDATE t SET n = 0 WHERE id = 10");
+    command(&scene, "run", &[]).expect_code(6);
+    let said = command(&scene, "status", &[]).expect_code(1).stdout;
+    assert!(
+        said.contains("--drop-anyway") && !said.contains("--retry") && !said.contains("--db FILE"),
+        "{said}"
+    );
+}
+
+#[test]
+fn the_remedy_for_an_exception_comes_before_its_traceback() {
+    let scene = Scene::new(HUNDRED, "UPDATE t SET n = inverse(n - 5)");
+    let code = scene.file.with_file_name("f.py");
+    std::fs::write(&code, "def inverse(n):\n    return 1 / n\n").expect("a file");
+    let said = command(&scene, "run", &["--functions", code.to_str().expect("a path")])
+        .expect_code(1)
+        .stderr;
+    let (first, traceback) = said.split_once("Traceback").expect(&said);
+    assert!(
+        first.contains("correct the function or the row")
+            && traceback.trim_end().ends_with("division by zero"),
+        "{said}"
+    );
+}

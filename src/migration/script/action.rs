@@ -95,7 +95,7 @@ pub(super) enum Meaning {
 }
 
 const TEMPORARY: &str = "a temporary table, view or trigger would not survive a restart; use a \
-                         WITH clause, or an ordinary table that a later file drops";
+                         WITH clause, or an ordinary table that the file drops at its end";
 
 /// Reads the statement `span`.
 pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Meaning {

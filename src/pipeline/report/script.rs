@@ -16,7 +16,9 @@ pub struct ScriptReport {
     pub undo_bytes: u64,
     /// Whether `rollback` is possible.
     pub can_roll_back: bool,
-    /// The line of the first statement that has dropped a table or a column.
+    /// What `rollback` will not undo, one sentence each.
+    pub not_undone: Vec<String>,
+    /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at_line: Option<usize>,
     /// Whether its updates are applied again to rows that the application writes.
     pub is_followed: bool,

@@ -71,6 +71,10 @@ impl Doctor<'_> {
         Ok(match row.phase {
             Phase::Closed => Finding::ok(what, "verified and closed"),
             Phase::RolledBack => Finding::ok(what, "rolled back; `forget` removes its record"),
+            Phase::Failed if crate::migration::script::is_stored_sql(&row.text) => {
+                let next = format!("do what this error says, then: {}", command("run"));
+                Finding::wrong(what, self.failure(row)?, next)
+            }
             Phase::Failed => {
                 let retry = format!("{} --retry", command("run"));
                 Finding::wrong(what, self.failure(row)?, retry)

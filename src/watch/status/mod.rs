@@ -76,6 +76,9 @@ pub struct MigrationStatus {
     pub token: Option<i64>,
     /// Why the migration has failed, and what was taken back, if it has.
     pub failure: Option<String>,
+    /// Whether it is a SQL file, which continues after a failure without `--retry`.
+    #[serde(skip)]
+    pub is_sql: bool,
     /// Why a migration that should be followed is not: its triggers are gone, or its table no
     /// longer fits.
     pub problem: Option<String>,
@@ -233,6 +236,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         pid: holder.as_ref().and_then(|holder| Some(holder.process.as_ref()?.pid)),
         token,
         failure: if row.phase == Phase::Failed { engine::failure(conn, id)? } else { None },
+        is_sql: crate::migration::script::is_stored_sql(&row.text),
         problem: engine::problem(conn, &row)?,
         bottleneck: match (&owner, &pause_reason) {
             (Some(_), None) => crate::statement::bottleneck(conn, id)?,

@@ -1,0 +1,246 @@
+//! What `plan` prints of a SQL file, and how it exits.
+
+use super::{rows, with_functions};
+use crate::cli::outcome::{Ending, Outcome};
+use crate::cli::{Context, Failure, output, units};
+use crate::db::Datum;
+use crate::db::quote::shown;
+use crate::engine::{self, SampleRow, ScriptPlan, StatementPlan};
+use crate::migration::Migration;
+use crate::pipeline::options::RunOptions;
+
+/// The most characters that are shown of a value.
+const VALUE_CHARS: usize = 40;
+
+/// Plans each file on what the files before it leave. The list ends with the first file that is refused.
+pub(in crate::cli) fn plan_in_order(
+    context: &Context,
+    migrations: &[&Migration],
+    options: &RunOptions,
+) -> Result<Vec<Result<ScriptPlan, Failure>>, Failure> {
+    let is_exact = context.get::<bool>("exact").unwrap_or(false);
+    let options = &RunOptions { functions: context.functions.clone(), ..options.clone() };
+    let plans = crate::statement::plan_in_order(&context.db, migrations, options, is_exact)?;
+    Ok(plans.into_iter().map(|plan| Ok(plan?)).collect())
+}
+
+/// Runs `plan`.
+pub(in crate::cli) fn plan(
+    context: &Context,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Outcome, Failure> {
+    let mut plans = plan_in_order(context, &[migration], options)?;
+    plans.pop().map_or(Ok(Outcome::Done), |plan| tell_plan(context, &plan?))
+}
+
+/// Prints a plan. If it shows that the run will fail, the command fails as the run would.
+pub(in crate::cli) fn tell_plan(context: &Context, plan: &ScriptPlan) -> Result<Outcome, Failure> {
+    let failing = plan.statements.iter().find(|one| one.stops_run);
+    let reason = failing.map(|one| {
+        format!(
+            "the statement in line {} will fail: {}",
+            one.line,
+            shown(one.failure.as_deref().unwrap_or_default())
+        )
+    });
+    let outcome = if reason.is_some() { Outcome::Failed } else { Outcome::Done };
+    context.tell(&Ending::new(&plan.migration, outcome, reason.as_deref()), plan, || {
+        planned(plan, context)
+    })
+}
+
+fn planned(plan: &ScriptPlan, context: &Context) -> String {
+    let head = format!("{} on {}: a preview; nothing is written\n", plan.migration, plan.database);
+    if plan.statements.is_empty() {
+        let why = if plan.statements_done == 0 {
+            "the file has no statement to run"
+        } else {
+            "no statement is left to run"
+        };
+        return format!("{head}  {why}\n");
+    }
+    let mut lines = Vec::new();
+    if plan.statements_done > 0 {
+        lines.push(("done", format!("{} earlier statements", plan.statements_done)));
+    }
+    lines.push((
+        "time",
+        format!(
+            "about {} alone on the database, longer beside other writers",
+            units::seconds(plan.seconds)
+        ),
+    ));
+    lines.push(("lock", format!("about {} at a time", units::seconds(plan.lock_seconds))));
+    lines.push(match plan.point_of_no_return {
+        Some(line) => (
+            "undo",
+            format!(
+                "point of no return at line {line}; until then a log of about {}",
+                units::bytes(plan.undo_bytes)
+            ),
+        ),
+        None => (
+            "undo",
+            format!(
+                "a log of about {}; `rollback` works until `close`",
+                units::bytes(plan.undo_bytes)
+            ),
+        ),
+    });
+    let not_undone = |one: &StatementPlan| {
+        Some(format!("except for line {}: {}", one.line, shown(one.not_undone.as_ref()?)))
+    };
+    lines.extend(plan.statements.iter().filter_map(not_undone).map(|what| ("", what)));
+    if plan.switches_to_wal {
+        lines.push(("journal", "the run switches the database to WAL mode".to_owned()));
+    }
+    lines.push((
+        "writers",
+        "need a busy timeout, and BEGIN IMMEDIATE if they read before they write".to_owned(),
+    ));
+    match plan.statements.iter().find(|one| one.failure.is_some()) {
+        Some(failing) if !failing.stops_run => {
+            lines.push((
+                "warning",
+                format!("line {} fails on the sample; the run may get past it", failing.line),
+            ));
+            lines.extend(output::next(with_functions(context, "run"), "runs it"));
+        }
+        Some(failing) => lines.push((
+            "FAILS",
+            format!("at line {}: correct the statement or the data before the run", failing.line),
+        )),
+        None => lines.extend(output::next(with_functions(context, "run"), "runs it")),
+    }
+    let statements: String = plan
+        .statements
+        .iter()
+        .map(|one| planned_statement(one, context.get("replicas").unwrap_or(1)))
+        .collect();
+    format!("{head}{statements}\nin all\n{}", output::aligned(&lines))
+}
+
+fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
+    let about = if plan.is_exact { "" } else { "about " };
+    let mut lines = vec![match &plan.verb {
+        Some(_) if plan.rebuilds.is_some() => (
+            "rebuild",
+            format!(
+                "copies {about}{} in batches, and carries the application's writes over",
+                rows(plan.rows_matching)
+            ),
+        ),
+        None if plan.rebuilds.is_some() => (
+            "rebuild",
+            "runs in the short transaction that swaps the table with its copy".to_owned(),
+        ),
+        Some(verb) if verb == "insert" => {
+            ("rows", format!("inserts {about}{}, in batches", rows(plan.rows_matching)))
+        }
+        Some(verb) => (
+            "rows",
+            format!(
+                "{verb}s {about}{} of {}, in batches",
+                units::count(plan.rows_matching),
+                rows(plan.rows_total)
+            ),
+        ),
+        None => ("lock", format!("one transaction of about {}", units::seconds(plan.lock_seconds))),
+    }];
+    lines.extend(
+        plan.sample
+            .iter()
+            .enumerate()
+            .map(|(at, row)| (if at == 0 { "sample" } else { "" }, sample(row))),
+    );
+    let fails = if plan.stops_run { "FAILS" } else { "may fail" };
+    lines.extend(plan.failure.iter().map(|failure| (fails, shown(failure))));
+    lines.extend(
+        plan.evaluated_whole
+            .iter()
+            .map(|why| ("method", format!("evaluated before the first write: {why}"))),
+    );
+    lines.extend(plan.warnings.iter().map(|warning| ("warning", shown(warning))));
+    lines.extend(plan.triggers.iter().map(|trigger| ("trigger", shown(trigger))));
+    lines.extend(plan.cascades.iter().map(|cascade| ("cascade", shown(cascade))));
+    lines.extend(
+        plan.indexes_advised.iter().map(|index| ("faster", format!("with {}", shown(index)))),
+    );
+    if plan.copy_bytes > 0 {
+        lines.push((
+            "disk",
+            format!("about {} more while the old rows exist", units::bytes(plan.copy_bytes)),
+        ));
+    }
+    lines.extend(plan.index_ways.iter().flat_map(index_ways));
+    if let Some(fleet) = &plan.fleet {
+        let (records, others) =
+            (units::count(fleet.change_records), replicas.saturating_sub(1).max(1));
+        let (each, all) = (
+            units::bytes(fleet.wire_bytes_per_replica),
+            units::bytes(fleet.wire_bytes_per_replica.saturating_mul(others)),
+        );
+        let all = if replicas > 1 {
+            format!(", {all} for all {replicas} replicas")
+        } else {
+            String::new()
+        };
+        lines.push(("fleet", format!("up to {records} change records, about {each} to each other replica{all}; run it on one node only")));
+        lines.extend(fleet.could_be_derived.then(|| ("", "a `column` change would derive these values on each replica, without any change record".to_owned())));
+    }
+    format!("\nline {}: {}\n{}", plan.line, plan.sql, output::aligned(&lines))
+}
+
+/// The longest lock, in seconds, that most applications will not notice.
+const LOCK_SECONDS_SHORT: f64 = 0.1;
+
+/// Both ways to build an index, and which is advisable.
+pub(in crate::cli) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, String); 3] {
+    let (locking, index) = (units::seconds(ways.locking_seconds), units::bytes(ways.index_bytes));
+    let (online, disk, wal) = (
+        units::seconds(ways.online_seconds),
+        units::bytes(ways.online_bytes),
+        units::bytes(ways.online_wal_bytes),
+    );
+    let advice = if ways.locking_seconds > LOCK_SECONDS_SHORT {
+        "use --online-indexes unless writers can wait that long"
+    } else {
+        "the lock is short: --online-indexes is not needed"
+    };
+    [
+        (
+            "locking",
+            format!(
+                "about {locking}, all of it under the write lock; {index} of disk, {index} of WAL"
+            ),
+        ),
+        (
+            "online",
+            format!(
+                "at least {online}, locks of milliseconds; {disk} of disk meanwhile, up to {wal} of WAL"
+            ),
+        ),
+        ("advice", advice.to_owned()),
+    ]
+}
+
+fn sample(row: &SampleRow) -> String {
+    let value = |value: &Datum| {
+        let text = shown(&value.to_string());
+        text.char_indices()
+            .nth(VALUE_CHARS)
+            .map_or_else(|| text.clone(), |(end, _)| format!("{}...", &text[..end]))
+    };
+    let key = row.key.as_ref().map(|key| format!("row ({})", shown(key))).unwrap_or_default();
+    let cells = row.columns.iter().zip(&row.before).enumerate().map(|(at, (column, before))| {
+        match row.after.get(at) {
+            Some(after) => format!("{} {} -> {}", shown(column), value(before), value(after)),
+            None => format!("{} {}", shown(column), value(before)),
+        }
+    });
+    if row.before.is_empty() {
+        return format!("({})", row.after.iter().map(value).collect::<Vec<_>>().join(", "));
+    }
+    format!("{key}: {}", cells.take(8).collect::<Vec<_>>().join(", "))
+}
