@@ -150,12 +150,11 @@ fn undo_all(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Result<()> {
                 enforce_foreign_keys(runner.job.conn(), record.foreign_keys)?;
             }
             if record.is_rows {
-                undo_block(
-                    runner,
-                    &mut restorer,
-                    (&record, &Block::decode(data).ok_or_else(damaged)?),
-                    cleared,
-                )?;
+                let mut block = Block::decode(data).ok_or_else(damaged)?;
+                block.entries.retain(|entry| {
+                    !runner.ledger.is_discarded(&block.shapes[entry.shape].table, record.id)
+                });
+                undo_block(runner, &mut restorer, (&record, &block), cleared)?;
             } else {
                 undo_schema(
                     runner,
@@ -212,13 +211,6 @@ fn undo_block(
     (record, block): (&Record, &Block),
     cleared: &mut Cleared,
 ) -> Result<()> {
-    if block.shapes.iter().all(|shape| runner.ledger.is_discarded(&shape.table, record.id)) {
-        runner.job.turn()?;
-        let done = runner.transact(|conn, ledger| Ok(save(conn, ledger, record, 0, 0)?))?;
-        runner.job.pace.after_share(done, 0);
-        runner.job.pace.passed(block.entries.len() as u64);
-        return Ok(());
-    }
     let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
     let is_replicated = |shape: &super::block::Shape| {
         crate::crdt::crsqlite::CrTable::exists(runner.job.conn(), &shape.table).unwrap_or(true)

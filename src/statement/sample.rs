@@ -96,8 +96,21 @@ impl Sample {
             };
             sample.set_scale(name, ratio(rows.max(1), copied.max(1)));
         }
+        sample.fill_search_indexes()?;
         db::fire_triggers(&sample.conn, true)?;
         Ok(sample)
+    }
+
+    /// Indexes the sampled rows in the full-text tables that take their content from another table.
+    fn fill_search_indexes(&self) -> Result<(), DbError> {
+        let sql = "SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL TABLE%USING fts%content%'";
+        for name in self.conn.all(WHAT, sql, [], |row| row.get::<_, String>(0))? {
+            // A table without content cannot be rebuilt, and stays empty.
+            let _ = self
+                .conn
+                .execute(&format!("INSERT INTO {0} ({0}) VALUES ('rebuild')", ident(&name)), []);
+        }
+        Ok(())
     }
 
     /// Makes the real tables readable, and nothing more.

@@ -83,6 +83,10 @@ fn dropping_a_table_that_the_file_has_created_keeps_the_way_back() {
     assert_eq!(scene.rollback().kept, [""; 0]);
     assert_eq!(contents(&scene.db), before);
 
+    scene.edit("CREATE TABLE s (t REFERENCES t ON DELETE CASCADE); INSERT INTO s SELECT id FROM t; DELETE FROM t WHERE n > 90; DROP TABLE s");
+    scene.run();
+    assert_eq!((scene.rollback().rows_cleared, contents(&scene.db)), (10, before));
+
     scene.edit("ALTER TABLE t RENAME TO old; CREATE TABLE IF NOT EXISTS old (a); DROP TABLE old");
     assert!(scene.run().script.is_some_and(|script| !script.can_roll_back));
 }

@@ -176,3 +176,17 @@ fn the_remedy_for_an_exception_comes_before_its_traceback() {
         "{said}"
     );
 }
+
+#[test]
+fn plan_runs_triggers_that_maintain_a_search_index() {
+    for content in ["t", ""] {
+        let schema = format!(
+            "{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note, content = '{content}'); INSERT INTO f (rowid, note) SELECT id, note FROM t;
+             CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO f (f, rowid, note) VALUES ('delete', old.id, old.note); END"
+        );
+        let said = command(&Scene::new(&schema, "DELETE FROM t WHERE n > 90"), "plan", &[])
+            .expect_code(0)
+            .stdout;
+        assert!(said.contains("deletes 10 of 100 rows") && !said.contains("fail"), "{said}");
+    }
+}

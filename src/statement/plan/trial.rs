@@ -50,7 +50,7 @@ pub(super) fn try_plain(
         _ => None,
     };
     let (before, began) = (used_bytes(&sample.conn)?, Instant::now());
-    run_to_end(&sample.conn, &step.sql).doing("try a statement")?;
+    tolerating_search_index(run_to_end(&sample.conn, &step.sql), ()).doing("try a statement")?;
     // These go through every row of their table.
     let table = match step.ddl() {
         Some(Ddl::DropColumn { table, .. } | Ddl::Alter { table }) => Some(table.clone()),
@@ -231,6 +231,7 @@ fn try_storing(
         let stored = first
             .and_then(|first| bind(&mut statement, first, proposals.new_values(row)))
             .and_then(|_| statement.raw_execute());
+        let stored = tolerating_search_index(stored, 1);
         // A conflict clause or a trigger ignores the row.
         planned.rows_matching -= u64::from(stored == Ok(0));
         if let Err(error) = stored.doing(what) {
@@ -254,4 +255,17 @@ fn try_storing(
     }
     capture::uninstall(conn)?;
     Ok((began.elapsed().as_secs_f64(), blocks.iter().map(|block| block.len() as u64).sum()))
+}
+
+/// Takes `instead` for the error of a full-text index that is told to delete a row which it lacks: the index of the sample
+/// may be empty, although the real one is sound.
+fn tolerating_search_index<T>(result: rusqlite::Result<T>, instead: T) -> rusqlite::Result<T> {
+    match result {
+        Err(error)
+            if error.sqlite_extended_error_code() == Some(rusqlite::ffi::SQLITE_CORRUPT_VTAB) =>
+        {
+            Ok(instead)
+        }
+        result => result,
+    }
 }
