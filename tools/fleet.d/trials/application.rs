@@ -16,8 +16,10 @@ use crate::api::Api;
 use crate::failed::{Failed, Outcome, fail};
 use crate::schema;
 
-/// The time between two transactions: 55 a second.
-const WRITE_EVERY: Duration = Duration::from_micros(18_180);
+/// The time between two transactions: 60 a second.
+const WRITE_EVERY: Duration = Duration::from_micros(16_666);
+/// The rate is judged in every span of this length, so that a stall cannot hide in the average.
+pub const RATE_SPAN: Duration = Duration::from_secs(5);
 /// How long a transaction is repeated while its agent does not accept it.
 const PATIENCE: Duration = Duration::from_mins(2);
 /// The first bytes of the dots that the application makes, in hexadecimal digits.
@@ -52,7 +54,7 @@ struct Flags {
 /// A running application.
 pub struct Application {
     flags: Arc<Flags>,
-    thread: Option<JoinHandle<Outcome<(Model, f64)>>>,
+    thread: Option<JoinHandle<Outcome<(Model, SlowestSpan)>>>,
 }
 
 impl Application {
@@ -87,8 +89,8 @@ impl Application {
         self.flags.is_upgraded.load(Ordering::Relaxed)
     }
 
-    /// Stops it. Returns its model, and its transactions per second while its agent was up.
-    pub fn stop(&mut self) -> Outcome<(Model, f64)> {
+    /// Stops it. Returns its model, and its slowest span while its agent was up.
+    pub fn stop(&mut self) -> Outcome<(Model, SlowestSpan)> {
         self.flags.stop.store(true, Ordering::Relaxed);
         match self.thread.take().map(JoinHandle::join) {
             Some(Ok(ended)) => ended,
@@ -119,21 +121,40 @@ struct Writer {
 /// A transaction as a client of the old form sends it, and as a client of the new form does.
 type Forms = [Vec<String>; 2];
 
+/// The [`RATE_SPAN`] with the fewest transactions.
+#[derive(Clone, Copy, Debug)]
+pub struct SlowestSpan {
+    pub per_second: f64,
+    pub began: Instant,
+}
+
+impl SlowestSpan {
+    /// Each commit has its time, and how long the agent had been up until then.
+    fn find(commits: &[(Instant, Duration)]) -> Outcome<Self> {
+        let spans = commits.iter().enumerate().filter_map(|(first, (began, up))| {
+            let end = commits.partition_point(|(_, later)| *later <= *up + RATE_SPAN);
+            (end < commits.len()).then(|| (end - first - 1, *began))
+        });
+        let Some((count, began)) = spans.min() else { return fail("too few writes for a rate") };
+        Ok(Self { per_second: count as f64 / RATE_SPAN.as_secs_f64(), began })
+    }
+}
+
 impl Writer {
-    fn run(mut self, flags: &Flags) -> Outcome<(Model, f64)> {
-        let began = Instant::now();
+    fn run(mut self, flags: &Flags) -> Outcome<(Model, SlowestSpan)> {
+        let (began, mut commits) = (Instant::now(), Vec::new());
         while !flags.stop.load(Ordering::Relaxed) {
             self.writes_owner = flags.upgrade.load(Ordering::Relaxed);
             flags.is_upgraded.store(self.writes_owner, Ordering::Relaxed);
             let forms = self.choose();
             self.send(&forms, flags)?;
             self.writes += 1;
+            commits.push((Instant::now(), began.elapsed().saturating_sub(self.outage)));
             std::thread::sleep(
                 (WRITE_EVERY * self.writes + self.outage).saturating_sub(began.elapsed()),
             );
         }
-        let seconds = began.elapsed().saturating_sub(self.outage).as_secs_f64();
-        Ok((self.model, f64::from(self.writes) / seconds))
+        Ok((self.model, SlowestSpan::find(&commits)?))
     }
 
     /// Chooses the next write, and applies it to the model.

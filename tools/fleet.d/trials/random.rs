@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Stdio};
-use std::time::Duration;
+use std::process::{Child, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
 
-use super::application::{Application, Machine, Model, USER_DOT};
+use super::application::{Application, Machine, Model, RATE_SPAN, SlowestSpan, USER_DOT};
 use super::scene::{REST_PATIENCE, Random, ensure};
 use super::services::{SET, Services, scene};
 use super::steered::names;
@@ -23,6 +23,8 @@ const ROWS: u64 = 3000;
 const RATE_MIN: f64 = 50.0;
 /// How long an order may take once every process runs and the writes from before have arrived.
 const GATE_PATIENCE: Duration = Duration::from_secs(30);
+/// A fault comes at most this many milliseconds after its order.
+const FAULT_WITHIN_MS: u64 = 900;
 /// How long a node is cut off.
 const AWAY_FOR: Duration = Duration::from_secs(10);
 
@@ -48,6 +50,12 @@ enum Fault {
     Away,
 }
 
+/// One fault for each step; every kind occurs.
+const FAULTS: [Fault; STEPS.len()] = {
+    use Fault::{Agent, Away, Command, Service};
+    [Service, Service, Service, Agent, Agent, Command, Command, Away]
+};
+
 /// The trial.
 pub fn column_and_set(options: &Options) -> Outcome<String> {
     run(options).map_err(|Failed(why)| Failed(format!("--seed {}: {why}", options.seed)))
@@ -59,14 +67,15 @@ fn run(options: &Options) -> Outcome<String> {
     ensure(fleet.network.is_real(), "a link can only be cut as root, between network namespaces")?;
     std::fs::write(fleet.migration.with_file_name("column.toml"), schema::MIGRATION)?;
     std::fs::write(fleet.migration.with_file_name("set.toml"), SET)?;
-    let mut trial = Trial { fleet, services, random: Random(options.seed), command: None };
+    let mut trial =
+        Trial { fleet, services, random: Random(options.seed), command: None, hits: Vec::new() };
     let (nodes, mut applications) = (trial.fleet.nodes.len(), Vec::new());
     for number in 0..nodes {
         trial.services.start(&trial.fleet, number)?;
         let (api, seed) = (trial.fleet.nodes[number].client(), trial.random.below(u64::MAX));
         applications.push(Application::start(api, (number, nodes), ROWS, seed));
     }
-    let (mut remark, mut longest) = (String::new(), Duration::ZERO);
+    let (mut remark, mut longest, began) = (String::new(), Duration::ZERO, Instant::now());
     for (step, fault) in STEPS.into_iter().zip(trial.shuffle_faults()) {
         if step == "close column.toml" {
             let upgraded = |_: &mut Fleet| {
@@ -79,25 +88,36 @@ fn run(options: &Options) -> Outcome<String> {
             )?;
         }
         let name = step.split(" --").next().unwrap_or_default();
-        let took = trial
-            .step(step, fault)
-            .map_err(|Failed(why)| Failed(format!("{remark}{name} ({fault:?}): {why}")))?;
+        write!(remark, "at {} s, {name} ({fault:?}): ", began.elapsed().as_secs())?;
+        let took =
+            trial.step(step, fault).map_err(|Failed(why)| Failed(format!("{remark}{why}")))?;
         longest = longest.max(took);
-        writeln!(remark, "{name} ({fault:?}): done {:.1} s after the fault", took.as_secs_f64())?;
+        writeln!(remark, "done {:.1} s after the fault", took.as_secs_f64())?;
     }
     let (mut model, mut slowest) = (Model::new(), f64::MAX);
-    for application in &mut applications {
-        let (rows, rate) = application.stop()?;
+    for (application, node) in applications.iter_mut().zip(&trial.fleet.nodes) {
+        let (rows, SlowestSpan { per_second, began: at }) = application.stop()?;
         model.extend(rows);
-        slowest = slowest.min(rate);
+        slowest = slowest.min(per_second);
+        let (name, at) = (node.name(), at.duration_since(began).as_secs());
+        writeln!(
+            remark,
+            "{name}: its slowest {RATE_SPAN:?}, at {at} s, had {per_second:.0} writes a second"
+        )?;
     }
     trial.check_end(&model).map_err(|Failed(why)| Failed(format!("{remark}{why}")))?;
+    let (rows, hits) = (model.len(), trial.hits.len());
     write!(
         remark,
-        "{} rows equal the model; at least {slowest:.0} writes a second on each node",
-        model.len()
+        "{rows} rows equal the model; {hits} of {} faults hit an open order",
+        STEPS.len()
     )?;
-    ensure(slowest >= RATE_MIN, format!("{remark}, which is less than {RATE_MIN}"))?;
+    let missed = FAULTS.into_iter().find(|fault| !trial.hits.contains(fault));
+    ensure(missed.is_none(), format!("{remark}, but none of the kind {missed:?}"))?;
+    ensure(
+        slowest >= RATE_MIN,
+        format!("{remark}; a node had fewer than {RATE_MIN} writes a second"),
+    )?;
     ensure(
         longest <= GATE_PATIENCE,
         format!("{remark}; an order took more than {GATE_PATIENCE:?}"),
@@ -111,6 +131,8 @@ struct Trial {
     services: Services,
     fleet: Fleet,
     random: Random,
+    /// The faults that came before their order was carried out.
+    hits: Vec<Fault>,
 }
 
 impl Drop for Trial {
@@ -129,10 +151,8 @@ impl Trial {
         std::thread::sleep(Duration::from_millis(self.random.below(milliseconds)));
     }
 
-    /// One fault for each step; every kind occurs.
     fn shuffle_faults(&mut self) -> [Fault; STEPS.len()] {
-        use Fault::{Agent, Away, Command, Service};
-        let mut faults = [Service, Service, Service, Agent, Agent, Command, Command, Away];
+        let mut faults = FAULTS;
         for last in 1..faults.len() {
             faults.swap(last, self.below(last + 1));
         }
@@ -164,6 +184,10 @@ impl Trial {
         Ok(())
     }
 
+    fn command_status(&mut self) -> Outcome<Option<ExitStatus>> {
+        Ok(self.command.as_mut().map(Child::try_wait).transpose()?.flatten())
+    }
+
     /// Gives one order, with one fault. Returns the time from the end of the fault to the end of the command.
     fn step(&mut self, step: &str, fault: Fault) -> Outcome<Duration> {
         let nodes = self.fleet.nodes.len();
@@ -178,7 +202,10 @@ impl Trial {
             self.fleet.network.set_link(victim, false)?;
         }
         self.give(step, operator)?;
-        self.sleep_up_to(2500);
+        self.sleep_up_to(FAULT_WITHIN_MS);
+        if self.command_status()?.is_none() {
+            self.hits.push(fault);
+        }
         self.inject(fault, victim, step)?;
         self.wait_for_earlier_writes()?;
         let mut command =
@@ -214,7 +241,7 @@ impl Trial {
             }
             Fault::Away => {
                 std::thread::sleep(AWAY_FOR);
-                let ended = self.command.as_mut().map(Child::try_wait).transpose()?.flatten();
+                let ended = self.command_status()?;
                 ensure(
                     ended.is_none(),
                     format!("the command ended without n{}: {ended:?}", victim + 1),
