@@ -196,7 +196,7 @@ impl Ledger {
                 self.created.push(Created { table: name.clone(), since: record, until: None });
             }
             (Ddl::RenameTable { to, .. }, Some(created)) => {
-                (created.table, created.since) = (to.clone(), record)
+                (created.table, created.since) = (to.clone(), record);
             }
             (Ddl::Drop { .. }, Some(created)) => {
                 created.until = Some(record);
@@ -204,7 +204,7 @@ impl Ledger {
             }
             (Ddl::Drop { kind, .. }, None) if kind != "table" => {}
             (Ddl::Drop { .. } | Ddl::DropColumn { .. }, _) => {
-                self.dropped_at = self.dropped_at.or(Some(line))
+                self.dropped_at = self.dropped_at.or(Some(line));
             }
             _ => {}
         }
