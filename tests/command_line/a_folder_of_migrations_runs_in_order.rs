@@ -101,7 +101,7 @@ fn sql_files_of_other_tools_run_once_on_each_database() {
         let sum = |db| tenants.conn(db).query_row("SELECT sum(n) FROM t", [], |row| row.get(0));
         ["tenants/0.db", "tenants/more/1.db"].map(|db| sum(db).unwrap_or(-1))
     };
-    assert_eq!(summary(&tenants.call("plan steps --db tenants --json").expect(0))["rows"], 10.0);
+    assert_eq!(summary(&tenants.call("plan steps --db tenants --json").expect(0))["rows"], 30.0);
     tenants.call("run steps/1_add.up.sql --db tenants/0.db").expect(0);
     for command in ["run", "run --recheck", "status", "wait", "verify"] {
         tells(&tenants.call(&format!("{command} steps --db tenants")).expect(0), &["2 files"]);
