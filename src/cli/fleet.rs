@@ -214,6 +214,13 @@ fn show_progress(show: &Show, fleet: &Fleet, hints: Option<&Hints>) {
             hints.drop_node(silent)
         );
     }
+    let waits_for_gate = hints.is_some() && fleet.order.wanted.mode.is_some();
+    if let Some(earlier) = open.iter().find(|report| waits_for_gate && report.format() == 1) {
+        topic = format!(
+            "{topic}; {} runs an earlier release, whose gates may stay closed under writes: upgrade dotfill there",
+            earlier.node
+        );
+    }
     show.show(Told {
         steps: STEPS * done as u64 / all.max(1) as u64,
         line: format!("{done} of {all} nodes done; {topic}"),

@@ -1,6 +1,6 @@
 //! Holding back writes while the Corrosion agent of a database starts.
 //!
-//! A starting agent updates its schema version in a transaction that reads first. SQLite does not let such a
+//! A starting agent updates its schema version in a transaction that reads first. `SQLite` does not let such a
 //! transaction wait for the write lock, so the agent exits with `database is locked` if another process writes at that
 //! moment. Two facts let us avoid that moment:
 //! - Earlier in its start, the agent waits for the write lock. A transaction that is already open does no harm.
