@@ -17,6 +17,9 @@ use crate::schema;
 
 /// How long the fleet may take to do what is wanted.
 const PATIENCE: Duration = Duration::from_mins(2);
+/// The wire bytes per node for a change of mode: the order, one acknowledgement and one report take about 12,000.
+/// One more write per node would exceed it.
+const MODE_BYTES_MAX: f64 = 14_000.0;
 
 /// `dotfill fleet WHAT MIGRATION` on a node.
 fn command(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Command {
@@ -131,7 +134,10 @@ pub fn set(options: &Options) -> Outcome<String> {
         order(&fleet, &fleet.nodes[0], "mode", &["read-new-write-old"])?.expect(0).map(drop)
     })?;
     let each = sent / fleet.nodes.len() as f64;
-    ensure(each < 10_000.0, format!("a change of mode took {each:.0} bytes on the wire per node"))?;
+    ensure(
+        each < MODE_BYTES_MAX,
+        format!("a change of mode took {each:.0} bytes on the wire per node"),
+    )?;
     fleet.network.set_link(last, false)?;
     let mode = ["read-new-write-new", "--oldest-client", "2.0"];
     order(&fleet, &fleet.nodes[1], "mode", &[&mode[..], &["--no-wait"]].concat())?.expect(0)?;
