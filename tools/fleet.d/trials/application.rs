@@ -18,8 +18,9 @@ use crate::schema;
 
 /// The time between two transactions: 60 a second.
 const WRITE_EVERY: Duration = Duration::from_micros(16_666);
-/// The rate is judged in every span of this length, so that a stall cannot hide in the average.
-pub const RATE_SPAN: Duration = Duration::from_secs(5);
+/// The rate is judged in every span of this length, so that a stall cannot hide in the average of the trial.
+/// Shorter spans would judge the agent: it delays writes for seconds while it applies what it has missed.
+pub const RATE_SPAN: Duration = Duration::from_secs(30);
 /// How long a transaction is repeated while its agent does not accept it.
 const PATIENCE: Duration = Duration::from_mins(2);
 /// The first bytes of the dots that the application makes, in hexadecimal digits.
