@@ -84,8 +84,8 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
         Access::Read | Access::Write => OpenFlags::SQLITE_OPEN_READ_WRITE,
     };
     let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let conn = match vfs::name().filter(|_| access == Access::Write) {
-        Some(gathering) => Connection::open_with_flags_and_vfs(path, flags, gathering),
+    let conn = match vfs::name() {
+        Some(ours) => Connection::open_with_flags_and_vfs(path, flags, ours),
         None => Connection::open_with_flags(path, flags),
     }
     .doing(opening(path))?;

@@ -1,8 +1,8 @@
-//! A VFS that gathers consecutive writes to the WAL. `SQLite` writes each frame with two system calls, which costs
-//! a bulk update about a quarter of its time.
+//! A VFS that saves system calls. `SQLite` reads each page with one, and writes each frame of the WAL with two, which
+//! costs a bulk update about a third of its time.
 //!
 //! It is `SQLite`'s Unix VFS, with some methods of the database file, its WAL and its statement journals replaced. Every
-//! other file, and all locking, is unchanged. [`gather`] decides what may wait.
+//! other file, and all locking, is unchanged. [`gather`] decides which writes may wait, and [`ahead`] what is read early.
 //!
 //! # Invariants
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.
@@ -10,8 +10,11 @@
 //! - Nothing is held once the write lock is released. Frames that are held then were never committed.
 //! - Writes to the database file are not gathered: a partial checkpoint records its progress without any later call
 //!   that could report a failed write.
+//! - What was read ahead is dropped whenever this connection takes or releases a lock, or changes that file. In between,
+//!   it has one snapshot, and nobody changes the bytes that belong to it; other bytes are not asked for.
 #![expect(unsafe_code, reason = "a VFS is a table of C functions")]
 
+mod ahead;
 mod gather;
 
 use std::cell::RefCell;
@@ -21,6 +24,7 @@ use std::sync::OnceLock;
 
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
+use self::ahead::Ahead;
 use self::gather::{Gather, WRITE_BYTES_MAX};
 
 const NAME: &CStr = c"dotfill";
@@ -53,8 +57,22 @@ struct Methods {
     /// The table that `SQLite` calls. It is the first field, so a pointer to it is a pointer to this struct.
     ours: sqlite3_io_methods,
     real: &'static sqlite3_io_methods,
-    /// Shared by a database file and its WAL. Both belong to one connection, which one thread uses at a time.
-    gather: Rc<RefCell<Gather>>,
+    buffers: Rc<Buffers>,
+}
+
+/// Shared by a database file and its WAL. Both belong to one connection, which one thread uses at a time.
+#[derive(Default)]
+struct Buffers {
+    gather: RefCell<Gather>,
+    db_ahead: RefCell<Ahead>,
+    wal_ahead: RefCell<Ahead>,
+}
+
+impl Buffers {
+    fn forget_reads(&self) {
+        self.db_ahead.borrow_mut().forget();
+        self.wal_ahead.borrow_mut().forget();
+    }
 }
 
 /// # Safety
@@ -94,7 +112,12 @@ unsafe extern "C" fn open(
             return code;
         };
         let mut ours = sqlite3_io_methods { xClose: Some(close), ..*real };
-        let gather = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+        let buffers = if flags & ffi::SQLITE_OPEN_MAIN_DB != 0 {
+            ours.xRead = Some(read_db);
+            ours.xWrite = Some(write_db);
+            ours.xTruncate = Some(truncate_db);
+            ours.xLock = Some(lock_db);
+            ours.xUnlock = Some(unlock_db);
             ours.xShmLock = real.xShmLock.and(Some(lock_index));
             Rc::default()
         } else if flags & ffi::SQLITE_OPEN_WAL != 0 {
@@ -103,17 +126,18 @@ unsafe extern "C" fn open(
             ours.xSync = Some(sync);
             ours.xTruncate = Some(truncate);
             ours.xFileSize = Some(size);
-            let gather = Rc::clone(&methods(ffi::sqlite3_database_file_object(name)).gather);
+            let buffers = Rc::clone(&methods(ffi::sqlite3_database_file_object(name)).buffers);
             // A WAL of this connection that was closed in exclusive locking mode may have left frames behind.
-            gather.borrow_mut().discard();
-            gather
+            buffers.gather.borrow_mut().discard();
+            buffers.forget_reads();
+            buffers
         } else if flags & ffi::SQLITE_OPEN_SUBJOURNAL != 0 {
             ours.xWrite = Some(write_in_parts);
             Rc::default()
         } else {
             return code;
         };
-        (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, gather })).cast();
+        (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers })).cast();
         code
     }
 }
@@ -131,10 +155,67 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
     // SAFETY: see `methods`.
     unsafe {
         if at == WRITE_LOCK && flags & ffi::SQLITE_SHM_UNLOCK != 0 {
-            methods(db).gather.borrow_mut().discard();
+            methods(db).buffers.gather.borrow_mut().discard();
         }
+        methods(db).buffers.forget_reads();
         real!(xShmLock(db, at, n, flags))
     }
+}
+
+/// Defines methods of the database file that drop what was read ahead, and then call the real method.
+macro_rules! forgetting {
+    ($($name:ident = $method:ident($($argument:ident: $type:ty),*);)*) => {$(
+        unsafe extern "C" fn $name(db: *mut sqlite3_file, $($argument: $type),*) -> c_int {
+            // SAFETY: see `methods`; the other arguments are passed on.
+            unsafe {
+                methods(db).buffers.forget_reads();
+                real!($method(db, $($argument),*))
+            }
+        }
+    )*};
+}
+
+forgetting! {
+    lock_db = xLock(level: c_int);
+    unlock_db = xUnlock(level: c_int);
+    truncate_db = xTruncate(bytes: i64);
+}
+
+unsafe extern "C" fn write_db(
+    db: *mut sqlite3_file,
+    from: *const c_void,
+    n: c_int,
+    at: i64,
+) -> c_int {
+    // SAFETY: see `methods`; the other arguments are passed on.
+    unsafe {
+        // A checkpoint goes on reading the WAL.
+        methods(db).buffers.db_ahead.borrow_mut().forget();
+        real!(xWrite(db, from, n, at))
+    }
+}
+
+/// # Safety
+/// See [`methods`]; `to` has `n` writable bytes.
+unsafe fn read_with(
+    (file, ahead): (*mut sqlite3_file, &RefCell<Ahead>),
+    to: *mut c_void,
+    n: c_int,
+    at: i64,
+) -> c_int {
+    // SAFETY: see above. The bytes may be uninitialised, and are only written.
+    unsafe {
+        let to = std::slice::from_raw_parts_mut(to.cast(), usize::try_from(n).unwrap_or(0));
+        ahead.borrow_mut().read(to, at, &mut |to, at| {
+            let Ok(length) = c_int::try_from(to.len()) else { return ffi::SQLITE_IOERR_READ };
+            real!(xRead(file, to.as_mut_ptr().cast(), length, at))
+        })
+    }
+}
+
+unsafe extern "C" fn read_db(db: *mut sqlite3_file, to: *mut c_void, n: c_int, at: i64) -> c_int {
+    // SAFETY: see `methods`; SQLite passes `n` writable bytes.
+    unsafe { read_with((db, &methods(db).buffers.db_ahead), to, n, at) }
 }
 
 /// # Safety
@@ -154,8 +235,9 @@ unsafe fn write_through(wal: *mut sqlite3_file, data: &[u8], offset: i64) -> Res
 /// See [`methods`].
 unsafe fn after_flush(wal: *mut sqlite3_file, then: impl FnOnce() -> c_int) -> c_int {
     // SAFETY: see above.
-    let flushed =
-        unsafe { methods(wal).gather.borrow_mut().flush(&mut |d, at| write_through(wal, d, at)) };
+    let flushed = unsafe {
+        methods(wal).buffers.gather.borrow_mut().flush(&mut |d, at| write_through(wal, d, at))
+    };
     flushed.err().unwrap_or_else(then)
 }
 
@@ -168,7 +250,8 @@ unsafe extern "C" fn write(
     // SAFETY: see `methods`; SQLite passes `n` readable bytes.
     unsafe {
         let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
-        let mut gather = methods(wal).gather.borrow_mut();
+        methods(wal).buffers.wal_ahead.borrow_mut().forget();
+        let mut gather = methods(wal).buffers.gather.borrow_mut();
         let written = gather.write(data, at, &mut |data, at| write_through(wal, data, at));
         written.err().unwrap_or(ffi::SQLITE_OK)
     }
@@ -191,15 +274,15 @@ unsafe extern "C" fn write_in_parts(
 }
 
 unsafe extern "C" fn read(wal: *mut sqlite3_file, to: *mut c_void, n: c_int, at: i64) -> c_int {
-    // SAFETY: see `methods`; the other arguments are passed on.
-    unsafe { after_flush(wal, || real!(xRead(wal, to, n, at))) }
+    // SAFETY: see `methods`; SQLite passes `n` writable bytes.
+    unsafe { after_flush(wal, || read_with((wal, &methods(wal).buffers.wal_ahead), to, n, at)) }
 }
 
 unsafe extern "C" fn sync(wal: *mut sqlite3_file, flags: c_int) -> c_int {
     // SAFETY: see `methods`.
     unsafe {
         after_flush(wal, || {
-            methods(wal).gather.borrow_mut().synced();
+            methods(wal).buffers.gather.borrow_mut().synced();
             real!(xSync(wal, flags))
         })
     }
@@ -207,7 +290,10 @@ unsafe extern "C" fn sync(wal: *mut sqlite3_file, flags: c_int) -> c_int {
 
 unsafe extern "C" fn truncate(wal: *mut sqlite3_file, bytes: i64) -> c_int {
     // SAFETY: see `methods`.
-    unsafe { after_flush(wal, || real!(xTruncate(wal, bytes))) }
+    unsafe {
+        methods(wal).buffers.wal_ahead.borrow_mut().forget();
+        after_flush(wal, || real!(xTruncate(wal, bytes)))
+    }
 }
 
 unsafe extern "C" fn size(wal: *mut sqlite3_file, bytes: *mut i64) -> c_int {
