@@ -42,6 +42,58 @@ impl Target {
     }
 }
 
+/// Reads a range once for several columns of one table, and shows each cell with the number of its column.
+pub(crate) fn scan_columns(
+    conn: &Connection,
+    targets: &[&Target],
+    range: &Range,
+    ScanOptions { evaluate, with_sources }: ScanOptions,
+    mut see: impl FnMut(usize, &Seen<'_>),
+) -> Result<(), DbError> {
+    let Some(first) = targets.first() else { return Ok(()) };
+    let (what, keys) = (format!("verify rows up to {}", range.through), first.table.key.len());
+    // For each target, the positions of its sources in a row. Its cell and its verdict follow them.
+    let (mut columns, mut places) = (Vec::new(), Vec::new());
+    for target in targets {
+        let refused = target.skip_errors
+            && evaluate != Evaluate::Nothing
+            && has_table(conn, &target.refused_table())?;
+        let start = keys + columns.len();
+        columns
+            .extend(FillSql::new(target, range).proof_columns(evaluate, (with_sources, refused)));
+        places.push((start..keys + columns.len() - 2, target.default.as_ref().map(Datum::as_ref)));
+    }
+    let sql = FillSql::new(first, range).select_with_keys(columns);
+    let mut statement = conn.prepare_cached(&sql).doing(&what)?;
+    let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
+    let (mut cell, mut sources) = (Vec::new(), Vec::new());
+    while let Some(row) = rows.next().doing(&what)? {
+        cell.clear();
+        for at in 0..keys {
+            encode(row.get_ref(at).doing(&what)?, &mut cell);
+        }
+        let key = cell.len();
+        for (number, (place, default)) in places.iter().enumerate() {
+            sources.clear();
+            for at in place.clone() {
+                encode(row.get_ref(at).doing(&what)?, &mut sources);
+            }
+            let value = row.get_ref(place.end).doing(&what)?;
+            cell.truncate(key);
+            encode(value, &mut cell);
+            let held = match row.get_ref(place.end + 1).doing(&what)? {
+                ValueRef::Null => Holds::Right,
+                ValueRef::Integer(2) => Holds::Claimed,
+                ValueRef::Integer(3) => Holds::Refused,
+                _ => Holds::Wrong,
+            };
+            let cells = u64::from(value != ValueRef::Null && Some(value) != *default);
+            see(number, &Seen { cell: &cell, key, sources: &sources, cells, held });
+        }
+    }
+    Ok(())
+}
+
 impl Read for Target {
     fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
         let mut derived = Derived::default();
@@ -83,40 +135,10 @@ impl Read for Target {
         &self,
         conn: &Connection,
         range: &Range,
-        ScanOptions { evaluate, with_sources }: ScanOptions,
+        options: ScanOptions,
         see: &mut Visit<'_>,
     ) -> Result<Flaws, DbError> {
-        let what = format!("verify rows up to {}", range.through);
-        let refused = self.skip_errors
-            && evaluate != Evaluate::Nothing
-            && has_table(conn, &self.refused_table())?;
-        let sql = FillSql::new(self, range).select_proof(evaluate, (with_sources, refused));
-        let keys = self.table.key.len();
-        let cell_at = keys + if with_sources { self.sources.len() } else { 0 };
-        let default = self.default.as_ref().map(Datum::as_ref);
-        let mut statement = conn.prepare_cached(&sql).doing(&what)?;
-        let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
-        let (mut cell, mut sources) = (Vec::new(), Vec::new());
-        while let Some(row) = rows.next().doing(&what)? {
-            cell.clear();
-            sources.clear();
-            for i in 0..keys {
-                encode(row.get_ref(i).doing(&what)?, &mut cell);
-            }
-            for i in keys..cell_at {
-                encode(row.get_ref(i).doing(&what)?, &mut sources);
-            }
-            let (key, value) = (cell.len(), row.get_ref(cell_at).doing(&what)?);
-            encode(value, &mut cell);
-            let held = match row.get_ref(cell_at + 1).doing(&what)? {
-                ValueRef::Null => Holds::Right,
-                ValueRef::Integer(2) => Holds::Claimed,
-                ValueRef::Integer(3) => Holds::Refused,
-                _ => Holds::Wrong,
-            };
-            let cells = value != ValueRef::Null && Some(value) != default;
-            see(&Seen { cell: &cell, key, sources: &sources, cells: u64::from(cells), held });
-        }
+        scan_columns(conn, &[self], range, options, |_, cell| see(cell))?;
         Ok(Flaws::default())
     }
 

@@ -96,11 +96,23 @@ impl<'a> FillSql<'a> {
     /// that is the derived value; else 1 if the cell is managed and nobody has noted it, 2 if it is a user's or noted, 3
     /// if the table has refused the value, which is asked only if such values are known (`refused`).
     pub fn select_proof(&self, evaluate: Evaluate, (sources, refused): (bool, bool)) -> String {
-        let target = self.target;
-        let sources = self.sources().filter(|_| sources);
-        let cell = [target.column_sql(), self.held(evaluate, refused)];
-        let columns = list(row_keys(&target.table).chain(sources).chain(cell));
-        target.table.select(&columns, Pick::Range(self.range))
+        self.select_with_keys(self.proof_columns(evaluate, (sources, refused)))
+    }
+
+    /// The columns of [`Self::select_proof`] after the key.
+    pub(super) fn proof_columns(
+        &self,
+        evaluate: Evaluate,
+        (sources, refused): (bool, bool),
+    ) -> Vec<String> {
+        let cell = [self.target.column_sql(), self.held(evaluate, refused)];
+        self.sources().filter(|_| sources).chain(cell).collect()
+    }
+
+    /// The key and `columns` of each row of the range, in order.
+    pub(super) fn select_with_keys(&self, columns: Vec<String>) -> String {
+        let table = &self.target.table;
+        table.select(&list(row_keys(table).chain(columns)), Pick::Range(self.range))
     }
 
     fn held(&self, evaluate: Evaluate, refused: bool) -> String {

@@ -5,11 +5,13 @@ use std::collections::HashSet;
 use rusqlite::{Connection, params_from_iter};
 
 use crate::db::{DbError, Doing, Position, Range, Sql, expr, is_row_error};
+use crate::digest::sum::HashSum;
 use crate::digest::tree::{RowFacts, change_keys, hash, leaf_of};
 use crate::digest::{RangeCheck, RangeDigest};
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::column::Target;
+use crate::kind::column::read::scan_columns;
 use crate::kind::rows::{Checked, EXAMPLES, Evaluate, Flaws, Holds, ScanOptions, Seen};
 
 /// What the proof of one range found.
@@ -42,6 +44,65 @@ impl RangeProof {
         let room = EXAMPLES.saturating_sub(self.examples.len());
         self.examples.extend(other.examples.into_iter().take(room));
         self.set.add(other.set);
+    }
+
+    /// Adds one row, but for its hash. Returns false for a value without a row, which is not hashed.
+    #[inline]
+    fn count(&mut self, row: &Seen<'_>) -> bool {
+        match row.held {
+            Holds::Right => {}
+            Holds::Refused => self.skipped += 1,
+            Holds::Claimed => self.differing += 1,
+            Holds::Wrong | Holds::Stray => {
+                self.differing += 1;
+                self.unverified += 1;
+                if self.examples.len() < EXAMPLES {
+                    self.examples.extend(Position::decode(&row.cell[..row.key]));
+                }
+            }
+        }
+        if row.held == Holds::Stray {
+            return false;
+        }
+        self.digest.rows += 1;
+        self.cells += row.cells;
+        true
+    }
+
+    /// Adds the hashes of rows that were counted.
+    fn with(mut self, hashes: HashSum) -> Self {
+        self.digest += RangeDigest { rows: 0, values: hashes.finish() };
+        self
+    }
+}
+
+/// Verifies a range of several columns of one table with one scan, inside the caller's transaction.
+pub(crate) fn verify_columns(
+    conn: &Connection,
+    subjects: &[Subject],
+    range: &Range,
+) -> Result<Vec<RangeProof>> {
+    let targets: Vec<&Target> = subjects.iter().filter_map(|one| one.as_column()).collect();
+    let start = |one: &&Target| {
+        (RangeProof::default(), HashSum::new(change_keys(&one.table.name, &one.column)[0]))
+    };
+    let mut proofs: Vec<_> = targets.iter().map(start).collect();
+    let options = ScanOptions { evaluate: Evaluate::All, with_sources: false };
+    let scanned = scan_columns(conn, &targets, range, options, |number, row| {
+        let (proof, hashes) = &mut proofs[number];
+        if proof.count(row) {
+            hashes.add(row.cell);
+        }
+    });
+    match scanned {
+        // Each column's own scan tells which of them fails.
+        Err(error) if error.is_row_error() => {
+            subjects.iter().map(|one| Verifier::new(conn, one).verify_within(range)).collect()
+        }
+        scanned => {
+            Ok(scanned
+                .map(|()| proofs.into_iter().map(|(proof, sum)| proof.with(sum)).collect())?)
+        }
     }
 }
 
@@ -120,6 +181,7 @@ impl<'a> Verifier<'a> {
         let Self { conn, subject, keys: [of_values, of_sources, of_leaves], .. } = self;
         let (check, facts, rows) = (&mut self.check, self.facts, &mut self.rows);
         let (mut proof, mut source) = (RangeProof::default(), Vec::new());
+        let mut hashes = HashSum::new(*of_values);
         let mut see = |row: &Seen<'_>| {
             let (key, value) = row.cell.split_at(row.key);
             if evaluate == Evaluate::Nothing {
@@ -128,25 +190,12 @@ impl<'a> Verifier<'a> {
                 // Adds that nobody has derived.
                 checked.extend_from_slice(if row.held == Holds::Stray { key } else { value });
             }
-            match row.held {
-                Holds::Right => {}
-                Holds::Refused => proof.skipped += 1,
-                Holds::Claimed => proof.differing += 1,
-                Holds::Wrong | Holds::Stray => {
-                    proof.differing += 1;
-                    proof.unverified += 1;
-                    if proof.examples.len() < EXAMPLES {
-                        proof.examples.extend(Position::decode(key));
-                    }
-                }
-            }
-            if row.held == Holds::Stray {
+            if !proof.count(row) {
                 return;
             }
+            let Some(Detail { leaves, wanted }) = facts else { return hashes.add(row.cell) };
             let values = hash(of_values, row.cell);
-            proof.digest += RangeDigest { rows: 1, values };
-            proof.cells += row.cells;
-            let Some(Detail { leaves, wanted }) = facts else { return };
+            proof.digest += RangeDigest { rows: 0, values };
             let is_claimed = matches!(row.held, Holds::Claimed | Holds::Refused);
             source.clear();
             source.extend_from_slice(key);
@@ -161,7 +210,7 @@ impl<'a> Verifier<'a> {
         let with_sources = evaluate == Evaluate::Nothing || facts.is_some();
         let set =
             subject.scan_rows(conn, range, ScanOptions { evaluate, with_sources }, &mut see)?;
-        Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof })
+        Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof }.with(hashes))
     }
 
     /// Verifies a range in which some row's expression fails, one row at a time.

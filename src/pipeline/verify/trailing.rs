@@ -2,7 +2,7 @@
 
 use crossbeam::channel::Sender;
 
-use super::range::{RangeProof, Verifier};
+use super::range::{RangeProof, verify_columns};
 use super::{Expected, Findings, Look, RANGE_ROWS, Task, verify_cancellable};
 use crate::db::{Datum, Doing, Position, Range, Splitter};
 use crate::error::{Result, RunError};
@@ -16,7 +16,7 @@ use crate::pipeline::readers::Readers;
 /// Ranges that may wait to be verified.
 pub(crate) const QUEUE: usize = 1024;
 
-/// Rows that are verified in one snapshot. Their pages usually fit a reader's cache, so a second column reads none.
+/// Rows that are verified in one snapshot, which the writer may have to wait for.
 const PIECE_ROWS: u64 = 4000;
 
 /// A range, and what was found in it for each change of the fill.
@@ -32,7 +32,7 @@ pub(crate) fn verify(readers: &Readers, subjects: &[Subject], task: Task) -> Res
     let (range, _) = task;
     let proofs = readers.read(|conn| {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-        subjects.iter().map(|one| Verifier::new(&snapshot, one).verify_within(&range)).collect()
+        verify_columns(&snapshot, subjects, &range)
     })?;
     Ok((range, proofs))
 }
