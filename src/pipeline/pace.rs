@@ -219,7 +219,7 @@ impl<'a> Pace<'a> {
         let now = self.clock.now().monotonic;
         self.politeness.observe(now, self.locks.neighbour().is_some(), foreign, busy);
         let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
-        let light = self.wal.batch_bytes() / self.row_bytes.max(1);
+        let light = self.wal.next_batch_bytes() / self.row_bytes.max(1);
         Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
     }
 

@@ -27,8 +27,11 @@ const NEIGHBOUR_PAGES: u64 = 700;
 const LITESTREAM_PAGES: u64 = 1000;
 /// Bytes of the header of each page in the WAL.
 const FRAME_HEADER_BYTES: u64 = 24;
-/// How much may be written before the checkpointer is woken, in bytes.
-const CHECKPOINT_BYTES: u64 = 4 << 20;
+/// How much may be written before the checkpointer is woken, in bytes. It is a fifth of [`NEIGHBOUR_PAGES`] usual pages,
+/// so that little is left to copy while the writer waits for a restart.
+const CHECKPOINT_BYTES: u64 = 600 << 10;
+/// The size to which transactions shrink before a restart.
+const LAST_BATCH_BYTES: u64 = 1 << 20;
 
 /// The writer's side.
 #[derive(Debug)]
@@ -104,6 +107,18 @@ impl Wal {
         (self.max_bytes / 8).min(room.max(self.page_bytes))
     }
 
+    /// The size at which the WAL is restarted.
+    fn restart_bytes(&self) -> u64 {
+        self.max_bytes / 8 * 5
+    }
+
+    /// What the next transaction should write. The last ones before a restart are small, because the writer waits
+    /// while they are copied.
+    pub(crate) fn next_batch_bytes(&self) -> u64 {
+        let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
+        self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES))
+    }
+
     fn room_bytes(&self) -> u64 {
         self.max_bytes.saturating_sub(self.used_bytes())
     }
@@ -135,7 +150,7 @@ impl Wal {
 
     /// Has the checkpointer copy what there is, while others still work, if that is worth its syncs.
     pub(crate) fn copy_now(&self) {
-        if self.used_bytes() >= CHECKPOINT_BYTES / 4 {
+        if self.used_bytes() >= LAST_BATCH_BYTES {
             let _ = self.kick.try_send(());
         }
     }
@@ -151,7 +166,7 @@ impl Wal {
         let used = self.used_bytes();
         self.is_held = false;
         let crowded = wal_pages() >= NEIGHBOUR_PAGES && locks.neighbour().is_some();
-        if used < self.max_bytes / 8 * 5 && !crowded {
+        if used < self.restart_bytes() && !crowded {
             return Ok(None);
         }
         let complete = prepare_restart(conn, readers)?;
