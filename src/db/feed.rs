@@ -140,8 +140,8 @@ impl Feed {
     }
 }
 
-/// A value that is returned to `SQLite` without a copy of our own.
-struct Fed(Arc<Vec<u8>>, usize);
+/// The value that is encoded at an offset, which a function returns to `SQLite` without a copy of our own.
+pub(crate) struct Fed(pub Arc<Vec<u8>>, pub usize);
 
 impl ToSql for Fed {
     fn to_sql(&self) -> rusqlite::Result<ToSqlOutput<'_>> {

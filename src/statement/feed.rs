@@ -3,23 +3,26 @@
 
 use std::cell::RefCell;
 use std::ops::Range;
+use std::sync::Arc;
 
-use rusqlite::functions::FunctionFlags;
+use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Error};
 
 use super::analyse::{Batched, Verb};
 use super::block::{Block, Shape, fingerprint};
-use super::proposal::{Key, Piece, Proposals, values};
+use super::proposal::{Key, Piece, Proposals, take};
+use crate::db::feed::Fed;
 use crate::db::quote::{ident, list};
-use crate::db::{Datum, DbError, KeyKind, Sql};
+use crate::db::{DbError, KeyKind, Sql};
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
 struct Source {
-    proposals: Proposals,
-    /// The rowid and the number of each, by rowid.
-    rows: Vec<(i64, usize)>,
+    /// See [`Proposals::bytes`].
+    bytes: Arc<Vec<u8>>,
+    /// The rowid of each proposal and its [`Proposal::bounds`](super::proposal::Proposal::bounds), by rowid.
+    rows: Vec<(i64, [usize; 4])>,
     /// The element of `rows` that was found last.
     at: usize,
 }
@@ -30,8 +33,8 @@ thread_local! {
 
 impl Source {
     #[inline]
-    fn find(&mut self, rowid: ValueRef<'_>) -> Option<usize> {
-        let rowid = rowid.as_i64().ok()?;
+    fn find(&mut self, rowid: ValueRef<'_>) -> Option<[usize; 4]> {
+        let ValueRef::Integer(rowid) = rowid else { return None };
         let is_at = |at: &usize| self.rows.get(*at).is_some_and(|row| row.0 == rowid);
         self.at = match [self.at, self.at + 1].into_iter().find(is_at) {
             Some(at) => at,
@@ -39,27 +42,36 @@ impl Source {
         };
         Some(self.rows[self.at].1)
     }
+
+    /// Whether the row with the first argument as its rowid has a proposal, whose old values are the other arguments.
+    #[inline]
+    fn is_proposed(&mut self, call: &Context<'_>) -> bool {
+        let found = if call.is_empty() { None } else { self.find(call.get_raw(0)) };
+        let Some([start, end, ..]) = found else { return false };
+        let mut old = &self.bytes[start..end];
+        (1..call.len()).all(|at| take(&mut old) == Some(call.get_raw(at))) && old.is_empty()
+    }
+
+    /// The new value of a row's column, by its number among those that are set.
+    #[inline]
+    fn proposed(&mut self, rowid: ValueRef<'_>, column: ValueRef<'_>) -> Option<Fed> {
+        let ([_, _, start, end], ValueRef::Integer(column)) = (self.find(rowid)?, column) else {
+            return None;
+        };
+        let mut new = &self.bytes[start..end];
+        (0..column).try_for_each(|_| take(&mut new).map(drop))?;
+        (!new.is_empty()).then(|| Fed(Arc::clone(&self.bytes), end - new.len()))
+    }
 }
 
 pub(super) fn register(conn: &Connection) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
-    // Whether a row has a proposal, and still holds the old values of that.
     conn.create_scalar_function("_dotfill_is_proposed", -1, flags, |call| {
-        Ok(SOURCE.with_borrow_mut(|source| {
-            let Some(at) = call.len().checked_sub(1).and_then(|_| source.find(call.get_raw(0)))
-            else {
-                return false;
-            };
-            let old = source.proposals.old(&source.proposals.rows[at]);
-            values(old).eq((1..call.len()).map(|at| call.get_raw(at)))
-        }))
+        Ok(SOURCE.with_borrow_mut(|source| source.is_proposed(call)))
     })?;
     conn.create_scalar_function("_dotfill_proposed", 2, flags, |call| {
-        SOURCE.with_borrow_mut(|source| {
-            let at = source.find(call.get_raw(0)).ok_or(Error::InvalidQuery)?;
-            let new = source.proposals.new_values(&source.proposals.rows[at]);
-            values(new).nth(call.get(1)?).map(Datum::from).ok_or(Error::InvalidQuery)
-        })
+        let value = SOURCE.with_borrow_mut(|it| it.proposed(call.get_raw(0), call.get_raw(1)));
+        value.ok_or(Error::InvalidQuery)
     })
 }
 
@@ -138,9 +150,11 @@ impl Feed {
             Some(block) => block,
             None => self.block(&piece.proposals, wanted.iter().map(|row| row.1), keeps_undo)?,
         };
-        SOURCE.set(Source { proposals: std::mem::take(&mut piece.proposals), rows: wanted, at: 0 });
+        let Proposals { rows, bytes, .. } = &mut piece.proposals;
+        let rows = wanted.into_iter().map(|(rowid, at)| (rowid, rows[at].bounds)).collect();
+        SOURCE.set(Source { bytes: Arc::new(std::mem::take(bytes)), rows, at: 0 });
         let stored = conn.run("store rows", &self.sql, bounds);
-        piece.proposals = SOURCE.take().proposals;
+        *bytes = Arc::unwrap_or_clone(SOURCE.take().bytes);
         match stored {
             Err(error) if error.is_row_error() => Ok(None),
             stored => Ok((stored? == count).then_some((count, block))),
