@@ -10,12 +10,14 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::process::{Pid, Signal, getpriority_process, kill_process_group, setpriority_process};
 
 /// The longest response line. A BLOB takes two bytes of it for each of its own.
 pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 /// How long a worker may take to exit once its input is closed.
 const EXIT_TIME: Duration = Duration::from_millis(400);
+/// How much lower the priority of a worker is than that of dotfill, as `nice` counts.
+const NICENESS: i32 = 5;
 /// The time between two checks of the deadline and of requests to stop.
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
@@ -58,6 +60,9 @@ impl Process {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(group).spawn();
         // Waiting closes the guard's pipe, which ends it.
         let mut child = started.inspect_err(|_| _ = guard.wait())?;
+        // The application gets a core first, however many workers are busy. A worker that has ended needs no priority.
+        let lower = |own| setpriority_process(Some(Pid::from_child(&child)), own + NICENESS);
+        let _ = getpriority_process(None).and_then(lower);
         let (input, output) = (child.stdin.take(), child.stdout.take());
         let process = Self { guard, child, input, output: output.ok_or(ErrorKind::BrokenPipe)? };
         if let Some(input) = &process.input {
