@@ -73,12 +73,30 @@ pub fn build_cost(
     planned: &[ColumnChange],
     rows: u64,
 ) -> Result<BuildCost> {
+    cost_of_sample(conn, target, planned, (rows, ROWS_MAX))
+}
+
+/// As [`build_cost`], from a smaller sample: a run waits for this estimate, and only announces it.
+pub(crate) fn rough_build_cost(
+    conn: &Connection,
+    target: &IndexTarget,
+    rows: u64,
+) -> Result<BuildCost> {
+    cost_of_sample(conn, target, &[], (rows, ROWS_MAX / 4))
+}
+
+fn cost_of_sample(
+    conn: &Connection,
+    target: &IndexTarget,
+    planned: &[ColumnChange],
+    (rows, sample_rows): (u64, u64),
+) -> Result<BuildCost> {
     let what = "try the index on the plan's sample";
     // As the table is now: the target has the columns that are still to be added.
     let table = Table::read_to_index(conn, &target.table.name)?;
     let mut scratch = Scratch::like(conn)?;
     scratch.imitate(conn, std::slice::from_ref(&table.name))?;
-    let copied = scratch.sample(conn, (&table, None), rows, ROWS_MAX)?;
+    let copied = scratch.sample(conn, (&table, None), rows, sample_rows)?;
     for column in planned.iter().filter(|column| table.column(&column.column).is_none()) {
         let (name, table) = (ident(&column.column), table.sql());
         let value = column.value.as_deref().unwrap_or("NULL");

@@ -22,6 +22,7 @@ pub(crate) use application::SMALL_BYTES_MAX;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
 pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
+pub(crate) use index::rough_build_cost;
 pub use index::{BuildCost, IndexPlan, build_cost};
 pub use preview::Example;
 pub use schema::{SchemaStatement, schema};

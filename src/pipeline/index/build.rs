@@ -13,7 +13,7 @@ use crate::kind::index::resolve::Found;
 use crate::monitor::Stage;
 use crate::pipeline::job::Job;
 use crate::pipeline::session::{Committed, Session};
-use crate::plan::build_cost;
+use crate::plan::rough_build_cost;
 use crate::state;
 
 /// The longest gap that is left to others after the build.
@@ -104,7 +104,7 @@ fn announce(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<()> {
     let rows = ready.change.rows_total;
     let (name, table) = (ident(&ready.target.name), ready.target.table.sql());
     let building = format!("building index {name} of {table} is one transaction");
-    let cost = match build_cost(job.conn(), &ready.target, &[], rows) {
+    let cost = match rough_build_cost(job.conn(), &ready.target, rows) {
         Ok(cost) => cost,
         // The temporary folder is full: the build is as safe without the estimate.
         Err(error) => {
