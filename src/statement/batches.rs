@@ -33,7 +33,9 @@ use crate::state::{ChangeRow, Counters, Phase};
 
 /// The rows of the first ranges, and of the largest.
 const GRAIN_FIRST: u64 = 16;
-const GRAIN_MAX: u64 = 2000;
+const GRAIN_MAX: u64 = 6000;
+/// The same for a statement that calls functions, whose answers for the ranges in flight are lost at a kill.
+const GRAIN_MAX_WITH_CALLS: u64 = 2000;
 /// How long a reader should take for one range.
 const RANGE_TIME: Duration = Duration::from_millis(20);
 /// Ranges that may wait for the writer, whatever the number of threads: bounds the memory.
@@ -402,6 +404,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     let has_calls = !batched.query.calls.is_empty();
     let supply = has_calls.then(|| Supply::new(&runner.job.options.functions));
     runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
+    let grain_max = if has_calls { GRAIN_MAX_WITH_CALLS } else { GRAIN_MAX };
     let walk = &Walk {
         batched,
         pass,
@@ -411,7 +414,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         keeps_undo: runner.ledger.keeps_undo,
         supply,
         grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
-        grain_max: writer.range_rows_max(runner, GRAIN_MAX).into(),
+        grain_max: writer.range_rows_max(runner, grain_max).into(),
     };
     let cut: Cut<'_, Range> = &|hand_out| {
         let mut splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
@@ -434,7 +437,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         let (mut rest, mut must_write) = (None, false);
         let done = writer.write_all(runner, &mut |rows| {
             // A range that fits into one transaction keeps the block that its reader has made.
-            walk.grain_max.store(rows.clamp(1, GRAIN_MAX), Ordering::Relaxed);
+            walk.grain_max.store(rows.clamp(1, grain_max), Ordering::Relaxed);
             // Answers are costly: the writer stores those that it has before anything is waited for or computed again.
             if std::mem::take(&mut must_write)
                 || has_calls && rest.is_none() && !pieces.is_ready_within(PATIENCE)
