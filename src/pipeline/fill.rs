@@ -176,10 +176,6 @@ fn run(
     let (rows_total, by_readers) = (changes[0].rows_total.into(), ahead.is_some());
     let shared = &Shared { by_readers, rows_total, ..Shared::default() };
     let count = || count_rows(readers, subject.table(), &shared.rows_total);
-    if job.pace.tuning().stage_percent.is_some() {
-        // A part of the rows can only be done of a known number.
-        count()?;
-    }
     let grain = GRAIN_ROWS.min(records_max(job, subject));
     let rows = || ahead.map_or(grain, ReadAhead::rows);
     let cut: Cut<'_, Range> = &|to| split(readers, subject, start, &rows, to);
@@ -257,7 +253,7 @@ fn derive(
 }
 
 /// Counts the rows of a table, unless that was done.
-fn count_rows(readers: &Readers, table: &Table, total: &AtomicU64) -> Result<()> {
+pub(super) fn count_rows(readers: &Readers, table: &Table, total: &AtomicU64) -> Result<()> {
     if total.load(Ordering::Relaxed) == 0 {
         total.store(readers.read_long(|conn| Ok(table.count_rows(conn)?))?, Ordering::Relaxed);
     }

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use rusqlite::params_from_iter;
 
 use super::drain::drain;
+use super::fill::count_rows;
 use super::job::Job;
 use super::ordered::Ordered;
 use super::read_ahead::RANGES_MAX;
@@ -80,6 +81,10 @@ impl<'w> Writer<'w> {
     pub fn run(mut self, job: &mut Job<'_>) -> Result<Vec<Findings>> {
         loop {
             let rows = job.turn()?.min(records_max(job, self.subject));
+            // A share of the rows needs their number. A stage from a limits file is known only after the first turn.
+            if job.pace.tuning().stage_percent.is_some() {
+                count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
+            }
             let Some(input) = self.gather(rows)? else { break };
             // Counted meanwhile: `status` reads it beside the checkpoint.
             let total = self.shared.rows_total.load(Ordering::Relaxed);
