@@ -128,20 +128,21 @@ mod tests {
     fn start_agent(folder: &Path) -> Child {
         let mut command = Command::new("sh");
         command.args(["wait", "agent", "--config=c.toml"]).current_dir(folder);
-        let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        process.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        let mut process =
+            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the set-up");
+        process.stdout.take().expect("the set-up").read_exact(&mut [0]).expect("the set-up");
         process
     }
 
     #[test]
     fn writes_wait_until_a_restarted_agent_listens_but_not_permanently() {
-        let folder = tempfile::tempdir().unwrap();
-        let api = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = api.local_addr().unwrap();
+        let folder = tempfile::tempdir().expect("the set-up");
+        let api = TcpListener::bind("127.0.0.1:0").expect("the set-up");
+        let address = api.local_addr().expect("the set-up");
         let config = format!("[db]\npath = 'state.db'\n[api]\naddr = '{address}'\n");
         let script = "exec 3<state.db; echo; read line";
         for (name, text) in [("c.toml", &*config), ("state.db", ""), ("wait", script)] {
-            std::fs::write(folder.path().join(name), text).unwrap();
+            std::fs::write(folder.path().join(name), text).expect("the set-up");
         }
         let mut watch = Watch::new(&folder.path().join("state.db"));
         let began = Instant::now();
@@ -150,10 +151,10 @@ mod tests {
         let mut first = start_agent(folder.path());
         assert!(!is_starting_at(1), "it listens");
         drop(api);
-        first.wait().unwrap();
+        first.wait().expect("the set-up");
         let mut second = start_agent(folder.path());
         assert!(is_starting_at(1));
         assert!(!is_starting_at(2), "it never listens");
-        second.wait().unwrap();
+        second.wait().expect("the set-up");
     }
 }

@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn a_gate_is_no_failure_until_it_has_been_tried_again() {
         let patience = Duration::from_millis(1);
-        let since = Instant::now().checked_sub(patience * 2).unwrap();
+        let since = Instant::now().checked_sub(patience * 2).expect("the set-up");
         let tried_once = Trouble { message: String::new(), since, last: since, patience };
         assert!(!tried_once.is_failure());
         assert!(Trouble { last: since + patience, ..tried_once }.is_failure());
