@@ -45,6 +45,7 @@ mod heavy_sets_are_verified_in_parts;
 mod limits_hold;
 mod no_name_of_a_user_is_taken_for_a_word_of_ours;
 mod odd_definitions_are_read_as_sqlite_reads_them;
+mod pages_that_were_read_ahead_are_never_stale;
 mod random_histories_agree_with_a_model;
 mod random_histories_of_two_replicas_end_equal;
 mod random_pairs_of_replicas_are_compared_as_a_model_says;
