@@ -160,11 +160,13 @@ fn a_node_with_dirty_objects_is_verified_between_two_jobs_of_its_service() {
 fn a_gate_that_was_overtaken_by_writes_of_the_new_form_is_tried_again() {
     let scene = Scene::new();
     let [a, b] = &scene.nodes;
-    let [_a, late] = scene.start(SET);
+    let services = scene.start(SET);
     let mode = |mode| ["mode", "tags", mode, "--oldest-client", "2.0"];
     scene.command(0, &mode("read-new-write-both")).expect_code(0);
-    drop(late);
+    // No service runs while the order is replicated, so the step of a cannot reach b with it.
+    drop(services);
     scene.order(0, &mode("read-new-write-new"));
+    let _early = Service::of("a", a);
     let has_stepped = "SELECT count(*) FROM dotfill_replicas WHERE mode = 'read-new-write-new'";
     eventually("the step of a", || a.value::<u32>(has_stepped, []) == 1);
     a.run("INSERT INTO adds VALUES ('P1', 'c', x'0c')", []);
