@@ -1,5 +1,5 @@
-//! A VFS that saves system calls. `SQLite` reads each page with one, and writes each frame of the WAL with two, which
-//! costs a bulk update about a third of its time.
+//! A VFS that saves system calls. `SQLite` reads each page with one, and writes each frame of the WAL with two. Those
+//! writes cost a bulk update about a quarter of its time.
 //!
 //! It is `SQLite`'s Unix VFS, with some methods of the database file, its WAL and its statement journals replaced. Every
 //! other file, and all locking, is unchanged. [`gather`] decides which writes may wait, and [`ahead`] what is read early.
@@ -189,7 +189,7 @@ unsafe extern "C" fn write_db(
 ) -> c_int {
     // SAFETY: see `methods`; the other arguments are passed on.
     unsafe {
-        // A checkpoint goes on reading the WAL.
+        // A checkpoint continues to read the WAL, so only the database's buffer is dropped.
         methods(db).buffers.db_ahead.borrow_mut().forget();
         real!(xWrite(db, from, n, at))
     }

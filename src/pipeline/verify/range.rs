@@ -46,7 +46,7 @@ impl RangeProof {
         self.set.add(other.set);
     }
 
-    /// Adds one row, but for its hash. Returns false for a value without a row, which is not hashed.
+    /// Counts one row; the caller adds its hash. Returns false for a value without a row, which is not hashed.
     #[inline]
     fn count(&mut self, row: &Seen<'_>) -> bool {
         match row.held {
