@@ -191,13 +191,25 @@ impl Model {
         if self.is_unwritten(value.as_deref()) { Cell::Ours } else { Cell::User(value) }
     }
 
-    /// A cell that held `held` and belonged to `before` is written by an UPDATE: to empty what holds
-    /// a value is a user's wish, to save what was empty is none.
+    /// An UPDATE writes `value` to a cell that held `held` and belonged to `before`. Writing back the value that is
+    /// there is no write; any other value is the user's, NULL and the default too.
     fn updated(&self, value: Option<String>, before: &Cell, held: Option<&String>) -> Cell {
-        match self.inserted(value.clone()) {
-            Cell::Ours if !self.followed => Cell::Ours,
-            Cell::Ours if held == value.as_ref() => before.clone(),
-            _ => Cell::User(value),
+        if !self.followed {
+            self.inserted(value)
+        } else if held == value.as_ref() {
+            before.clone()
+        } else {
+            Cell::User(value)
+        }
+    }
+
+    /// A REPLACE brings `cell` for the row `key`. If the row holds that value already, its owner stays.
+    fn replaced(&self, key: i64, cell: Cell, held: &dyn Fn(i64) -> Option<String>) -> Cell {
+        match (self.rows.get(&key), cell) {
+            (Some(row), Cell::User(value)) if self.followed => {
+                self.updated(value, &row.cell, held(key).as_ref())
+            }
+            (_, cell) => cell,
         }
     }
 
@@ -213,7 +225,13 @@ impl Model {
         self.inserted(default)
     }
 
-    fn insert(&mut self, key: i64, src: Option<String>, given: Given, replace: bool) -> String {
+    fn insert(
+        &mut self,
+        (key, src): (i64, Option<String>),
+        given: Given,
+        replace: bool,
+        held: &dyn Fn(i64) -> Option<String>,
+    ) -> String {
         let (columns, values) = self.key(key);
         let verb = if replace { "REPLACE" } else { "INSERT OR IGNORE" };
         let given = if self.has_target() { given } else { Given::Nothing };
@@ -226,6 +244,7 @@ impl Model {
         };
         let source = literal(src.as_ref());
         if replace || !self.rows.contains_key(&key) {
+            let cell = self.replaced(key, cell, held);
             self.rows.insert(key, Row { src, more: None, cell });
         }
         format!("{verb} INTO t ({columns}, src{named}) VALUES ({values}, {source}{value})")
@@ -256,7 +275,7 @@ impl Model {
             |key: i64, what: String| Some(format!("UPDATE t SET {what} WHERE {}", schema.is(key)));
         match op {
             Op::Insert { key, src, target, replace } => {
-                Some(self.insert(*key, src.map(source), *target, *replace))
+                Some(self.insert((*key, src.map(source)), *target, *replace, held))
             }
             Op::Upsert { key, src, target } => Some(self.upsert(*key, &source(*src), *target)),
             Op::Source(key, src) => {
@@ -428,5 +447,33 @@ proptest! {
     #[test]
     fn on_a_plain_table(schema in schema(), ops in proptest::collection::vec(op(), 1..50)) {
         plain_history(schema, &ops)?;
+    }
+}
+
+#[test]
+fn null_that_is_written_back_stays_managed_although_null_has_a_meaning() {
+    let schema = Schema {
+        key: 0,
+        before: Before::Absent,
+        fill_null: false,
+        fill_default: false,
+        filter: true,
+        second_source: false,
+    };
+    let replace = Op::Insert { key: 3, src: Some(1), target: Given::Null, replace: true };
+    for write_back in [Op::Target(3, None), replace] {
+        let db = plain_db(&schema.create());
+        let mut model = Model { schema, followed: true, rows: BTreeMap::new() };
+        db.execute_batch("INSERT INTO t (id, src) VALUES (-9, 's1')").unwrap();
+        model.rows.insert(3, Row { src: Some(source(1)), more: None, cell: Cell::Ours });
+        let job = schema.job(db.db());
+        job.run();
+        for op in [write_back, Op::EverySource(2)] {
+            db.execute_batch(&model.apply(&op, &|_| None).unwrap()).unwrap();
+        }
+        job.run();
+        let found: String = db.query_row("SELECT target FROM t", [], |row| row.get(0)).unwrap();
+        assert_eq!(found, "v-s2");
+        model.compare(&db, true).unwrap();
     }
 }
