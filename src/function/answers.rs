@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rusqlite::{Connection, OptionalExtension, Row, params};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::protocol::Answer;
 use crate::db::{Datum, DbError, Doing};
@@ -58,6 +59,15 @@ impl Hasher for Prehashed {
     }
 }
 
+/// Random, so that no arguments can be chosen to have the same hash.
+struct Seed(u64);
+
+impl Default for Seed {
+    fn default() -> Self {
+        Self(RandomState::new().hash_one(()))
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Answers {
     /// In the order of their first use. Answers and later passes come in that order too, so the
@@ -67,7 +77,7 @@ pub(super) struct Answers {
     keys: Vec<u8>,
     /// Slots by the hash of their key. A second key with the same hash is kept on the disk.
     index: HashMap<u64, usize, BuildHasherDefault<Prehashed>>,
-    hasher: RandomState,
+    seed: Seed,
     /// Bytes that are in use, and bytes that were taken from the budget.
     bytes: usize,
     reserved_bytes: usize,
@@ -114,12 +124,26 @@ impl Answers {
         self.write(key, &Entry { answer: Some(answer), ..entry.unwrap_or_default() })
     }
 
+    /// Makes room for about that many calls at once.
+    pub fn expect(&mut self, calls: usize) {
+        self.slots.reserve(calls);
+        self.index.reserve(calls);
+    }
+
+    /// The values of all calls, in the order in which they were first met. `None` unless each has
+    /// one, in memory.
+    pub fn values(&self) -> Option<Vec<&Datum>> {
+        let entries = self.slots.iter().map(|slot| slot.entry.as_ref());
+        let values = entries.map(|entry| entry?.answer.as_ref()?.0.as_ref().ok());
+        if self.disk.is_some() { None } else { values.collect() }
+    }
+
     /// The slot of `key`; or else its hash, unless another key has that.
     fn find(&mut self, key: &[u8]) -> Result<usize, Option<u64>> {
         let has_key = |slot: &Slot| self.keys[slot.key.clone()] == *key;
         let mut slot = self.next_slot;
         if !self.slots.get(slot).is_some_and(has_key) {
-            let hash = self.hasher.hash_one(key);
+            let hash = xxh3_64_with_seed(key, self.seed.0);
             slot = *self.index.get(&hash).ok_or(Some(hash))?;
             if !has_key(&self.slots[slot]) {
                 return Err(None);

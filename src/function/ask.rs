@@ -14,7 +14,7 @@ use super::FunctionError;
 use super::journal::Journal;
 use super::pool::{Batch, Pool, Reply};
 use super::process::Broken;
-use super::protocol::Answer;
+use super::protocol::{Answer, Layout};
 
 /// What a batch should take: long beside a round trip, short beside a range of rows.
 const BATCH_TIME: Duration = Duration::from_millis(10);
@@ -169,7 +169,7 @@ pub(super) fn ask(
         if running <= pool.workers
             && let Some(rest) = waiting.front_mut()
         {
-            let (span, calls) = cut(rest, calls, meter.batch_calls());
+            let (span, calls) = cut(rest, calls, meter.batch_calls(), pool.source().layout());
             let (meter, abandoned) = (meter.clone(), abandon.0.clone());
             pool.submit(Batch { meter, span, calls, abandoned, reply: reply.clone() })?;
             running += 1;
@@ -194,16 +194,15 @@ pub(super) fn ask(
 }
 
 /// Takes a batch of at most `most` calls from the start of `rest`, and joins their arguments.
-fn cut(rest: &mut Span, calls: &[&[u8]], most: usize) -> (Span, Vec<u8>) {
+fn cut(rest: &mut Span, calls: &[&[u8]], most: usize, layout: Layout) -> (Span, Vec<u8>) {
     let most = if rest.attempts > 0 { 1 } else { most };
     let start = rest.calls.start;
-    let mut joined = Vec::new();
+    let mut joined = vec![b'['];
     for call in calls[rest.calls.clone()].iter().take(most) {
         if joined.len() >= BATCH_BYTES_MAX {
             break;
         }
-        joined.push(if joined.is_empty() { b'[' } else { b',' });
-        joined.extend_from_slice(call);
+        layout.append(call, &mut joined);
         rest.calls.start += 1;
     }
     joined.push(b']');

@@ -9,6 +9,9 @@
 //! call is listed only if its site comes before every other site that has returned a placeholder
 //! in this pass, and a query needs one pass for each site and one more.
 //!
+//! If the only call is itself a result of the query, its answers can take the places of the
+//! placeholders in the rows of the first pass, and no second pass is needed.
+//!
 //! Passes do not end if each call depends on the one before, or if a row's arguments change faster
 //! than the function answers. Then the remaining calls are made *directly*, within the snapshot.
 //!
@@ -19,6 +22,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
@@ -28,8 +32,12 @@ use super::ask::{AskOptions, Work};
 use super::pass::{Addresses, State};
 use super::sites::{Site, rewrite};
 use super::{FunctionError, Functions};
-use crate::db::DbError;
 use crate::db::quote::ident;
+use crate::db::sql_tokens::{items, tokens};
+use crate::db::{Datum, DbError};
+
+/// When calls take longer, a second pass costs little beside them, and it sees rows that have changed meanwhile.
+const ONE_PASS_TIME_MAX: Duration = Duration::from_millis(200);
 
 thread_local! {
     /// The evaluation that this thread is running.
@@ -94,6 +102,16 @@ impl Calls {
         self.0.sites.iter().any(|site| sql.contains(&site.name))
     }
 
+    /// Whether `expression` is the statement's only call, and nothing more.
+    pub fn is_only_call(&self, expression: &str) -> bool {
+        let tokens = tokens(expression);
+        let is_call = match (&self.0.sites[..], &tokens[..]) {
+            ([site], [(name, _), (open, _), ..]) => *name == site.name && open == "(",
+            _ => false,
+        };
+        is_call && items(&tokens).1.is_empty()
+    }
+
     /// Begins to evaluate the statement for some rows.
     pub fn resolver(&self, options: AskOptions) -> Resolver {
         Resolver((!self.is_empty()).then(|| Box::new(State::new(self.0.clone(), options))))
@@ -120,6 +138,30 @@ impl Resolver {
                 return result;
             }
         }
+    }
+
+    /// As [`Self::resolve`], for about `rows` rows that each have the statement's only call as a
+    /// result. `complete` gets the first pass's result with the answers in the order of their
+    /// calls. Further passes follow only if a call fails, or `complete` returns `None`.
+    pub fn resolve_in_one_pass<T, E: From<FunctionError>>(
+        &mut self,
+        rows: usize,
+        mut pass: impl FnMut() -> Result<T, E>,
+        complete: impl FnOnce(T, &[&Datum]) -> Option<T>,
+    ) -> Result<T, E> {
+        if let Some(state) = &mut self.0 {
+            state.answers.expect(rows);
+            state.keep_rows();
+        }
+        let result = self.lend(&mut pass);
+        let Some(state) = &mut self.0 else { return result };
+        let began = Instant::now();
+        if state.end_pass(result.is_err())? {
+            return result;
+        }
+        let first = result.ok().filter(|_| began.elapsed() <= ONE_PASS_TIME_MAX);
+        let completed = first.and_then(|first| complete(first, &state.answers.values()?));
+        completed.map_or_else(|| self.resolve(pass), Ok)
     }
 
     /// Runs `work` with the answers that are known. Any other call is an error of its query, and
@@ -177,9 +219,9 @@ pub(crate) fn restart_without_failures() {
     with_current(State::restart_without_failures);
 }
 
-/// Whether this pass has used a placeholder, so that its rows will be thrown away.
-pub(crate) fn has_placeholders() -> bool {
-    with_current(|state| state.has_placeholders()) == Some(true)
+/// Whether the rows of this pass will be thrown away, because it has used a placeholder.
+pub(crate) fn discards_rows() -> bool {
+    with_current(|state| state.discards_rows()) == Some(true)
 }
 
 impl Found {

@@ -33,7 +33,7 @@ pub(super) type Addresses = Arc<[(u32, u32)]>;
 pub(super) struct State {
     pub found: Arc<Found>,
     options: AskOptions,
-    answers: Answers,
+    pub answers: Answers,
     /// Passes that have ended with placeholders, without those that were cut short.
     rounds: usize,
     /// For each query so far, whether its answers are used up. Query 0 never ran.
@@ -66,6 +66,8 @@ struct Pass {
     listed: Vec<u64>,
     has_failed: bool,
     is_cut_short: bool,
+    /// Whether its rows are kept although they have placeholders.
+    keeps_rows: bool,
     fatal: Option<FunctionError>,
 }
 
@@ -131,15 +133,20 @@ impl State {
         })
     }
 
-    pub fn has_placeholders(&self) -> bool {
-        !self.pass.missed.is_empty()
+    /// Has the queries of this pass keep their rows.
+    pub fn keep_rows(&mut self) {
+        self.pass.keeps_rows = true;
+    }
+
+    pub fn discards_rows(&self) -> bool {
+        !self.pass.missed.is_empty() && !self.pass.keeps_rows
     }
 
     /// Returns true if the pass had no placeholder. Otherwise it has the listed calls made.
     pub fn end_pass(&mut self, has_failed: bool) -> Result<bool, FunctionError> {
         if let Some(error) = self.pass.fatal.take() {
             return Err(error);
-        } else if !self.has_placeholders() {
+        } else if self.pass.missed.is_empty() {
             return Ok(true);
         }
         self.rounds += usize::from(!self.pass.is_cut_short);

@@ -13,7 +13,8 @@
 //! response shows that the worker is ready.
 //!
 //! The workers for Python and JavaScript add `functions` and `interpreter`, or `error`, to the
-//! first response, and may answer only the first calls of a request.
+//! first response, and may answer only the first calls of a request. The one for Python gets its
+//! calls in [`Layout::Flat`].
 
 use std::collections::HashMap;
 use std::fmt;
@@ -110,9 +111,39 @@ pub(super) fn write_arguments<'v>(
     Ok(())
 }
 
-/// The line of a request. `calls` is a JSON array of arrays of arguments.
-pub(super) fn request(id: u64, function: &str, calls: &[u8]) -> Vec<u8> {
-    let head = format!("{{\"id\":{id},\"function\":{},\"calls\":", json!(function));
+/// How a request lists its calls.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Layout {
+    /// An array of arguments for each call.
+    Nested,
+    /// The arguments of all calls in one array, and the number of calls in `count`. A list for each
+    /// call would cost Python a third of what it spends outside the function.
+    Flat,
+}
+
+impl Layout {
+    /// Appends a call, as [`write_arguments`] wrote it, to a JSON array that is still open.
+    pub fn append(self, call: &[u8], array: &mut Vec<u8>) {
+        let items = match (self, call) {
+            (Self::Flat, [b'[', arguments @ .., b']']) => arguments,
+            _ => call,
+        };
+        if array.len() > 1 && !items.is_empty() {
+            array.push(b',');
+        }
+        array.extend_from_slice(items);
+    }
+}
+
+/// The line of a request. `calls` is a JSON array of `count` calls in that `layout`.
+pub(super) fn request(
+    id: u64,
+    function: &str,
+    (calls, count): (&[u8], usize),
+    layout: Layout,
+) -> Vec<u8> {
+    let count = if layout == Layout::Flat { format!("\"count\":{count},") } else { String::new() };
+    let head = format!("{{\"id\":{id},\"function\":{},{count}\"calls\":", json!(function));
     [head.as_bytes(), calls, b"}\n"].concat()
 }
 

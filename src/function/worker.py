@@ -157,8 +157,11 @@ def complete(coroutine: Coroutine[Any, Any, object]) -> object:
     return event_loop.run_until_complete(coroutine)
 
 
-def call(function: Function, calls: list[list[object]]) -> list[object]:
-    """Makes the calls in order, until one fails or the time for a batch is over."""
+def call(function: Function, values: list[object], count: int) -> list[object]:
+    """Makes `count` calls, which share `values` equally, until one fails or the time is over."""
+    width = len(values) // count
+    columns = (values[first::width] for first in range(width))
+    calls = zip(*columns) if width else [()] * count  # noqa: B905 (`strict` needs Python 3.10)
     results: list[object] = []
     clock = time.monotonic
     deadline = clock() + BATCH_SECONDS_MAX
@@ -205,8 +208,8 @@ def main() -> None:
     with open(3, "rb", buffering=1 << 16) as requests, open(4, "wb") as responses:
         for line in requests:
             request = json.loads(line, object_hook=decode)
-            if request["calls"]:
-                results = call(functions[request["function"]], request["calls"])
+            if request["count"]:
+                results = call(functions[request["function"]], request["calls"], request["count"])
                 responses.write(respond(request["id"], results) + b"\n")
             else:
                 responses.write(json.dumps(greeting).encode() + b"\n")

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::FunctionError;
 use super::process::{Broken, Process};
-use super::protocol::{Answer, Interpreter, Numbers, Response, Signature, request};
+use super::protocol::{Answer, Interpreter, Layout, Numbers, Response, Signature, request};
 use crate::db::Datum;
 use crate::db::quote::shown;
 
@@ -54,6 +54,13 @@ impl Source {
         }
     }
 
+    pub fn layout(&self) -> Layout {
+        match self {
+            Self::File(path, _) if !is_javascript(path) => Layout::Flat,
+            _ => Layout::Nested,
+        }
+    }
+
     /// Starts a worker and waits until it is ready. With `describe`, also lists its functions.
     pub fn start(
         &self,
@@ -89,8 +96,10 @@ impl Source {
         };
         let process = Process::start(&mut shell)
             .map_err(|error| failed(format!("cannot start a worker: {error}")))?;
-        let mut program = Program { process, next_id: 0, may_answer_in_part: name.is_none() };
-        match program.exchange(name.unwrap_or_default(), b"[]", timeout.max(START_TIME), stop) {
+        let (layout, may_answer_in_part) = (self.layout(), name.is_none());
+        let mut program = Program { process, next_id: 0, layout, may_answer_in_part };
+        match program.exchange(name.unwrap_or_default(), (b"[]", 0), timeout.max(START_TIME), stop)
+        {
             Ok(Response { error: Some(error), .. }) => {
                 Err(failed(format!("it cannot be loaded: {error}")))
             }
@@ -151,7 +160,7 @@ impl Worker {
             Self::Closure(closure) => return call_closure(closure, calls),
             Self::Program(program) => program,
         };
-        let Response { results, .. } = program.exchange(function, calls, timeout, stop)?;
+        let Response { results, .. } = program.exchange(function, (calls, count), timeout, stop)?;
         let fewest = if program.may_answer_in_part { 1 } else { count };
         if !(fewest..=count).contains(&results.len()) {
             return Err(Broken::Garbage(format!("{} results for {count} calls", results.len())));
@@ -170,6 +179,7 @@ impl Worker {
 pub(super) struct Program {
     process: Process,
     next_id: u64,
+    layout: Layout,
     /// From a user's own program, a short list more likely has a gap than an early end.
     may_answer_in_part: bool,
 }
@@ -178,13 +188,14 @@ impl Program {
     fn exchange(
         &mut self,
         function: &str,
-        calls: &[u8],
+        calls: (&[u8], usize),
         timeout: Duration,
         stop: &dyn Fn() -> bool,
     ) -> Result<Response, Broken> {
         let id = self.next_id;
         self.next_id += 1;
-        let line = self.process.exchange(&request(id, function, calls), timeout, stop)?;
+        let line =
+            self.process.exchange(&request(id, function, calls, self.layout), timeout, stop)?;
         let json = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line);
         let problem = match serde_json::from_slice::<Response>(json) {
             Ok(response) if response.id == id => return Ok(response),

@@ -344,6 +344,8 @@ struct Walk<'w> {
     keeps_undo: bool,
     /// If the statement calls the user's functions.
     supply: Option<Supply>,
+    /// See [`Query::called_value`](super::query::Query::called_value).
+    called_value: Option<usize>,
     /// The rows of the next range, and their limit.
     grain: AtomicU64,
     grain_max: AtomicU64,
@@ -352,23 +354,32 @@ struct Walk<'w> {
 impl Walk<'_> {
     /// Proposes the changes of a range, and learns how large the next one should be.
     fn propose(&self, reading: &Reading, range: &Range) -> Result<Piece> {
-        let (mut began, rows) = (Instant::now(), range.rows.max(1));
-        let (mut piece, answers) = reading.resolve(&self.batched.query.calls, |conn| {
-            began = Instant::now();
+        let (mut took, rows) = (Duration::ZERO, range.rows.max(1));
+        let query = &self.batched.query;
+        let mut evaluate = |conn: &Connection| {
+            let began = Instant::now();
             let driver = Marks::of_driver(&self.marks, self.batched);
             let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
-            let evaluation = Evaluation { query: &self.batched.query, skipped: &skipped };
-            Ok(Piece {
-                seen,
-                others_seen,
-                ..evaluation.range(conn, range.clone(), self.skips_errors)?
-            })
-        })?;
+            let evaluation = Evaluation { query, skipped: &skipped };
+            let piece = evaluation.range(conn, range.clone(), self.skips_errors)?;
+            took = began.elapsed();
+            Ok(Piece { seen, others_seen, ..piece })
+        };
+        let mut answers = query.calls.resolver(reading.ask_options());
+        let pass = || reading.snapshot(&mut evaluate);
+        let mut piece = match self.called_value {
+            Some(column) => answers.resolve_in_one_pass(
+                usize::try_from(rows).unwrap_or(0),
+                pass,
+                |piece, values| piece.with_answers(query, column, values),
+            ),
+            None => answers.resolve(pass),
+        }?;
         let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
-        let by_time = u128::from(read) * RANGE_TIME.as_nanos() / began.elapsed().as_nanos().max(1);
+        let by_time = u128::from(read) * RANGE_TIME.as_nanos() / took.as_nanos().max(1);
         let by_size = read * (PIECE_BYTES / 2) as u64 / (piece.proposals.size() as u64).max(1);
         let by_calls = self.supply.map_or(u64::MAX, |supply| supply.rows(rows, answers.work()));
         if recheck::needs_answers(self.batched, &self.marks) {
@@ -405,6 +416,8 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
     let supply = has_calls.then(|| Supply::new(&runner.job.options.functions));
     runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
     let grain_max = if has_calls { GRAIN_MAX_WITH_CALLS } else { GRAIN_MAX };
+    // SQLite converts the text that a function returns to the database's encoding.
+    let is_utf8 = runner.job.conn().setting::<String>("encoding")? == "UTF-8";
     let walk = &Walk {
         batched,
         pass,
@@ -413,6 +426,7 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         skips_errors: runner.job.options.sql.skip_errors,
         keeps_undo: runner.ledger.keeps_undo,
         supply,
+        called_value: batched.query.called_value().filter(|_| is_utf8),
         grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
         grain_max: writer.range_rows_max(runner, grain_max).into(),
     };

@@ -8,9 +8,9 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
 
-use super::proposal::{Key, Piece, Proposal, Proposals, Verdict};
+use super::proposal::{Key, Piece, Proposal, Proposals, Verdict, take};
 use super::query::{Query, Rows};
-use crate::db::{self, Affinity, DbError, Doing, Pick, Range};
+use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
 use crate::function;
 
 /// The size at which a range is cut short, in bytes. One row may have more.
@@ -62,7 +62,7 @@ impl Evaluation<'_> {
             statement.query(params_from_iter(bounds.into_iter().flatten())).doing(what)?;
         let (mut number, mut last) = (0, None);
         while let Some(row) = found.next().doing(what)? {
-            if has_calls && function::has_placeholders() {
+            if has_calls && function::discards_rows() {
                 continue;
             }
             number += 1;
@@ -160,6 +160,28 @@ impl Piece {
     fn fail(&mut self, key: Key, message: String) {
         self.proposals.push_empty(key.clone());
         self.verdicts.insert(key, Verdict::Failed(message));
+    }
+
+    /// Puts one of `answers` in the place of each proposal's new value number `column`, which is a placeholder. `None`
+    /// unless there is exactly one for each, and `SQLite` would return it unchanged.
+    pub fn with_answers(self, query: &Query, column: usize, answers: &[&Datum]) -> Option<Self> {
+        let Proposals { mut rows, bytes: old, mut is_inexact } = self.proposals;
+        let is_nan = |answer: &&Datum| matches!(answer, Datum::Real(real) if real.is_nan());
+        if rows.len() != answers.len() || !self.verdicts.is_empty() || answers.iter().any(is_nan) {
+            return None;
+        }
+        let (affinity, mut bytes) = (*query.affinities.get(column)?, Vec::with_capacity(old.len()));
+        for (row, answer) in rows.iter_mut().zip(answers) {
+            let [start, guards, new, end] = row.bounds;
+            let (mut rest, moved) = (&old[new..end], bytes.len());
+            (0..column).try_for_each(|_| take(&mut rest).map(drop))?;
+            bytes.extend_from_slice(&old[start..end - rest.len()]);
+            take(&mut rest)?;
+            is_inexact |= !encode_as_stored(answer.as_ref(), affinity, &mut bytes);
+            bytes.extend_from_slice(rest);
+            row.bounds = [moved, moved + guards - start, moved + new - start, bytes.len()];
+        }
+        Some(Self { proposals: Proposals { rows, bytes, is_inexact }, ..self })
     }
 }
 

@@ -33,6 +33,8 @@ pub(super) struct Query {
     filter: Filter,
     /// The columns that an `UPDATE` sets.
     pub sets: Vec<String>,
+    /// For each of them its expression, which is empty if it is set together with others.
+    values: Vec<String>,
     /// Their affinities.
     pub affinities: Vec<Affinity>,
     /// Key columns that tell a row from another that has got its rowid.
@@ -114,6 +116,8 @@ impl Query {
                 ),
             });
             self.widths.push(columns.len());
+            let own = if columns.len() == 1 { value.as_str() } else { "" };
+            self.values.extend(columns.iter().map(|_| own.to_owned()));
             self.sets.extend(columns);
         }
         let affinity = |name: &String| {
@@ -189,6 +193,12 @@ impl Query {
         let (with, joins, filter) = (self.with.clone(), self.joins.clone(), self.filter.clone());
         let (driver, calls) = (self.driver.clone(), self.calls.clone());
         Self { driver, with, joins, filter, calls, ..Self::default() }
+    }
+
+    /// The number of the new value that is the statement's only call of a function, made once for each proposal.
+    pub fn called_value(&self) -> Option<usize> {
+        let position = self.values.iter().position(|value| self.calls.is_only_call(value));
+        position.filter(|_| self.joins.is_empty())
     }
 
     /// Whether it takes one of the user's functions to tell which rows match.

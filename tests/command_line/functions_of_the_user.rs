@@ -88,6 +88,34 @@ def new_id(): return uuid.uuid4().hex",
     assert_eq!(scene.calls().len(), 150 + 200 + 202 + 200);
 }
 
+/// Such a call needs no second pass: its answers are put among the other new values.
+#[test]
+fn a_call_that_is_a_whole_value_is_stored_as_sqlite_would_store_it() {
+    let scene = Scene::new(
+        "ALTER TABLE t ADD w TEXT; ALTER TABLE t ADD x INTEGER; ALTER TABLE t ADD y;
+         UPDATE t SET v = 'before ' || n, w = mixed(n, 0), y = -n WHERE n <> 7;
+         UPDATE t SET (v, y) = (v || '!', y * 2), x = mixed(n, 1);
+         UPDATE t SET n = new_id() WHERE id <= 100;",
+        "def mixed(n, shift): _log(n); return [n, str(n), n + 0.0, None, b'b'][(n + shift) % 5]
+def new_id(): return uuid.uuid4().hex",
+    );
+    scene.run(&["--batch-rows-max", "30"]).expect_complete();
+    let rows = "SELECT concat_ws(' ', quote(v), quote(w), quote(x), quote(y)) FROM t \
+                WHERE id IN (70, 1500, 1510, 1520, 1530, 1540)";
+    let expected = [
+        "NULL NULL NULL NULL",
+        "'before 150!' '150' 150 -300",
+        "'before 151!' '151' 151 -302",
+        "'before 152!' '152.0' NULL -304",
+        "'before 153!' NULL X'62' -306",
+        "'before 154!' X'62' 154 -308",
+    ];
+    assert_eq!(scene.db.texts(rows).into_iter().flatten().collect::<Vec<_>>(), expected);
+    assert_eq!((scene.calls().len(), scene.count("count(DISTINCT n)")), (199 + 200, 200));
+    dotfill(&["rollback", &scene.sql, "--db", scene.db.db()]).expect_code(0);
+    assert_eq!((scene.count("sum(n * 10 = id)"), scene.count("count(v)")), (200, 0));
+}
+
 #[test]
 fn bad_input_is_refused_before_anything_is_written() {
     let sql =
