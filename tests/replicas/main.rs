@@ -15,6 +15,7 @@ mod a_fleet_steers_itself;
 mod a_late_joiner_is_fed_by_deltas;
 mod a_ramp_grows_over_corrosion_nodes;
 mod a_row_noted_twice_harms_no_write;
+mod a_row_without_a_key_number_gets_its_clock_row;
 mod a_stuck_corrosion_agent_is_told_by_doctor;
 mod a_table_that_becomes_a_crr_is_noticed;
 mod an_interrupt_is_heard_while_others_hold_the_write_lock;

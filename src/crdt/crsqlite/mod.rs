@@ -26,7 +26,7 @@ use rusqlite::Connection;
 use super::{Environment, environment};
 use crate::db::keys::{given, row_keys, same};
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, Range, Sql, Table, has_table};
+use crate::db::{DbError, KeyKind, Range, Sql, Table, has_table};
 
 pub use column::{add_column, check_triggers};
 pub use functions::{finalize, load_extension, register};
@@ -113,6 +113,25 @@ impl CrTable {
         // apply to them, and their index could not be used.
         let same = same(&table.keys_of(&self.pks), &table.keys_of(&format!("+{}", table.sql())));
         format!("(SELECT __crsql_key FROM {} WHERE {same})", self.pks)
+    }
+
+    /// A source of `__crsql_key` for the rows of a range: what goes before the table in `FROM`, and
+    /// the condition that joins them. It walks the keys beside the rows, which takes a quarter less
+    /// time than looking each one up, but omits a row without a key. Only for integer keys.
+    pub(crate) fn keys_beside(&self, table: &Table, range: &Range) -> Option<(String, String)> {
+        let key = table.keys().pop().filter(|_| table.key_kind == KeyKind::Integer)?;
+        let mut scan = table.scan.clone();
+        scan.terms.first_mut()?.sql.clone_from(&key);
+        let (keys, own) = (format!("{} WHERE {}", self.pks, scan.within(range)), table.sql());
+        Some((
+            format!("(SELECT __crsql_key, {key} AS _dotfill_key FROM {keys}) CROSS JOIN"),
+            format!("{own}.{key} = +_dotfill_key AND +_dotfill_key IS +{own}.{key}"),
+        ))
+    }
+
+    /// Selects a row of the range that has no key number, if there is one.
+    pub(crate) fn without_key(&self, table: &Table, range: &Range) -> String {
+        format!("SELECT 1 FROM {} AND {} IS NULL", table.rows(range), self.key_of_row(table))
     }
 
     /// The number of the key given as parameters from `?1`, as a scalar subquery.

@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Sql};
 
 /// The site under which one migration publishes from one replica, inside one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +47,8 @@ impl Publisher {
     /// `crsql_db_versions`; the caller publishes at least one record in the same transaction.
     pub fn advance(conn: &Connection, migration: &str) -> Result<Self, DbError> {
         let what = "advance the publisher's version";
-        let local: Vec<u8> = conn
-            .query_row("SELECT site_id FROM crsql_site_id WHERE ordinal = 0", [], |row| row.get(0))
-            .doing("read this replica's site id")?;
+        let own = "SELECT site_id FROM crsql_site_id WHERE ordinal = 0";
+        let local: Vec<u8> = conn.value("read this replica's site id", own, [])?;
         let site = Self::site(migration, &local);
         conn.run(what, "INSERT OR IGNORE INTO crsql_site_id (site_id) VALUES (?1)", [&site])?;
         let ordinal =

@@ -205,10 +205,22 @@ impl<'a> FillSql<'a> {
         cr.keep_managed(&self.target.column, &key, &self.filled_rows(filter))
     }
 
-    /// As [`Self::keep_managed`], for cells without a clock row.
+    /// As [`Self::keep_managed`], as a [`Self::first_try`].
     pub(super) fn add_managed(&self, cr: &CrTable, filter: Filter) -> String {
-        let key = cr.key_of_row(&self.target.table);
-        cr.add_managed(&self.target.column, &key, &self.filled_rows(filter))
+        let insert = |key: &str, rows: &str| cr.add_managed(&self.target.column, key, rows);
+        self.first_try(cr, &self.filled_rows(filter), insert)
+    }
+
+    /// The quickest form of an `insert` of clock rows for `rows`, given the SQL of their key number and their `FROM`
+    /// clause. It stops at a cell that has a clock row, and stops at or omits a row without a key number. What it has
+    /// written until then stays, which spares it a statement journal.
+    fn first_try(&self, cr: &CrTable, rows: &str, insert: impl Fn(&str, &str) -> String) -> String {
+        let table = &self.target.table;
+        let sql = match cr.keys_beside(table, self.range) {
+            Some((keys, joined)) => insert("__crsql_key", &format!("{keys} {rows} AND {joined}")),
+            None => insert(&cr.key_of_row(table), rows),
+        };
+        sql.replacen("INSERT", "INSERT OR FAIL", 1)
     }
 
     fn filled_rows(&self, filter: Filter) -> String {
@@ -234,25 +246,31 @@ impl<'a> FillSql<'a> {
     /// `db_version` and the publisher's ordinal. `dotfill_seq` counts the records of a version
     /// ([`crate::crdt::crsqlite::register`]); a window function costs twice as much.
     pub fn publish(&self, cr: &CrTable, filter: Filter) -> String {
-        self.publish_new(cr, filter)
+        let key = cr.key_of_row(&self.target.table);
+        self.add_records(cr, &key, &self.unpublished_rows(filter))
             + " ON CONFLICT (key, col_name) DO UPDATE SET db_version = excluded.db_version, \
                site_id = excluded.site_id, seq = excluded.seq, ts = excluded.ts"
     }
 
-    /// As [`Self::publish`], but fails if a cell has a clock row.
+    /// As [`Self::publish`], as a [`Self::first_try`].
     pub(super) fn publish_new(&self, cr: &CrTable, filter: Filter) -> String {
+        let insert = |key: &str, rows: &str| self.add_records(cr, key, rows);
+        self.first_try(cr, &self.unpublished_rows(filter), insert)
+    }
+
+    fn unpublished_rows(&self, filter: Filter) -> String {
+        let (table, value) = (self.target.table.sql(), self.target.derived());
+        format!("{table} WHERE {} AND {value} IS NOT NULL", self.unfilled(filter))
+    }
+
+    fn add_records(&self, cr: &CrTable, key: &str, rows: &str) -> String {
         let next = self.range.next_parameter();
         format!(
             "INSERT INTO {} (key, col_name, col_version, db_version, site_id, seq, ts) \
-             SELECT {}, {}, 0, ?{next}, ?{}, dotfill_seq(?{next}), '0' FROM {} \
-             WHERE {} AND {} IS NOT NULL",
+             SELECT {key}, {}, 0, ?{next}, ?{}, dotfill_seq(?{next}), '0' FROM {rows}",
             cr.clock,
-            cr.key_of_row(&self.target.table),
             text(&self.target.column),
             next + 1,
-            self.target.table.sql(),
-            self.unfilled(filter),
-            self.target.derived()
         )
     }
 }

@@ -145,8 +145,9 @@ impl Batch<'_> {
         start()?;
         if let Some(insert) = insert.filter(|_| !self.change.null_clocks) {
             match self.run(range, &insert, extra) {
-                Err(error) if error.is_row_error() && !self.is_over() => start()?,
-                other => return other,
+                Ok(written) if !self.may_have_omitted(cr, range, written)? => return Ok(written),
+                Err(error) if !error.is_row_error() || self.is_over() => return Err(error),
+                _ => start()?,
             }
         }
         match self.run(range, sql, extra) {
@@ -157,6 +158,17 @@ impl Batch<'_> {
             }
             other => other,
         }
+    }
+
+    /// Whether a statement that has `written` clock rows for a range may have omitted a row without a key number.
+    fn may_have_omitted(&self, cr: &CrTable, range: &Range, written: u64) -> Result<bool, DbError> {
+        let (what, table) = ("look for rows without a key number", &self.target.table);
+        let (count, bounds) = (format!("SELECT count(*) FROM {}", table.rows(range)), || {
+            params_from_iter(range.parameters())
+        });
+        Ok(cr.keys_beside(table, range).is_some()
+            && self.conn.value::<u64>(what, &count, bounds())? != written
+            && self.conn.has(what, &cr.without_key(table, range), bounds())?)
     }
 
     /// Has what was filled stay managed, if clock rows tell of it.
@@ -179,7 +191,7 @@ impl Batch<'_> {
             self.keep_managed(range, filter)?;
             return Ok(Counters { rows_written, ..Counters::default() });
         };
-        self.conn.execute_batch("SAVEPOINT batch").doing("begin a batch")?;
+        self.conn.run("begin a batch", "SAVEPOINT batch", [])?;
         let all = || {
             let publisher = Publisher::advance(self.conn, &self.change.migration)?;
             let version: [&dyn ToSql; 2] = [&publisher.db_version, &publisher.ordinal];
@@ -197,8 +209,10 @@ impl Batch<'_> {
         if self.is_over() {
             return result;
         }
-        let end = if result.is_ok() { "RELEASE batch" } else { "ROLLBACK TO batch; RELEASE batch" };
-        self.conn.execute_batch(end).doing("end a batch")?;
+        if result.is_err() {
+            self.conn.run("end a batch", "ROLLBACK TO batch", [])?;
+        }
+        self.conn.run("end a batch", "RELEASE batch", [])?;
         result
     }
 

@@ -34,7 +34,12 @@ fn statements_over_a_range_seek() {
                         place.assert_seeks(&give_back);
                     }
                     place.assert_seeks(&sql.publish(cr, filter));
-
+                    // Without a bound, the keys are walked from their beginning to their end.
+                    if range.after.is_some() || !range.is_open() {
+                        place.assert_seeks(&sql.publish_new(cr, filter));
+                        place.assert_seeks(&sql.add_managed(cr, filter));
+                    }
+                    place.assert_seeks(&cr.without_key(&place.target.table, range));
                     place.assert_seeks(&cr.create_keys(&place.target.table, range));
                 }
             }
