@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::db::beside;
 
-/// Longer than the clock tick of file systems.
-pub(super) const MOMENT: Duration = Duration::from_millis(50);
+/// Twice the longest tick of the kernel's clock, from which files get their times.
+pub(super) const MOMENT: Duration = Duration::from_millis(20);
 
 /// Identifies a file under any of its names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -77,11 +77,13 @@ impl Journal {
     }
 
     /// Records the file at `path` if `is_finished` confirms that its current state needs no work.
-    pub fn add(&self, path: &Path, is_finished: impl FnOnce() -> bool) {
-        let Some(file) = File::at(path).filter(|_| !has_wal(path) && is_finished()) else { return };
+    /// Returns that state.
+    pub fn add(&self, path: &Path, is_finished: impl FnOnce() -> bool) -> Option<File> {
+        let file = File::at(path).filter(|_| !has_wal(path) && is_finished())?;
         let mut writer = self.writer.lock();
-        writer.fresh.push_back((Instant::now(), file));
+        writer.fresh.push_back((Instant::now(), file.clone()));
         writer.write(|at| at.elapsed() > MOMENT);
+        Some(file)
     }
 
     /// Writes the remaining entries.

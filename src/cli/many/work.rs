@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::gate::Gate;
 use super::steer::Idle;
@@ -51,7 +51,7 @@ pub(super) struct Work<'w> {
     pub tuning: Tuning,
     /// For `run`, the migrations if they were named by their files.
     pub migrations: Vec<Migration>,
-    /// The files that were listed so far, each with its look at that time.
+    /// The files that were listed so far, each with its look then or when it was finished.
     pub seen: Mutex<HashMap<Identity, String>>,
     pub tally: Mutex<Tally>,
     ids: &'w [String],
@@ -142,7 +142,7 @@ impl<'w> Work<'w> {
         for (folder, why) in unlisted {
             if !self.tally.lock().has(&folder) {
                 let message = format!("cannot list the folder: {why}; check its permissions");
-                self.record(&folder, &Answer::failed(Failure::failed(message)));
+                self.record_failure(&folder, Failure::failed(message));
             }
         }
         files
@@ -191,8 +191,9 @@ impl<'w> Work<'w> {
         let is_counted = self.journal.is_some() && self.single_step(file, turn).is_some();
         let commits_before = is_counted.then(|| file.commit_count()).flatten();
         let answer = self.answer_unless_idle(file, turn);
-        if let Some(done) = answer.as_ref().filter(|answer| answer.outcome == Outcome::Done) {
-            self.add_to_journal(file, done, commits_before);
+        let about = answer.as_ref().map(Answer::value).unwrap_or_default();
+        if answer.as_ref().is_some_and(|answer| answer.outcome == Outcome::Done) {
+            self.add_to_journal(file, &about, commits_before);
         }
         db::let_go(&file.path);
         let Some(answer) = answer else {
@@ -206,7 +207,7 @@ impl<'w> Work<'w> {
             self.record_missing(file);
             return true;
         }
-        let rows = self.record(&file.path, &answer);
+        let rows = self.record(&file.path, &answer, &about);
         if let Some(rate) = tuning.rows_per_second {
             let due = Duration::from_millis(rows.saturating_mul(1000) / rate.max(1));
             threads::rest(due.saturating_sub(began.elapsed()), &self.context.cancel);
@@ -295,16 +296,20 @@ impl<'w> Work<'w> {
     }
 
     /// Records a finished database, unless the application has written rows since it was verified.
-    fn add_to_journal(&self, file: &File, done: &Answer, commits_before: Option<u32>) {
+    fn add_to_journal(&self, file: &File, about: &Value, commits_before: Option<u32>) {
         let Some(journal) = &self.journal else { return };
         // Counting commits spares most small databases a second connection.
         let has_only_our_commits = || {
             let commits = file.commit_count()?.wrapping_sub(commits_before?);
-            Some(done.value()["batches"] == commits)
+            Some(about["batches"] == commits)
         };
-        journal.add(&file.path, || {
-            has_only_our_commits() == Some(true) || self.is_current(&file.path)
-        });
+        let is_finished = || has_only_our_commits() == Some(true) || self.is_current(&file.path);
+        // The next listing need not open it to learn that the change was ours.
+        if let Some(now) =
+            journal.add(&file.path, is_finished).filter(|now| now.identity == file.identity)
+        {
+            self.seen.lock().insert(now.identity, now.look);
+        }
     }
 
     /// The standing of the migrations in a database that no job has open; `None` if it cannot be
@@ -333,15 +338,19 @@ impl<'w> Work<'w> {
             self.seen.lock().remove(&file.identity);
         }
         let failure = Failure::refused("not found; check the path, or remove it from the list");
-        self.record(&file.path, &Answer::failed(failure));
+        self.record_failure(&file.path, failure);
         self.tally.lock().missing.insert(file.path.clone());
     }
 
-    /// Counts and shows a result. Returns the rows that were written.
-    fn record(&self, path: &Path, answer: &Answer) -> u64 {
-        let about = answer.value();
+    fn record_failure(&self, path: &Path, failure: Failure) {
+        let answer = Answer::failed(failure);
+        self.record(path, &answer, &answer.value());
+    }
+
+    /// Counts and shows a result, whose parsed JSON is `about`. Returns the rows that were written.
+    fn record(&self, path: &Path, answer: &Answer, about: &Value) -> u64 {
         let mut tally = self.tally.lock();
-        let is_news = tally.add(path, answer, &about);
+        let is_news = tally.add(path, answer, about);
         if self.context.flag("json") {
             let (path, rest) = (json!(path.to_string_lossy()), answer.json.get(1..).unwrap_or("}"));
             // If standard output fails, the summary fails too and reports it.

@@ -88,7 +88,10 @@ impl Schema for Target {
         self.load_state(change);
         if self.is_followed() {
             // A table that was copied from another database may have brought triggers along.
-            let schema = note_schema_drop(self.n) + &note_schema(self) + &refused_schema(self);
+            let ours = "SELECT 1 FROM sqlite_schema WHERE name LIKE '_dotfill%' || ?1 || '%'";
+            let has_leftovers = conn.has("look for dotfill's triggers", ours, [self.n])?;
+            let leftovers = if has_leftovers { note_schema_drop(self.n) } else { String::new() };
+            let schema = leftovers + &note_schema(self) + &refused_schema(self);
             conn.execute_batch(&schema).doing("create the triggers that mark dirty rows")?;
         }
         if !derives {
