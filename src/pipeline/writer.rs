@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use rusqlite::params_from_iter;
+use rusqlite::{Connection, params_from_iter};
 
 use super::drain::drain;
 use super::fill::count_rows;
@@ -23,6 +23,9 @@ use crate::state::{ChangeRow, Counters, Strategy, any_dirty};
 
 /// Batches of fewer rows are as large as they are because each of these weighs much.
 const FEW: u64 = 16;
+
+/// A batch that would leave more than this part of its rows unused takes a part of the next range.
+const UNUSED_SHARE: u64 = 20;
 
 /// What a change record weighs at least, for the budget: table, key, column, value and clocks.
 const RECORD_BYTES: u64 = 64;
@@ -85,7 +88,7 @@ impl<'w> Writer<'w> {
             if job.pace.tuning().stage_percent.is_some() {
                 count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
             }
-            let Some(input) = self.gather(rows)? else { break };
+            let Some(input) = self.gather(job.conn(), rows)? else { break };
             // Counted meanwhile: `status` reads it beside the checkpoint.
             let total = self.shared.rows_total.load(Ordering::Relaxed);
             self.changes.iter_mut().for_each(|change| change.rows_total = total);
@@ -107,7 +110,7 @@ impl<'w> Writer<'w> {
     }
 
     /// The next batch: ranges are joined until they have about `rows` rows.
-    fn gather(&mut self, rows: u64) -> Result<Option<Input>> {
+    fn gather(&mut self, conn: &Connection, rows: u64) -> Result<Option<Input>> {
         let mut joined = match self.next()? {
             Some(Input::Range(range)) => range,
             other => return Ok(other),
@@ -115,6 +118,12 @@ impl<'w> Writer<'w> {
         while joined.rows < rows {
             match self.next()? {
                 Some(Input::Range(next)) if joined.rows + next.rows <= rows => joined.join(next),
+                Some(Input::Range(next)) if rows - joined.rows > rows / UNUSED_SHARE => {
+                    let (first, rest) = next.cut(conn, self.subject.table(), rows - joined.rows)?;
+                    joined.join(first);
+                    self.waiting.extend(rest.map(Input::Range));
+                    break;
+                }
                 other => {
                     self.waiting.extend(other);
                     break;

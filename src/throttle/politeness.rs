@@ -26,11 +26,12 @@ const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_QUIET: Duration = Duration::from_millis(4);
 /// The hold when others have been quiet for [`CALM_AFTER`].
 const HOLD_CALM: Duration = Duration::from_millis(8);
-/// The shortest gap. `SQLite`'s busy handler sleeps 1 ms after its first try: whoever met a hold of
-/// less than 1 ms wakes up in a gap that is a little longer than that sleep really takes.
-const GAP_MIN: Duration = Duration::from_micros(1250);
+/// What `SQLite`'s busy handler sleeps between its tries, in milliseconds.
+const BUSY_SLEEPS_MS: [u64; 4] = [1, 2, 5, 10];
+/// By how much a gap exceeds the sleep of a waiter, who may be woken late.
+const GAP_MARGIN: Duration = Duration::from_micros(125);
 /// How much of the longest hold a batch aims at while others write: the rest is for what varies.
-const BUSY_SHARE: f64 = 0.8;
+const BUSY_SHARE: f64 = 0.875;
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -151,7 +152,7 @@ impl Politeness {
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration) {
         let granted = self.batch_rows();
-        let overran = hold > self.hold();
+        let overran = hold > self.hold().max(self.hold);
         let full = rows >= granted.div_ceil(2);
         if rows == 0 || (!full && !overran && self.rate.is_some()) {
             return;
@@ -171,8 +172,8 @@ impl Politeness {
     pub fn gap(&self, hold: Duration) -> Duration {
         match self.company() {
             Company::Alone => Duration::ZERO,
-            Company::Quiet => (hold / 3).max(GAP_MIN),
-            Company::Busy => hold.max(GAP_MIN),
+            Company::Quiet => (hold / 3).max(longest_sleep(Duration::ZERO)),
+            Company::Busy => hold.max(longest_sleep(hold)),
         }
     }
 
@@ -194,4 +195,17 @@ impl Politeness {
             Company::Busy => self.hold.mul_f64(BUSY_SHARE),
         }
     }
+}
+
+/// The gap in which everybody wakes up who has met a `hold`: the longer it was, the longer they sleep by its end.
+fn longest_sleep(hold: Duration) -> Duration {
+    let (mut slept, mut longest) = (Duration::ZERO, Duration::ZERO);
+    for (sleep, tries) in BUSY_SLEEPS_MS.into_iter().zip(1..) {
+        longest = Duration::from_millis(sleep) + GAP_MARGIN * tries;
+        slept += Duration::from_millis(sleep);
+        if hold <= slept + GAP_MARGIN / 2 {
+            break;
+        }
+    }
+    longest
 }
