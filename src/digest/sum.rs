@@ -5,6 +5,8 @@
 //! function of the BLAKE3 specification to eight messages side by side, in loops that the compiler vectorises. Longer
 //! messages go to the crate, and a test compares the two for every length.
 
+use multiversion::multiversion;
+
 use super::tree::hash;
 
 const LANES: usize = 8;
@@ -58,7 +60,7 @@ impl HashSum {
 
     #[inline(never)]
     fn flush(&mut self) {
-        let hashes = self.compress();
+        let hashes = compress_with_widest_vectors(self);
         for lane in 0..std::mem::take(&mut self.waiting) {
             let hash = hashes.iter().rfold(0, |high, words| high << 32 | u128::from(words[lane]));
             self.sum = self.sum.wrapping_add(hash);
@@ -67,6 +69,8 @@ impl HashSum {
     }
 
     /// The first four words of the hash of each block.
+    #[inline(always)]
+    #[expect(clippy::inline_always, reason = "it is compiled once for each set of instructions")]
     fn compress(&self) -> [Words; 4] {
         let mut hashes = [[0; LANES]; 4];
         let mut block = [[0; LANES]; 16];
@@ -97,6 +101,11 @@ impl HashSum {
         }
         hashes
     }
+}
+
+#[multiversion(targets("x86_64+avx2"))]
+fn compress_with_widest_vectors(sum: &HashSum) -> [Words; 4] {
+    sum.compress()
 }
 
 #[inline(always)]
