@@ -45,7 +45,7 @@ pub(crate) use file::{
 };
 pub(crate) use memory::PagesWritten;
 pub use memory::{with_large_statement_journals, without_memory_statistics};
-pub(crate) use names::{NamedFile, check_single};
+pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{begins_as_database, fire_triggers, is_database, is_in_wal_mode};
 pub(crate) use split::Pick;

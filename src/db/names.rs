@@ -9,11 +9,16 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::DbError;
 use super::locks::LockWatch;
 
+/// The files on which jobs of this process are running, once for each job.
+static PINNED: Mutex<Vec<NamedFile>> = Mutex::new(Vec::new());
+
 /// A path, and the file that it led to.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedFile {
     path: PathBuf,
     file: Option<(u64, u64)>,
@@ -34,6 +39,41 @@ impl NamedFile {
         let path = self.path.clone();
         Err(DbError::Replaced { path, what: if now.is_some() { "replaced" } else { "removed" } })
     }
+}
+
+/// The file of a running job. While it exists, this process opens no other file by that path.
+///
+/// A job opens connections as it needs them. One to a file that has replaced the job's own would
+/// use the old file's log, and copy its pages into the new file.
+#[derive(Debug)]
+pub struct PinnedFile(NamedFile);
+
+impl PinnedFile {
+    pub fn at(path: &Path) -> Self {
+        let file = NamedFile::at(path);
+        PINNED.lock().push(file.clone());
+        Self(file)
+    }
+
+    /// Whether the path still leads to it.
+    pub fn check(&self) -> Result<(), DbError> {
+        self.0.check()
+    }
+}
+
+impl Drop for PinnedFile {
+    fn drop(&mut self) {
+        let mut pinned = PINNED.lock();
+        if let Some(at) = pinned.iter().position(|file| *file == self.0) {
+            pinned.swap_remove(at);
+        }
+    }
+}
+
+/// Fails if `path` no longer leads to a [`PinnedFile`]. Call it after opening the file and before reading it.
+pub(super) fn check_pinned(path: &Path) -> Result<(), DbError> {
+    let pinned = PINNED.lock().iter().find(|file| file.path == path).cloned();
+    pinned.map_or(Ok(()), |file| file.check())
 }
 
 /// Device and inode.
@@ -112,4 +152,33 @@ fn is_mounted(file: &Metadata) -> bool {
             && fields.nth(1).and_then(|point| identity(Path::new(point)))
                 == Some((file.dev(), file.ino()))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use rusqlite::Connection;
+
+    use super::*;
+    use crate::db::{Access, open};
+
+    #[test]
+    fn a_file_that_replaces_that_of_a_job_is_not_opened_with_its_log() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [db, backup] = ["t.db", "backup.db"].map(|name| folder.path().join(name));
+        let create = "PRAGMA journal_mode = WAL; CREATE TABLE t (a)";
+        Connection::open(&db).and_then(|conn| conn.execute_batch(create)).expect("a table");
+        std::fs::copy(&db, &backup).expect("a backup");
+        let restored = std::fs::read(&backup).expect("its bytes");
+        let (pinned, job) = (PinnedFile::at(&db), open(&db, Access::Write).expect("the job's"));
+        job.execute_batch("ALTER TABLE t ADD b").expect("a page in the log");
+        std::fs::rename(&backup, &db).expect("restored");
+
+        for access in [Access::Write, Access::Read] {
+            assert!(matches!(open(&db, access), Err(DbError::Replaced { .. })));
+        }
+        assert!(std::fs::read(&db).expect("its bytes") == restored, "the backup was written");
+        job.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").expect("an empty log");
+        drop((job, pinned));
+        open(&db, Access::Write).expect("the job has ended");
+    }
 }

@@ -89,6 +89,7 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
         None => Connection::open_with_flags(path, flags),
     }
     .doing(opening(path))?;
+    names::check_pinned(path)?;
     if tidies {
         conn.execute_batch("PRAGMA query_only = ON").doing("configure the connection")?;
     }

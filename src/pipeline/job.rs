@@ -132,7 +132,7 @@ impl<'a> Planned<'a> {
         pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);
         let for_pulse = agent_start.clone();
         let must_wait = Box::new(move || for_pulse.is_under_way());
-        let pulse = Pulse::start(&pace.file, db, &lease, options.lease, must_wait);
+        let pulse = Pulse::start(db, &lease, options.lease, must_wait);
         let mut session = Session::new(conn, lease, monitor, &options.cancel)?;
         session.yield_to(agent_start);
         let id = migration.id.as_str();
@@ -227,7 +227,7 @@ impl<'a> Job<'a> {
             // Whoever opens the new file would take the log of the old one for its own. Who has done so by
             // now may have written to it.
             if !LockWatch::new(&self.db).is_in_use() {
-                Wal::finish(self.session.conn())?;
+                Wal::empty(self.session.conn())?;
             }
             return Err(replaced.into());
         }

@@ -14,7 +14,7 @@ use super::settings::Settings;
 use super::share::Share;
 use super::wal::Wal;
 use crate::crdt::environment;
-use crate::db::NamedFile;
+use crate::db::PinnedFile;
 use crate::db::locks::LockWatch;
 use crate::error::{Result, RunError, Stop};
 use crate::migration::MigrationId;
@@ -62,7 +62,7 @@ pub(crate) struct Pace<'a> {
     /// Who else has the database open.
     pub locks: LockWatch,
     /// The database that bears the name: the job ends soon after another one does.
-    pub file: NamedFile,
+    pub file: PinnedFile,
     /// The WAL, for its checkpointer.
     pub(crate) wal: Wal,
     work: Work,
@@ -113,7 +113,7 @@ impl<'a> Pace<'a> {
             base: tuning.clone(),
             tuning,
             locks: LockWatch::new(db),
-            file: NamedFile::at(db),
+            file: PinnedFile::at(db),
             wal,
             work: Work::default(),
             row_bytes: ROW_BYTES_FIRST,

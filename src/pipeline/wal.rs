@@ -5,7 +5,7 @@
 //! the few milliseconds that our own readers need.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, bounded};
 use rusqlite::Connection;
@@ -205,6 +205,15 @@ impl Wal {
             if !checkpoint(conn, "PASSIVE")? || without_waiting(|| checkpoint(conn, "TRUNCATE"))? {
                 break;
             }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    /// Truncates a WAL that must not be left behind, and waits a second at most for its readers.
+    pub(crate) fn empty(conn: &Connection) -> Result<(), DbError> {
+        let began = Instant::now();
+        while !without_waiting(|| checkpoint(conn, "TRUNCATE"))? && began.elapsed().as_secs() < 1 {
             std::thread::sleep(Duration::from_millis(5));
         }
         Ok(())

@@ -13,7 +13,7 @@ use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use rusqlite::Connection;
 
 use super::{BEATS, Holder, Lease, SILENT};
-use crate::db::{self, Access, DbError, Doing, NamedFile};
+use crate::db::{self, Access, DbError, Doing};
 use crate::threads;
 
 /// Looks in a lease period; a beat is due when two of them have found the same counter.
@@ -37,21 +37,9 @@ pub(crate) struct Pulse {
 impl Pulse {
     /// Begins to beat for the holder of `lease`. Where no thread is to be had, only the writer's
     /// transactions count heartbeats.
-    pub(crate) fn start(
-        file: &NamedFile,
-        db: &Path,
-        lease: &Lease,
-        period: Duration,
-        must_wait: MustWait,
-    ) -> Self {
+    pub(crate) fn start(db: &Path, lease: &Lease, period: Duration, must_wait: MustWait) -> Self {
         let (end, ended) = bounded(0);
-        let beating = Beating {
-            file: file.clone(),
-            db: db.to_owned(),
-            lease: lease.clone(),
-            ended,
-            must_wait,
-        };
+        let beating = Beating { db: db.to_owned(), lease: lease.clone(), ended, must_wait };
         let tick = (period / LOOKS).clamp(TICK.0, TICK.1);
         let thread = threads::detached(move || beating.run(tick)).ok();
         Self { end: Some(end), thread }
@@ -77,7 +65,6 @@ impl Drop for Pulse {
 }
 
 struct Beating {
-    file: NamedFile,
     db: PathBuf,
     lease: Lease,
     ended: Receiver<()>,
@@ -125,8 +112,6 @@ impl Beating {
     }
 
     fn connect(&self) -> Result<Connection, DbError> {
-        // A file that has the name since would get what is not its own.
-        self.file.check()?;
         let conn = db::open(&self.db, Access::Write)?;
         conn.busy_timeout(TRY).doing("configure the connection")?;
         // Who beats is not to pay for copying the WAL.
