@@ -11,9 +11,14 @@ import time
 import timeit
 import unicodedata
 
+# The comparison sets this so that a call of fold takes about 5 us on the machine at hand.
+PADDING = range(0)
+
 
 def fold(text: str) -> str:
     """Returns a search key: lower case, without accents, with one space between words."""
+    for _ in PADDING:
+        pass
     letters = (c for c in unicodedata.normalize("NFKD", text) if not unicodedata.combining(c))
     return " ".join(re.findall(r"[^\W_]+", "".join(letters).casefold()))
 
@@ -37,4 +42,4 @@ if __name__ == "__main__":
         connection.execute("UPDATE machines SET owner = fold(app)")
         connection.close()
     else:
-        print(min(timeit.repeat(lambda: fold("app-01234"), number=10_000)) * 100)
+        print(timeit.timeit("fold('app-01234')", number=200_000, globals=globals()) * 5)

@@ -18,6 +18,8 @@ use crate::writer::now_us;
 use crate::{sqlite, tool};
 
 const PYTHON: &str = include_str!("functions.py");
+/// The microseconds that a call of `fold` should take.
+const FOLD_US: f64 = 5.0;
 const MIB: f64 = 1024.0 * 1024.0;
 /// A call, and the SQL that tells whether `owner` is its result.
 type Call = (&'static str, &'static str);
@@ -28,7 +30,8 @@ const LARGE: Call = ("large(note)", "length(owner) IS 70 * length(note)");
 #[derive(Clone, Copy, Debug)]
 enum Program {
     CreateFunction,
-    Convert,
+    /// With these flags besides the usual ones.
+    Convert(&'static [&'static str]),
     /// With this many workers; 0 is the default.
     Dotfill(u32),
 }
@@ -48,9 +51,10 @@ const fn way(name: &'static str, program: Program, call: Call, divisor: u64) -> 
     Way { name, program, call, divisor, foreground: false }
 }
 
-const WAYS: [Way; 8] = [
+const WAYS: [Way; 9] = [
     way("fold: create_function, one UPDATE", Program::CreateFunction, FOLD, 1),
-    way("fold: sqlite-utils convert", Program::Convert, FOLD, 1),
+    way("fold: sqlite-utils convert", Program::Convert(&[]), FOLD, 1),
+    way("fold: sqlite-utils convert --silent", Program::Convert(&["--silent"]), FOLD, 1),
     way("fold: dotfill", Program::Dotfill(0), FOLD, 1),
     way("wait 20 ms: dotfill, 1 worker", Program::Dotfill(1), WAIT, 2000),
     way("wait 20 ms: dotfill, 32 workers", Program::Dotfill(32), WAIT, 50),
@@ -88,12 +92,7 @@ pub struct Functions {
 pub fn functions(options: &Options) -> Outcome<Functions> {
     let began = Moment::now()?;
     let file = options.work.join("functions.py");
-    std::fs::write(&file, PYTHON)?;
-    let mut timing = Command::new("python3");
-    timing.arg(&file);
-    let Ok(fold_us) = String::from_utf8_lossy(&tool::run(timing)?.1.stdout).trim().parse() else {
-        return fail("python3 cannot run functions.py");
-    };
+    let fold_us = calibrate(&file)?;
     let mut rounds = vec![Vec::new(); WAYS.len()];
     for _ in 0..options.repeat {
         for (way, samples) in WAYS.iter().zip(&mut rounds) {
@@ -107,6 +106,21 @@ pub fn functions(options: &Options) -> Outcome<Functions> {
     };
     let samples = rounds.into_iter().map(median).collect();
     Ok(Functions { samples, fold_us, others: began.others_since()? })
+}
+
+/// Writes the functions to `file`, with `fold` padded to [`FOLD_US`] if it is faster. Returns what it then takes.
+fn calibrate(file: &Path) -> Outcome<f64> {
+    let time = |padding: f64| {
+        std::fs::write(file, PYTHON.replace("range(0)", &format!("range({padding:.0})")))?;
+        let mut timing = Command::new("python3");
+        timing.arg(file);
+        match String::from_utf8_lossy(&tool::run(timing)?.1.stdout).trim().parse::<f64>() {
+            Ok(microseconds) => Ok(microseconds),
+            Err(_) => fail("python3 cannot run functions.py"),
+        }
+    };
+    let (bare, padded) = (time(0.0)?, time(250.0)?);
+    time((250.0 * (FOLD_US - bare) / (padded - bare)).clamp(0.0, 250.0))
 }
 
 fn measure(way: &Way, file: &Path, options: &Options) -> Outcome<Sample> {
@@ -151,22 +165,23 @@ fn database(rows: u64, options: &Options) -> Outcome<PathBuf> {
 fn command(way: &Way, file: &Path, db: &Path, options: &Options) -> Outcome<Command> {
     let mut command = Command::new(match way.program {
         Program::CreateFunction => Path::new("python3"),
-        Program::Convert => &options.sqlite_utils,
+        Program::Convert(_) => &options.sqlite_utils,
         Program::Dotfill(_) => &options.dotfill,
     });
     match way.program {
         Program::CreateFunction => command.arg(file).arg(db),
-        Program::Convert => command
+        Program::Convert(flags) => command
             .env("PYTHONPATH", &options.work)
             .arg("convert")
             .arg(db)
             .args(["machines", "app", "functions.fold(value)", "--import", "functions"])
-            .args(["--output", "owner", "--silent"]),
+            .args(["--output", "owner"])
+            .args(flags),
         Program::Dotfill(workers) => {
             let migration = options.work.join("functions.sql");
             std::fs::write(&migration, format!("UPDATE machines SET owner = {};\n", way.call.0))?;
             command.arg("run").arg(migration).arg("--db").arg(db).arg("--functions").arg(file);
-            command.args(["--quiet", "--workers", &workers.to_string()])
+            command.args(["--workers", &workers.to_string()])
         }
     };
     Ok(command)
@@ -191,18 +206,21 @@ impl Functions {
 
     /// What has to be reached.
     pub fn targets(&self) -> Vec<Target> {
-        let [update, convert, ours, one, many, ..] = &self.samples[..] else { return Vec::new() };
+        let [update, convert, silent, ours, one, many, ..] = &self.samples[..] else {
+            return Vec::new();
+        };
         let ratio = |text: &str, fast: &Sample, slow: &Sample, least: f64| {
             let measured = fast.rows_per_second() / slow.rows_per_second();
             let text = format!("functions: {text}: >= {least}x");
             target(text, format!("{measured:.2}x"), measured >= least)
         };
         let p99 = self.samples.iter().filter_map(|s| s.foreground_p99_ms).fold(0.0, f64::max);
-        let bytes = self.samples[2..].iter().map(|sample| sample.anonymous_bytes).max();
+        let bytes = self.samples[3..].iter().map(|sample| sample.anonymous_bytes).max();
         let mib = bytes.unwrap_or(0) as f64 / MIB;
         vec![
             ratio("against create_function", ours, update, 1.5),
             ratio("against sqlite-utils convert", ours, convert, 2.0),
+            ratio("against sqlite-utils convert --silent", ours, silent, 2.0),
             ratio("rows/s of 32 workers against one", many, one, 25.0),
             target("functions: another writer's p99 <= 5 ms", format!("{p99:.2} ms"), p99 <= 5.0),
             target("functions: dotfill's memory <= 96 MiB", format!("{mib:.1} MiB"), mib <= 96.0),

@@ -17,9 +17,16 @@ use crate::schema;
 
 /// How long the fleet may take to do what is wanted.
 const PATIENCE: Duration = Duration::from_mins(2);
-/// The wire bytes per node for a change of mode: the order, one acknowledgement and one report take about 12,000.
-/// One more write per node would exceed it.
-const MODE_BYTES_MAX: f64 = 14_000.0;
+/// The wire bytes per node for a change of mode: the order, one acknowledgement and one report take about 14,000,
+/// relays included. One more write per node would exceed it.
+const MODE_BYTES_MAX: f64 = 16_000.0;
+/// The changes of mode that are measured. Their median counts: agents also synchronise in bursts at random times.
+const MEASURED_MODES: [&str; 5] = {
+    let [old, both] = ["read-new-write-old", "read-new-write-both"];
+    [old, both, old, both, old]
+};
+/// How long agents go on relaying a write after the command has seen it.
+const RELAY_TIME: Duration = Duration::from_secs(2);
 
 /// `dotfill fleet WHAT MIGRATION` on a node.
 fn command(fleet: &Fleet, node: &Node, what: &str, more: &[&str]) -> Command {
@@ -42,22 +49,26 @@ fn status(fleet: &Fleet, node: &Node) -> Outcome<Value> {
     order(fleet, node, "status", &["--json"])?.json()
 }
 
-/// The bytes that all nodes send while something is done, without those that they send in any case.
-fn sent_meanwhile(fleet: &Fleet, work: &mut dyn FnMut() -> Outcome<()>) -> Outcome<f64> {
-    let sent = |work: &mut dyn FnMut() -> Outcome<()>| -> Outcome<(f64, f64)> {
+/// The bytes per node for each of [`MEASURED_MODES`], without those that nodes send in any case, in ascending order.
+fn mode_costs(fleet: &Fleet) -> Outcome<Vec<f64>> {
+    let sent = |work: &dyn Fn() -> Outcome<()>, then: Duration| -> Outcome<(f64, f64)> {
         let (before, began) = (fleet.bytes_sent()?.unwrap_or_default(), Instant::now());
         work()?;
+        std::thread::sleep(then);
         let bytes = fleet.bytes_sent()?.unwrap_or_default() - before;
         Ok((bytes as f64, began.elapsed().as_secs_f64()))
     };
     // What was done before has to be over.
     std::thread::sleep(Duration::from_secs(5));
-    let (idle, seconds) = sent(&mut || {
-        std::thread::sleep(Duration::from_secs(10));
-        Ok(())
-    })?;
-    let (bytes, took) = sent(work)?;
-    Ok(bytes - idle / seconds * took)
+    let (idle, seconds) = sent(&|| Ok(()), Duration::from_secs(20))?;
+    let mut costs = Vec::new();
+    for mode in MEASURED_MODES {
+        let change = || order(fleet, &fleet.nodes[0], "mode", &[mode])?.expect(0).map(drop);
+        let (bytes, took) = sent(&change, RELAY_TIME)?;
+        costs.push((bytes - idle / seconds * took) / fleet.nodes.len() as f64);
+    }
+    costs.sort_by(f64::total_cmp);
+    Ok(costs)
 }
 
 /// The trial: a column from its file to the end, with a node that is away, and everything else killed.
@@ -130,14 +141,12 @@ pub fn set(options: &Options) -> Outcome<String> {
     (0..=last).try_for_each(|number| services.start(&fleet, number))?;
     let all = names(&fleet);
     order(&fleet, &fleet.nodes[0], "start", &["--nodes", &all])?.expect(0)?;
-    let sent = sent_meanwhile(&fleet, &mut || {
-        order(&fleet, &fleet.nodes[0], "mode", &["read-new-write-old"])?.expect(0).map(drop)
-    })?;
-    let each = sent / fleet.nodes.len() as f64;
-    ensure(
-        each < MODE_BYTES_MAX,
-        format!("a change of mode took {each:.0} bytes on the wire per node"),
-    )?;
+    let costs = mode_costs(&fleet)?;
+    let each = costs[costs.len() / 2];
+    let cost = format!(
+        "a change of mode takes {each:.0} bytes on the wire per node (median of {costs:.0?})"
+    );
+    ensure(each < MODE_BYTES_MAX, cost.clone())?;
     fleet.network.set_link(last, false)?;
     let mode = ["read-new-write-new", "--oldest-client", "2.0"];
     order(&fleet, &fleet.nodes[1], "mode", &[&mode[..], &["--no-wait"]].concat())?.expect(0)?;
@@ -172,8 +181,5 @@ pub fn set(options: &Options) -> Outcome<String> {
         }
         Ok(shown.iter().all(|one| *one == shown[0] && one.0 == ROWS))
     })?;
-    Ok(format!(
-        "{ROWS} sets refuse old writes on {} nodes; a change of mode takes {each:.0} bytes on the wire per node",
-        fleet.nodes.len()
-    ))
+    Ok(format!("{ROWS} sets refuse old writes on {} nodes; {cost}", fleet.nodes.len()))
 }
