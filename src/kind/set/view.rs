@@ -216,8 +216,6 @@ mod tests {
     use crate::kind::set::elements::Elements;
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
-
         #[test]
         fn the_view_splits_csv_as_the_backfill_does(text in "(\"|\"|,|a|\u{e9}| |\"a,b\"){0,12}") {
             let conn = rusqlite::Connection::open_in_memory().expect("a database");
