@@ -7,7 +7,6 @@ use std::sync::mpsc;
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
-use super::constants::uncorrelated;
 use super::query::{Query, Rows, declared};
 use super::rehearse::cut;
 use crate::db::effects::{Effects, TableWrites, Writes};
@@ -27,7 +26,7 @@ pub(super) type Reads = BTreeMap<String, BTreeSet<String>>;
 pub(super) struct Refusal(pub String);
 
 /// Stands in for the driver, so that reads of a row's own cells can be told from reads of other rows.
-const TWIN: &str = "_dotfill_own_row";
+pub(super) const TWIN: &str = "_dotfill_own_row";
 
 words! {
     /// What a statement does to rows.
@@ -213,7 +212,7 @@ impl Batched {
         let columns = list(table.columns.iter().map(|column| ident(&column.name)));
         scratch.execute_batch(&format!("CREATE TEMP TABLE {TWIN} ({columns})"))?;
         let over_twin = self.query.sql_over(TWIN).map(|sql| reads(scratch, &sql));
-        let checked = self.check_order(scratch);
+        let checked = super::order::check(self, &table, scratch);
         scratch.execute_batch(&format!("DROP TABLE temp.{TWIN}"))?;
         match over_twin {
             Some(Ok(mut reads)) => {
@@ -227,43 +226,13 @@ impl Batched {
         checked
     }
 
-    /// Refuses a correlated subquery in `SET` that reads what the statement writes in other rows.
-    fn check_order(&self, scratch: &mut Connection) -> Result<(), Refusal> {
-        let Body::Update { sets, from: None, .. } = &self.clauses.body else { return Ok(()) };
-        for set in
-            sets.iter().filter_map(|set| Tokens::new(&set.value).ok().map(|tokens| (set, tokens)))
-        {
-            let (set, tokens) = set;
-            let once = uncorrelated(scratch, &tokens, tokens.all(), &self.clauses.with);
-            let blank =
-                |open| (tokens.bytes(&(open..tokens.close(open) + 1)), "(SELECT NULL)".to_owned());
-            // A table in a FROM clause is evaluated once as well, but its columns are needed.
-            let is_value = |open: &usize| !tokens.is_any(open.wrapping_sub(1), "from join");
-            let rest = tokens.replaced(once.into_iter().filter(is_value).map(blank).collect());
-            let expression =
-                if set.columns.len() > 1 { format!("(SELECT 1 FROM {rest})") } else { rest };
-            let sql = self.query.expression_over(TWIN, &expression);
-            let Some(Ok(read)) = sql.map(|sql| reads(scratch, &sql)) else { continue };
-            if let Some(table) = self.reached(&read) {
-                return Err(Refusal(format!(
-                    "a correlated subquery for column {} reads rows of {} that this statement \
-                     changes, so its result depends on the order in which SQLite visits them; compute \
-                     the values in a FROM clause: UPDATE .. SET c = s.c FROM (SELECT ..) AS s WHERE ..",
-                    ident(&set.columns[0]),
-                    ident(table)
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Everything that it can write, by table: itself, by foreign key actions, and by triggers.
     pub fn writes(&self) -> impl Iterator<Item = (&String, &TableWrites)> {
         self.effects.direct.iter().chain(self.effects.triggers.values().flatten())
     }
 
     /// A table in which its writes can change what is `read`.
-    fn reached<'r>(&self, read: &'r Reads) -> Option<&'r String> {
+    pub fn reached<'r>(&self, read: &'r Reads) -> Option<&'r String> {
         let replaces =
             |table: &str| self.may_replace() && self.clauses.table.eq_ignore_ascii_case(table);
         let is_reached = |(name, columns): &(&String, &BTreeSet<String>)| {

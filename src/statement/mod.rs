@@ -33,6 +33,7 @@ mod follow;
 mod ledger;
 mod left;
 mod marks;
+mod order;
 mod plain;
 mod plan;
 mod proposal;

@@ -35,6 +35,50 @@ fn a_bad_second_statement_keeps_the_first_from_running() {
 }
 
 #[test]
+fn a_value_may_not_read_what_a_trigger_writes_for_another_row() {
+    let scene = |condition: &str, sql: &str| {
+        let schema = format!(
+            "CREATE TABLE t (id INTEGER PRIMARY KEY, code UNIQUE, b, c);
+             INSERT INTO t (code, b) VALUES (1, 0), (2, 0), (3, 0);
+             CREATE TRIGGER g AFTER UPDATE OF c ON t BEGIN UPDATE t SET b = b + 10 {condition}; END;"
+        );
+        Scene::new(&schema, sql)
+    };
+    for other in ["WHERE id = new.id + 1", "WHERE b = new.b", "WHERE id = new.id OR id = 3", ""] {
+        scene(other, "UPDATE t SET c = b").fails(&[
+            "m.sql:1",
+            "trigger \"g\"",
+            "depends on the order",
+        ]);
+    }
+    let (next, from) =
+        ("WHERE id = new.id + 1", "UPDATE t SET c = s.b FROM t AS s WHERE s.id = t.id");
+    for (condition, sql, expected) in [
+        ("WHERE id = NEW.id", "UPDATE t SET c = b", "10 0,10 0,10 0"),
+        ("WHERE b < 5 AND (old.\"code\" IS t.code)", "UPDATE t SET c = b", "10 0,10 0,10 0"),
+        ("WHERE rowid = new.rowid", "UPDATE t SET c = b", "10 0,10 0,10 0"),
+        (next, "UPDATE t SET c = code WHERE b = 0", "0 1,10 2,10 3"),
+        (next, from, "0 0,10 0,10 0"),
+    ] {
+        let scene = scene(condition, sql);
+        scene.run();
+        assert_eq!(
+            scene.read("SELECT group_concat(b || ' ' || c) FROM t"),
+            expected,
+            "{condition}"
+        );
+    }
+}
+
+#[test]
+fn a_value_may_not_read_what_a_foreign_key_writes_for_another_row() {
+    let schema = "CREATE TABLE t (code UNIQUE, parent REFERENCES t (code) ON UPDATE CASCADE, path);
+                  INSERT INTO t VALUES ('A', NULL, NULL), ('B', 'A', NULL)";
+    Scene::new(schema, "UPDATE t SET code = lower(code), path = parent")
+        .fails(&["a foreign key", "depends on the order"]);
+}
+
+#[test]
 fn an_error_names_the_line_of_the_fault() {
     Scene::new(HUNDRED, "\nUPDATE t\nSET n = 1\nWHER n = 2").fails(&["m.sql:4", "syntax error"]);
     Scene::new(HUNDRED, "UPDATE t SET n = 1,\n  note = nite\nWHERE n = 2")
