@@ -17,7 +17,7 @@ pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 /// How long a worker may take to exit once its input is closed.
 const EXIT_TIME: Duration = Duration::from_millis(400);
 /// How much lower the priority of a worker is than that of dotfill, as `nice` counts.
-const NICENESS: i32 = 5;
+const NICENESS: i32 = 10;
 /// The time between two checks of the deadline and of requests to stop.
 const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 

@@ -29,9 +29,9 @@ const HOLD_CALM: Duration = Duration::from_millis(8);
 /// What `SQLite`'s busy handler sleeps between its tries, in milliseconds.
 const BUSY_SLEEPS_MS: [u64; 4] = [1, 2, 5, 10];
 /// By how much a gap exceeds the sleep of a waiter, who may be woken late.
-const GAP_MARGIN: Duration = Duration::from_micros(125);
+const GAP_MARGIN: Duration = Duration::from_micros(250);
 /// How much of the longest hold a batch aims at while others write: the rest is for what varies.
-const BUSY_SHARE: f64 = 0.875;
+const BUSY_SHARE: f64 = 0.8;
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -152,7 +152,7 @@ impl Politeness {
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration) {
         let granted = self.batch_rows();
-        let overran = hold > self.hold().max(self.hold);
+        let overran = hold > self.hold();
         let full = rows >= granted.div_ceil(2);
         if rows == 0 || (!full && !overran && self.rate.is_some()) {
             return;
@@ -200,10 +200,9 @@ impl Politeness {
 /// The gap in which everybody wakes up who has met a `hold`: the longer it was, the longer they sleep by its end.
 fn longest_sleep(hold: Duration) -> Duration {
     let (mut slept, mut longest) = (Duration::ZERO, Duration::ZERO);
-    for (sleep, tries) in BUSY_SLEEPS_MS.into_iter().zip(1..) {
-        longest = Duration::from_millis(sleep) + GAP_MARGIN * tries;
-        slept += Duration::from_millis(sleep);
-        if hold <= slept + GAP_MARGIN / 2 {
+    for sleep in BUSY_SLEEPS_MS.map(Duration::from_millis) {
+        (slept, longest) = (slept + sleep, sleep + GAP_MARGIN);
+        if hold <= slept + GAP_MARGIN / 4 {
             break;
         }
     }
