@@ -2,6 +2,7 @@
 //! is open, is followed where that was asked for, and closed where that was.
 
 mod follow;
+mod published;
 mod record;
 
 use std::path::Path;
@@ -12,8 +13,6 @@ use rusqlite::Connection;
 use super::attach::{Ended, Waiting, looking, stopped, told};
 use super::revert::{failed, outstanding};
 use super::{at_once, attest, close, revert};
-use crate::crdt::crsqlite::Publisher;
-use crate::crdt::crsqlite::record::record_bytes;
 use crate::db::{self, Access, DbError, Doing};
 use crate::epoch::Follower;
 use crate::error::{Result, RunError, Stop, apart};
@@ -35,7 +34,7 @@ use crate::replicas::export::Destination;
 use crate::replicas::fed;
 use crate::replicas::ship::{self, Ship};
 use crate::state::lease::Holder;
-use crate::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRow, Strategy};
+use crate::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRow};
 use crate::throttle::{Clock, SystemClock};
 
 /// How often a run begins again because others altered a table of it.
@@ -412,22 +411,8 @@ impl Run<'_, '_> {
         self.report.paused_seconds = self.job.pace.paused().as_secs_f64();
         self.report.throttled_seconds = self.job.pace.throttled().as_secs_f64();
         if self.report.change_records_written > 0 {
-            self.report.wire_bytes = self.wire_bytes(prepared)?;
+            self.report.wire_bytes = published::wire_bytes(self.job, prepared)?;
         }
         Ok(self.report)
-    }
-
-    /// The bytes of the records that this migration's publisher has published from here.
-    fn wire_bytes(&self, prepared: &[Ready]) -> Result<u64> {
-        let conn = self.job.conn();
-        let publishers = Publisher::ordinals(conn, self.job.id())?;
-        let mut bytes = 0;
-        let subjects = prepared.iter().filter_map(Ready::subject);
-        for subject in subjects.filter(|subject| subject.strategy() == Strategy::Replicate) {
-            for ordinal in &publishers {
-                bytes += record_bytes(conn, (subject.table(), subject.name()), *ordinal, 0)?.bytes;
-            }
-        }
-        Ok(bytes)
     }
 }

@@ -1,6 +1,9 @@
 //! Reading whose cells are users' already, before the first cell is filled.
 
+use std::sync::Arc;
+
 use super::job::Job;
+use super::ordered::{Cut, ordered};
 use super::prepare::Prepared;
 use crate::crdt::crsqlite::CrTable;
 use crate::db::{Splitter, Table};
@@ -55,7 +58,7 @@ fn seed_rows(
     Ok(())
 }
 
-/// Reads the clock table in slices of key numbers; only slices that hold rows of the column take
+/// Reads the clock table in slices of key numbers, on all threads; only slices that hold rows of the column take
 /// the write lock.
 fn seed_clock(
     job: &mut Job<'_>,
@@ -66,19 +69,29 @@ fn seed_clock(
     const SLICE_KEYS: i64 = 4000;
     let end = Seeder::clock_end(job.conn(), cr)?;
     job.pace.stage(Stage::Scanning, 0, end.unsigned_abs());
-    let mut after = -1;
-    while after < end {
-        let slice = (after, (after + SLICE_KEYS).min(end));
-        let rows = slice.1.abs_diff(slice.0);
-        if seeder.slice_has_rows(job.conn(), cr, slice)? {
-            job.turn()?;
-            let done = job.session.transact_change(change, |conn, change| {
-                seeder.seed_slice(conn, cr, slice, change)
-            })?;
-            job.pace.after_scan(done, rows, 0);
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads());
+    let cut: Cut<'_, (i64, i64)> = &|hand_out| {
+        let mut after = -1;
+        while after < end && hand_out((after, after.saturating_add(SLICE_KEYS).min(end))) {
+            after = after.saturating_add(SLICE_KEYS);
         }
-        job.pace.passed(rows);
-        after = slice.1;
-    }
-    Ok(())
+        Ok(())
+    };
+    // Our triggers note what is written after a slice was read.
+    let read = |slice| readers.read(|conn| Ok((slice, seeder.slice_has_rows(conn, cr, slice)?)));
+    std::thread::scope(|scope| {
+        for read in ordered(scope, (threads, 2 * threads), cut, &read)? {
+            let (slice, has_rows) = read?;
+            let rows = slice.1.abs_diff(slice.0);
+            if has_rows {
+                job.turn()?;
+                let done = job.session.transact_change(change, |conn, change| {
+                    seeder.seed_slice(conn, cr, slice, change)
+                })?;
+                job.pace.after_scan(done, rows, 0);
+            }
+            job.pace.passed(rows);
+        }
+        Ok(())
+    })
 }

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::CrTable;
 use crate::db::quote::{ident, list, text};
-use crate::db::{DbError, Doing, Table};
+use crate::db::{DbError, Doing, Sql, Table};
 
 /// `col_version`, `db_version`, `cl` and `seq` of 8 bytes each, and a site of 16.
 pub(crate) const FIXED_BYTES: usize = 4 * 8 + 16;
@@ -40,9 +40,26 @@ impl std::ops::AddAssign for Records {
 /// wrote after version `after`, as they would be shipped now. None for a plain table.
 pub fn record_bytes(
     conn: &Connection,
-    (table, column): (&Table, &str),
+    cells: (&Table, &str),
     ordinal: i64,
     after: i64,
+) -> Result<Records, DbError> {
+    records_between(conn, cells, ordinal, (after, i64::MAX))
+}
+
+/// The highest version that the site with this ordinal has in a table's records; 0 if it has none.
+pub(crate) fn last_version(conn: &Connection, table: &Table, ordinal: i64) -> Result<i64, DbError> {
+    let Some(CrTable { clock, .. }) = CrTable::find(conn, table)? else { return Ok(0) };
+    let sql = format!("SELECT coalesce(max(db_version), 0) FROM {clock} WHERE site_id = ?1");
+    conn.value("read the clock table", &sql, [ordinal])
+}
+
+/// As [`record_bytes`], up to and including version `through`.
+pub(crate) fn records_between(
+    conn: &Connection,
+    (table, column): (&Table, &str),
+    ordinal: i64,
+    (after, through): (i64, i64),
 ) -> Result<Records, DbError> {
     let mut records = Records::default();
     let Some(CrTable { clock, pks, .. }) = CrTable::find(conn, table)? else { return Ok(records) };
@@ -52,7 +69,7 @@ pub fn record_bytes(
     let sql = format!(
         "SELECT octet_length(c.ts), t.{}, {} FROM {clock} AS c CROSS JOIN {pks} AS p \
          ON p.__crsql_key = c.key CROSS JOIN {} AS t ON {} \
-         WHERE c.site_id = ?1 AND c.db_version > ?2 AND c.col_name = {}",
+         WHERE c.site_id = ?1 AND c.db_version > ?2 AND c.db_version <= ?3 AND c.col_name = {}",
         ident(column),
         list(keys.iter().map(|key| format!("t.{key}"))),
         table.sql(),
@@ -62,7 +79,7 @@ pub fn record_bytes(
     let fixed = (FIXED_BYTES + table.name.len() + column.len() + 1) as u64;
     let what = format!("measure the change records of {}", table.sql());
     let mut statement = conn.prepare_cached(&sql).doing(&what)?;
-    let mut rows = statement.query([ordinal, after]).doing(&what)?;
+    let mut rows = statement.query([ordinal, after, through]).doing(&what)?;
     while let Some(row) = rows.next().doing(&what)? {
         let record = || {
             let value = match row.get_ref(1)? {
