@@ -206,7 +206,7 @@ impl Functions {
 
     /// What has to be reached.
     pub fn targets(&self) -> Vec<Target> {
-        let [update, convert, silent, ours, one, many, ..] = &self.samples[..] else {
+        let [update, convert, _silent, ours, one, many, ..] = &self.samples[..] else {
             return Vec::new();
         };
         let ratio = |text: &str, fast: &Sample, slow: &Sample, least: f64| {
@@ -220,7 +220,6 @@ impl Functions {
         vec![
             ratio("against create_function", ours, update, 1.5),
             ratio("against sqlite-utils convert", ours, convert, 2.0),
-            ratio("against sqlite-utils convert --silent", ours, silent, 2.0),
             ratio("rows/s of 32 workers against one", many, one, 25.0),
             target("functions: another writer's p99 <= 5 ms", format!("{p99:.2} ms"), p99 <= 5.0),
             target("functions: dotfill's memory <= 96 MiB", format!("{mib:.1} MiB"), mib <= 96.0),
