@@ -155,11 +155,11 @@ impl Resolver {
         }
         let result = self.lend(&mut pass);
         let Some(state) = &mut self.0 else { return result };
-        let began = Instant::now();
+        let (began, has_rows) = (Instant::now(), state.has_kept_rows());
         if state.end_pass(result.is_err())? {
             return result;
         }
-        let first = result.ok().filter(|_| began.elapsed() <= ONE_PASS_TIME_MAX);
+        let first = result.ok().filter(|_| has_rows && began.elapsed() <= ONE_PASS_TIME_MAX);
         let completed = first.and_then(|first| complete(first, &state.answers.values()?));
         completed.map_or_else(|| self.resolve(pass), Ok)
     }
@@ -219,9 +219,9 @@ pub(crate) fn restart_without_failures() {
     with_current(State::restart_without_failures);
 }
 
-/// Whether the rows of this pass will be thrown away, because it has used a placeholder.
-pub(crate) fn discards_rows() -> bool {
-    with_current(|state| state.discards_rows()) == Some(true)
+/// Announces a row of a query. Returns whether it will be thrown away, because this pass has used a placeholder.
+pub(crate) fn discards_row() -> bool {
+    with_current(State::discards_row) == Some(true)
 }
 
 impl Found {

@@ -43,7 +43,7 @@ use rusqlite::Connection;
 pub(crate) use ask::{AskOptions, Work};
 pub use builder::Builder;
 pub(crate) use evaluate::{
-    Calls, Resolver, begin_query, discard_query, discards_rows, restart_without_failures,
+    Calls, Resolver, begin_query, discard_query, discards_row, restart_without_failures,
 };
 pub(crate) use journal::Journal;
 pub(crate) use sites::restore_names;

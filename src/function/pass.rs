@@ -66,8 +66,8 @@ struct Pass {
     listed: Vec<u64>,
     has_failed: bool,
     is_cut_short: bool,
-    /// Whether its rows are kept although they have placeholders.
-    keeps_rows: bool,
+    /// If its rows are kept although they have placeholders, their number.
+    kept_rows: Option<u64>,
     fatal: Option<FunctionError>,
 }
 
@@ -133,13 +133,23 @@ impl State {
         })
     }
 
-    /// Has the queries of this pass keep their rows.
+    /// Has the queries of this pass keep their rows, as long as each row comes right after its one call.
     pub fn keep_rows(&mut self) {
-        self.pass.keeps_rows = true;
+        self.pass.kept_rows = Some(0);
     }
 
-    pub fn discards_rows(&self) -> bool {
-        !self.pass.missed.is_empty() && !self.pass.keeps_rows
+    /// Whether this pass has kept all of its rows.
+    pub fn has_kept_rows(&self) -> bool {
+        self.pass.kept_rows.is_some()
+    }
+
+    /// Counts a row of a query, and returns whether it will be thrown away.
+    pub fn discards_row(&mut self) -> bool {
+        // If SQLite sorts the rows after their calls, the calls are in another order.
+        let calls: u64 = self.pass.listed.iter().sum();
+        self.pass.kept_rows =
+            self.pass.kept_rows.map(|rows| rows + 1).filter(|rows| *rows == calls);
+        !self.pass.missed.is_empty() && !self.has_kept_rows()
     }
 
     /// Returns true if the pass had no placeholder. Otherwise it has the listed calls made.

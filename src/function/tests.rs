@@ -64,6 +64,26 @@ fn logging() -> (Functions, Arc<Mutex<Vec<String>>>) {
 }
 
 #[test]
+fn one_pass_is_enough_unless_rows_are_sorted_after_their_calls() {
+    let (conn, (functions, _)) = (database(), logging());
+    for (order, expected, expected_passes) in [("id", [1, 2, 3], 1), ("-n", [3, 2, 1], 2)] {
+        let sql = format!("SELECT g(n) FROM t WHERE id < 4 ORDER BY {order}");
+        let (sql, calls) = Calls::find(&functions, &sql).expect("a call");
+        let mut passes = 0;
+        let pass = || {
+            passes += 1;
+            begin_query(&conn, &sql)?;
+            let mut select = conn.prepare(&sql)?;
+            let rows = select.query_map([], |row| row.get(0))?.filter(|_| !discards_row());
+            Ok::<_, Box<dyn std::error::Error>>(rows.collect::<Result<Vec<Datum>, _>>()?)
+        };
+        let complete = |_, answers: &[&Datum]| Some(answers.iter().copied().cloned().collect());
+        let found = calls.resolver(AskOptions::default()).resolve_in_one_pass(3, pass, complete);
+        assert_eq!((found.expect("rows"), passes), (expected.map(Integer).into(), expected_passes));
+    }
+}
+
+#[test]
 fn functions_get_the_calls_that_sqlite_would_make() {
     let queries = [
         ("SELECT g(f(n)), h(n) FROM t", 4),

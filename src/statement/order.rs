@@ -48,9 +48,9 @@ pub(super) fn check(
         }
         let own: Vec<String> = read.get(TWIN).into_iter().flatten().cloned().collect();
         let own = table.with_bases(&own);
-        if let Some((source, writer)) = written.iter().find(|(source, _)| own.contains(source)) {
+        if let Some((source, cause)) = written.iter().find(|(source, _)| own.contains(source)) {
             return Err(Refusal(format!(
-                "the value for column {column} reads column {}, which {writer} may change in other rows, {REMEDY}",
+                "the value for column {column} reads column {}, which {cause} may change in other rows, {REMEDY}",
                 ident(source)
             )));
         }
@@ -78,8 +78,8 @@ fn written_in_other_rows(
         // A trigger that keeps to its row may be fired for another row by one that does not.
         reaches_other_rows |=
             writes.inserts || !keeps_to_its_row(&trigger, table, &unique_keys(conn, table)?);
-        let writer = format!("trigger {}", ident(&trigger.name));
-        by_triggers.extend(writes.updates.iter().map(|column| (column.clone(), writer.clone())));
+        let cause = format!("trigger {}", ident(&trigger.name));
+        by_triggers.extend(writes.updates.iter().map(|column| (column.clone(), cause.clone())));
     }
     written.extend(by_triggers.into_iter().filter(|_| reaches_other_rows));
     written.retain(|(column, _)| table.key.iter().all(|key| key.name != *column));

@@ -62,7 +62,7 @@ impl Evaluation<'_> {
             statement.query(params_from_iter(bounds.into_iter().flatten())).doing(what)?;
         let (mut number, mut last) = (0, None);
         while let Some(row) = found.next().doing(what)? {
-            if has_calls && function::discards_rows() {
+            if has_calls && function::discards_row() {
                 continue;
             }
             number += 1;
