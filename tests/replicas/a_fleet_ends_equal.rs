@@ -1,7 +1,7 @@
 //! A fleet is done only when its nodes are equal: while rows are in flight, nodes are away, and applications write.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
@@ -68,6 +68,28 @@ fn closing_waits_for_rows_in_flight_and_reports_late_ones() {
     scene.status(1, "owner").expect_code(1);
     scene.paste_hint("owner").expect_code(0);
     assert_eq!(scene.on_both(OWNERS), ["'o-www','o-db','o-mail','ada','o-ntp'"; 2]);
+}
+
+#[test]
+fn an_update_that_overtakes_its_insert_is_no_late_row() {
+    let scene = Scene::new();
+    let [a, b] = &scene.nodes;
+    let _services = scene.start(COLUMN);
+    scene.command(0, &["close", "owner"]).expect_code(0);
+    a.run("INSERT INTO machines VALUES (3, 'dns', 'o-dns')", []);
+    a.run("UPDATE machines SET app = 'ntp' WHERE id = 3", []);
+    let began = Instant::now();
+    send_where(a, b, |record| record.table == "machines" && record.column == "app");
+    while began.elapsed() < Duration::from_secs(3) {
+        let status = scene.status(1, "owner");
+        // A node waits 5 s before it reports a row.
+        if began.elapsed() < Duration::from_secs(5) {
+            status.expect_code(0);
+        }
+    }
+    scene.replicate();
+    scene.until_done("owner");
+    assert_eq!(scene.on_both(OWNERS), ["'o-web','o-db','o-dns'"; 2]);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use super::Node;
 use super::closing::{LateRows, missing};
 use super::digests::{Digests, Mark};
 use super::job::{Job, Local, State};
+use crate::crdt::corrosion::Backlog;
 use crate::crdt::positions::Position;
 use crate::engine::{self, AckOptions, LookOptions};
 use crate::error::Result;
@@ -22,6 +23,10 @@ use crate::threads;
 const POLL_EVERY: Duration = Duration::from_millis(300);
 /// The time before the inspector tries again after an error.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
+/// How long late rows must last before they are reported: a row is incomplete if its update overtakes its insert.
+const LATE_PATIENCE: Duration = Duration::from_secs(5);
+/// The same while the node knows of versions that it has not applied.
+const LATE_PATIENCE_BEHIND: Duration = Duration::from_mins(1);
 
 /// Limits how often a scan is repeated: a few times in quick succession, then at a steady rate.
 #[derive(Clone, Copy, Debug)]
@@ -61,9 +66,26 @@ impl Pacer {
 struct Memory {
     acks: Pacer,
     checks: Pacer,
-    /// The tables as the last check for late rows found them.
-    checked: Option<Mark>,
+    last_check: Option<Check>,
     digests: Digests,
+}
+
+/// A check for late rows.
+struct Check {
+    /// The tables as it found them.
+    mark: Mark,
+    failure: Option<String>,
+    /// Since when every check has failed.
+    failing_since: Option<Instant>,
+}
+
+impl Check {
+    /// Whether the rows that it found may still be completed by writes in flight.
+    fn is_too_early(&self, conn: &Connection) -> Result<bool> {
+        let Some(since) = self.failing_since else { return Ok(false) };
+        let is_behind = !Backlog::read(conn)?.is_empty();
+        Ok(since.elapsed() < if is_behind { LATE_PATIENCE_BEHIND } else { LATE_PATIENCE })
+    }
 }
 
 impl Node<'_> {
@@ -71,7 +93,7 @@ impl Node<'_> {
         let mut memory = Memory {
             acks: Pacer::new(Duration::from_secs(5), 5),
             checks: Pacer::new(Duration::from_secs(30), 20),
-            checked: None,
+            last_check: None,
             digests: Digests::new(),
         };
         let mut logged = None;
@@ -99,7 +121,7 @@ impl Node<'_> {
         let local =
             state.local(&conn, &job.id)?.filter(|local| is_verified(local) && !state.removes());
         let (Some(local), Some(migration)) = (local, &state.migration) else {
-            memory.digests = Digests::new();
+            (memory.digests, memory.last_check) = (Digests::new(), None);
             job.state.lock().rows = None;
             return Ok(());
         };
@@ -162,25 +184,38 @@ impl Node<'_> {
         let position = Position::received(conn)?;
         let mark = Mark::read(conn, &job.id)?;
         let known = state.attempt.checked.as_ref();
+        let reported = known.and_then(|(_, failure)| failure.as_ref());
+        let last = memory.last_check.as_ref();
+        let suspicion = last.filter(|last| last.failure.is_some() && reported.is_none());
         let is_awaited = known.is_none_or(|(checked, _)| {
             missing(checked, &needed).is_some() && missing(&position, &needed).is_none()
         });
-        let failure = match known.filter(|_| memory.checked.as_ref() == Some(&mark)) {
-            Some((_, failure)) => failure.clone(),
-            None if is_awaited || memory.checks.is_ready() => {
+        let is_due = match suspicion {
+            Some(suspicion) if suspicion.is_too_early(conn)? => return Ok(()),
+            Some(_) => true,
+            None => is_awaited || memory.checks.is_ready(),
+        };
+        let failure = match last.filter(|last| last.mark == mark) {
+            Some(last) => last.failure.clone(),
+            None if is_due => {
+                let failing_since = last.and_then(|last| last.failing_since);
                 let late = memory
                     .checks
                     .run(|| LateRows::find(self.db, migration, &Self::look_options(job)))?;
-                late.describe(&job.id, self.db)
+                let failure = late.describe(&job.id, self.db);
+                let failing_since =
+                    failure.is_some().then(|| failing_since.unwrap_or_else(Instant::now));
+                let check = Check { mark, failure: failure.clone(), failing_since };
+                if memory.last_check.insert(check).is_too_early(conn)? && reported.is_none() {
+                    return Ok(());
+                }
+                failure
             }
             None => return Ok(()),
         };
-        if let Some(failure) =
-            failure.as_ref().filter(|_| known.is_none_or(|(_, known)| *known != failure))
-        {
+        if let Some(failure) = failure.as_ref().filter(|failure| reported != Some(failure)) {
             self.monitor.warn(&format!("{}: {failure}", job.id));
         }
-        memory.checked = Some(mark);
         job.update(state, |attempt| attempt.checked = Some((position, failure)));
         Ok(())
     }
