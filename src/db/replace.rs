@@ -192,6 +192,23 @@ impl UniqueIndex {
     }
 }
 
+/// The sets of columns, in lower case, that identify a row: the key, the names of the rowid, and the unique indexes
+/// that have neither an expression nor a condition.
+pub(crate) fn unique_keys(conn: &Connection, table: &Table) -> Result<Vec<Vec<String>>, DbError> {
+    let columns = |index: UniqueIndex| {
+        let column = |(term, _)| match term {
+            Indexed::Column(name) if index.filter.is_none() => Some(name.to_ascii_lowercase()),
+            Indexed::Column(_) | Indexed::Expression(_) => None,
+        };
+        index.terms.into_iter().map(column).collect()
+    };
+    let mut keys: Vec<_> = unique_indexes(conn, table)?.into_iter().filter_map(columns).collect();
+    keys.push(table.key.iter().map(|key| key.name.to_ascii_lowercase()).collect());
+    let rowids = super::table::ROWID.into_iter().filter(|name| table.column(name).is_none());
+    keys.extend(rowids.map(|name| vec![name.to_owned()]));
+    Ok(keys)
+}
+
 fn unique_indexes(conn: &Connection, table: &Table) -> Result<Vec<UniqueIndex>, DbError> {
     let what = format!("read the unique indexes of {}", table.sql());
     let sql = "SELECT name FROM pragma_index_list(?1) WHERE \"unique\" ORDER BY name";

@@ -125,7 +125,7 @@ impl Answers {
     }
 
     /// Makes room for about that many calls at once.
-    pub fn expect(&mut self, calls: usize) {
+    pub fn reserve_calls(&mut self, calls: usize) {
         self.slots.reserve(calls);
         self.index.reserve(calls);
     }

@@ -150,7 +150,7 @@ impl Resolver {
         complete: impl FnOnce(T, &[&Datum]) -> Option<T>,
     ) -> Result<T, E> {
         if let Some(state) = &mut self.0 {
-            state.answers.expect(rows);
+            state.answers.reserve_calls(rows);
             state.keep_rows();
         }
         let result = self.lend(&mut pass);

@@ -12,7 +12,8 @@ use super::analyse::{Batched, Refusal, TWIN, reads};
 use super::constants::uncorrelated;
 use crate::db::effects::{Trigger, application_triggers};
 use crate::db::quote::ident;
-use crate::db::{DbError, Sql, Table};
+use crate::db::replace::unique_keys;
+use crate::db::{DbError, Table};
 use crate::migration::script::clauses::Body;
 use crate::migration::script::tokens::Tokens;
 
@@ -71,34 +72,19 @@ fn written_in_other_rows(
     let mut written: Vec<_> =
         cascaded.map(|column| (column.clone(), "a foreign key".to_owned())).collect();
     let (mut by_triggers, mut reaches_other_rows) = (Vec::new(), !written.is_empty());
+    let keys = unique_keys(conn, table)?;
     for trigger in application_triggers(conn)? {
         let writes =
             batched.effects.triggers.get(&trigger.name).and_then(|all| all.get(&table.name));
         let Some(writes) = writes.filter(|writes| !writes.updates.is_empty()) else { continue };
         // A trigger that keeps to its row may be fired for another row by one that does not.
-        reaches_other_rows |=
-            writes.inserts || !keeps_to_its_row(&trigger, table, &unique_keys(conn, table)?);
+        reaches_other_rows |= writes.inserts || !keeps_to_its_row(&trigger, table, &keys);
         let cause = format!("trigger {}", ident(&trigger.name));
         by_triggers.extend(writes.updates.iter().map(|column| (column.clone(), cause.clone())));
     }
     written.extend(by_triggers.into_iter().filter(|_| reaches_other_rows));
     written.retain(|(column, _)| table.key.iter().all(|key| key.name != *column));
     Ok(written)
-}
-
-/// The sets of columns, in lower case, that identify a row.
-fn unique_keys(conn: &Connection, table: &Table) -> Result<Vec<Vec<String>>, DbError> {
-    let sql = "SELECT json_group_array(lower(coalesce(c.name, ''))) FROM pragma_index_list(?1) AS i, \
-               pragma_index_info(i.name) AS c WHERE i.\"unique\" AND NOT i.partial GROUP BY i.name";
-    let mut keys: Vec<Vec<String>> =
-        conn.all("list unique indexes", sql, [&table.name], |row| {
-            Ok(serde_json::from_str(&row.get::<_, String>(0)?).unwrap_or_default())
-        })?;
-    keys.push(table.key.iter().map(|key| key.name.to_ascii_lowercase()).collect());
-    let rowids =
-        ["rowid", "_rowid_", "oid"].into_iter().filter(|name| table.column(name).is_none());
-    keys.extend(rowids.map(|name| vec![name.to_owned()]));
-    Ok(keys)
 }
 
 /// Whether each `UPDATE` of `table` in a trigger is limited, by one of `keys`, to the row that has fired it.
