@@ -42,10 +42,11 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     let mut lines: Vec<(&str, String)> =
         labels.iter().map(String::as_str).zip(script.statements.iter().map(statement)).collect();
     if script.rows_left > 0 || report.rows_skipped > 0 {
-        lines.push((
-            "left",
-            format!("`{} --left FILE` lists those rows", context.command("verify")),
-        ));
+        let list = context.get::<PathBuf>("left").map_or_else(
+            || format!("`{} --left FILE`", context.command("verify")),
+            |path| path.display().to_string(),
+        );
+        lines.push(("left", format!("{list} lists those rows")));
     }
     if report.change_records_written > 0 {
         lines.push((

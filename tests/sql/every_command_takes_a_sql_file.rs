@@ -56,6 +56,8 @@ fn a_file_lives_from_run_to_forget() {
     let verified = command(&scene, "verify", &["--json", "--left", left.to_str().expect("a path")])
         .expect_code(0);
     assert_eq!(verified.counter("rows_compared"), 100);
+    let again = command(&scene, "run", &["--left", left.to_str().expect("a path")]).expect_code(0);
+    assert!(again.stdout.contains("left.jsonl lists those rows"), "{}", again.stdout);
     assert!(std::fs::read_to_string(left).expect("a list").contains("\"key\":\"5\""));
     dotfill(&["doctor", "--db", scene.db.to_str().expect("a path")]).expect_code(0);
     for verb in ["digest", "schema"] {
