@@ -76,10 +76,14 @@ fn an_update_that_overtakes_its_insert_is_no_late_row() {
     let [a, b] = &scene.nodes;
     let _services = scene.start(COLUMN);
     scene.command(0, &["close", "owner"]).expect_code(0);
-    a.run("INSERT INTO machines VALUES (3, 'dns', 'o-dns')", []);
+    let schema = SCHEMA.replace("app TEXT", "app TEXT, owner TEXT");
+    let client = Replica::with_tables(&schema, &["machines", "projects"]);
+    client.run("INSERT INTO machines VALUES (3, 'dns', 'o-dns')", []);
+    merge(&client, a);
     a.run("UPDATE machines SET app = 'ntp' WHERE id = 3", []);
     let began = Instant::now();
-    send_where(a, b, |record| record.table == "machines" && record.column == "app");
+    send_own(a, b);
+    assert_eq!(b.value::<String>(OWNERS, []), "'o-web','o-db',NULL", "premise");
     while began.elapsed() < Duration::from_secs(3) {
         let status = scene.status(1, "owner");
         // A node waits 5 s before it reports a row.
@@ -87,7 +91,7 @@ fn an_update_that_overtakes_its_insert_is_no_late_row() {
             status.expect_code(0);
         }
     }
-    scene.replicate();
+    merge(&client, b);
     scene.until_done("owner");
     assert_eq!(scene.on_both(OWNERS), ["'o-web','o-db','o-dns'"; 2]);
 }

@@ -74,7 +74,6 @@ struct Memory {
 struct Check {
     /// The tables as it found them.
     mark: Mark,
-    failure: Option<String>,
     /// Since when every check has failed.
     failing_since: Option<Instant>,
 }
@@ -167,7 +166,7 @@ impl Node<'_> {
         pacer.run(|| engine::acknowledge(self.db, migration, &asked, &job.is_over)).map(drop)
     }
 
-    /// Checks at once if closing waits for the result, and otherwise at a limited rate whenever rows were written.
+    /// Checks at once if closing waits for the result, and otherwise at a limited rate while rows are written or late.
     fn check_late_rows(
         &self,
         job: &Job,
@@ -186,7 +185,7 @@ impl Node<'_> {
         let known = state.attempt.checked.as_ref();
         let reported = known.and_then(|(_, failure)| failure.as_ref());
         let last = memory.last_check.as_ref();
-        let suspicion = last.filter(|last| last.failure.is_some() && reported.is_none());
+        let suspicion = last.filter(|last| last.failing_since.is_some() && reported.is_none());
         let is_awaited = known.is_none_or(|(checked, _)| {
             missing(checked, &needed).is_some() && missing(&position, &needed).is_none()
         });
@@ -195,23 +194,23 @@ impl Node<'_> {
             Some(_) => true,
             None => is_awaited || memory.checks.is_ready(),
         };
-        let failure = match last.filter(|last| last.mark == mark) {
-            Some(last) => last.failure.clone(),
-            None if is_due => {
-                let failing_since = last.and_then(|last| last.failing_since);
-                let late = memory
-                    .checks
-                    .run(|| LateRows::find(self.db, migration, &Self::look_options(job)))?;
-                let failure = late.describe(&job.id, self.db);
-                let failing_since =
-                    failure.is_some().then(|| failing_since.unwrap_or_else(Instant::now));
-                let check = Check { mark, failure: failure.clone(), failing_since };
-                if memory.last_check.insert(check).is_too_early(conn)? && reported.is_none() {
-                    return Ok(());
-                }
-                failure
+        // A finding is not reused: a version that arrives after a later one need not change the mark.
+        let failure = if last.is_some_and(|last| last.mark == mark && last.failing_since.is_none())
+        {
+            None
+        } else if is_due {
+            let since = last.and_then(|last| last.failing_since).unwrap_or_else(Instant::now);
+            let late = memory
+                .checks
+                .run(|| LateRows::find(self.db, migration, &Self::look_options(job)))?;
+            let failure = late.describe(&job.id, self.db);
+            let check = Check { mark, failing_since: failure.is_some().then_some(since) };
+            if memory.last_check.insert(check).is_too_early(conn)? && reported.is_none() {
+                return Ok(());
             }
-            None => return Ok(()),
+            failure
+        } else {
+            return Ok(());
         };
         if let Some(failure) = failure.as_ref().filter(|failure| reported != Some(failure)) {
             self.monitor.warn(&format!("{}: {failure}", job.id));
