@@ -102,6 +102,22 @@ impl Range {
         self.parameters().count() + 1
     }
 
+    /// All rows of `table`, of which there are `rows`; `None` if it is empty.
+    pub(crate) fn all_of(
+        conn: &Connection,
+        table: &Table,
+        rows: u64,
+    ) -> Result<Option<Self>, DbError> {
+        Self { rows, ..Self::beyond(None) }.closed(conn, table)
+    }
+
+    /// Ends an open range at its last row; `None` if it has none.
+    fn closed(self, conn: &Connection, table: &Table) -> Result<Option<Self>, DbError> {
+        let (sql, after) = (last_sql(table, &self), params_from_iter(self.parameters()));
+        let last = conn.first("look for the last row", &sql, after, cells)?;
+        Ok(last.map(|last| Self { through: Position(last), ..self }))
+    }
+
     /// The rows of this range of `table` as ranges of one row each, in order.
     pub fn one_by_one(&self, conn: &Connection, table: &Table) -> Result<Vec<Self>, DbError> {
         let sql = table.select(&table.scan.columns(), Pick::Range(self));
@@ -146,6 +162,11 @@ impl Range {
             ([Datum::Integer(after)], [Datum::Integer(through)]) => Some((*after, *through)),
             _ => None,
         }
+    }
+
+    /// How many rows it has now.
+    pub(crate) fn count(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
+        conn.value("count rows", &count_sql(table, self), params_from_iter(self.parameters()))
     }
 
     /// What the rows weigh; their text and BLOBs are not read for that.
@@ -266,10 +287,8 @@ impl<'a> Splitter<'a> {
     pub fn next_range(&mut self, conn: &Connection) -> Result<Option<Range>, DbError> {
         let Some(mut rest) = self.rest.take() else { return Ok(None) };
         if rest.is_open() {
-            let (sql, after) = (last_sql(self.table, &rest), params_from_iter(rest.parameters()));
-            let last = conn.first("look for the last row", &sql, after, cells)?;
-            let Some(last) = last else { return Ok(None) };
-            rest.through = Position(last);
+            let Some(closed) = rest.closed(conn, self.table)? else { return Ok(None) };
+            rest = closed;
         }
         let mut range = self.first_of(conn, rest.clone())?;
         let is_weighed = self.light.checked_rem(self.weighs) == Some(0);
@@ -295,8 +314,7 @@ impl<'a> Splitter<'a> {
         let (mut range, more) = rest.cut(conn, self.table, self.rows)?;
         if more.is_none() {
             // A rate limit is charged for what is said here.
-            let (sql, bounds) = (count_sql(self.table, &range), range.parameters());
-            range.rows = conn.value("count the last rows", &sql, params_from_iter(bounds))?;
+            range.rows = range.count(conn, self.table)?;
         }
         // If at least 9 of 10 numbers were taken, the next ranges need no walk.
         let numbers = range.integers().map(|(after, through)| through.abs_diff(after));

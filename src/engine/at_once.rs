@@ -4,29 +4,26 @@
 //! Whatever does not fit (others have the file, a row fails, it takes too long) is rolled back and left to
 //! the long way, which waits, and tells more.
 
+mod fit;
+
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
+use self::fit::{Fit, Found};
 use crate::db::locks::LockWatch;
-use crate::db::{self, DbError, Doing, Range, Splitter, Sql};
+use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::digest::RangeDigest;
 use crate::error::{Result, RunError};
 use crate::kind::Subject;
 use crate::kind::column::Target;
-use crate::kind::resolve::ResolvedChange;
 use crate::kind::rows::{DrainedKeys, Input};
 use crate::migration::{Change, Migration};
 use crate::monitor::Monitor;
 use crate::pipeline::alarm::watch;
-use crate::pipeline::check::{Purpose, check};
 use crate::pipeline::marks;
 use crate::pipeline::options::RunOptions;
-use crate::pipeline::order::Order;
-use crate::pipeline::prepare::create;
 use crate::pipeline::report::{ChangeReport, Outcome, RunReport};
 use crate::pipeline::session::connect;
 use crate::pipeline::settings::Settings;
@@ -36,9 +33,6 @@ use crate::plan::SMALL_BYTES_MAX;
 use crate::state::proof::{self, Proof};
 use crate::state::{self, ChangeRow, MigrationRow, Phase, any_dirty, note_schema_drop};
 use crate::throttle::Tuning;
-
-/// More rows than a table has.
-const ALL_ROWS: u64 = 1 << 62;
 
 /// How long others may find the file locked. Who has it open in rollback mode cannot be seen.
 const HOLD: Duration = Duration::from_millis(50);
@@ -56,30 +50,25 @@ pub(crate) fn run(
     }
     let began = Instant::now();
     let mut conn = connect(db)?;
-    let known = MigrationRow::read(&conn, migration.id.as_str())?.is_some();
-    let schema: i64 = conn.setting("schema_version")?;
-    let fit = fit(&mut conn, db, migration, options)?;
-    let (resolved, order) = &*fit;
-    let resolved = &resolved.iter().filter_map(ResolvedChange::values).collect::<Vec<_>>();
-    for subject in resolved {
-        if subject.is_replicated()
-            || subject.table().count_rows(&conn)? > options.tuning.batch_rows_max
-        {
-            return Ok(None);
-        }
+    let found = Found::read(&conn, migration)?;
+    let fit = Fit::of((&mut conn, db), &found, migration, options)?;
+    if fit.subjects.iter().any(|subject| subject.is_replicated()) {
+        return Ok(None);
     }
+    let rows_max = options.tuning.batch_rows_max;
     let share = Share { rows: u64::MAX, time: HOLD / 4, pages: u64::MAX };
-    if known {
+    if found.is_known {
         if options.close || Settings::read(&conn, migration.id.as_str())? != Settings::default() {
             return Ok(None);
         }
         if crate::compat::triggers::any_earlier(&conn)? {
             return Ok(None);
         }
-        let (verified, _) = watch(&mut conn, share, |conn| verify(conn, migration, resolved))?;
+        let (verified, _) =
+            watch(&mut conn, share, |conn| verify(conn, migration, &fit.subjects, rows_max))?;
         return Ok(verified.unwrap_or(None).map(|report| report.timed(began)));
     }
-    if order.fires_triggers {
+    if fit.order.fires_triggers {
         return Ok(None);
     }
     conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
@@ -87,10 +76,10 @@ pub(crate) fn run(
     let (done, _) = watch(&mut conn, share, |conn| {
         let tx = Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
             .doing("begin a migration")?;
-        if tx.setting::<i64>("schema_version")? != schema {
+        if tx.setting::<i64>("schema_version")? != found.schema_version {
             return Ok(None);
         }
-        let done = fill(&tx, migration, &order.changes, resolved)?;
+        let done = fill(&tx, migration, &fit, rows_max)?;
         let Some((mut report, digest)) = done else { return Ok(None) };
         record(&tx, options.close, &mut report, digest)?;
         if db::absent::has_compared() || tx.is_autocommit() {
@@ -106,39 +95,6 @@ pub(crate) fn run(
     conn.close().map_err(|(_, source)| DbError::Sql { doing: "close it".to_owned(), source })?;
     db::make_closed_durable(db)?;
     Ok(Some(report.timed(began)))
-}
-
-/// The changes as they fit a database, and their order.
-type Fit = Arc<(Vec<ResolvedChange>, Order)>;
-
-/// What [`check`] finds. Most of many files have the same schema: it is looked into once.
-fn fit(
-    conn: &mut Connection,
-    db: &Path,
-    migration: &Migration,
-    options: &RunOptions,
-) -> Result<Fit> {
-    static LAST: Mutex<Option<(blake3::Hash, Fit)>> = Mutex::new(None);
-    let look =
-        |conn: &mut Connection| Ok(Arc::new(check(conn, db, migration, Purpose::Derive, options)?));
-    // What other migrations do here counts too.
-    if state::exists(conn)? {
-        return look(conn);
-    }
-    let schema = "SELECT coalesce(group_concat(type || ' ' || name || ' ' || coalesce(sql, ''), \
-                  char(10)), '') FROM sqlite_schema";
-    let schema: String = conn.value("read the schema", schema, [])?;
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&migration.digest).update(&[u8::from(options.user_triggers_allowed)]);
-    let hash = hasher.update(schema.as_bytes()).finalize();
-    if let Some((last, fit)) = &*LAST.lock()
-        && *last == hash
-    {
-        return Ok(Arc::clone(fit));
-    }
-    let fit: Fit = look(conn)?;
-    *LAST.lock() = Some((hash, Arc::clone(&fit)));
-    Ok(fit)
 }
 
 /// Whether a file of that many bytes is small enough.
@@ -178,22 +134,25 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
         && !LockWatch::new(db).is_in_use()
 }
 
-/// Fills and verifies every change inside the caller's transaction; `None` if a row does not hold what it
-/// should, which the long way looks into.
+/// Fills and verifies every change inside the caller's transaction; `None` if a table has more than `rows_max` rows,
+/// or if a row does not hold what it should, which the long way looks into.
 fn fill(
     conn: &Connection,
     migration: &Migration,
-    order: &[usize],
-    resolved: &[&Subject],
+    fit: &Fit,
+    rows_max: u64,
 ) -> Result<Option<(RunReport, RangeDigest)>> {
     let id = migration.id.as_str();
     state::create_parts(conn, &[])?;
     MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
     let mut sum = Sum::new(id);
-    for &index in order {
-        let mut subject = resolved[index].clone();
-        let (mut change, _) = create(conn, &mut subject, (id, index), true)?;
-        let rows = Splitter::new(subject.table(), ALL_ROWS, None).next_range(conn)?;
+    for &index in &fit.order.changes {
+        let count = fit.subjects[index].table().count_rows(conn)?;
+        if count > rows_max {
+            return Ok(None);
+        }
+        let (subject, mut change) = fit.begin(conn, id, index)?;
+        let rows = Range::all_of(conn, subject.table(), count)?;
         if let Some(rows) = &rows {
             if let Some(seeder) = subject
                 .as_column()
@@ -224,7 +183,8 @@ fn fill(
 fn verify(
     conn: &Connection,
     migration: &Migration,
-    resolved: &[&Subject],
+    resolved: &[Subject],
+    rows_max: u64,
 ) -> Result<Option<RunReport>> {
     let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
     let id = migration.id.as_str();
@@ -241,8 +201,9 @@ fn verify(
         if !lost.is_empty() || subject.is_followed() && any_dirty(&conn, change.n)? {
             return Ok(None);
         }
-        let rows = Splitter::new(subject.table(), ALL_ROWS, None).next_range(&conn)?;
-        if !sum.verify(&conn, &subject, &change, rows.as_ref())? {
+        let count = subject.table().count_rows(&conn)?;
+        let rows = Range::all_of(&conn, subject.table(), count)?;
+        if count > rows_max || !sum.verify(&conn, &subject, &change, rows.as_ref())? {
             return Ok(None);
         }
     }

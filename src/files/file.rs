@@ -5,10 +5,19 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+#[cfg(target_os = "linux")]
+use rustix::time::{ClockId, clock_getres};
+
 use crate::db::beside;
 
-/// Twice the longest tick of the kernel's clock, from which files get their times.
-pub(super) const MOMENT: Duration = Duration::from_millis(20);
+/// Two ticks of the kernel's clock, from which files get their times. Other systems than Linux get the longest tick.
+pub(super) fn moment() -> Duration {
+    #[cfg(target_os = "linux")]
+    if let Ok(tick) = Duration::try_from(clock_getres(ClockId::RealtimeCoarse)) {
+        return 2 * tick;
+    }
+    Duration::from_millis(20)
+}
 
 /// Identifies a file under any of its names.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -72,7 +81,7 @@ impl File {
         for path in [self.path.clone(), beside(&self.path, "-wal")] {
             let Ok(meta) = std::fs::metadata(path) else { continue };
             let age = meta.modified().ok().and_then(|time| time.elapsed().ok());
-            if age.is_some_and(|age| age < MOMENT) {
+            if age.is_some_and(|age| age < moment()) {
                 return None;
             }
             looks += &look(&meta);

@@ -20,7 +20,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::File;
-use super::file::MOMENT;
+use super::file::moment;
 use crate::input;
 
 /// A journal above this size (about four million entries) is started again.
@@ -82,7 +82,7 @@ impl Journal {
         let file = File::at(path).filter(|_| !has_wal(path) && is_finished())?;
         let mut writer = self.writer.lock();
         writer.fresh.push_back((Instant::now(), file.clone()));
-        writer.write(|at| at.elapsed() > MOMENT);
+        writer.write(|at| at.elapsed() > moment());
         Some(file)
     }
 
@@ -93,7 +93,7 @@ impl Journal {
     pub fn finish(self) -> io::Result<()> {
         let mut writer = self.writer.into_inner();
         if let Some((last, ..)) = writer.fresh.back() {
-            std::thread::sleep(MOMENT.saturating_sub(last.elapsed()));
+            std::thread::sleep(moment().saturating_sub(last.elapsed()));
         }
         writer.write(|_| true);
         writer.file.map(drop)

@@ -46,11 +46,16 @@ impl<'s> Search<'s> {
     /// Adds paths that the user named: each must be a database.
     pub fn add_named(&mut self, paths: Vec<PathBuf>) {
         for path in paths.into_iter().filter(|path| !is_sidecar(path)) {
-            match fs::metadata(&path) {
-                Ok(meta) if meta.is_file() && meta.len() == 0 => self.listed.empty += 1,
-                Ok(meta) => self.listed.files.push(File::new(path, &meta)),
-                Err(_) => self.listed.files.push(File::missing(path)),
-            }
+            let meta = fs::metadata(&path).ok();
+            self.add_file(path, meta);
+        }
+    }
+
+    fn add_file(&mut self, path: PathBuf, meta: Option<fs::Metadata>) {
+        match meta {
+            Some(meta) if meta.is_file() && meta.len() == 0 => self.listed.empty += 1,
+            Some(meta) => self.listed.files.push(File::new(path, &meta)),
+            None => self.listed.files.push(File::missing(path)),
         }
     }
 
@@ -121,10 +126,11 @@ impl<'s> Search<'s> {
     /// Matches the remaining `parts` below `path`.
     fn expand(&mut self, path: PathBuf, parts: &[Part]) {
         let Some((part, rest)) = parts.split_first() else {
-            if path.is_dir() {
+            let meta = fs::metadata(&path).ok();
+            if meta.as_ref().is_some_and(fs::Metadata::is_dir) {
                 self.listed.skipped.push(path);
-            } else if !is_absent(&path) {
-                self.add_named(vec![path]);
+            } else if (meta.is_some() || !is_absent(&path)) && !is_sidecar(&path) {
+                self.add_file(path, meta);
             }
             return;
         };

@@ -250,6 +250,9 @@ pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
             compat::state::upgrade(conn, earlier, &schemas)?;
         }
     }
+    if parts.is_empty() {
+        return Ok(());
+    }
     let names = "SELECT name FROM sqlite_schema";
     let names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
     for statement in parts.iter().flat_map(|part| part.schema().split(';')) {

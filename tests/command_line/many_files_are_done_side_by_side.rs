@@ -84,6 +84,46 @@ fn all_are_verified_and_not_opened_again() {
     tells(&said, &["12 files forgotten"]);
 }
 
+/// Files after the first one with a schema repeat its statements, without the checks.
+#[test]
+fn files_with_the_same_schema_end_alike_and_keep_their_own_values() {
+    let tenants = Tenants::new(0, 1);
+    let change = |column: &str, value: &str, rest: &str| {
+        format!(
+            "[[change]]\nkind = 'column'\ntable = 'k'\ncolumn = '{column}'\ntype = 'TEXT'\n\
+             value = '{value}'\n{rest}\n"
+        )
+    };
+    let changes = [
+        change("added", "upper(a)", "on_error = 'skip'"),
+        change("there", "added || id", ""),
+        change("constant", "7", ""),
+    ];
+    fs::write(tenants.0.path("m.toml"), format!("id = 'labels'\n{}", changes.concat())).unwrap();
+    for i in 0..3 {
+        let sql = format!(
+            "CREATE TABLE k (id TEXT PRIMARY KEY, a, there TEXT) WITHOUT ROWID;
+             INSERT INTO k VALUES ('x', 'a{i}', NULL), ('y', 'b', iif({i} = 1, 'mine', NULL))"
+        );
+        tenants.conn(&format!("tenants/{i}.db")).execute_batch(&sql).unwrap();
+    }
+    tells(&tenants.run("--threads 1").expect(0), &["3 files verified"]);
+    let of_all = |sql: &str| {
+        let read = |conn: Connection| conn.query_row(sql, [], |row| row.get::<_, String>(0));
+        [0, 1, 2].map(|i| read(tenants.conn(&format!("tenants/{i}.db"))).unwrap())
+    };
+    let values = of_all("SELECT group_concat(there || constant) FROM k");
+    assert_eq!(values, ["A0x7,By7", "A1x7,mine7", "A2x7,By7"]);
+    for sql in [
+        "SELECT group_concat(sql) FROM sqlite_schema",
+        "SELECT group_concat(json_array(n, column_name, strategy, column_added, reads)) FROM _dotfill_changes",
+    ] {
+        let [first, second, third] = of_all(sql);
+        assert_eq!([&second, &third], [&first; 2]);
+    }
+    tells(&tenants.call("verify m.toml --db tenants").expect(0), &["3 files"]);
+}
+
 #[test]
 fn an_estimate_for_all_looks_at_some() {
     let tenants = Tenants::new(30, 50);

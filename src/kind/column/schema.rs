@@ -178,7 +178,7 @@ impl Schema for Target {
 }
 
 impl Target {
-    fn add_sql(&self) -> String {
+    pub(crate) fn add_sql(&self) -> String {
         format!("ALTER TABLE {} ADD COLUMN {}", self.table.sql(), definition(self))
     }
 
