@@ -3,6 +3,7 @@
 use dotfill::engine::Outcome;
 use dotfill::monitor::Quiet;
 use rusqlite::Connection;
+use rusqlite::config::DbConfig;
 
 use crate::common::{PlainDb, plain_db};
 use crate::job::{Job, assert_none, column, migration};
@@ -52,6 +53,22 @@ fn all_advance_together_and_resume_together() {
         "SELECT count(*) FROM t WHERE (a, b, c) IS NOT
            (iif(id = 60, -2, n + 1), iif(id <= 5, -1, n * 2), iif(n % 2, NULL, n * 3))",
     );
+}
+
+#[test]
+fn each_cell_of_a_row_gets_its_own_verdict() {
+    let db = database();
+    let mut job = job(&db, "n * 2");
+    job.options.tuning.stage_percent = Some(30.0);
+    job.run_to(Outcome::Interrupted, &Quiet);
+    // One cell of the row is right, one is a user's, and one is wrong without a note.
+    db.execute_batch("UPDATE t SET b = -2 WHERE id = 60").unwrap();
+    db.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+    db.execute_batch("UPDATE t SET c = -3 WHERE id = 60").unwrap();
+
+    job.options.tuning.stage_percent = None;
+    assert_eq!(job.run().rows_user_owned, 6);
+    assert_none(&db, "SELECT count(*) FROM t WHERE id = 60 AND (a, b, c) IS NOT (61, -2, 180)");
 }
 
 #[test]

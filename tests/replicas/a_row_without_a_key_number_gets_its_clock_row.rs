@@ -1,6 +1,6 @@
 //! cr-sqlite numbers the keys of rows in a table of its own. A row that was written without its triggers is missing there.
 
-use crate::common::{Replica, migration_file};
+use crate::common::{Replica, dotfill, migration_file};
 use crate::scenario::{DERIVE, NATIVE, run};
 
 #[test]
@@ -23,4 +23,34 @@ fn whether_values_are_derived_or_published() {
                          WHERE col_name = 'owner' AND db_version > 0";
         assert_eq!(replica.count(published), records);
     }
+}
+
+/// Ranges without a gap get their clock rows without a look at each row.
+#[test]
+fn among_dense_keys_exactly_the_filled_cells_get_one() {
+    let replica = Replica::machines();
+    replica.insert_machines(200);
+    replica.alter("machines", "ALTER TABLE machines ADD COLUMN owner TEXT");
+    // Each is alone in a batch. The key 133.5 must not stand in for row 133, which has no key number.
+    replica
+        .execute_batch(
+            "DELETE FROM machines__crsql_clock WHERE col_name = 'owner';
+             DELETE FROM machines WHERE id = 50;
+             UPDATE machines SET app = NULL WHERE id = 70;
+             UPDATE machines SET owner = 'ada' WHERE id = 90;
+             INSERT INTO machines__crsql_clock VALUES (110, 'owner', 0, 0, 0, 0, '0');
+             DELETE FROM machines__crsql_clock WHERE key = 133;
+             UPDATE machines__crsql_pks SET id = 133.5 WHERE id = 133;",
+        )
+        .unwrap();
+
+    let file = migration_file(replica.folder(), DERIVE);
+    dotfill(&["run", &file, "--db", replica.db(), "--batch-rows-max", "10", "--json"])
+        .expect_complete();
+
+    let managed = "SELECT p.id FROM machines__crsql_clock AS c JOIN machines__crsql_pks AS p \
+                   ON p.__crsql_key = c.key WHERE col_name = 'owner' AND col_version = 0";
+    let counts = format!("SELECT count(*) FROM ({managed})");
+    assert_eq!(replica.count(&counts), 197);
+    assert_eq!(replica.count(&format!("{counts} WHERE id IN (50, 70, 90, 133.5)")), 0);
 }

@@ -119,14 +119,27 @@ impl CrTable {
     /// the condition that joins them. It walks the keys beside the rows, which takes a quarter less
     /// time than looking each one up, but omits a row without a key. Only for integer keys.
     pub(crate) fn keys_beside(&self, table: &Table, range: &Range) -> Option<(String, String)> {
-        let key = table.keys().pop().filter(|_| table.key_kind == KeyKind::Integer)?;
-        let mut scan = table.scan.clone();
-        scan.terms.first_mut()?.sql.clone_from(&key);
-        let (keys, own) = (format!("{} WHERE {}", self.pks, scan.within(range)), table.sql());
+        let (key, keys) = self.keys_within(table, range)?;
+        let own = table.sql();
         Some((
             format!("(SELECT __crsql_key, {key} AS _dotfill_key FROM {keys}) CROSS JOIN"),
             format!("{own}.{key} = +_dotfill_key AND +_dotfill_key IS +{own}.{key}"),
         ))
+    }
+
+    /// What follows `FROM` to select `__crsql_key` of the integers in a range, those of deleted rows included. Only for
+    /// integer keys.
+    pub(crate) fn integer_keys(&self, table: &Table, range: &Range) -> Option<String> {
+        let (key, keys) = self.keys_within(table, range)?;
+        Some(format!("{keys} AND +{key} = CAST({key} AS INTEGER)"))
+    }
+
+    /// The column of an integer key, and the rows of the pks table that are within a range.
+    fn keys_within(&self, table: &Table, range: &Range) -> Option<(String, String)> {
+        let key = table.keys().pop().filter(|_| table.key_kind == KeyKind::Integer)?;
+        let mut scan = table.scan.clone();
+        scan.terms.first_mut()?.sql.clone_from(&key);
+        Some((key, format!("{} WHERE {}", self.pks, scan.within(range))))
     }
 
     /// Selects a row of the range that has no key number, if there is one.

@@ -7,6 +7,7 @@ use super::Target;
 use super::sql::FillSql;
 use crate::crdt::Layout;
 use crate::db::absent::has_compared;
+use crate::db::quote::all;
 use crate::db::{Affinity, Datum, DbError, Doing, Range, Sql, encode, has_table, is_row_error};
 use crate::digest::tree::shape;
 use crate::error::Result;
@@ -52,17 +53,19 @@ pub(crate) fn scan_columns(
 ) -> Result<(), DbError> {
     let Some(first) = targets.first() else { return Ok(()) };
     let (what, keys) = (format!("verify rows up to {}", range.through), first.table.key.len());
-    // For each target, the positions of its sources in a row. Its cell and its verdict follow them.
-    let (mut columns, mut places) = (Vec::new(), Vec::new());
+    // For each target, the positions of its sources in a row. Its cell follows them, and the verdicts come last.
+    let (mut columns, mut places, mut verdicts) = (Vec::new(), Vec::new(), Vec::new());
     for target in targets {
         let refused = target.skip_errors
             && evaluate != Evaluate::Nothing
             && has_table(conn, &target.refused_table())?;
-        let start = keys + columns.len();
-        columns
-            .extend(FillSql::new(target, range).proof_columns(evaluate, (with_sources, refused)));
-        places.push((start..keys + columns.len() - 2, target.default.as_ref().map(Datum::as_ref)));
+        let (sql, start) = (FillSql::new(target, range), keys + columns.len());
+        columns.extend(sql.cell_columns(with_sources));
+        places.push((start..keys + columns.len() - 1, target.default.as_ref().map(Datum::as_ref)));
+        verdicts.push((sql.holds(evaluate), sql.held(evaluate, refused)));
     }
+    let last = keys + columns.len();
+    columns.push(packed(&verdicts));
     let sql = FillSql::new(first, range).select_with_keys(columns);
     let mut statement = conn.prepare_cached(&sql).doing(&what)?;
     let mut rows = statement.query(params_from_iter(range.parameters())).doing(&what)?;
@@ -73,6 +76,10 @@ pub(crate) fn scan_columns(
             encode(row.get_ref(at).doing(&what)?, &mut cell);
         }
         let key = cell.len();
+        let verdicts = match row.get_ref(last).doing(&what)? {
+            ValueRef::Integer(verdicts) => verdicts,
+            _ => 0,
+        };
         for (number, (place, default)) in places.iter().enumerate() {
             sources.clear();
             for at in place.clone() {
@@ -81,10 +88,10 @@ pub(crate) fn scan_columns(
             let value = row.get_ref(place.end).doing(&what)?;
             cell.truncate(key);
             encode(value, &mut cell);
-            let held = match row.get_ref(place.end + 1).doing(&what)? {
-                ValueRef::Null => Holds::Right,
-                ValueRef::Integer(2) => Holds::Claimed,
-                ValueRef::Integer(3) => Holds::Refused,
+            let held = match verdicts >> (2 * number) & 3 {
+                0 => Holds::Right,
+                2 => Holds::Claimed,
+                3 => Holds::Refused,
                 _ => Holds::Wrong,
             };
             let cells = u64::from(value != ValueRef::Null && Some(value) != *default);
@@ -92,6 +99,18 @@ pub(crate) fn scan_columns(
         }
     }
     Ok(())
+}
+
+/// One result column for the verdicts of up to 31 cells, two bits each; NULL if all are right. Each is given as the
+/// condition that the cell is right, and as its code.
+fn packed(verdicts: &[(String, String)]) -> String {
+    if let [(_, held)] = verdicts {
+        return held.clone();
+    }
+    let are_right = all(verdicts.iter().map(|(holds, _)| format!("({holds})")));
+    let shifted = |(i, (_, held)): (usize, &(_, _))| format!("(coalesce({held}, 0) << {})", 2 * i);
+    let codes: Vec<String> = verdicts.iter().enumerate().map(shifted).collect();
+    format!("CASE WHEN {are_right} THEN NULL ELSE {} END", codes.join(" | "))
 }
 
 impl Read for Target {

@@ -96,17 +96,14 @@ impl<'a> FillSql<'a> {
     /// that is the derived value; else 1 if the cell is managed and nobody has noted it, 2 if it is a user's or noted, 3
     /// if the table has refused the value, which is asked only if such values are known (`refused`).
     pub fn select_proof(&self, evaluate: Evaluate, (sources, refused): (bool, bool)) -> String {
-        self.select_with_keys(self.proof_columns(evaluate, (sources, refused)))
+        let mut columns = self.cell_columns(sources);
+        columns.push(self.held(evaluate, refused));
+        self.select_with_keys(columns)
     }
 
-    /// The columns of [`Self::select_proof`] after the key.
-    pub(super) fn proof_columns(
-        &self,
-        evaluate: Evaluate,
-        (sources, refused): (bool, bool),
-    ) -> Vec<String> {
-        let cell = [self.target.column_sql(), self.held(evaluate, refused)];
-        self.sources().filter(|_| sources).chain(cell).collect()
+    /// The source columns if they are asked for, and the cell.
+    pub(super) fn cell_columns(&self, sources: bool) -> Vec<String> {
+        self.sources().filter(|_| sources).chain([self.target.column_sql()]).collect()
     }
 
     /// The key and `columns` of each row of the range, in order.
@@ -115,16 +112,26 @@ impl<'a> FillSql<'a> {
         table.select(&list(row_keys(table).chain(columns)), Pick::Range(self.range))
     }
 
-    fn held(&self, evaluate: Evaluate, refused: bool) -> String {
+    /// The condition that a cell holds what it should. It is never NULL.
+    pub(super) fn holds(&self, evaluate: Evaluate) -> String {
         let target = self.target;
         let differs = target.differs_from(&target.derived());
         let empty = target.is_empty(&target.column_sql());
-        let holds = match evaluate {
-            Evaluate::Nothing => return "NULL".to_owned(),
+        match evaluate {
+            Evaluate::Nothing => "1".to_owned(),
             Evaluate::Failing => "0".to_owned(),
             Evaluate::All => format!("NOT ({differs})"),
             Evaluate::Empty => format!("CASE WHEN {empty} THEN NOT ({differs}) ELSE 1 END"),
-        };
+        }
+    }
+
+    /// The last column of [`Self::select_proof`].
+    pub(super) fn held(&self, evaluate: Evaluate, refused: bool) -> String {
+        if evaluate == Evaluate::Nothing {
+            return "NULL".to_owned();
+        }
+        let (target, holds) = (self.target, self.holds(evaluate));
+        let empty = target.is_empty(&target.column_sql());
         let refused =
             if refused { format!(" WHEN {} THEN 3", self.is_refused()) } else { String::new() };
         let noted = target.strategy.writes_cells();
@@ -211,16 +218,26 @@ impl<'a> FillSql<'a> {
         self.first_try(cr, &self.filled_rows(filter), insert)
     }
 
+    /// Counts the managed cells of the range that are filled.
+    pub(super) fn count_filled(&self, filter: Filter) -> String {
+        format!("SELECT count(*) FROM {}", self.filled_rows(filter))
+    }
+
+    /// As [`Self::add_managed`], for every integer key of the range. It does not read the table.
+    pub(super) fn add_all_managed(&self, cr: &CrTable) -> Option<String> {
+        let keys = cr.integer_keys(&self.target.table, self.range)?;
+        Some(or_fail(&cr.add_managed(&self.target.column, "__crsql_key", &keys)))
+    }
+
     /// The quickest form of an `insert` of clock rows for `rows`, given the SQL of their key number and their `FROM`
     /// clause. It stops at a cell that has a clock row, and stops at or omits a row without a key number. What it has
     /// written until then stays, which spares it a statement journal.
     fn first_try(&self, cr: &CrTable, rows: &str, insert: impl Fn(&str, &str) -> String) -> String {
         let table = &self.target.table;
-        let sql = match cr.keys_beside(table, self.range) {
+        or_fail(&match cr.keys_beside(table, self.range) {
             Some((keys, joined)) => insert("__crsql_key", &format!("{keys} {rows} AND {joined}")),
             None => insert(&cr.key_of_row(table), rows),
-        };
-        sql.replacen("INSERT", "INSERT OR FAIL", 1)
+        })
     }
 
     fn filled_rows(&self, filter: Filter) -> String {
@@ -273,6 +290,10 @@ impl<'a> FillSql<'a> {
             next + 1,
         )
     }
+}
+
+fn or_fail(insert: &str) -> String {
+    insert.replacen("INSERT", "INSERT OR FAIL", 1)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::crdt::crsqlite::{CrTable, Publisher};
 use crate::db::feed::PackedRows;
 use crate::db::keys::side_keys;
 use crate::db::quote::list;
-use crate::db::{DbError, Doing, Position, Range, Sql, expr, is_row_error};
+use crate::db::{DbError, Doing, KeyKind, Position, Range, Sql, expr, is_row_error};
 use crate::error::{Result, RunError};
 use crate::kind::rows::{ChangeBatch, DrainedKeys, Input, Then, is_drained};
 use crate::kind::{Drain, Kind, Skipping, Write};
@@ -163,21 +163,45 @@ impl Batch<'_> {
     /// Whether a statement that has `written` clock rows for a range may have omitted a row without a key number.
     fn may_have_omitted(&self, cr: &CrTable, range: &Range, written: u64) -> Result<bool, DbError> {
         let (what, table) = ("look for rows without a key number", &self.target.table);
-        let (count, bounds) = (format!("SELECT count(*) FROM {}", table.rows(range)), || {
-            params_from_iter(range.parameters())
-        });
-        Ok(cr.keys_beside(table, range).is_some()
-            && self.conn.value::<u64>(what, &count, bounds())? != written
-            && self.conn.has(what, &cr.without_key(table, range), bounds())?)
+        let bounds = params_from_iter(range.parameters());
+        Ok(table.key_kind == KeyKind::Integer
+            && range.count(self.conn, table)? != written
+            && self.conn.has(what, &cr.without_key(table, range), bounds)?)
     }
 
     /// Has what was filled stay managed, if clock rows tell of it.
     pub(super) fn keep_managed(&self, range: &Range, filter: Filter) -> Result<(), DbError> {
         let keeps = |cr: &&CrTable| cr.alter_stamps || self.change.null_clocks;
         let Some(cr) = self.target.layout.crsqlite().filter(keeps) else { return Ok(()) };
+        if !self.change.null_clocks && self.keep_all_managed(cr, range, filter)? {
+            return Ok(());
+        }
         let sql = FillSql::new(self.target, range);
         let insert = cr.alter_stamps.then(|| sql.add_managed(cr, filter));
         self.write_clocks(cr, range, (insert, &sql.keep_managed(cr, filter)), &[]).map(drop)
+    }
+
+    /// Adds the clock rows of a range in which every integer is the key of a filled cell, without looking each row up.
+    /// Returns false if the range is another one, or if clock rows are still missing.
+    fn keep_all_managed(
+        &self,
+        cr: &CrTable,
+        range: &Range,
+        filter: Filter,
+    ) -> Result<bool, DbError> {
+        let sql = FillSql::new(self.target, range);
+        let integers = range.integers().map(|(after, through)| through.abs_diff(after));
+        let Some(insert) = sql.add_all_managed(cr).filter(|_| integers == Some(range.rows)) else {
+            return Ok(false);
+        };
+        let (what, bounds) = ("count filled cells", params_from_iter(range.parameters()));
+        if self.conn.value::<u64>(what, &sql.count_filled(filter), bounds)? != range.rows {
+            return Ok(false);
+        }
+        match self.run(range, &insert, &[]) {
+            Err(error) if error.is_row_error() && !self.is_over() => Ok(false),
+            written => Ok(written? == range.rows),
+        }
     }
 
     /// The statements of a batch. One that fails has changed nothing; those before it are undone
