@@ -52,8 +52,8 @@ static HELD: Mutex<Held> = Mutex::new(Held::new());
 /// The file at `path`, which is opened once, for reading. That is enough to ask who has locks on
 /// it.
 pub(super) fn open(path: &Path) -> io::Result<Arc<File>> {
-    let mut held = HELD.lock();
     let meta = std::fs::metadata(path)?;
+    let mut held = HELD.lock();
     if let Some((file, _)) = held.get(&(meta.dev(), meta.ino())) {
         return Ok(Arc::clone(file));
     }
@@ -73,24 +73,22 @@ pub(crate) fn let_go(db: &Path) {
 /// Brings everything that was committed to the database at `db` to the disk, whoever committed it.
 /// Needs no lock: to be called after the transaction, once for all that is then told together.
 pub fn make_durable(db: &Path) -> Result<(), DbError> {
-    let sync_all = || {
-        // What a checkpoint moves meanwhile is found in the database, which comes after the WAL.
-        for suffix in ["-journal", "-wal"] {
-            match File::open(beside(db, suffix)) {
-                Ok(file) => sync(&file)?,
-                // What this user cannot read was not read.
-                Err(error)
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::NotFound | ErrorKind::PermissionDenied
-                    ) => {}
-                Err(error) => return Err(error),
-            }
+    // What a checkpoint moves meanwhile is found in the database, which comes after the WAL.
+    sync_beside(db, "-journal")?;
+    sync_beside(db, "-wal")?;
+    sync_database(db)?;
+    sync_name(&beside(db, "")).map_err(DbError::io(db, "sync it"))
+}
+
+/// Syncs the journal or the WAL of a database, if it exists. Neither carries locks.
+pub(crate) fn sync_beside(db: &Path, suffix: &str) -> Result<(), DbError> {
+    match File::open(beside(db, suffix)) {
+        // What this user cannot read was not read.
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
+            Ok(())
         }
-        sync(&*open(db)?)?;
-        sync_name(&beside(db, ""))
-    };
-    sync_all().map_err(DbError::io(db, "sync it"))
+        opened => opened.and_then(|file| sync(&file)).map_err(DbError::io(db, "sync it")),
+    }
 }
 
 /// Writes the database's changed pages to the disk, so that `SQLite`'s next sync waits less.

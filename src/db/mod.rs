@@ -41,7 +41,8 @@ pub use error::DbError;
 pub(crate) use error::{Doing, is_busy, is_row_error};
 pub(crate) use extension::load_extension;
 pub(crate) use file::{
-    beside, file_uri, let_go, make_closed_durable, make_durable, sync_database, used_bytes,
+    beside, file_uri, let_go, make_closed_durable, make_durable, sync_beside, sync_database,
+    used_bytes,
 };
 pub(crate) use memory::PagesWritten;
 pub use memory::{with_large_statement_journals, without_memory_statistics};

@@ -179,7 +179,9 @@ impl<'a> Job<'a> {
 
     /// Waits until the next batch may be written. Returns how many rows it may have.
     pub fn turn(&mut self) -> Result<u64> {
-        self.pace.before_batch(&mut self.session)
+        let rows = self.pace.before_batch(&mut self.session);
+        self.pace.finish_gap();
+        rows
     }
 
     /// Does `work` again whenever somebody changes the schema meanwhile, as long as `subject` fits it.

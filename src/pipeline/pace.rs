@@ -66,6 +66,8 @@ pub(crate) struct Pace<'a> {
     /// The WAL, for its checkpointer.
     pub(crate) wal: Wal,
     work: Work,
+    /// When the gap that others are owed ends, by the monotonic clock.
+    gap_ends: Duration,
     /// What a row weighs that is written, in bytes.
     row_bytes: u64,
     /// How often the lease's row is looked at while nothing is written.
@@ -116,6 +118,7 @@ impl<'a> Pace<'a> {
             file: PinnedFile::at(db),
             wal,
             work: Work::default(),
+            gap_ends: Duration::ZERO,
             row_bytes: ROW_BYTES_FIRST,
             listens: options.lease / 4,
             listened: Instant::now(),
@@ -194,7 +197,7 @@ impl<'a> Pace<'a> {
         }
     }
 
-    /// Waits until the next batch may be written. Returns how many rows it may have.
+    /// Waits until the next batch may be written, except for [`Self::finish_gap`]. Returns how many rows it may have.
     ///
     /// # Errors
     /// [`RunError::Stopped`] if the job is to end.
@@ -373,6 +376,14 @@ impl<'a> Pace<'a> {
 
     /// After a commit: learns from it, and leaves the others their turn. Returns its value.
     pub(crate) fn after_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+        let value = self.begin_gap(done, rows, bytes);
+        self.finish_gap();
+        value
+    }
+
+    /// As [`Self::after_batch`], but returns at once, so that the caller can use the gap. Before its next transaction
+    /// it calls [`Self::finish_gap`].
+    pub(crate) fn begin_gap<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
         self.politeness.held(rows, done.hold);
         let written = self.wal.bytes(done.pages);
         if let Some(row_bytes) = written.checked_div(rows) {
@@ -381,6 +392,19 @@ impl<'a> Pace<'a> {
             self.politeness.weighed(self.row_bytes);
         }
         self.leave_turn(done, rows, bytes)
+    }
+
+    /// What is left of the gap after the last batch.
+    pub(crate) fn gap_left(&self) -> Duration {
+        self.gap_ends.saturating_sub(self.clock.now().monotonic)
+    }
+
+    /// Waits until that gap has ended.
+    pub(crate) fn finish_gap(&self) {
+        let left = self.gap_left();
+        if !left.is_zero() {
+            self.clock.sleep(left);
+        }
     }
 
     /// As [`Self::after_batch`], for a transaction that read `rows` rows and wrote only `written` of them. A limit on
@@ -399,7 +423,9 @@ impl<'a> Pace<'a> {
     /// As [`Self::after_batch`], for a transaction that was sized by [`Self::share`]: what its rows
     /// cost says nothing of those of other batches.
     pub(crate) fn after_share<T>(&mut self, done: Committed<T>, rows: u64) -> T {
-        self.leave_turn(done, rows, 0)
+        let value = self.leave_turn(done, rows, 0);
+        self.finish_gap();
+        value
     }
 
     fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
@@ -408,17 +434,14 @@ impl<'a> Pace<'a> {
         self.listened = Instant::now();
         self.work.rows += rows;
         self.work.bytes += bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)));
-        self.wal.after_commit();
+        self.wal.after_commit(done.pages);
         if done.stop {
             self.stop(Stop::Requested);
         }
         let now = self.clock.now().monotonic;
         let neighbour = self.locks.neighbour().is_some();
         self.politeness.observe(now, neighbour, done.foreign, done.was_busy);
-        let gap = self.politeness.gap(done.hold);
-        if gap > Duration::ZERO {
-            self.clock.sleep(gap);
-        }
+        self.gap_ends = now + self.politeness.gap(done.hold);
         done.value
     }
 

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, Sender, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 use rusqlite::Connection;
 
 use super::session::{wal_pages, without_waiting};
@@ -18,16 +18,16 @@ use crate::pipeline::readers::Readers;
 use crate::threads;
 use crate::throttle::Pause;
 
-/// Pages of WAL at which it is copied while others have the database open. `SQLite` has whoever
-/// commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our neighbours do not
-/// pay for what we wrote.
-const NEIGHBOUR_PAGES: u64 = 700;
+/// Pages of WAL at which it is copied while others have the database open: the first after large batches, the second
+/// after small ones. `SQLite` has whoever commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our
+/// neighbours do not pay for what we wrote.
+const NEIGHBOUR_PAGES: (u64, u64) = (700, 970);
 /// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
 /// open until the WAL has this many pages, so each would wait for the other.
 const LITESTREAM_PAGES: u64 = 1000;
 /// Bytes of the header of each page in the WAL.
 const FRAME_HEADER_BYTES: u64 = 24;
-/// How much may be written before the checkpointer is woken, in bytes. It is a fifth of [`NEIGHBOUR_PAGES`] usual pages,
+/// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
 /// so that little is left to copy while the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
 /// The size to which transactions shrink before a restart.
@@ -45,6 +45,8 @@ pub(crate) struct Wal {
     is_held: bool,
     peak_bytes: u64,
     seen_pages: u64,
+    /// What the last transaction wrote.
+    last_pages: u64,
     kick: Sender<()>,
     kicked: Receiver<()>,
 }
@@ -65,6 +67,7 @@ impl Wal {
             is_held: false,
             peak_bytes: 0,
             seen_pages: 0,
+            last_pages: 0,
             kick,
             kicked,
         })
@@ -134,8 +137,9 @@ impl Wal {
         self.kicked.clone()
     }
 
-    /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
-    pub(crate) fn after_commit(&mut self) {
+    /// After a commit of `written` pages: measures, and wakes the checkpointer when there is enough to copy.
+    pub(crate) fn after_commit(&mut self, written: u64) {
+        self.last_pages = written;
         let pages = wal_pages();
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         if pages < self.seen_pages {
@@ -165,7 +169,9 @@ impl Wal {
     ) -> Result<Option<Pause>, DbError> {
         let used = self.used_bytes();
         self.is_held = false;
-        let crowded = wal_pages() >= NEIGHBOUR_PAGES && locks.neighbour().is_some();
+        let (early, late) = NEIGHBOUR_PAGES;
+        let crowded = wal_pages() >= late.saturating_sub(2 * self.last_pages).max(early)
+            && locks.neighbour().is_some();
         if used < self.restart_bytes() && !crowded {
             return Ok(None);
         }
@@ -284,15 +290,41 @@ pub(crate) fn checkpointer(
     Ok(())
 }
 
+/// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
+/// waits for little.
+pub(crate) fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    const EVERY: Duration = Duration::from_millis(20);
+    let sync = |ended: &Receiver<()>| {
+        let (wal, mut synced) = (beside(db, "-wal"), 0);
+        while ended.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
+            let bytes = std::fs::metadata(&wal).map_or(0, |meta| meta.len());
+            if bytes >= synced + LAST_BATCH_BYTES {
+                db::sync_beside(db, "-wal")?;
+                synced = bytes;
+            }
+        }
+        Ok(())
+    };
+    with_helper(sync, work)
+}
+
 /// Does `work` while another thread, if one is to be had, copies the WAL into the database.
 pub fn checkpointing<T>(
     db: &Path,
     kicked: &Receiver<()>,
     work: impl FnOnce() -> Result<T>,
 ) -> Result<T> {
+    with_helper(|ended| checkpointer(db, kicked, ended), work)
+}
+
+/// Does `work` beside `helper`, whose channel is disconnected when it is to end.
+fn with_helper<T>(
+    helper: impl FnOnce(&Receiver<()>) -> Result<(), DbError> + Send,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
     std::thread::scope(|scope| {
         let (end, ended) = bounded::<()>(0);
-        let thread = threads::spawn(scope, move || checkpointer(db, kicked, &ended));
+        let thread = threads::spawn(scope, move || helper(&ended));
         let done = work()?;
         drop(end);
         if let Ok(thread) = thread {

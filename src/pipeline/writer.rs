@@ -83,7 +83,7 @@ impl<'w> Writer<'w> {
     /// Writes until the input ends; returns what was verified of each change.
     pub fn run(mut self, job: &mut Job<'_>) -> Result<Vec<Findings>> {
         loop {
-            let rows = job.turn()?.min(records_max(job, self.subject));
+            let rows = job.pace.before_batch(&mut job.session)?.min(records_max(job, self.subject));
             // A share of the rows needs their number. A stage from a limits file is known only after the first turn.
             if job.pace.tuning().stage_percent.is_some() {
                 count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
@@ -100,6 +100,7 @@ impl<'w> Writer<'w> {
             }
         }
         job.pace.wal.copy_now();
+        job.pace.finish_gap();
         // Values in another table may lie behind the last row.
         let end = self.changes[0].checkpoint_position();
         self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
@@ -148,6 +149,11 @@ impl<'w> Writer<'w> {
         } else {
             (input, None)
         };
+        if !job.pace.gap_left().is_zero() {
+            // Pages that are read now need not be read under the lock. The transaction reports any error.
+            let _ = input.range().count(job.conn(), self.subject.table());
+            job.pace.finish_gap();
+        }
         if input.is_divisible() {
             job.session.within(job.pace.share());
         }
@@ -165,7 +171,7 @@ impl<'w> Writer<'w> {
         let (passed, bytes) =
             (input.range().rows, done.value.rows_written * self.subject.value_bytes());
         let unwritten = passed.max(input.writes()).saturating_sub(done.value.rows_written);
-        job.pace.after_batch(done, passed.max(input.writes()), bytes);
+        job.pace.begin_gap(done, passed.max(input.writes()), bytes);
         job.pace.refund(unwritten);
         job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
         job.pace.passed(passed);

@@ -28,10 +28,12 @@ const HOLD_QUIET: Duration = Duration::from_millis(4);
 const HOLD_CALM: Duration = Duration::from_millis(8);
 /// What `SQLite`'s busy handler sleeps between its tries, in milliseconds.
 const BUSY_SLEEPS_MS: [u64; 4] = [1, 2, 5, 10];
-/// By how much a gap exceeds the sleep of a waiter, who may be woken late.
-const GAP_MARGIN: Duration = Duration::from_micros(250);
+/// By how much a gap exceeds the sleep of a waiter, who may be woken later than we are.
+const GAP_MARGIN: Duration = Duration::from_micros(150);
+/// Every sleep takes this much longer than was asked for: the timer slack of Linux, and a switch of threads.
+const SLEEP_SLACK: Duration = Duration::from_micros(60);
 /// How much of the longest hold a batch aims at while others write: the rest is for what varies.
-const BUSY_SHARE: f64 = 0.8;
+const BUSY_SHARE: f64 = 0.9;
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -152,7 +154,7 @@ impl Politeness {
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration) {
         let granted = self.batch_rows();
-        let overran = hold > self.hold();
+        let overran = hold > self.hold().max(self.hold);
         let full = rows >= granted.div_ceil(2);
         if rows == 0 || (!full && !overran && self.rate.is_some()) {
             return;
@@ -202,7 +204,7 @@ fn longest_sleep(hold: Duration) -> Duration {
     let (mut slept, mut longest) = (Duration::ZERO, Duration::ZERO);
     for sleep in BUSY_SLEEPS_MS.map(Duration::from_millis) {
         (slept, longest) = (slept + sleep, sleep + GAP_MARGIN);
-        if hold <= slept + GAP_MARGIN / 4 {
+        if hold <= slept + SLEEP_SLACK {
             break;
         }
     }

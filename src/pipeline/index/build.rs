@@ -13,6 +13,7 @@ use crate::kind::index::resolve::Found;
 use crate::monitor::Stage;
 use crate::pipeline::job::Job;
 use crate::pipeline::session::{Committed, Session};
+use crate::pipeline::wal::syncing;
 use crate::plan::rough_build_cost;
 use crate::state;
 
@@ -50,7 +51,7 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
         job.turn()?;
         job.pace.stage(Stage::Building, 0, ready.change.rows_total);
         let began = Instant::now();
-        match build_index(&mut job.session, ready) {
+        match syncing(&job.db, || build_index(&mut job.session, ready)) {
             Ok(done) => {
                 // What others need after it is a turn, and no gap as long as the build.
                 let done = Committed { hold: done.hold.min(GAP_MAX), ..done };
