@@ -29,16 +29,17 @@ pub fn check(
 ) -> Outcome<(Verdict, Option<u64>)> {
     let connection = sqlite::connect(db, None)?;
     connection.execute("ATTACH ?1 AS before", [fixture.to_string_lossy()])?;
-    let verdict = if let Job::Script(race) | Job::File(race) = contestant.job {
-        match count(&connection, race.wrong)? {
-            0 => Verdict::Right,
-            wrong => Verdict::Wrong(format!("{wrong} rows are wrong")),
-        }
-    } else if column_is_there(&connection)? {
-        compare(&connection, contestant.value, rows, others_wrote)?
-    } else {
-        Verdict::Wrong("the column is not there".into())
-    };
+    let verdict =
+        if let Job::Script(race) | Job::ShellScript(race) | Job::File(race) = contestant.job {
+            match count(&connection, race.wrong)? {
+                0 => Verdict::Right,
+                wrong => Verdict::Wrong(format!("{wrong} rows are wrong")),
+            }
+        } else if column_is_there(&connection)? {
+            compare(&connection, contestant.value, rows, others_wrote)?
+        } else {
+            Verdict::Wrong("the column is not there".into())
+        };
     let records = match contestant.layout {
         Layout::Plain => None,
         Layout::Replicated | Layout::ReplicatedWithColumn => Some(new_records(&connection)?),

@@ -16,6 +16,9 @@ pub const EXPENSIVE: &str = "substr(hex(replace(replace(replace(replace(replace(
      'A', 'xy'), 'B', 'yz'), 'C', 'zx'), 'D', 'xz'), 'E', 'zy'), 'F', 'yx'), '7', 'x'), '3', 'y')), \
      7, 14)";
 
+/// The name of every contestant that is the `sqlite3` program.
+pub const SHELL: &str = "sqlite3 shell, one statement";
+
 /// One way to give the column its value.
 #[derive(Clone, Copy, Debug)]
 pub struct Contestant {
@@ -36,6 +39,8 @@ pub struct Contestant {
 pub enum Job {
     /// `UPDATE machines SET owner = value`, in this process.
     Update(Transactions, Column),
+    /// The same as one statement, in the `sqlite3` shell.
+    Shell(Column),
     /// `sqlite-utils convert`, in a process of its own.
     Convert,
     /// `dotfill run` with this strategy, in a process of its own.
@@ -44,6 +49,8 @@ pub enum Job {
     Resumed,
     /// The plain SQL of a race, in this process.
     Script(&'static Race),
+    /// The same in the `sqlite3` shell.
+    ShellScript(&'static Race),
     /// `dotfill run` with the file of a race.
     File(&'static Race),
 }
@@ -88,7 +95,7 @@ const fn with_column(id: &'static str, name: &'static str, job: Job) -> Contesta
 }
 
 /// On plain tables; the first is what the others are measured by.
-pub const PLAIN: [Contestant; 6] = [
+pub const PLAIN: [Contestant; 7] = [
     plain(
         "plain_update",
         "UPDATE, one statement",
@@ -96,6 +103,7 @@ pub const PLAIN: [Contestant; 6] = [
         Job::Update(Transactions::One, Column::Added),
     ),
     plain("plain_derive", "dotfill derive", CHEAP, dotfill("derive")),
+    plain("plain_shell", SHELL, CHEAP, Job::Shell(Column::Added)),
     plain(
         "plain_update_10k",
         "UPDATE, 10k-row transactions",
@@ -108,7 +116,7 @@ pub const PLAIN: [Contestant; 6] = [
 ];
 
 /// On cr-sqlite tables; the first is what the others are measured by.
-pub const REPLICATED: [Contestant; 6] = [
+pub const REPLICATED: [Contestant; 7] = [
     replicated(
         "crsqlite_update",
         "cr-sqlite UPDATE, 10k-row tx (alter not timed)",
@@ -125,12 +133,13 @@ pub const REPLICATED: [Contestant; 6] = [
         "cr-sqlite UPDATE, 10k-row tx, column there",
         Job::Update(Transactions::TenThousandRows, Column::There),
     ),
+    with_column("crsqlite_shell", SHELL, Job::Shell(Column::There)),
     with_column("crsqlite_derive_there", "dotfill derive, column there", dotfill("derive")),
     with_column("crsqlite_replicate", "dotfill replicate, column there", dotfill("replicate")),
 ];
 
 /// A transform of about 3 us per row.
-pub const COSTLY: [Contestant; 3] = [
+pub const COSTLY: [Contestant; 4] = [
     plain(
         "expensive_update",
         "UPDATE, one statement",
@@ -138,6 +147,7 @@ pub const COSTLY: [Contestant; 3] = [
         Job::Update(Transactions::One, Column::Added),
     ),
     plain("expensive_derive", "dotfill derive", EXPENSIVE, dotfill("derive")),
+    plain("expensive_shell", SHELL, EXPENSIVE, Job::Shell(Column::Added)),
     plain("expensive_resumed", "dotfill derive, resumed after 1 %", EXPENSIVE, Job::Resumed),
 ];
 

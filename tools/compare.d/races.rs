@@ -1,7 +1,7 @@
 //! Jobs that are given as a whole: a migration file for dotfill, and the SQL that does the same in one go. To add a
 //! job, add an entry to [`RACES`]; its table, its target and its JSON follow from that.
 
-use crate::contestant::{Contestant, Job};
+use crate::contestant::{Contestant, Job, SHELL};
 use crate::fixture::Layout;
 
 /// One job on the table `machines(id, app, region, note)`.
@@ -11,6 +11,8 @@ pub struct Race {
     pub title: &'static str,
     /// The ids of the plain SQL and of dotfill, in the JSON.
     pub ids: [&'static str; 2],
+    /// The id of the `sqlite3` shell, if it takes part. The target is then judged against it.
+    pub shell: Option<&'static str>,
     /// SQL that prepares the database, before the clock starts.
     pub setup: &'static str,
     /// The job as plain SQL.
@@ -26,14 +28,16 @@ pub struct Race {
 }
 
 impl Race {
-    /// The plain SQL, then dotfill.
-    pub fn contestants(&'static self) -> [Contestant; 2] {
+    /// The plain SQL, dotfill, and the shell if it takes part.
+    pub fn contestants(&'static self) -> Vec<Contestant> {
         let contestant =
             |id, name, job| Contestant { id, name, layout: Layout::Plain, value: "", job };
-        [
+        let mut all = vec![
             contestant(self.ids[0], "SQL, in one go", Job::Script(self)),
             contestant(self.ids[1], "dotfill", Job::File(self)),
-        ]
+        ];
+        all.extend(self.shell.map(|id| contestant(id, SHELL, Job::ShellScript(self))));
+        all
     }
 }
 
@@ -71,6 +75,7 @@ const REBUILD_WRONG: &str =
 pub const IN_PLACE_RACE: Race = Race {
     title: "A SQL file: an update in place",
     ids: ["in_place_sql", "in_place_run"],
+    shell: None,
     setup: "",
     sql: IN_PLACE,
     file: ("in-place.sql", IN_PLACE),
@@ -83,6 +88,7 @@ pub const IN_PLACE_RACE: Race = Race {
 pub const REBUILD_RACE: Race = Race {
     title: "A SQL file: a rebuild",
     ids: ["rebuild_sql", "rebuild_run"],
+    shell: None,
     setup: "",
     sql: REBUILD,
     file: ("rebuild.sql", REBUILD),
@@ -96,6 +102,7 @@ pub static RACES: &[Race] = &[
     Race {
         title: "Three columns of one table",
         ids: ["three_update", "three_derive"],
+        shell: Some("three_shell"),
         setup: "",
         sql: "ALTER TABLE machines ADD COLUMN owner TEXT;
               ALTER TABLE machines ADD COLUMN app_upper TEXT;
@@ -133,6 +140,7 @@ pub static RACES: &[Race] = &[
     Race {
         title: "An index",
         ids: ["index_create", "index_run"],
+        shell: Some("index_shell"),
         setup: "",
         sql: "CREATE INDEX machines_app ON machines (app)",
         file: (
@@ -153,6 +161,7 @@ pub static RACES: &[Race] = &[
     Race {
         title: "A SQL file: an update in place, --no-undo",
         ids: ["no_undo_sql", "no_undo_run"],
+        shell: None,
         setup: "",
         sql: IN_PLACE,
         file: ("in-place.sql", IN_PLACE),
@@ -163,6 +172,7 @@ pub static RACES: &[Race] = &[
     Race {
         title: "A SQL file: a lookup in another table",
         ids: ["lookup_sql", "lookup_run"],
+        shell: None,
         setup: "CREATE TABLE apps (name TEXT PRIMARY KEY, team TEXT);
                 WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n WHERE i < 19999)
                 INSERT INTO apps SELECT format('app-%05d', i), 'team-' || (i % 300) FROM n",
@@ -177,6 +187,7 @@ pub static RACES: &[Race] = &[
     Race {
         title: "A SQL file: a rebuild, with an index on random values",
         ids: ["rebuild_random_sql", "rebuild_random_run"],
+        shell: None,
         setup: "",
         sql: REBUILD_INDEXED,
         file: ("rebuild.sql", REBUILD_INDEXED),
@@ -187,6 +198,7 @@ pub static RACES: &[Race] = &[
     Race {
         title: "A SQL file: a statement that is evaluated whole",
         ids: ["whole_sql", "whole_run"],
+        shell: None,
         setup: "",
         sql: WHOLE,
         file: ("whole.sql", WHOLE),

@@ -50,19 +50,27 @@ impl State {
 
 /// All targets that this program can judge.
 pub fn targets(results: &Results) -> Vec<Target> {
-    let faster = |text: &str, mine: &str, theirs: &str, least: f64| {
-        speed(results, text, mine, theirs, least)
-    };
+    let faster = |text, mine, rivals, least| speed(results, text, mine, rivals, least);
     let mut targets = vec![
-        faster("one cheap column", "plain_derive", "plain_update", 1.5),
-        faster("a costly expression", "expensive_derive", "expensive_update", 1.7),
-        faster("derive, cr-sqlite", "crsqlite_derive", "crsqlite_update", 3.0),
-        faster("replicate, cr-sqlite", "crsqlite_replicate", "crsqlite_update_there", 1.5),
+        faster("one cheap column", "plain_derive", ["plain_shell", "plain_update"], 1.5),
+        faster(
+            "a costly expression",
+            "expensive_derive",
+            ["expensive_shell", "expensive_update"],
+            1.7,
+        ),
+        faster("derive, cr-sqlite", "crsqlite_derive", ["crsqlite_shell", "crsqlite_update"], 3.0),
+        faster(
+            "replicate, cr-sqlite",
+            "crsqlite_replicate",
+            ["crsqlite_shell", "crsqlite_update_there"],
+            1.5,
+        ),
     ];
-    let races = RACES
-        .iter()
-        .filter(|race| race.speed_min > 0.0)
-        .map(|race| faster(race.title, race.ids[1], race.ids[0], race.speed_min));
+    let races = RACES.iter().filter(|race| race.speed_min > 0.0).map(|race| {
+        let rivals = [race.shell.unwrap_or(race.ids[0]), race.ids[0]];
+        faster(race.title, race.ids[1], rivals, race.speed_min)
+    });
     targets.extend(races);
     targets.extend([resumed(results), writer_share(results), wal(results)]);
     targets.extend(polite(results, "plain", "plain_derive", 5.0, 0.4));
@@ -107,8 +115,10 @@ fn blame(name: &str, fate: &Fate) -> Option<String> {
     }
 }
 
-fn speed(results: &Results, text: &str, mine: &str, theirs: &str, least: f64) -> Target {
-    let text = format!("{text}: >= {least}x");
+/// Judges against the first of the `rivals`. The second one runs in this process, on dotfill's version of `SQLite`.
+fn speed(results: &Results, text: &str, mine: &str, rivals: [&str; 2], least: f64) -> Target {
+    let (text, [theirs, embedded]) = (format!("{text}: >= {least}x"), rivals);
+    let embedded = results.standing(embedded).filter(|_| embedded != theirs);
     let (Some(mine), Some(theirs)) = (results.standing(mine), results.standing(theirs)) else {
         return not_run(text);
     };
@@ -120,7 +130,10 @@ fn speed(results: &Results, text: &str, mine: &str, theirs: &str, least: f64) ->
         return target(text, "no samples", false);
     };
     let own = mine.times_faster_than(theirs, own_seconds).unwrap_or(ratio);
-    let measured = format!("{ratio:.2}x ({own:.2}x by its own clock)");
+    let embedded = embedded.and_then(|it| mine.times_faster_than(it, |sample| sample.took.seconds));
+    let embedded = embedded.map(|ratio| format!(", {ratio:.2}x against embedded SQLite"));
+    let measured =
+        format!("{ratio:.2}x ({own:.2}x by its own clock{})", embedded.unwrap_or_default());
     target(text, measured, ratio >= least)
 }
 

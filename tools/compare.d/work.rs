@@ -17,6 +17,7 @@ use crate::sqlite;
 use crate::watch::Watch;
 
 const ROWS_PER_TRANSACTION: u64 = 10_000;
+const ADD_COLUMN: &str = "ALTER TABLE machines ADD COLUMN owner TEXT";
 const COLUMN_FILE: &str = "compare-owner.toml";
 const MIGRATION_ID: &str = "compare-owner";
 
@@ -46,6 +47,11 @@ pub fn work(
         Job::Update(transactions, column) => {
             update(contestant, transactions, column, db, options, mark)
         }
+        Job::Shell(column) => {
+            let add = if matches!(column, Column::Added) { ADD_COLUMN } else { "" };
+            let sql = format!("{add}; UPDATE machines SET owner = {}", contestant.value);
+            shell(&sql, db, contestant.layout.extension(options)?, mark)
+        }
         Job::Convert => convert(db, options, mark),
         Job::Dotfill(strategy) => {
             dotfill((COLUMN_FILE, &migration(contestant.value, strategy)), &[], db, options, mark)
@@ -60,6 +66,10 @@ pub fn work(
                 checkpoint_seconds: sqlite::checkpoint(&connection)?,
                 ..Took::default()
             })
+        }
+        Job::ShellScript(race) => {
+            set_up(race, db)?;
+            shell(race.sql, db, None, mark)
         }
         Job::File(race) => {
             set_up(race, db)?;
@@ -133,9 +143,7 @@ fn update(
 fn add_column(connection: &Connection, column: Column) -> Outcome<()> {
     match column {
         Column::There | Column::AlteredBefore => Ok(()),
-        Column::Added => {
-            Ok(connection.execute_batch("ALTER TABLE machines ADD COLUMN owner TEXT")?)
-        }
+        Column::Added => Ok(connection.execute_batch(ADD_COLUMN)?),
         Column::Altered => alter(connection),
     }
 }
@@ -161,6 +169,20 @@ fn fill_ranges(connection: &Connection, all: &str, rows: u64) -> Outcome<()> {
         connection.execute_batch("COMMIT")?;
     }
     Ok(())
+}
+
+/// Runs `sql` in the `sqlite3` program, with the same `synchronous` setting as every other contestant.
+fn shell(
+    sql: &str,
+    db: &Path,
+    extension: Option<&Path>,
+    mark: &mut dyn FnMut(Mark),
+) -> Outcome<Took> {
+    let mut command = Command::new("sqlite3");
+    command.arg("-bail").arg(db).arg("PRAGMA synchronous = NORMAL");
+    command.args(extension.map(|path| format!(".load '{}' sqlite3_crsqlite_init", path.display())));
+    command.arg(sql).args(extension.map(|_| "SELECT crsql_finalize()"));
+    child(command, db, mark).map(|(took, _)| took)
 }
 
 fn convert(db: &Path, options: &Options, mark: &mut dyn FnMut(Mark)) -> Outcome<Took> {
