@@ -376,14 +376,23 @@ impl<'a> Pace<'a> {
 
     /// After a commit: learns from it, and leaves the others their turn. Returns its value.
     pub(crate) fn after_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
-        let value = self.begin_gap(done, rows, bytes);
+        self.politeness.set_tight(false);
+        let value = self.learn(done, rows, bytes);
         self.finish_gap();
         value
     }
 
-    /// As [`Self::after_batch`], but returns at once, so that the caller can use the gap. Before its next transaction
-    /// it calls [`Self::finish_gap`].
-    pub(crate) fn begin_gap<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+    /// As [`Self::after_batch`], with the margins of [`Politeness::set_tight`]. It returns at once, so that the caller
+    /// can use the gap, and call [`Self::finish_gap`] before its next transaction.
+    pub(crate) fn after_tight_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+        self.politeness.set_tight(true);
+        let pages = done.pages;
+        let value = self.learn(done, rows, bytes);
+        self.wal.expect_batch(pages);
+        value
+    }
+
+    fn learn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
         self.politeness.held(rows, done.hold);
         let written = self.wal.bytes(done.pages);
         if let Some(row_bytes) = written.checked_div(rows) {
@@ -423,6 +432,7 @@ impl<'a> Pace<'a> {
     /// As [`Self::after_batch`], for a transaction that was sized by [`Self::share`]: what its rows
     /// cost says nothing of those of other batches.
     pub(crate) fn after_share<T>(&mut self, done: Committed<T>, rows: u64) -> T {
+        self.politeness.set_tight(false);
         let value = self.leave_turn(done, rows, 0);
         self.finish_gap();
         value
@@ -434,7 +444,7 @@ impl<'a> Pace<'a> {
         self.listened = Instant::now();
         self.work.rows += rows;
         self.work.bytes += bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)));
-        self.wal.after_commit(done.pages);
+        self.wal.after_commit();
         if done.stop {
             self.stop(Stop::Requested);
         }

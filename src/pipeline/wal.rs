@@ -18,8 +18,8 @@ use crate::pipeline::readers::Readers;
 use crate::threads;
 use crate::throttle::Pause;
 
-/// Pages of WAL at which it is copied while others have the database open: the first after large batches, the second
-/// after small ones. `SQLite` has whoever commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our
+/// Pages of WAL at which it is copied while others have the database open: usually the first, and up to the second
+/// before small batches. `SQLite` has whoever commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our
 /// neighbours do not pay for what we wrote.
 const NEIGHBOUR_PAGES: (u64, u64) = (700, 970);
 /// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
@@ -45,8 +45,8 @@ pub(crate) struct Wal {
     is_held: bool,
     peak_bytes: u64,
     seen_pages: u64,
-    /// What the last transaction wrote.
-    last_pages: u64,
+    /// What the next transaction will write, if that is known.
+    next_pages: Option<u64>,
     kick: Sender<()>,
     kicked: Receiver<()>,
 }
@@ -67,7 +67,7 @@ impl Wal {
             is_held: false,
             peak_bytes: 0,
             seen_pages: 0,
-            last_pages: 0,
+            next_pages: None,
             kick,
             kicked,
         })
@@ -137,9 +137,14 @@ impl Wal {
         self.kicked.clone()
     }
 
-    /// After a commit of `written` pages: measures, and wakes the checkpointer when there is enough to copy.
-    pub(crate) fn after_commit(&mut self, written: u64) {
-        self.last_pages = written;
+    /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
+    pub(crate) fn expect_batch(&mut self, pages: u64) {
+        self.next_pages = Some(pages);
+    }
+
+    /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
+    pub(crate) fn after_commit(&mut self) {
+        self.next_pages = None;
         let pages = wal_pages();
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         if pages < self.seen_pages {
@@ -170,8 +175,8 @@ impl Wal {
         let used = self.used_bytes();
         self.is_held = false;
         let (early, late) = NEIGHBOUR_PAGES;
-        let crowded = wal_pages() >= late.saturating_sub(2 * self.last_pages).max(early)
-            && locks.neighbour().is_some();
+        let most = self.next_pages.map_or(early, |next| late.saturating_sub(2 * next).max(early));
+        let crowded = wal_pages() >= most && locks.neighbour().is_some();
         if used < self.restart_bytes() && !crowded {
             return Ok(None);
         }

@@ -28,12 +28,13 @@ const HOLD_QUIET: Duration = Duration::from_millis(4);
 const HOLD_CALM: Duration = Duration::from_millis(8);
 /// What `SQLite`'s busy handler sleeps between its tries, in milliseconds.
 const BUSY_SLEEPS_MS: [u64; 4] = [1, 2, 5, 10];
-/// By how much a gap exceeds the sleep of a waiter, who may be woken later than we are.
-const GAP_MARGIN: Duration = Duration::from_micros(150);
-/// Every sleep takes this much longer than was asked for: the timer slack of Linux, and a switch of threads.
-const SLEEP_SLACK: Duration = Duration::from_micros(60);
+/// By how much a gap exceeds the sleep of a waiter, who may be woken late.
+const GAP_MARGIN: Duration = Duration::from_micros(250);
 /// How much of the longest hold a batch aims at while others write: the rest is for what varies.
-const BUSY_SHARE: f64 = 0.9;
+const BUSY_SHARE: f64 = 0.8;
+/// The same two for batches that are [`Politeness::set_tight`].
+const TIGHT_GAP_MARGIN: Duration = Duration::from_micros(150);
+const TIGHT_BUSY_SHARE: f64 = 0.9;
 /// How much of a new measurement enters the estimate when a hold did not overrun.
 const WEIGHT: f64 = 0.3;
 
@@ -64,6 +65,7 @@ pub struct Politeness {
     ceiling: u64,
     /// The rows of the smallest batch.
     least: u64,
+    is_tight: bool,
 }
 
 impl Politeness {
@@ -80,6 +82,7 @@ impl Politeness {
             rate: None,
             ceiling: BATCH_ROWS_FIRST,
             least: BATCH_ROWS_MIN,
+            is_tight: false,
         }
     }
 
@@ -87,6 +90,12 @@ impl Politeness {
     pub fn retune(&mut self, hold: Duration, batch_rows_max: u64) {
         self.hold = hold;
         self.batch_rows_max = batch_rows_max.max(1);
+    }
+
+    /// Chooses smaller margins for holds and gaps. They suit batches of an even cost on a machine with an idle core;
+    /// where waiters compete with readers, workers or agents, they are woken too late for them.
+    pub(crate) fn set_tight(&mut self, is_tight: bool) {
+        self.is_tight = is_tight;
     }
 
     /// Takes what was seen at `now`, since the last call. Called before each batch and in pauses.
@@ -154,7 +163,7 @@ impl Politeness {
     #[expect(clippy::cast_precision_loss, reason = "an estimate of a speed")]
     pub fn held(&mut self, rows: u64, hold: Duration) {
         let granted = self.batch_rows();
-        let overran = hold > self.hold().max(self.hold);
+        let overran = hold > if self.is_tight { self.hold().max(self.hold) } else { self.hold() };
         let full = rows >= granted.div_ceil(2);
         if rows == 0 || (!full && !overran && self.rate.is_some()) {
             return;
@@ -172,10 +181,11 @@ impl Politeness {
 
     /// The time that the writer owes the others after a hold.
     pub fn gap(&self, hold: Duration) -> Duration {
+        let margin = if self.is_tight { TIGHT_GAP_MARGIN } else { GAP_MARGIN };
         match self.company() {
             Company::Alone => Duration::ZERO,
-            Company::Quiet => (hold / 3).max(longest_sleep(Duration::ZERO)),
-            Company::Busy => hold.max(longest_sleep(hold)),
+            Company::Quiet => (hold / 3).max(longest_sleep(Duration::ZERO) + margin),
+            Company::Busy => hold.max(longest_sleep(hold) + margin),
         }
     }
 
@@ -194,17 +204,18 @@ impl Politeness {
             Company::Alone => self.hold.max(HOLD_ALONE),
             Company::Quiet if self.undisturbed() >= CALM_AFTER => self.hold.max(HOLD_CALM),
             Company::Quiet => self.hold.max(HOLD_QUIET),
+            Company::Busy if self.is_tight => self.hold.mul_f64(TIGHT_BUSY_SHARE),
             Company::Busy => self.hold.mul_f64(BUSY_SHARE),
         }
     }
 }
 
-/// The gap in which everybody wakes up who has met a `hold`: the longer it was, the longer they sleep by its end.
+/// The time in which everybody is due to wake up who has met a `hold`: the longer it was, the longer they sleep by its end.
 fn longest_sleep(hold: Duration) -> Duration {
     let (mut slept, mut longest) = (Duration::ZERO, Duration::ZERO);
     for sleep in BUSY_SLEEPS_MS.map(Duration::from_millis) {
-        (slept, longest) = (slept + sleep, sleep + GAP_MARGIN);
-        if hold <= slept + SLEEP_SLACK {
+        (slept, longest) = (slept + sleep, sleep);
+        if hold <= slept + GAP_MARGIN / 4 {
             break;
         }
     }

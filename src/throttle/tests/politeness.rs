@@ -80,7 +80,7 @@ fn a_newcomer_a_foreign_commit_and_a_busy_lock_count_from_the_next_batch() {
         politeness.observe(now, neighbour, wrote, busy);
         assert_eq!(politeness.company(), Company::Busy);
         let rows = politeness.batch_rows();
-        assert!((630..=720).contains(&rows), "{rows}");
+        assert!((560..=640).contains(&rows), "{rows}");
         assert_eq!(politeness.gap(millis(25)), millis(25));
     }
 }
@@ -91,7 +91,7 @@ fn batches_converge_to_the_hold_of_each_company() {
         let table = Table::new(rows_per_second);
         let mut politeness = Politeness::new(HOLD, 1_000_000);
         for (neighbour, wrote, target) in
-            [(true, true, 1_800), (false, false, 25_000), (true, true, 1_800)]
+            [(true, true, 1_600), (false, false, 25_000), (true, true, 1_600)]
         {
             if !wrote {
                 table.clock.advance(millis(1_000));
@@ -133,7 +133,7 @@ fn a_hold_that_overran_shrinks_the_next_batch_at_once() {
     let mut politeness = Politeness::new(HOLD, 20_000);
     table.batches(&mut politeness, 50, true, true);
     let before = politeness.batch_rows();
-    politeness.held(before, HOLD.mul_f64(0.9) * 4);
+    politeness.held(before, HOLD.mul_f64(0.8) * 4);
     let shrunk = politeness.batch_rows();
     assert!(shrunk.abs_diff(before / 4) <= 1, "{before} -> {shrunk}");
     politeness.held(shrunk, Duration::from_secs(5));
@@ -171,14 +171,28 @@ fn gaps_follow_the_company() {
     politeness.observe(Duration::ZERO, true, false, false);
     assert_eq!(politeness.gap(millis(3)), millis(3));
     // Whoever has tried twice in vain sleeps 2 ms, and after a third try 5 ms.
-    assert_eq!(politeness.gap(Duration::from_micros(1_200)), Duration::from_micros(2_150));
-    assert_eq!(politeness.gap(millis(4)), Duration::from_micros(5_150));
-    assert_eq!(politeness.gap(Duration::from_micros(10)), Duration::from_micros(1_150));
+    assert_eq!(politeness.gap(Duration::from_micros(1_200)), Duration::from_micros(2_250));
+    assert_eq!(politeness.gap(millis(4)), Duration::from_micros(5_250));
+    assert_eq!(politeness.gap(Duration::from_micros(10)), Duration::from_micros(1_250));
     politeness.observe(millis(1_000), true, false, false);
     assert_eq!(politeness.gap(millis(9)), millis(3));
-    assert_eq!(politeness.gap(millis(1)), Duration::from_micros(1_150));
+    assert_eq!(politeness.gap(millis(1)), Duration::from_micros(1_250));
     politeness.observe(millis(1_000), false, false, false);
     assert_eq!(politeness.gap(millis(9)), Duration::ZERO);
+}
+
+#[test]
+fn tight_batches_hold_the_lock_for_over_two_fifths_of_the_time() {
+    let share = |is_tight| {
+        let table = Table::new(1_000_000);
+        let mut politeness = Politeness::new(millis(1), 20_000);
+        politeness.set_tight(is_tight);
+        table.batches(&mut politeness, 50, true, true);
+        let (_, hold) = table.batch(&mut politeness, true, true);
+        assert!(hold <= millis(1), "{hold:?}");
+        hold.as_micros() * 100 / (hold + politeness.gap(hold)).as_micros()
+    };
+    assert!(share(false) < 40 && share(true) > 42, "{} and {}", share(false), share(true));
 }
 
 #[test]
