@@ -45,135 +45,113 @@
 )]
 
 #[macro_use]
-mod words;
+pub mod migration;
 
-pub mod admit;
+mod api;
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub mod cli;
-mod cluster;
-mod compare;
 mod compat;
-mod crdt;
 #[doc(hidden)]
 pub mod db;
-#[doc(hidden)]
-pub mod demo;
-#[doc(hidden)]
-pub mod digest;
-#[doc(hidden)]
-pub mod engine;
+mod derived;
 #[cfg(feature = "postgres")]
 pub mod ensure;
-mod epoch;
-mod error;
-mod facade;
-mod files;
-mod fleet;
+mod exchange;
 pub mod function;
 pub mod guide;
-#[doc(hidden)]
-pub mod input;
-mod kind;
-pub mod migration;
-#[doc(hidden)]
-pub mod monitor;
-mod pipeline;
-#[doc(hidden)]
-pub mod plan;
-mod rebuild;
-mod replicas;
-#[doc(hidden)]
-pub mod segment;
-#[doc(hidden)]
-pub mod state;
-mod statement;
-mod threads;
-#[doc(hidden)]
-pub mod throttle;
-mod watch;
+mod job;
+mod replica;
+mod script;
 
+#[doc(inline)]
+pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
+pub use api::facade::{Options, close, forget, plan, rollback, run, status, verify};
+pub use api::watch::status::MigrationStatus;
 #[doc(hidden)]
 #[allow(deprecated, reason = "former names")]
 pub use compat::library::{delta, phase, split, transform, verify};
+#[doc(hidden)]
+pub use compat::paths::{demo, digest, doctor, engine, input, monitor, segment, state, throttle};
+#[doc(hidden)]
+pub use compat::paths::{plan, status};
 #[doc(inline)]
 pub use db::Datum as Value;
 #[doc(inline)]
-pub use engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
-pub use error::{Result, RunError as Error, Stop};
-pub use facade::{Options, close, forget, plan, rollback, run, status, verify};
+pub use derived::plan::Plan;
 #[doc(inline)]
 pub use function::Functions;
+pub use job::error::{Result, RunError as Error, Stop};
+#[doc(inline)]
+pub use job::monitor::{Monitor, Progress};
+#[doc(inline)]
+pub use job::state::Phase;
 #[doc(inline)]
 pub use migration::{Migration, MigrationError};
 #[doc(inline)]
-pub use monitor::{Monitor, Progress};
-#[doc(inline)]
-pub use plan::Plan;
+pub use replica::admit;
 /// The version of `rusqlite` whose errors [`Error`] carries.
 pub use rusqlite;
-#[doc(inline)]
-pub use state::Phase;
-pub use watch::status::MigrationStatus;
-#[doc(hidden)]
-pub use watch::{doctor, status};
 
 /// Types that appear inside options, reports and errors.
 pub mod types {
     #[doc(inline)]
-    pub use crate::db::DbError;
-    #[doc(inline)]
-    pub use crate::engine::{
+    pub use crate::api::engine::{
         ChangeReport, ChangeVerdict, Comparison, IndexReport, IndexVerdict, LookOptions, Outcome,
         RunOptions, SetReport, Verdict,
     };
     #[doc(inline)]
-    pub use crate::monitor::{IndexProgress, Quiet, Stage};
+    pub use crate::db::DbError;
     #[doc(inline)]
-    pub use crate::plan::{ChangePlan, Cost, IndexPlan, SetPlan};
+    pub use crate::derived::plan::{ChangePlan, Cost, IndexPlan, SetPlan};
     #[doc(inline)]
-    pub use crate::segment::DeltaError;
+    pub use crate::exchange::segment::DeltaError;
     #[doc(inline)]
-    pub use crate::throttle::{Tuning, TuningError, Window};
+    pub use crate::job::monitor::{IndexProgress, Quiet, Stage};
+    #[doc(inline)]
+    pub use crate::job::throttle::{Tuning, TuningError, Window};
 }
 
 /// The rollout stages of a set migration; see the guide's page on [modes](crate::guide::modes).
 pub mod sets {
     #[doc(inline)]
-    pub use crate::engine::{
+    pub use crate::api::engine::{
         Ack, AckOptions, AckReport, AdvanceOptions, AdvanceReport, BackReport, Compaction,
         Condition, Readiness, SnapshotReport, SnapshotTo, acknowledge, advance, roll_back_to,
         snapshot,
     };
     #[doc(inline)]
-    pub use crate::state::Mode;
+    pub use crate::job::state::Mode;
 }
 
 /// Comparing replicas, and copying derived values between them; see the guide's page on
 /// [deltas](crate::guide::deltas).
 pub mod deltas {
     #[doc(inline)]
-    pub use crate::digest::DigestReport;
-    #[doc(inline)]
-    pub use crate::engine::{
+    pub use crate::api::engine::{
         Against, ApplyReport, CompareOptions, Deltas, Destination, ExportOptions, ExportReport,
         apply, digest, export, run_with_deltas, verify_against,
     };
     #[doc(inline)]
-    pub use crate::segment::SegmentSize;
+    pub use crate::exchange::digest::DigestReport;
+    #[doc(inline)]
+    pub use crate::exchange::segment::SegmentSize;
 }
 
 /// The stages of the pipeline one by one, for benches, tests and fuzzers. Not for applications.
 #[doc(hidden)]
 pub mod stages {
-    pub use crate::crdt::Layout;
-    pub use crate::crdt::crsqlite::record::{Records, record_bytes};
-    pub use crate::crdt::crsqlite::{Publisher, add_column, register};
-    pub use crate::kind::Subject;
-    pub use crate::kind::column::resolve::{Resolved, resolve_column};
-    pub use crate::kind::column::{Target, notes::note_schema, owner::Filter, sql::FillSql};
-    pub use crate::kind::resolve::{At, Origin};
-    pub use crate::kind::set::elements::Elements;
-    pub use crate::pipeline::verify::range::Verifier;
-    pub use crate::state::Strategy;
+    pub use crate::db::crdt::Layout;
+    pub use crate::db::crdt::crsqlite::record::{Records, record_bytes};
+    pub use crate::db::crdt::crsqlite::{Publisher, add_column, register};
+    pub use crate::derived::kind::Subject;
+    pub use crate::derived::kind::column::Target;
+    pub use crate::derived::kind::column::notes::note_schema;
+    pub use crate::derived::kind::column::owner::Filter;
+    pub use crate::derived::kind::column::resolve::{Resolved, resolve_column};
+    pub use crate::derived::kind::column::sql::FillSql;
+    pub use crate::derived::kind::resolve::{At, Origin};
+    pub use crate::derived::kind::set::elements::Elements;
+    pub use crate::derived::pipeline::verify::range::Verifier;
+    pub use crate::job::state::Strategy;
 }

@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::admit::{Admission, AdmitLimits, Admitted, LINE_BYTES_MAX, Operation};
-use crate::input;
-use crate::monitor::Quiet;
-use crate::watch::doctor::shell::word;
+use crate::api::watch::doctor::shell::word;
+use crate::job::monitor::Quiet;
+use crate::migration::input;
+use crate::replica::admit::{Admission, AdmitLimits, Admitted, LINE_BYTES_MAX, Operation};
 
 /// The most lines that are answered together: the disk is waited for once for all of them.
 const BATCH_LINES_MAX: usize = 1000;

@@ -11,11 +11,11 @@ use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, arg, value_parser};
 use clap_complete::Shell;
 
 use super::{functions, time};
-use crate::files::{self, Portion};
+use crate::cli::files::{self, Portion};
 use crate::guide::PAGES;
+use crate::job::state::Mode;
+use crate::job::throttle::Window;
 use crate::migration::parse_bytes;
-use crate::state::Mode;
-use crate::throttle::Window;
 
 /// A command line that was read.
 #[derive(Clone, Debug)]
@@ -246,7 +246,7 @@ fn user_triggers() -> Arg {
     .hide_possible_values(true)
 }
 
-/// What may change while a job runs; each has the name of its field in [`crate::throttle::Tuning`].
+/// What may change while a job runs; each has the name of its field in [`crate::job::throttle::Tuning`].
 fn limits() -> [Arg; 8] {
     [
         arg!(--"hold-ms" <MS> "Maximum time that one transaction blocks other writers (1)"),

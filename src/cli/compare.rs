@@ -8,14 +8,16 @@ use serde_json::Value;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, filled_in, output, units};
-use crate::compare::against::{Against, CompareOptions, Comparison};
-use crate::compare::difference::{Difference, RowVerdict};
-use crate::compare::verify::{Verdict, VerifyReport};
+use crate::api::engine;
+use crate::db;
 use crate::db::quote::shown;
-use crate::digest::DigestReport;
-use crate::kind::contents::Held;
-use crate::pipeline::progress::LookOptions;
-use crate::{db, engine, input};
+use crate::derived::kind::contents::Held;
+use crate::exchange::digest::DigestReport;
+use crate::job::progress::LookOptions;
+use crate::migration::input;
+use crate::replica::compare::against::{Against, CompareOptions, Comparison};
+use crate::replica::compare::difference::{Difference, RowVerdict};
+use crate::replica::compare::verify::{Verdict, VerifyReport};
 
 /// Bytes of a digest that are read: many times what it takes.
 const BYTES_MAX: u64 = 4 << 20;

@@ -12,16 +12,16 @@ use serde_json::{Map, Value, json};
 use super::Failure;
 use super::args::Cli;
 use super::part::Part;
+use crate::api::watch::doctor::shell::{dotfill, word};
 use crate::db::{self, Access, DbError};
-use crate::epoch::Readiness;
-use crate::error::RunError;
 use crate::function::Functions;
+use crate::job::error::RunError;
+use crate::job::options::RunOptions;
+use crate::job::progress::LookOptions;
+use crate::job::state::MigrationRow;
+use crate::job::throttle::{Limits, Tuning, Window};
 use crate::migration::{Migration, MigrationId};
-use crate::pipeline::options::RunOptions;
-use crate::pipeline::progress::LookOptions;
-use crate::state::MigrationRow;
-use crate::throttle::{Limits, Tuning, Window};
-use crate::watch::doctor::shell::{dotfill, word};
+use crate::replica::epoch::Readiness;
 
 /// What every command may use.
 #[derive(Clone)]

@@ -10,15 +10,15 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
+use crate::api::engine;
+use crate::api::watch::doctor::shell::{self, dotfill, place};
 use crate::db::quote::ident;
-use crate::engine;
-use crate::monitor::{Monitor, Progress, Stage};
-use crate::pipeline::options::RunOptions;
-use crate::replicas::apply::{ApplyReport, Deltas};
-use crate::replicas::export::{Destination, ExportOptions, ExportReport};
-use crate::replicas::snapshot::{SnapshotReport, SnapshotTo};
-use crate::segment::{ChangeSurvey, Scope, Survey, survey};
-use crate::watch::doctor::shell::{self, dotfill, place};
+use crate::exchange::segment::{ChangeSurvey, Scope, Survey, survey};
+use crate::job::monitor::{Monitor, Progress, Stage};
+use crate::job::options::RunOptions;
+use crate::replica::replicas::apply::{ApplyReport, Deltas};
+use crate::replica::replicas::export::{Destination, ExportOptions, ExportReport};
+use crate::replica::replicas::snapshot::{SnapshotReport, SnapshotTo};
 
 /// How often `inspect` shows its progress at most.
 const SHOW_EVERY: Duration = Duration::from_millis(100);

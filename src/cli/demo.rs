@@ -13,13 +13,13 @@ use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
 use super::{Context, Failure, many, output, units};
+use crate::api::demo::{self, FILE, MIGRATION, Replica, find_extension};
+use crate::api::engine;
 use crate::db::DbError;
-use crate::demo::{self, FILE, MIGRATION, Replica, find_extension};
-use crate::engine;
+use crate::derived::plan::{PlanOptions, plan as estimate};
+use crate::job::options::RunOptions;
+use crate::job::report::RunReport;
 use crate::migration::Migration;
-use crate::pipeline::options::RunOptions;
-use crate::pipeline::report::RunReport;
-use crate::plan::{PlanOptions, plan as estimate};
 
 /// What one types for a database of one's own.
 const YOUR_OWN: &str = "

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, modes, output, units};
+use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::quote::ident;
-use crate::engine::{self, CloseReport, ForgetReport, RollbackReport};
+use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::pipeline::options::RunOptions;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {

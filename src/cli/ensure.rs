@@ -9,8 +9,8 @@ use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, units};
 use crate::ensure::report::{Item, Name, Report, State};
 use crate::ensure::{self, Call, Fault, How, Limits, Nature, Target};
+use crate::job::monitor::Monitor;
 use crate::migration::Migration;
-use crate::monitor::Monitor;
 
 pub(super) const HELP: &str = "\
 Connects as psql does: what the URL leaves out comes from the service file, the PG* variables and

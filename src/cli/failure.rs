@@ -5,9 +5,9 @@ use serde_json::{Map, Value};
 use super::outcome::{Ending, Outcome};
 use super::output;
 use crate::db::DbError;
-use crate::error::RunError;
+use crate::exchange::segment::DeltaError;
+use crate::job::error::RunError;
 use crate::migration::MigrationError;
-use crate::segment::DeltaError;
 
 /// Why a command failed.
 #[derive(Clone, Debug)]

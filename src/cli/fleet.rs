@@ -8,12 +8,12 @@ use serde_json::{Value, json};
 use super::outcome::{Ending, Outcome};
 use super::progress::{STEPS, Show, Told};
 use super::{Context, Failure, output, settings, units};
-use crate::cluster::{Cluster, Report};
-use crate::error::Result;
-use crate::fleet::{self, End, Fleet, Hints, ModeRequest, Order, Request, Rows, Standing};
+use crate::api::fleet::{self, End, Fleet, Hints, ModeRequest, Order, Request, Rows, Standing};
+use crate::db::cluster::{Cluster, Report};
+use crate::job::error::Result;
+use crate::job::state::Mode;
+use crate::job::throttle::{Limits, Tuning};
 use crate::migration::Migration;
-use crate::state::Mode;
-use crate::throttle::{Limits, Tuning};
 
 /// The interval at which a waiting command reads the reports.
 const POLL_EVERY: Duration = Duration::from_millis(250);
@@ -115,7 +115,7 @@ fn change_limits(
             }
             limits.0.extend(settings::asked(context));
             if let Some(sql) = limits.over(&Tuning::default())?.pause_when {
-                crate::pipeline::ask::check(&cluster.reader()?, &sql)?;
+                crate::job::ask::check(&cluster.reader()?, &sql)?;
             }
         }
     }

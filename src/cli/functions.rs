@@ -9,9 +9,9 @@ use clap::{Arg, ArgAction, arg, value_parser};
 
 use super::Failure;
 use super::args::Cli;
-use crate::error::RunError;
+use crate::api::watch::doctor::shell::word;
 use crate::function::Functions;
-use crate::watch::doctor::shell::word;
+use crate::job::error::RunError;
 
 /// The options, for each command that evaluates the statements of a `.sql` file or fires triggers for them.
 pub(super) fn args() -> impl Iterator<Item = Arg> {

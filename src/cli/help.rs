@@ -12,8 +12,8 @@ use serde_json::json;
 use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
+use crate::api::watch::doctor::shell::word;
 use crate::guide::{PAGES, Page};
-use crate::watch::doctor::shell::word;
 
 const DONE: Ending<'static> = Ending::none(Outcome::Done, None);
 

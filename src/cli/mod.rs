@@ -9,6 +9,7 @@ mod demo;
 mod end;
 pub mod ensure;
 mod failure;
+mod files;
 mod fleet;
 mod functions;
 mod help;
@@ -41,7 +42,7 @@ use args::Cli;
 use indicatif::MultiProgress;
 use outcome::Outcome;
 
-use crate::watch::doctor::shell::word;
+use crate::api::watch::doctor::shell::word;
 use crate::{compat, db};
 
 pub use context::Context;

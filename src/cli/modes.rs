@@ -6,9 +6,9 @@ use serde::Serialize;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::engine;
-use crate::epoch::{AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition};
-use crate::state::Mode;
+use crate::api::engine;
+use crate::job::state::Mode;
+use crate::replica::epoch::{AckOptions, AckReport, AdvanceOptions, AdvanceReport, Condition};
 
 /// Runs `advance`: one mode forward, if every condition of the gate holds.
 pub fn advance(context: &Context) -> Result<Outcome, Failure> {

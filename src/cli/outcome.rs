@@ -5,7 +5,7 @@ use std::collections::HashMap;
 
 use serde::Serialize;
 
-use crate::engine;
+use crate::api::engine;
 
 /// How a command has ended. Its number is the exit code, its name in snake case the word in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]

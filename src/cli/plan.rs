@@ -5,16 +5,17 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
+use crate::api::engine;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{self, from_json};
-use crate::kind::column::triggers::UserTrigger;
-use crate::pipeline::options::RunOptions;
-use crate::pipeline::triggers;
-use crate::plan::{
+use crate::derived::kind::column::triggers::UserTrigger;
+use crate::derived::plan;
+use crate::derived::plan::{
     ChangePlan, Cost, Estimate, Example, IndexPlan, Plan, PlanOptions, SetPlan, Way,
 };
-use crate::state::Strategy;
-use crate::{engine, plan};
+use crate::job::options::RunOptions;
+use crate::job::state::Strategy;
+use crate::job::triggers;
 
 /// Columns of a terminal that the text fits into.
 const WIDTH: usize = 100;
@@ -385,8 +386,8 @@ mod tests {
     use std::path::Path;
 
     use super::*;
+    use crate::derived::plan::plan;
     use crate::migration::Migration;
-    use crate::plan::plan;
 
     fn rendered(schema: &str, strategy: &str) -> String {
         let folder = tempfile::tempdir().expect("a folder");

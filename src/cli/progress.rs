@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::{Context, Failure, units};
 use crate::db::quote::shown;
-use crate::monitor::{IndexProgress, Monitor, Progress, Stage};
+use crate::job::monitor::{IndexProgress, Monitor, Progress, Stage};
 
 /// A command that takes less long says nothing of its progress, unless it has to wait.
 const SHORT: Duration = Duration::from_secs(2);

@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 use super::admit::decision_line;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::admit::{Admission, Admitted, Settled};
+use crate::api::engine;
+use crate::api::watch::doctor::shell::word;
 use crate::db::quote::shown;
 use crate::db::{self, Access};
-use crate::engine;
-use crate::epoch::{HeldSettled, HeldVerdict};
-use crate::monitor::Quiet;
-use crate::state::{self, QuarantineFilter, QuarantineRow, QuarantineStatus};
-use crate::watch::doctor::shell::word;
+use crate::job::monitor::Quiet;
+use crate::job::state::{self, QuarantineFilter, QuarantineRow, QuarantineStatus};
+use crate::replica::admit::{Admission, Admitted, Settled};
+use crate::replica::epoch::{HeldSettled, HeldVerdict};
 
 /// Rows that are read at a time.
 const PAGE: u32 = 500;

@@ -7,9 +7,9 @@ use rusqlite::Connection;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure};
-use crate::crdt::environment;
+use crate::db::crdt::environment;
 use crate::db::{self, Access, Sql};
-use crate::state::lease::this_host;
+use crate::job::state::lease::this_host;
 
 /// Says that nothing is done, if there is a ramp and it has not reached this replica.
 pub fn skip(context: &Context) -> Result<Option<Outcome>, Failure> {

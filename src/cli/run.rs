@@ -4,11 +4,11 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, deltas, output, units, watch};
+use crate::api::watch::doctor::shell::ship;
+use crate::api::{engine, fleet};
 use crate::db::quote::ident;
-use crate::pipeline::report::{ChangeReport, RunReport};
-use crate::state::Mode;
-use crate::watch::doctor::shell::ship;
-use crate::{engine, fleet};
+use crate::job::report::{ChangeReport, RunReport};
+use crate::job::state::Mode;
 
 /// Runs the command.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {

@@ -8,12 +8,12 @@ use std::path::PathBuf;
 pub(super) use self::plan::{index_ways, plan, plan_in_order, tell_plan};
 use super::outcome::Outcome;
 use super::{Context, Failure, output, units};
+use crate::api::engine::{
+    self, RollbackReport, RunReport, ScriptReport, SqlOptions, StatementReport, VerifyReport,
+};
 use crate::db::DbError;
 use crate::db::output::{NewFile, check_output};
 use crate::db::quote::shown;
-use crate::engine::{
-    self, RollbackReport, RunReport, ScriptReport, SqlOptions, StatementReport, VerifyReport,
-};
 
 /// The choices for SQL files that the flags make.
 pub(super) fn options(context: &Context) -> SqlOptions {

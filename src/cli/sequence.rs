@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 use super::outcome::{Ending, Outcome};
 use super::part::Answer;
 use super::{Context, Failure, dispatch, script, status};
-use crate::engine::ScriptPlan;
-use crate::files::{Files, migrations};
+use crate::api::engine::ScriptPlan;
+use crate::api::watch::standing::{self, Standing};
+use crate::cli::files::{Files, migrations};
+use crate::db::{self, threads};
+use crate::job::state::Phase;
 use crate::migration::{Migration, MigrationId};
-use crate::state::Phase;
-use crate::watch::standing::{self, Standing};
-use crate::{db, threads};
 
 /// The commands that take several migrations.
 pub(super) const VERBS: [&str; 12] = [

@@ -6,11 +6,11 @@ use serde_json::{Map, Value, json};
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
+use crate::api::engine;
+use crate::api::watch::status::StatusReader;
 use crate::db::{self, Access};
-use crate::engine;
-use crate::pipeline::settings::Settings;
-use crate::state::lease::request_stop;
-use crate::watch::status::StatusReader;
+use crate::job::settings::Settings;
+use crate::job::state::lease::request_stop;
 
 /// How long the lock, and then the runner, is waited for.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, ensure, output, settings, units};
-use crate::state::{Mode, Phase};
-use crate::watch::doctor::shell::dotfill;
-use crate::watch::doctor::{self, Finding, Severity};
-use crate::watch::status::{MigrationStatus, StatusReader};
+use crate::api::watch::doctor::shell::dotfill;
+use crate::api::watch::doctor::{self, Finding, Severity};
+use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::job::state::{Mode, Phase};
 
 /// Time between two looks while somebody watches.
 const LOOK_EVERY: Duration = Duration::from_secs(1);

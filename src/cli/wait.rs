@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::engine;
-use crate::state::Phase;
-use crate::watch::status::{MigrationStatus, StatusReader};
+use crate::api::engine;
+use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::job::state::Phase;
 
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);

@@ -14,8 +14,8 @@ use serde::Serialize;
 use crate::ensure::report::{self, Item};
 use crate::ensure::verdict::Example;
 use crate::ensure::{Call, How, Limits, Target};
+use crate::job::monitor::{IndexProgress, Monitor};
 use crate::migration::Migration;
-use crate::monitor::{IndexProgress, Monitor};
 
 #[derive(Clone, Debug)]
 pub struct EnsureOptions {

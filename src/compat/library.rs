@@ -2,18 +2,18 @@
 //! re-export them, hidden from the documentation.
 #![allow(missing_docs, non_upper_case_globals, reason = "the deprecation notes say what each is")]
 
-use crate::admit::{Registry, SetEntry};
+use crate::api::watch::status::MigrationStatus;
+use crate::derived::plan::Way;
+use crate::job::monitor::Stage;
+use crate::job::state::{self, Phase};
 use crate::migration::Strategy;
-use crate::monitor::Stage;
-use crate::plan::Way;
-use crate::state::{self, Phase};
-use crate::status::MigrationStatus;
+use crate::replica::admit::{Registry, SetEntry};
 
 #[deprecated(note = "use `dotfill::segment`")]
 pub mod delta {
     use std::path::Path;
 
-    pub use crate::segment::*;
+    pub use crate::exchange::segment::*;
 
     /// Verifies every file of the chain in a folder.
     pub fn verify_chain(dir: &Path) -> Result<ChainStats, DeltaError> {
@@ -25,13 +25,13 @@ pub mod delta {
 
 #[deprecated(note = "use `dotfill::digest`")]
 pub mod verify {
-    pub use crate::digest::*;
-    pub use crate::state::proof::Proof;
+    pub use crate::exchange::digest::*;
+    pub use crate::job::state::proof::Proof;
 }
 
 #[deprecated(note = "use `dotfill::digest`")]
 pub mod transform {
-    pub use crate::digest::{cohort, dot};
+    pub use crate::exchange::digest::{cohort, dot};
 }
 
 #[deprecated(note = "use `dotfill::db`")]
@@ -41,27 +41,27 @@ pub mod split {
 
 #[deprecated(note = "use `dotfill::engine`")]
 pub mod phase {
-    pub use crate::engine::RunError as PhaseError;
+    pub use crate::api::engine::RunError as PhaseError;
 
     pub mod ack {
-        pub use crate::engine::{Ack, Readiness};
+        pub use crate::api::engine::{Ack, Readiness};
     }
 
     pub mod gate {
-        pub use crate::engine::Condition;
+        pub use crate::api::engine::Condition;
     }
 
     pub mod outcome {
-        pub use crate::engine::OutcomeCount;
+        pub use crate::api::engine::OutcomeCount;
     }
 }
 
 #[deprecated(note = "use `migration::Strategy`")]
 pub type Delivery = Strategy;
 #[deprecated(note = "use `engine::RunError`")]
-pub type PlanError = crate::error::RunError;
+pub type PlanError = crate::job::error::RunError;
 #[deprecated(note = "use `engine::RunError`")]
-pub type AdmitError = crate::error::RunError;
+pub type AdmitError = crate::job::error::RunError;
 #[deprecated(note = "use `db::DbError`")]
 pub type RegistryError = crate::db::DbError;
 

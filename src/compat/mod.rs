@@ -20,6 +20,7 @@ pub(crate) mod marker;
 #[cfg(feature = "postgres")]
 pub(crate) mod notes;
 pub(crate) mod options;
+pub(crate) mod paths;
 mod rows;
 pub(crate) mod self_view;
 pub(crate) mod state;

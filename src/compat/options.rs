@@ -8,9 +8,9 @@ use std::sync::OnceLock;
 
 use serde_json::json;
 
-use crate::input;
+use crate::job::throttle::{Limits, Tuning, TuningError};
+use crate::migration::input;
 use crate::migration::parse_bytes;
-use crate::throttle::{Limits, Tuning, TuningError};
 
 const FILE_BYTES_MAX: u64 = 64 << 10;
 

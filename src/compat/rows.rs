@@ -2,11 +2,11 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use crate::crdt::crsqlite::CrTable;
+use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list, text};
 use crate::db::{Datum, DbError, Sql, Table, from_json, has_table};
-use crate::state::{QuarantineFilter, QuarantineRow, QuarantineSource, side_table};
+use crate::job::state::{QuarantineFilter, QuarantineRow, QuarantineSource, side_table};
 
 /// Gives each derived cell of a cr-sqlite table a clock row at version 0. Without one, a later
 /// `crsql_commit_alter` would stamp the cell as if a user had written it.

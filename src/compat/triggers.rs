@@ -14,7 +14,7 @@ use super::{marker, rows};
 use crate::db::quote::ident;
 use crate::db::standing::{Statement, put_back, statements};
 use crate::db::{DbError, Doing, Sql, definition};
-use crate::state::side_table;
+use crate::job::state::side_table;
 
 /// Triggers that every release created if today's release does, without their prefix.
 const ALWAYS: [&str; 17] = [

@@ -5,6 +5,8 @@ pub(crate) mod absent;
 mod affinity;
 mod begin;
 pub(crate) mod clock;
+pub(crate) mod cluster;
+pub(crate) mod crdt;
 mod datum;
 mod default;
 pub(crate) mod effects;
@@ -30,6 +32,7 @@ mod sql;
 pub(crate) mod sql_tokens;
 pub(crate) mod standing;
 mod table;
+pub(crate) mod threads;
 pub(crate) mod unlocked;
 mod vfs;
 

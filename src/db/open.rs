@@ -101,7 +101,7 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
 /// with zeros.
 pub(super) fn is_cut_short(path: &Path) -> bool {
     let mut first = [0];
-    match crate::input::open(&beside(path, "-journal")) {
+    match crate::migration::input::open(&beside(path, "-journal")) {
         Ok(mut journal) => journal.read(&mut first).is_err() || first != [0],
         Err(error) => error.kind() != ErrorKind::NotFound,
     }
@@ -152,7 +152,9 @@ pub fn is_database(path: &Path) -> Result<bool, DbError> {
 /// As [`is_database`], of a file to which this process has no connection; false if it cannot be
 /// read.
 pub(crate) fn begins_as_database(path: &Path) -> bool {
-    crate::input::open(path).and_then(|file| read_head(&file)).is_ok_and(|h| h.starts_with(MAGIC))
+    crate::migration::input::open(path)
+        .and_then(|file| read_head(&file))
+        .is_ok_and(|h| h.starts_with(MAGIC))
 }
 
 /// Whether the header of the file at `path` says that it has a WAL.

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use super::{Fault, Link, Nature, Target, pooler};
-use crate::monitor::Monitor;
+use crate::job::monitor::Monitor;
 
 /// The longest sleep between two checks for a signal.
 const HEARD_WITHIN: Duration = Duration::from_millis(50);
@@ -111,7 +111,7 @@ impl Call<'_> {
     /// `CockroachDB v23.1.11`.
     pub(super) fn reach(&self, migration: &str, target: &Target) -> Result<(Link, String), Fault> {
         // Who has a session, as the server's own views show it; they keep 63 bytes.
-        let (host, process) = (crate::state::lease::this_host(), std::process::id());
+        let (host, process) = (crate::job::state::lease::this_host(), std::process::id());
         let name = format!("dotfill {migration:.30} {host}:{process}");
         if let Some(warning) = &target.warning {
             self.monitor.warn(warning);

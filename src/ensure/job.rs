@@ -12,8 +12,8 @@ use super::table::Dialect;
 use super::verdict::{Cause, Verdict, told_by};
 use super::wanted::Wanted;
 use super::{Call, Fault, Nature, random};
+use crate::job::monitor::IndexProgress;
 use crate::migration::OnFailure;
-use crate::monitor::IndexProgress;
 
 /// How long a missing table is waited for without a timeout.
 const TABLE_MAX: Duration = Duration::from_mins(1);

@@ -15,7 +15,7 @@ use super::target::{Endpoint, Role};
 use super::tls::{Encryption, Observed};
 use super::{Fault, Nature, Session, Target, random};
 use crate::db::quote;
-use crate::threads;
+use crate::db::threads;
 
 /// How long an answer may take that a healthy server gives at once. Sessions tell the server to give up
 /// sooner, so this limit is for a server that has stopped.

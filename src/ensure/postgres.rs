@@ -21,7 +21,7 @@ use serde::Deserialize;
 use super::table::Table;
 use super::{Fault, Nature, Session};
 use crate::db::quote;
-use crate::monitor::IndexProgress;
+use crate::job::monitor::IndexProgress;
 
 /// How long [`await_idle`] gives open transactions to end, and the time between its looks.
 const IDLE_MAX: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::verdict::Example;
-use crate::monitor::IndexProgress;
+use crate::job::monitor::IndexProgress;
 
 pub(crate) struct Report {
     /// The server's URL, without a password.

@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::report::State;
 use super::verdict::Verdict;
-use crate::monitor::IndexProgress;
+use crate::job::monitor::IndexProgress;
 
 /// What a look has found.
 #[derive(Clone, Debug, Default)]

@@ -13,7 +13,7 @@ use super::table::{Dialect, Place, Table, describe_missing};
 use super::verdict::{Example, Verdict};
 use super::wanted::{Learnt, Wanted};
 use super::{Fault, Link, Nature, Session, cockroach, postgres};
-use crate::monitor::IndexProgress;
+use crate::job::monitor::IndexProgress;
 
 /// Time until the next look at a build's progress if no session could be opened for it.
 const RECONNECT_AFTER: Duration = Duration::from_secs(5);

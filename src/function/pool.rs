@@ -14,7 +14,7 @@ use super::ask::{Meter, Span};
 use super::process::Broken;
 use super::protocol::Answer;
 use super::worker::{Source, Worker};
-use crate::threads;
+use crate::db::threads;
 
 /// How long a worker waits at most for each one that starts before it, and for all that exit before it.
 const START_TURN: Duration = Duration::from_millis(100);

@@ -132,7 +132,8 @@ fn interpreter_for(path: &Path) -> Result<(PathBuf, &'static str, &'static str),
                     --function NAME=COMMAND"
             .to_owned());
     };
-    crate::input::open(path).map_err(|error| format!("cannot read the file: {error}"))?;
+    crate::migration::input::open(path)
+        .map_err(|error| format!("cannot read the file: {error}"))?;
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)

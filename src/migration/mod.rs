@@ -3,6 +3,12 @@
 //! Does not look at the application's database: whether a table exists and whether an expression
 //! compiles is for `plan` and `SQLite` to judge.
 
+#[macro_use]
+mod words;
+
+#[doc(hidden)]
+pub mod input;
+
 use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
@@ -73,7 +79,7 @@ impl Migration {
     pub fn load(path: &Path) -> Result<Self, MigrationError> {
         let mut bytes = Vec::new();
         let refused = |line, problem| MigrationError { at: place(path, line), problem };
-        crate::input::open_stream(path)
+        crate::migration::input::open_stream(path)
             .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
             .map_err(|error| {
                 let problem = match error.kind() {

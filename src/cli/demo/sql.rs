@@ -7,9 +7,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Demo;
+use crate::api::demo::shop::{BACKFILL, FILES, Shop, Trial, WRITE_INTERVAL};
 use crate::cli::outcome::Outcome;
 use crate::cli::{Failure, output, units};
-use crate::demo::shop::{BACKFILL, FILES, Shop, Trial, WRITE_INTERVAL};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 

@@ -5,17 +5,17 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::guess::{ROWS_SEEN, guesses};
+use crate::api::watch::doctor::shell::dotfill;
 use crate::cli::Failure;
 use crate::cli::plan::wrap;
-use crate::crdt::crsqlite::CrTable;
-use crate::crdt::environment;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::environment;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{Datum, DbError, Doing, Table};
-use crate::error::{Result, RunError};
-use crate::kind::column::default_of;
+use crate::derived::kind::column::default_of;
+use crate::derived::plan::{Plan, PlanOptions, plan};
+use crate::job::error::{Result, RunError};
 use crate::migration::{Migration, SetFormat};
-use crate::plan::{Plan, PlanOptions, plan};
-use crate::watch::doctor::shell::dotfill;
 
 /// A migration file that is to be written.
 pub(super) struct Draft {

@@ -7,7 +7,7 @@ use super::draft::name;
 use crate::cli::Failure;
 use crate::db::quote::{ident, text};
 use crate::db::{Affinity, Column, Datum, Sql, Table};
-use crate::kind::column::default_of;
+use crate::derived::kind::column::default_of;
 
 /// Rows that are looked at for the values of a column.
 pub(super) const ROWS_SEEN: u32 = 10_000;

@@ -14,11 +14,11 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, units};
+use crate::api::watch::doctor::shell::{dotfill, word};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Access, Affinity, Sql, Table};
+use crate::job::state::MigrationRow;
 use crate::migration::nearest;
-use crate::state::MigrationRow;
-use crate::watch::doctor::shell::{dotfill, word};
 
 /// Rows that are counted; more are "over" these.
 const ROWS_COUNTED: u64 = 100_000;

@@ -10,11 +10,12 @@ use std::thread::{Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use super::work::{Turn, Work, has_rate};
+use crate::api::engine;
+use crate::api::watch::standing::Standing;
 use crate::cli::Failure;
-use crate::files::{self, File, Files, Identity};
-use crate::state::Phase;
-use crate::watch::standing::Standing;
-use crate::{engine, threads};
+use crate::cli::files::{self, File, Files, Identity};
+use crate::db::threads;
+use crate::job::state::Phase;
 
 /// The shortest time between two listings.
 const POLL: Duration = Duration::from_millis(250);

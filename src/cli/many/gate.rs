@@ -10,11 +10,11 @@ use crossbeam::channel::{RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
+use crate::api::watch::standing;
+use crate::cli::files::control::{Announced, Control, Requests};
 use crate::cli::{Context, Failure};
-use crate::error::Stop;
-use crate::files::control::{Announced, Control, Requests};
-use crate::threads;
-use crate::watch::standing;
+use crate::db::threads;
+use crate::job::error::Stop;
 
 /// How often requests are read.
 const POLL: Duration = Duration::from_millis(50);

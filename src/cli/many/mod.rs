@@ -18,8 +18,8 @@ use self::gate::Gate;
 use self::work::Work;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
-use crate::files::control::Control;
-use crate::files::{Files, Listed};
+use crate::cli::files::control::Control;
+use crate::cli::files::{Files, Listed};
 
 /// The number of databases that `plan` examines to estimate all.
 const SAMPLE: usize = 20;

@@ -4,16 +4,16 @@
 use std::time::{Duration, Instant};
 
 use super::gate::PAUSE_DELAY;
+use crate::api::watch::standing::{self, Standing};
+use crate::cli::files::File;
+use crate::cli::files::control::Control;
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure, settings};
-use crate::crdt::reader;
-use crate::error::RunError;
-use crate::files::File;
-use crate::files::control::Control;
-use crate::pipeline::ask;
-use crate::throttle::{Limits, Tuning};
-use crate::watch::standing::{self, Standing};
-use crate::{db, threads};
+use crate::db::crdt::reader;
+use crate::db::{self, threads};
+use crate::job::ask;
+use crate::job::error::RunError;
+use crate::job::throttle::{Limits, Tuning};
 
 /// How long `stop` waits for the run to end.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::cli::files::workers;
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::{STEPS, Told};
 use crate::cli::units::{self, float};
-use crate::files::workers;
 
 /// The most causes that the text summary shows.
 const CAUSES_SHOWN: usize = 20;

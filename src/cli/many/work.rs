@@ -12,19 +12,20 @@ use serde_json::{Value, json};
 use super::gate::Gate;
 use super::steer::Idle;
 use super::tally::{State, Tally};
+use crate::api::engine;
+use crate::api::watch::standing::{self, Standing};
+use crate::cli::files::{self, File, Files, Identity, Journal, Listed, Portion};
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;
 use crate::cli::progress::Show;
 use crate::cli::{Context, Failure, dispatch, output, ramp, run};
-use crate::error::RunError;
-use crate::files::{self, File, Files, Identity, Journal, Listed, Portion};
+use crate::db::{self, threads};
+use crate::job::error::RunError;
+use crate::job::monitor::Quiet;
+use crate::job::options::RunOptions;
+use crate::job::state::Phase;
+use crate::job::throttle::{Limits, Tuning};
 use crate::migration::Migration;
-use crate::monitor::Quiet;
-use crate::pipeline::options::RunOptions;
-use crate::state::Phase;
-use crate::throttle::{Limits, Tuning};
-use crate::watch::standing::{self, Standing};
-use crate::{db, engine, threads};
 
 /// How often the databases are listed, to include those created meanwhile.
 const ROUNDS: u32 = 3;

@@ -1,13 +1,13 @@
 //! What `plan` prints of a SQL file, and how it exits.
 
 use super::{rows, with_functions};
+use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Context, Failure, output, units};
 use crate::db::Datum;
 use crate::db::quote::shown;
-use crate::engine::{self, SampleRow, ScriptPlan, StatementPlan};
+use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::pipeline::options::RunOptions;
 
 /// The most characters that are shown of a value.
 const VALUE_CHARS: usize = 40;
@@ -20,7 +20,7 @@ pub(in crate::cli) fn plan_in_order(
 ) -> Result<Vec<Result<ScriptPlan, Failure>>, Failure> {
     let is_exact = context.get::<bool>("exact").unwrap_or(false);
     let options = &RunOptions { functions: context.functions.clone(), ..options.clone() };
-    let plans = crate::statement::plan_in_order(&context.db, migrations, options, is_exact)?;
+    let plans = crate::script::plan_in_order(&context.db, migrations, options, is_exact)?;
     Ok(plans.into_iter().map(|plan| Ok(plan?)).collect())
 }
 

@@ -10,7 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use maud::{Markup, html};
 
 use crate::cli::units;
-use crate::state::Sample;
+use crate::job::state::Sample;
 
 /// The most steps on each axis.
 const TICKS_MAX: f64 = 5.0;

@@ -13,12 +13,12 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use serde_json::json;
 
+use crate::api::watch::status::{MigrationStatus, StatusReader};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Failure, output};
 use crate::db::DbError;
-use crate::state::{Mode, Phase};
-use crate::threads;
-use crate::watch::status::{MigrationStatus, StatusReader};
+use crate::db::threads;
+use crate::job::state::{Mode, Phase};
 
 /// How long the program may take for one event.
 const PATIENCE: Duration = Duration::from_secs(10);

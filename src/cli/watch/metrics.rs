@@ -11,11 +11,11 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::page::{self, Story};
+use crate::api::watch::status::MigrationStatus;
 use crate::cli::Failure;
 use crate::cli::units::float;
 use crate::db::beside;
-use crate::monitor::Progress;
-use crate::watch::status::MigrationStatus;
+use crate::job::monitor::Progress;
 
 /// The format that [`read`] gives.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";

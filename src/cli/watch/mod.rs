@@ -19,12 +19,12 @@ use server::Server;
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
 use super::{Context, Failure};
-use crate::error::Result;
+use crate::api::watch::status::StatusReader;
+use crate::derived::plan;
+use crate::derived::plan::PlanOptions;
+use crate::job::error::Result;
+use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::migration::Migration;
-use crate::monitor::{Monitor, Progress, Stage};
-use crate::plan;
-use crate::plan::PlanOptions;
-use crate::watch::status::StatusReader;
 
 /// Runs `report`.
 pub fn report(context: &Context) -> Result<Outcome, Failure> {

@@ -8,18 +8,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::chart;
+use crate::api::fleet;
+use crate::api::watch::status::{MigrationStatus, StatusReader};
 use crate::cli::fleet::heard;
 use crate::cli::units;
-use crate::cluster::Report;
+use crate::db::cluster::Report;
 use crate::db::{self, Access, DbError};
-use crate::fleet;
+use crate::derived::plan::{ChangePlan, Plan};
+use crate::job::ESTIMATE;
+use crate::job::state::lease::ROWS_EVENT;
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase, Sample};
+use crate::job::throttle::Tuning;
 use crate::migration::script;
-use crate::pipeline::job::ESTIMATE;
-use crate::plan::{ChangePlan, Plan};
-use crate::state::lease::ROWS_EVENT;
-use crate::state::{self, ChangeRow, MigrationRow, Phase, Sample};
-use crate::throttle::Tuning;
-use crate::watch::status::{MigrationStatus, StatusReader};
 
 /// Seconds between reloads of the live page.
 const REFRESH: &str = "2";

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use crate::cli::Failure;
-use crate::threads;
+use crate::db::threads;
 
 /// Open connections. A new one evicts the oldest, so stalled clients cannot lock others out.
 const CONNECTIONS_MAX: usize = 32;

@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure, output};
-use crate::crdt::reader;
+use crate::db::crdt::reader;
 use crate::db::quote::{ident, list};
 use crate::db::{Datum, DbError, Table, cells, each_row, encoded, hex, to_json};
-use crate::error::RunError;
-use crate::input;
+use crate::job::error::RunError;
 use crate::migration::Change;
+use crate::migration::input;
 
 /// Bytes that the ranges of all tables take at most, so that a digest stays below 16 KiB.
 const RANGES_BYTES: usize = 12 << 10;

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use super::options::EarlierOptions;
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure};
-use crate::error::RunError;
+use crate::job::error::RunError;
 
 const VARIABLE: &str = "DOTFILL_COMPAT";
 /// The first is the only one whose answers differ from today's.

@@ -18,8 +18,8 @@
 use rusqlite::types::ValueRef;
 
 use super::Result;
-use crate::segment::cursor::Cursor;
-use crate::segment::{CELL_BYTES, Column};
+use crate::exchange::segment::cursor::Cursor;
+use crate::exchange::segment::{CELL_BYTES, Column};
 
 const GROUP: usize = 128;
 const ENTRIES_MAX: usize = 4096;

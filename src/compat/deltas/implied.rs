@@ -14,11 +14,11 @@ use rusqlite::params_from_iter;
 use rusqlite::types::ValueRef;
 
 use super::Result;
-use crate::crdt::reader;
+use crate::db::crdt::reader;
 use crate::db::quote::list;
 use crate::db::{Datum, DbError, Position, Range, Sql, Table, cells, encoded};
-use crate::segment::cursor::Cursor;
-use crate::segment::{CELL_BYTES, Column, DeltaError, ROWS_MAX, Shape};
+use crate::exchange::segment::cursor::Cursor;
+use crate::exchange::segment::{CELL_BYTES, Column, DeltaError, ROWS_MAX, Shape};
 
 /// What a block says about its keys.
 pub struct Implied {

@@ -23,12 +23,12 @@ use rusqlite::types::ValueRef;
 
 use self::implied::Implied;
 use crate::db::encode;
-use crate::migration::MigrationId;
-use crate::segment::cursor::Cursor;
-use crate::segment::set::each_element;
-use crate::segment::{
+use crate::exchange::segment::cursor::Cursor;
+use crate::exchange::segment::set::each_element;
+use crate::exchange::segment::{
     CELL_BYTES, ChainHeader, ChainStats, Column, DeltaError, KeyShape, ROWS_MAX, Rows, Scope, Shape,
 };
+use crate::migration::MigrationId;
 
 type Result<T> = std::result::Result<T, DeltaError>;
 

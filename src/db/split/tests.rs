@@ -130,7 +130,7 @@ fn a_position_survives_its_text_form() {
 
 #[test]
 fn ranges_are_found_without_a_scan_or_a_sort() {
-    for place in crate::kind::column::plans::places() {
+    for place in crate::derived::kind::column::plans::places() {
         let table = &place.target.table;
         for range in table.example_ranges() {
             for sql in [cut_sql, last_sql, count_sql].map(|sql| sql(table, &range)) {

@@ -5,9 +5,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
 use super::lease::Lease;
+use crate::db::threads;
 use crate::ensure::table::Dialect;
 use crate::ensure::{Fault, Link, Nature, Session};
-use crate::threads;
 
 const BEAT_EVERY: Duration = Duration::from_secs(2);
 /// How long the release is waited for. A lease that is not released expires by itself.

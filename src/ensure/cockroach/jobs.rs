@@ -9,7 +9,7 @@ use crate::db::quote;
 use crate::ensure::table::Table;
 use crate::ensure::tokens::{Token, tokens};
 use crate::ensure::{Fault, Session};
-use crate::monitor::IndexProgress;
+use crate::job::monitor::IndexProgress;
 
 const UNFINISHED: &str = "/* look at the jobs */ SELECT job_id AS id, status,
     coalesce(description, '') AS description, coalesce(fraction_completed, 0) AS fraction

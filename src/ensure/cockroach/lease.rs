@@ -39,7 +39,7 @@ impl Lease {
 
     /// The lease for one caller in this process.
     pub(in crate::ensure) fn ours(schema: &str, index: &str) -> Self {
-        let (host, process) = (crate::state::lease::this_host(), std::process::id());
+        let (host, process) = (crate::job::state::lease::this_host(), std::process::id());
         Self::new(schema, index, format!("{host}:{process} {:08x}", random() >> 32), PERIOD)
     }
 

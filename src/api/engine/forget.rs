@@ -1,0 +1,188 @@
+//! `forget`: every trace of a migration that is over removed.
+
+use std::path::Path;
+use std::sync::atomic::Ordering;
+
+use rusqlite::{Connection, TransactionBehavior};
+use serde::Serialize;
+
+use crate::db::cluster::wake_agent;
+use crate::db::{self, Doing};
+use crate::derived::kind::set::epoch::standing;
+use crate::derived::pipeline::gone;
+use crate::job::claim::{held, held_by};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::session::connect;
+use crate::job::state::lease::{Attempt, Claim, Fence, Lease, acquire};
+use crate::job::state::{
+    self, AppliedRow, ChangeRow, MigrationRow, Part, Phase, QuarantineFilter, QuarantineRow,
+    ShippedRow,
+};
+use crate::job::throttle::SystemClock;
+use crate::migration::Migration;
+use crate::replica::epoch;
+
+/// As [`forget_with`], with the usual options.
+///
+/// # Errors
+/// As [`forget_with`].
+pub fn forget(db: &Path, id: &str) -> Result<ForgetReport> {
+    forget_with(db, id, &RunOptions::default())
+}
+
+/// What forgetting left behind.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct ForgetReport {
+    /// The migration.
+    #[serde(skip)]
+    pub migration: String,
+    /// Triggers that stay, and refuse local writes of an old form that is no more.
+    pub triggers_kept: Vec<String>,
+    /// Tables of ours that stay because those triggers look at them.
+    pub tables_kept: Vec<String>,
+    /// Why the migration could not be closed or rolled back, if it was not over: what it has written
+    /// stays, and was not verified.
+    pub unverified: Option<String>,
+}
+
+/// Removes every trace of a migration that is closed, rolled back, fed by deltas, or has failed and
+/// left nothing, or that can neither be run nor closed because its table or a column is gone; where
+/// nothing of it waits in quarantine; and with the last one our tables themselves. Only `lease`, `no_wait` and `cancel`
+/// of the options count.
+///
+/// # Errors
+/// [`RunError::Held`] while another process is at work, [`RunError::Refused`] while the migration is
+/// open or unfinished; nothing was changed then.
+pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
+    let mut conn = connect(db)?;
+    if !state::exists(&conn)? {
+        return Err(RunError::never_run(id, db));
+    }
+    let goes_on = || !options.cancel.load(Ordering::Relaxed);
+    wake_agent(&conn, db, options.agent.as_deref(), &goes_on)?;
+    gone::drop_broken(&conn)?;
+    let mut unfit = None;
+    if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
+        let text = MigrationRow::read(&conn, id)?.map(|row| row.text).unwrap_or_default();
+        unfit = match Migration::parse(&text, Path::new(id)) {
+            Ok(file) if file.script().is_some() => crate::script::why_only_forget(&conn, &file)?,
+            _ => gone::unfit(&mut conn, id)?,
+        };
+    }
+    let unfit = unfit.as_deref();
+    let forgettable = check_forgettable(&conn, db, id, unfit);
+    match (held_by(&conn, id)?, &forgettable) {
+        (Some(holder), Err(RunError::Refused { .. })) => return Err(held(&conn, id, &holder)?),
+        (Some(holder), _) if options.no_wait => return Err(held(&conn, id, &holder)?),
+        _ => forgettable?,
+    }
+    let claim = Claim { migration: id, lease: options.lease, expired: None };
+    let clock = SystemClock::new();
+    let begin = |conn: &Connection| {
+        check_forgettable(conn, db, id, unfit)
+            .and_then(|()| Ok(state::create_parts(conn, &[Part::Job])?))
+    };
+    let lease = match acquire(&mut conn, claim, &clock, &options.cancel, &begin)? {
+        Attempt::Taken(lease) => lease,
+        Attempt::Held(holder) => return Err(held(&conn, id, &holder)?),
+    };
+    let done = remove(&mut conn, (id, unfit), &lease, options);
+    if done.is_err() {
+        lease.release(&conn)?;
+    }
+    db::make_durable(db)?;
+    done
+}
+
+fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>) -> Result<()> {
+    let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
+    let is_over = match row.phase {
+        Phase::Closed | Phase::RolledBack | Phase::Applied => true,
+        Phase::Failed => ChangeRow::of(conn, id)?.is_empty(),
+        Phase::Filling | Phase::Following | Phase::Applying | Phase::RollingBack => false,
+    };
+    if unfit.is_some() {
+        return refuse_waiting(conn, id);
+    }
+    if is_over {
+        epoch::refuse_undecided(conn, id)?;
+        return refuse_waiting(conn, id);
+    }
+    Err(RunError::refused(
+        id,
+        format!("it is {}", row.phase),
+        format!(
+            "`dotfill close {id} --db FILE` or `dotfill rollback {id} --db FILE` ends it first"
+        ),
+    ))
+}
+
+/// The forgetting transaction.
+fn remove(
+    conn: &mut Connection,
+    (id, unfit): (&str, Option<&str>),
+    lease: &Lease,
+    options: &RunOptions,
+) -> Result<ForgetReport> {
+    let what = "forget a migration";
+    let tx = db::begin_unless(conn, TransactionBehavior::Immediate, what, &options.cancel)?;
+    if lease.check(&tx, None)? == Fence::Replaced {
+        return Err(RunError::Replaced);
+    }
+    // Something may have been refused since the lease was taken.
+    refuse_waiting(&tx, id)?;
+    let changes = ChangeRow::of(&tx, id)?;
+    let triggers_kept = standing(&tx, id)?;
+    let text = MigrationRow::read(&tx, id)?.map(|row| row.text).unwrap_or_default();
+    let migration = Migration::parse(&text, Path::new(id)).ok();
+    for change in changes {
+        gone::remove(&tx, migration.as_ref(), &change)?;
+    }
+    crate::script::forget(&tx, id)?;
+    AppliedRow::remove(&tx, id)?;
+    state::forget_refusals(&tx, id)?;
+    ShippedRow::remove(&tx, id)?;
+    for (table, column) in [
+        ("_dotfill_changes", "migration"),
+        ("_dotfill_lease", "migration"),
+        ("_dotfill_runner", "migration"),
+        ("_dotfill_settings", "migration"),
+        ("_dotfill_events", "migration"),
+        ("_dotfill_samples", "migration"),
+        ("_dotfill_migrations", "id"),
+    ] {
+        tx.execute(&format!("DELETE FROM {table} WHERE {column} = ?1"), [id]).doing(what)?;
+    }
+    if MigrationRow::all(&tx)?.is_empty() {
+        state::drop_all(&tx)?;
+    }
+    let tables_kept = state::tables_in_use(&tx)?;
+    tx.commit().doing(what)?;
+    let unverified = unfit.map(str::to_owned);
+    Ok(ForgetReport { migration: id.to_owned(), triggers_kept, tables_kept, unverified })
+}
+
+/// Refuses to forget what was never decided: rows that wait in quarantine, buffered operations.
+/// With the last migration, those of none go too.
+fn refuse_waiting(conn: &Connection, id: &str) -> Result<()> {
+    let migration = (MigrationRow::all(conn)?.len() > 1).then(|| id.to_owned());
+    let buffered = state::buffered_operations(conn, migration.as_deref())?;
+    let waiting = QuarantineRow::count(conn, &QuarantineFilter { migration, waiting_only: true })?;
+    if waiting > 0 {
+        return Err(RunError::refused(
+            id,
+            format!("{waiting} refused operations or writes are in quarantine"),
+            "`dotfill quarantine export --db FILE` keeps a copy, `dotfill quarantine drop --all \
+             --db FILE` discards them",
+        ));
+    }
+    if buffered > 0 {
+        return Err(RunError::refused(
+            id,
+            format!("{buffered} buffered operations are still waiting"),
+            "`dotfill quarantine drop --buffered --db FILE` discards them",
+        ));
+    }
+    Ok(())
+}

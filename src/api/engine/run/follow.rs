@@ -1,0 +1,68 @@
+//! Following an open migration: what others note is derived or settled until the job is stopped.
+
+use std::time::Duration;
+
+use super::Run;
+use crate::derived::pipeline::change::Ready;
+use crate::derived::pipeline::writer::over_budget;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::Stage;
+use crate::job::state::Counters;
+use crate::replica::epoch::Follower;
+
+/// How long a follower waits when nothing is noted.
+const FOLLOW_IDLE: Duration = Duration::from_millis(200);
+
+impl Run<'_, '_> {
+    /// Settles what was noted between two modes; returns how many notes were taken.
+    pub(super) fn settle(&mut self, follower: &mut Follower) -> Result<u64> {
+        let settled = follower.settle(self.job);
+        if let Ok(settled) = &settled {
+            self.report.change_records_written += settled.records;
+        }
+        let counters = Counters {
+            rows_passed: self.report.rows_total,
+            change_records_written: self.report.change_records_written,
+            ..Counters::default()
+        };
+        match (settled, over_budget(self.job, &counters)) {
+            (Ok(_), Some(why)) if counters.change_records_written > 0 => {
+                Err(RunError::Stopped(Stop::Budget(why)))
+            }
+            (settled, _) => Ok(settled?.notes),
+        }
+    }
+
+    /// Drains until told to stop, which is how it ends.
+    pub(super) fn follow(&mut self, prepared: &mut [Ready], follower: &mut Follower) -> Result<()> {
+        self.job.monitor.note("verified; following until stopped");
+        self.job.pace.stage(Stage::Following, 0, 0);
+        let mut some = true;
+        loop {
+            let mut notes = 0;
+            if let Some(ship) = self.ship.as_mut().filter(|_| some) {
+                ship.again(self.job)?;
+            }
+            // Nothing is noted, and so nothing is looked at, where a table was built anew.
+            if self.job.session.schema_changed()? {
+                self.job.session.accept_schema()?;
+                for ready in prepared.iter() {
+                    if !ready.has_marks(self.job.conn(), self.job.migration)? {
+                        return Err(RunError::altered(self.job.id(), &ready.change().table));
+                    }
+                }
+            }
+            for ready in prepared.iter_mut().filter(|ready| ready.is_followed()) {
+                let drained = ready.drain_batch(self.job)?;
+                notes += drained.notes;
+                self.report.rows_written += drained.counters.rows_written;
+                self.report.change_records_written += drained.counters.change_records_written;
+            }
+            notes += self.settle(follower)?;
+            some = notes > 0;
+            if notes == 0 {
+                self.job.pace.idle(&mut self.job.session, FOLLOW_IDLE)?;
+            }
+        }
+    }
+}

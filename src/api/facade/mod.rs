@@ -1,0 +1,146 @@
+//! The functions that applications call, re-exported at the crate's root. They add one rule to the engine:
+//! `Ok` means that the work is finished and verified.
+
+mod options;
+
+use std::path::Path;
+
+pub use options::Options;
+
+use crate::api::engine::{
+    self, CloseReport, ForgetReport, Outcome, RollbackReport, RunReport, Verdict, VerifyReport,
+};
+use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::db::DbError;
+use crate::derived::plan::Plan;
+use crate::job::error::{Result, RunError, Stop};
+use crate::migration::Migration;
+
+/// Estimates what a migration will cost. Writes nothing.
+///
+/// # Errors
+/// Fails if the migration does not fit the database, or the database cannot be read.
+pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<Plan> {
+    let db = db.as_ref();
+    let script = migration
+        .script()
+        .map(|_| engine::plan_script(db, migration, &options.run, options.plan.exact));
+    Ok(Plan {
+        script: script.transpose()?,
+        ..crate::derived::plan::plan(db, migration, &options.plan)?
+    })
+}
+
+/// Runs a migration, and returns `Ok` only when every row is verified.
+///
+/// Any number of processes may call this at once: one does the work, and the others wait for its result.
+///
+/// # Errors
+/// A run that was cancelled, stopped or over budget is an error too. If
+/// [`Error::is_resumable`](crate::Error::is_resumable) is true, the same call continues from the last checkpoint.
+pub fn run(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<RunReport> {
+    let report = engine::run(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    require_complete(&report.migration, report.outcome, report.reason.as_deref())?;
+    Ok(report)
+}
+
+/// Verifies every row again. Writes nothing.
+///
+/// # Errors
+/// [`Error::Unverified`](crate::Error::Unverified) if rows differ, or if dotfill cannot tell whether they do.
+pub fn verify(
+    db: impl AsRef<Path>,
+    migration: &Migration,
+    options: &Options,
+) -> Result<VerifyReport> {
+    let report = engine::verify(db.as_ref(), migration, &options.look(), options.monitor.as_ref())?;
+    if report.verdict == Verdict::Equal {
+        return Ok(report);
+    }
+    Err(RunError::Unverified {
+        migration: report.migration,
+        rows: report.rows_different,
+        example: report.examples.into_iter().next(),
+        diverged: report.verdict == Verdict::Diverged,
+        remedy: report.reason.unwrap_or_else(|| "run the migration again".to_owned()),
+    })
+}
+
+/// Returns the state of every migration that the database knows, ordered by id. Writes nothing.
+///
+/// # Errors
+/// Fails if the database cannot be read.
+pub fn status(db: impl AsRef<Path>) -> Result<Vec<MigrationStatus>> {
+    Ok(StatusReader::open(db.as_ref())?.all()?)
+}
+
+/// Finishes a migration permanently. It cannot be rolled back afterwards.
+///
+/// # Errors
+/// If this fails or is cancelled, the migration stays open and the call can be repeated.
+pub fn close(
+    db: impl AsRef<Path>,
+    migration: &Migration,
+    options: &Options,
+) -> Result<CloseReport> {
+    let report = engine::close(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
+    Ok(report)
+}
+
+/// Undoes a migration that is not closed. Values that the application has written are kept.
+///
+/// # Errors
+/// If this fails or is cancelled, the same call continues the rollback.
+pub fn rollback(
+    db: impl AsRef<Path>,
+    migration: &Migration,
+    options: &Options,
+) -> Result<RollbackReport> {
+    let report = engine::rollback(db.as_ref(), migration, &options.run, options.monitor.as_ref())?;
+    require_complete(migration.id.as_str(), report.outcome, report.reason.as_deref())?;
+    Ok(report)
+}
+
+/// Removes dotfill's bookkeeping for a migration that is closed or rolled back. The data stays.
+///
+/// # Errors
+/// Refuses a migration that is still open or running, and changes nothing then.
+pub fn forget(db: impl AsRef<Path>, id: &str, options: &Options) -> Result<ForgetReport> {
+    engine::forget_with(db.as_ref(), id, &options.run)
+}
+
+impl RunError {
+    /// Whether repeating the call, with no correction, can continue the work: it was stopped, the database was
+    /// busy, or another process was running it. An exceeded budget must be raised first, so it is not resumable.
+    pub fn is_resumable(&self) -> bool {
+        match self {
+            Self::Stopped(stop) => !matches!(stop, Stop::Budget(_)),
+            Self::Db(error) => error.is_busy() || matches!(error, DbError::Interrupted { .. }),
+            Self::Interrupted { .. }
+            | Self::Held { .. }
+            | Self::Replaced
+            | Self::Altered { .. }
+            | Self::SchemaChanged => true,
+            _ => false,
+        }
+    }
+}
+
+/// Turns an early end, which the engine returns as a report, into an error.
+fn require_complete(migration: &str, outcome: Outcome, reason: Option<&str>) -> Result<()> {
+    let reason = reason.unwrap_or_default().to_owned();
+    let stop = match outcome {
+        Outcome::Complete => return Ok(()),
+        Outcome::Failed => {
+            return Err(RunError::Failed { migration: migration.to_owned(), message: reason });
+        }
+        Outcome::Budget => Stop::Budget(reason),
+        // `Options` offers no stage, so the only other early end is the time window.
+        Outcome::Interrupted => [Stop::Interrupted, Stop::Requested]
+            .into_iter()
+            .find(|stop| stop.reason() == reason)
+            .unwrap_or(Stop::Window(reason)),
+    };
+    Err(RunError::Stopped(stop))
+}

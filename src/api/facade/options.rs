@@ -1,0 +1,237 @@
+//! The builder for the options of the root functions. Its fields are private, so new options break no caller.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use crate::api::engine::{LookOptions, RunOptions};
+use crate::derived::plan::PlanOptions;
+use crate::function::Functions;
+use crate::job::monitor::{Monitor, Quiet};
+use crate::job::throttle::Window;
+
+/// Options for [`run`](crate::run) and the other root functions. Each method corresponds to the command-line flag
+/// of the same name, and has the same default. Values are checked when a function is called, before it writes.
+///
+/// ```
+/// let options = dotfill::Options::new().rows_per_second(20_000).close(true);
+/// ```
+#[derive(Clone)]
+#[must_use]
+pub struct Options {
+    pub(super) run: RunOptions,
+    pub(super) plan: PlanOptions,
+    pub(super) monitor: Arc<dyn Monitor>,
+    integrity: bool,
+}
+
+impl Options {
+    /// The defaults: all cores, no rate limit, no progress reports.
+    pub fn new() -> Self {
+        let (run, plan) = (RunOptions::default(), PlanOptions::default());
+        Self { run, plan, monitor: Arc::new(Quiet), integrity: false }
+    }
+
+    /// Sends progress and log messages to `monitor`.
+    pub fn monitor(mut self, monitor: Arc<dyn Monitor>) -> Self {
+        self.monitor = monitor;
+        self
+    }
+
+    /// Stops the work after the current batch once `flag` is true, for example from a signal handler.
+    pub fn cancel(mut self, flag: Arc<AtomicBool>) -> Self {
+        self.run.cancel = flag;
+        self
+    }
+
+    /// Lets the statements of a `.sql` migration call these functions, and loads these extensions.
+    pub fn functions(mut self, functions: Functions) -> Self {
+        self.run.functions = functions;
+        self
+    }
+
+    /// Closes the migration as soon as it is verified.
+    pub fn close(mut self, close: bool) -> Self {
+        self.run.close = close;
+        self
+    }
+
+    /// Keeps processing the rows that the application changes. `run` then returns only when it is cancelled or
+    /// stopped, with [`Error::Stopped`](crate::Error::Stopped).
+    pub fn follow(mut self, follow: bool) -> Self {
+        self.run.follow = follow;
+        self
+    }
+
+    /// Retries a migration that has failed permanently.
+    pub fn retry(mut self, retry: bool) -> Self {
+        self.run.retry = retry;
+        self
+    }
+
+    /// Keeps no undo log for a SQL file, which then cannot be rolled back.
+    pub fn no_undo(mut self, no_undo: bool) -> Self {
+        self.run.sql.no_undo = no_undo;
+        self
+    }
+
+    /// Builds each index by a copy of its table, so that other writers do not wait for it.
+    pub fn online_indexes(mut self, online_indexes: bool) -> Self {
+        self.run.sql.online_indexes = online_indexes;
+        self
+    }
+
+    /// Skips and counts the rows for which a statement of a SQL file fails.
+    pub fn skip_errors(mut self, skip_errors: bool) -> Self {
+        self.run.sql.skip_errors = skip_errors;
+        self
+    }
+
+    /// Runs a SQL file even if the same statements have already run under another id.
+    pub fn run_again(mut self, run_again: bool) -> Self {
+        self.run.sql.run_again = run_again;
+        self
+    }
+
+    /// Lets a SQL file drop a table or column that the application has written since the file read it.
+    pub fn drop_anyway(mut self, drop_anyway: bool) -> Self {
+        self.run.sql.drop_anyway = drop_anyway;
+        self
+    }
+
+    /// Returns [`Error::Held`](crate::Error::Held) instead of waiting for another process that runs the migration.
+    pub fn no_wait(mut self, no_wait: bool) -> Self {
+        self.run.no_wait = no_wait;
+        self
+    }
+
+    /// Takes over from a process that has sent no heartbeat for this long: 1 s to 1 h, 10 s by default.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.run.lease = lease;
+        self
+    }
+
+    /// The number of threads that read and compute; 0, the default, is one per core.
+    pub fn threads(mut self, threads: usize) -> Self {
+        self.run.tuning.threads = threads;
+        self
+    }
+
+    /// How long one transaction may hold the write lock while other connections write: 1 to 1000 ms, 1 by default.
+    pub fn hold_ms(mut self, milliseconds: u64) -> Self {
+        self.run.tuning.hold_ms = milliseconds;
+        self
+    }
+
+    /// The maximum number of rows in one transaction.
+    pub fn batch_rows_max(mut self, rows: u64) -> Self {
+        self.run.tuning.batch_rows_max = rows;
+        self
+    }
+
+    /// The maximum number of rows written per second.
+    pub fn rows_per_second(mut self, rows: u64) -> Self {
+        self.run.tuning.rows_per_second = Some(rows);
+        self
+    }
+
+    /// The maximum number of bytes written per second.
+    pub fn bytes_per_second(mut self, bytes: u64) -> Self {
+        self.run.tuning.bytes_per_second = Some(bytes);
+        self
+    }
+
+    /// The maximum size of the write-ahead log: at least 4 MiB, 64 MiB by default.
+    pub fn wal_bytes_max(mut self, bytes: u64) -> Self {
+        self.run.tuning.wal_bytes_max = bytes;
+        self
+    }
+
+    /// The maximum number of change records in one transaction on a replicated table: 1 to 1000, 200 by default.
+    pub fn records_per_transaction(mut self, records: u64) -> Self {
+        self.run.tuning.records_per_transaction = records;
+        self.plan.records_per_transaction = records;
+        self
+    }
+
+    /// Pauses while `query`, which returns one value, is true.
+    pub fn pause_when(mut self, query: impl Into<String>) -> Self {
+        self.run.tuning.pause_when = Some(query.into());
+        self
+    }
+
+    /// Writes only at these times of day, such as `"01:00-05:00[Europe/Berlin]".parse()?`.
+    pub fn window(mut self, window: Window) -> Self {
+        self.run.tuning.window = Some(window);
+        self
+    }
+
+    /// Loads the cr-sqlite extension from `path`.
+    pub fn crsqlite(mut self, path: impl Into<PathBuf>) -> Self {
+        self.run.crsqlite = Some(path.into());
+        self
+    }
+
+    /// Reads the Corrosion agent's configuration from `path` instead of detecting it.
+    pub fn agent(mut self, path: impl Into<PathBuf>) -> Self {
+        self.run.agent = Some(path.into());
+        self
+    }
+
+    /// Fires the application's triggers even if they write to replicated tables (`--user-triggers allow`).
+    pub fn user_triggers(mut self, allow: bool) -> Self {
+        self.run.user_triggers_allowed = allow;
+        self
+    }
+
+    /// Does not fire the application's triggers for dotfill's writes (`--user-triggers skip`).
+    pub fn skip_user_triggers(mut self, skip_user_triggers: bool) -> Self {
+        self.run.user_triggers_skipped = skip_user_triggers;
+        self
+    }
+
+    /// Makes `plan` estimate the cost for this many replicas.
+    pub fn replicas(mut self, replicas: u64) -> Self {
+        self.plan.replicas = replicas;
+        self
+    }
+
+    /// Makes `plan` count all rows instead of sampling them.
+    pub fn exact(mut self, exact: bool) -> Self {
+        self.plan.exact = exact;
+        self
+    }
+
+    /// Makes `verify` look up every row in each index instead of counting the entries.
+    pub fn integrity(mut self, integrity: bool) -> Self {
+        self.integrity = integrity;
+        self
+    }
+
+    /// The same options in the form that the functions of [`sets`](crate::sets) and [`deltas`](crate::deltas) take.
+    pub fn run_options(&self) -> &RunOptions {
+        &self.run
+    }
+
+    pub(super) fn look(&self) -> LookOptions {
+        let (threads, cancel) = (self.run.tuning.threads, Arc::clone(&self.run.cancel));
+        LookOptions { threads, integrity: self.integrity, cancel }
+    }
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl fmt::Debug for Options {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Options")
+            .field("run", &self.run)
+            .field("plan", &self.plan)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,280 @@
+//! Closing a migration by agreement.
+//!
+//! # Operations
+//! 1. Each node answers the order, and keeps following.
+//! 2. Once every node has answered with verified rows, each reports its replication position: it has *agreed*.
+//! 3. A node that has reached the positions of all others derives its dirty rows, verifies, and closes. It then
+//!    reports its position again.
+//! 4. Once it has reached those second positions, it checks its rows. Only then is it done.
+//!
+//! # Invariants
+//! Every row that was written before the last node received the order is derived on every node. A row that an old
+//! client writes later may be derived on some nodes only: the check finds it, then or whenever it arrives.
+//! A node of format 1 closes as soon as it receives the order; the version of its report serves as its position.
+
+use std::path::Path;
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::Node;
+use super::job::{Job, State};
+use super::plan::Next;
+use crate::api::engine::{self, LookOptions};
+use crate::api::fleet::orders::End;
+use crate::db::cluster::Report;
+use crate::db::crdt::positions::Position;
+use crate::db::crdt::reader;
+use crate::db::keys::has_row_key;
+use crate::db::{DbError, Range, Splitter, Sql, has_table};
+use crate::derived::kind::Schema;
+use crate::derived::kind::column::Target;
+use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::Quiet;
+use crate::job::state::{ChangeRow, Mode, Phase};
+use crate::migration::Migration;
+use crate::replica::epoch::{is_left, sets_in};
+
+/// The rows that one snapshot of the check reads.
+const RANGE_ROWS: u64 = 8192;
+
+/// The positions that this node has to reach, or the reason why they are not known yet.
+pub(super) type Needed = std::result::Result<Vec<(String, Position)>, String>;
+
+/// The names of the nodes whose report matches, if there are any.
+fn names(peers: &[Report], matches: impl Fn(&Report) -> bool) -> Option<String> {
+    let names: Vec<&str> =
+        peers.iter().filter(|peer| matches(peer)).map(|peer| peer.node.as_str()).collect();
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
+fn is_closed(report: &Report) -> bool {
+    report.phase == Phase::Closed.as_str()
+}
+
+impl Node<'_> {
+    /// Operations 2 and 3, for a node that is following.
+    pub(super) fn before_closing(
+        &self,
+        job: &Job,
+        conn: &Connection,
+        state: &State,
+    ) -> Result<Next> {
+        let peers = self.peers(conn, &job.id)?;
+        let is_ready = |peer: &Report| match peer.answer_to(&state.order.stamp.order) {
+            Some(answer) => {
+                is_closed(peer)
+                    || (peer.phase == Phase::Following.as_str() && answer.failure.is_none())
+            }
+            None => peer.format() == 1 && is_closed(peer),
+        };
+        if let Some(names) = names(&peers, |peer| !is_ready(peer)) {
+            return Ok(Next::WaitFor(format!("waiting for {names} to be ready to close")));
+        }
+        Self::record_position(job, conn, state, Phase::Following)?;
+        let needed = Self::positions_of(conn, &job.id, state, &peers)?;
+        Ok(missing(&Position::received(conn)?, &needed).map_or(Next::Act, Next::WaitFor))
+    }
+
+    /// Operation 4, for a node that is closed. The inspector does the check.
+    pub(super) fn after_closing(
+        &self,
+        job: &Job,
+        conn: &Connection,
+        state: &State,
+    ) -> Result<Next> {
+        if state.attempt.may_reopen {
+            return Ok(Next::Act);
+        }
+        job.state.lock().was_closed = true;
+        if state.order.wanted.end != Some(End::Close) {
+            return Ok(Next::Nothing);
+        }
+        Self::record_position(job, conn, state, Phase::Closed)?;
+        let needed = self.needed_after_closing(conn, &job.id, state)?;
+        Ok(match &state.attempt.checked {
+            Some((position, _)) if missing(position, &needed).is_none() => Next::Nothing,
+            _ => Next::WaitFor(
+                missing(&Position::received(conn)?, &needed)
+                    .unwrap_or_else(|| "checking for late rows".to_owned()),
+            ),
+        })
+    }
+
+    /// The positions at which the other nodes have closed.
+    pub(super) fn needed_after_closing(
+        &self,
+        conn: &Connection,
+        id: &str,
+        state: &State,
+    ) -> Result<Needed> {
+        let peers = self.peers(conn, id)?;
+        match names(&peers, |peer| !is_closed(peer)) {
+            Some(names) => Ok(Err(format!("waiting for {names} to close"))),
+            None => Self::positions_of(conn, id, state, &peers),
+        }
+    }
+
+    fn positions_of(
+        conn: &Connection,
+        id: &str,
+        state: &State,
+        peers: &[Report],
+    ) -> Result<Needed> {
+        let mut needed = Vec::new();
+        for peer in peers {
+            let position = match peer.answer_to(&state.order.stamp.order) {
+                Some(answer) => answer.closing.clone(),
+                None if peer.format() == 1 => Some(peer.position_of_phase(conn, id)?),
+                None => None,
+            };
+            let Some(position) = position else {
+                return Ok(Err(format!("waiting for {} to agree to close", peer.node)));
+            };
+            needed.push((peer.node.clone(), position));
+        }
+        Ok(Ok(needed))
+    }
+
+    /// Takes this node's position once in each phase.
+    pub(super) fn record_position(
+        job: &Job,
+        conn: &Connection,
+        state: &State,
+        phase: Phase,
+    ) -> Result<()> {
+        if state.attempt.closing.as_ref().is_none_or(|(known, _)| *known != phase) {
+            let position = Position::received(conn)?;
+            job.update(state, |attempt| attempt.closing = Some((phase, position)));
+        }
+        Ok(())
+    }
+}
+
+/// What a node at `position` still waits for.
+pub(super) fn missing(position: &Position, needed: &Needed) -> Option<String> {
+    let needed = match needed {
+        Ok(needed) => needed,
+        Err(unknown) => return Some(unknown.clone()),
+    };
+    needed.iter().find_map(|(node, theirs)| {
+        let missing = position.missing(theirs)?;
+        Some(format!(
+            "waiting for writes that {node} has (site {} up to version {})",
+            missing.site, missing.needs
+        ))
+    })
+}
+
+/// Rows that were written by old clients and reached this node after it had closed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct LateRows {
+    /// Managed rows that do not hold their derived value.
+    pub stale: u64,
+    /// Whether a removed old form has elements again. Nothing can be derived from them.
+    pub has_old_form: bool,
+}
+
+impl LateRows {
+    /// Checks a closed migration. One whose source columns were dropped since has no late rows.
+    pub fn find(db: &Path, migration: &Migration, options: &LookOptions) -> Result<Self> {
+        match Self::count(db, migration, options) {
+            Err(
+                RunError::Unfit { .. }
+                | RunError::Refused { .. }
+                | RunError::Db(DbError::Unusable { .. }),
+            ) => Ok(Self::default()),
+            found => found,
+        }
+    }
+
+    fn count(db: &Path, migration: &Migration, options: &LookOptions) -> Result<Self> {
+        let mut conn = reader(db)?;
+        let verified = engine::verify(db, migration, options, &Quiet)?;
+        let mut late = Self::default();
+        for change in ChangeRow::of(&conn, migration.id.as_str())? {
+            let resolved = At(migration, change.position).resolve(&mut conn, Origin::Rows)?;
+            // After closing, only clock rows tell a managed cell from a user's.
+            let ResolvedChange::Values(subject) = resolved else { continue };
+            if !subject.is_replicated() {
+                continue;
+            }
+            let is_change = |one: &&engine::ChangeVerdict| {
+                (one.table.as_str(), one.column.as_str()) == (&subject.table().name, subject.name())
+            };
+            late.stale +=
+                verified.changes.iter().find(is_change).map_or(0, |one| one.rows_different);
+            if let Some(mut column) =
+                subject.as_column().filter(|_| change.strategy.writes_cells()).cloned()
+            {
+                column.load_state(&change);
+                late.stale += count_unfilled(&conn, &column, options)?;
+            }
+        }
+        for set in sets_in(&conn, migration)?.iter().filter(|set| set.mode.mode == Mode::CompactOld)
+        {
+            late.has_old_form |= is_left(&conn, set)?;
+        }
+        Ok(late)
+    }
+
+    /// The failure that a node reports for them.
+    pub fn describe(self, id: &str, db: &Path) -> Option<String> {
+        let forget = crate::api::watch::doctor::shell::dotfill("forget", id, db);
+        let ends = format!("if that is intended, `{forget}` on this node ends the check");
+        match self {
+            Self { has_old_form: true, .. } => Some(format!(
+                "old clients wrote the old form after the migration was closed, and nothing translates it; \
+                 stop them and add their elements to the new form; `{forget}` on this node ends the check"
+            )),
+            Self { stale: 0, .. } => None,
+            Self { stale, .. } => Some(format!(
+                "{stale} {} written after the migration was closed here, without the derived value; stop the old \
+                 clients, then repeat `fleet close` to derive them; {ends}",
+                if stale == 1 { "row was" } else { "rows were" }
+            )),
+        }
+    }
+}
+
+/// Counts the rows that were inserted without the column and derive a value. Verification of a closed migration
+/// takes their empty cells for a user's.
+fn count_unfilled(conn: &Connection, column: &Target, options: &LookOptions) -> Result<u64> {
+    let (table, Some(cr)) = (&column.table, column.layout.crsqlite()) else { return Ok(0) };
+    let refused = column.refused_table();
+    let is_not_refused = if has_table(conn, &refused)? {
+        format!("NOT EXISTS (SELECT 1 FROM {refused} WHERE {})", has_row_key(&refused, table))
+    } else {
+        "1".to_owned()
+    };
+    let condition = format!(
+        "CASE WHEN {} AND EXISTS (SELECT 1 FROM {} WHERE key = {} AND col_name = {} AND col_version = 1) \
+         AND {is_not_refused} THEN {} END",
+        column.is_unwritten(&column.column_sql()),
+        cr.clock,
+        cr.key_of_row(table),
+        crate::db::quote::text(&column.column),
+        column.differs_from(&column.derived())
+    );
+    let count = |range: &Range| {
+        let sql = format!("SELECT count(*) FROM {} AND {condition}", table.rows(range));
+        conn.value::<u64>("count rows without a value", &sql, params_from_iter(range.parameters()))
+    };
+    // A row whose expression fails derives no value.
+    let or_none = |error: DbError| if error.is_row_error() { Ok(0) } else { Err(error) };
+    let (mut splitter, mut rows) = (Splitter::new(table, RANGE_ROWS, None), 0);
+    while let Some(range) = splitter.next_range(conn)? {
+        if options.cancel.load(std::sync::atomic::Ordering::Relaxed) {
+            return Err(RunError::Stopped(Stop::Interrupted));
+        }
+        rows += match count(&range) {
+            Err(error) if error.is_row_error() => range
+                .one_by_one(conn, table)?
+                .iter()
+                .map(|row| count(row).or_else(or_none))
+                .sum::<Result<u64, _>>()?,
+            counted => counted?,
+        };
+    }
+    Ok(rows)
+}

@@ -1,0 +1,162 @@
+//! Deciding whether a node's next action is due. An action interrupts following, so it is due only when the reports
+//! of the other nodes allow it.
+
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use rusqlite::Connection;
+
+use super::Node;
+use super::job::{Job, Local, State};
+use crate::api::engine;
+use crate::api::fleet::orders::End;
+use crate::db::cluster::{Refusing, Report};
+use crate::db::crdt::positions::Position;
+use crate::job::error::Result;
+use crate::job::state::{ClosedObjects, FleetRow, Mode, ModeRow, Phase};
+use crate::replica::epoch::{Ack, waits_for_others};
+
+/// A change of mode.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    Forward(Mode),
+    Back(Mode),
+}
+
+/// The next step towards the wanted mode, if one is left.
+pub(super) fn next_step(state: &State, now: ModeRow) -> Option<Step> {
+    let (wanted, has_cohort) = (&state.order.wanted, now.closed() == ClosedObjects::Cohort);
+    let to = wanted.mode?;
+    if now.mode.is_after(to) || (now.mode == to && has_cohort) {
+        return Some(Step::Back(to));
+    }
+    if now.mode == to {
+        // A kill may have interrupted the compaction.
+        return (to == Mode::CompactOld && !state.attempt.has_compacted)
+            .then_some(Step::Forward(to));
+    }
+    let has_share = has_cohort && wanted.share() == Some(now.cohort_percent);
+    now.mode.next().filter(|_| !has_share).map(Step::Forward)
+}
+
+/// What a node does next.
+pub(super) enum Next {
+    Nothing,
+    Act,
+    WaitFor(String),
+}
+
+impl Node<'_> {
+    /// Applies new limits, records this node's positions, and wakes the worker if an action is due.
+    pub(super) fn plan(&self, job: &Job, conn: &Connection) -> Result<()> {
+        let state = job.snapshot();
+        let local = state.local(conn, &job.id)?;
+        if let Some(local) = &local {
+            self.apply_limits(job, &state)?;
+            Self::record_refusing(job, conn, local.mode)?;
+        }
+        let next = match &local {
+            Some(_) if state.removes() => Next::Act,
+            Some(local) if local.row.phase == Phase::Following => {
+                self.next(job, conn, &state, local)?
+            }
+            Some(local) if local.row.phase == Phase::Closed => {
+                self.after_closing(job, conn, &state)?
+            }
+            None if state.stays_closed() => {
+                Self::record_position(job, conn, &state, Phase::Closed)?;
+                Next::Nothing
+            }
+            _ => Next::Nothing,
+        };
+        let is_ahead = |peer: &Report| Mode::named(&peer.mode) == Some(Mode::ReadNewWriteNew);
+        let has_peer_ahead = state.attempt.action_trouble.is_some()
+            && self.peers(conn, &job.id)?.iter().any(is_ahead);
+        job.update(&state, |attempt| {
+            if has_peer_ahead {
+                attempt.notice_peer_ahead();
+            }
+            // The worker has finished an action since the snapshot: look again.
+            if attempt.is_due || state.attempt.is_due {
+                return;
+            }
+            attempt.waits_for.clear();
+            match next {
+                Next::Act if attempt.rests_until.is_some_and(|until| Instant::now() < until) => {}
+                Next::Act => {
+                    attempt.is_due = true;
+                    job.wake.store(true, Ordering::Relaxed);
+                }
+                Next::WaitFor(what) => (attempt.waits_for, attempt.action_trouble) = (what, None),
+                Next::Nothing => attempt.action_trouble = None,
+            }
+        });
+        Ok(())
+    }
+
+    fn apply_limits(&self, job: &Job, state: &State) -> Result<()> {
+        if state.has_new_limits {
+            engine::ask(self.db, &job.id, |settings, _| {
+                settings.asked = state.order.wanted.limits.clone();
+            })?;
+            job.state.lock().has_new_limits = false;
+        }
+        Ok(())
+    }
+
+    /// Takes this node's position once per round, after it has begun to refuse old writes.
+    fn record_refusing(job: &Job, conn: &Connection, mode: ModeRow) -> Result<()> {
+        let round = (mode.mode == Mode::ReadNewWriteNew).then_some(mode.round);
+        if job.state.lock().refusing.as_ref().map(|known| known.round) != round {
+            let position = Position::received(conn)?;
+            job.state.lock().refusing = round.map(|round| Refusing { round, position });
+        }
+        Ok(())
+    }
+
+    fn next(&self, job: &Job, conn: &Connection, state: &State, local: &Local) -> Result<Next> {
+        let Some(migration) = &state.migration else { return Ok(Next::Nothing) };
+        let Some(step) = next_step(state, local.mode) else {
+            if local.mode.is_closing {
+                let what = "waiting until every node refuses old writes and the accepted ones have arrived";
+                return Ok(Next::WaitFor(what.to_owned()));
+            }
+            let closes = state.order.wanted.end == Some(End::Close);
+            return if closes { self.before_closing(job, conn, state) } else { Ok(Next::Nothing) };
+        };
+        let Some(own) = self.current_ack(conn, &job.id, state, local.mode)? else {
+            return Ok(Next::WaitFor("comparing the old and the new form".to_owned()));
+        };
+        Ok(match step {
+            // If the obstacle is on this node, the step finds out what it is.
+            Step::Forward(to)
+                if to != local.mode.mode && own.disagreements + own.undecided == 0 =>
+            {
+                match waits_for_others(&self.cluster, migration, own, to)? {
+                    Some(condition) => Next::WaitFor(format!("{to} waits: {}", condition.evidence)),
+                    None => Next::Act,
+                }
+            }
+            Step::Forward(_) | Step::Back(_) => Next::Act,
+        })
+    }
+
+    /// This node's acknowledgement, if it states the present mode and the order's statements.
+    pub(super) fn current_ack(
+        &self,
+        conn: &Connection,
+        id: &str,
+        state: &State,
+        mode: ModeRow,
+    ) -> Result<Option<Ack>> {
+        let wanted = &state.order.wanted;
+        // A copy of another node's database has that node's name.
+        let has_name = FleetRow::read(conn, id)?.is_some_and(|fleet| fleet.replica == self.name);
+        let ack = serde_json::from_str::<Ack>(&self.own_report(conn, id)?.ack).ok();
+        Ok(ack.filter(|ack| {
+            has_name
+                && (ack.mode, ack.round, ack.is_closing) == (mode.mode, mode.round, mode.is_closing)
+                && (&ack.oldest_client, ack.readiness) == (&wanted.oldest_client, wanted.readiness)
+        }))
+    }
+}

@@ -1,0 +1,179 @@
+//! A fleet as one node sees it: which nodes have carried out the order, and whether their rows are equal.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::orders::{End, Order, REMOVED, later_release, not_started, refusing};
+use crate::db::cluster::{Answer, FORMAT, Report};
+use crate::db::{self, Access};
+use crate::job::error::Result;
+use crate::job::state::{Mode, Phase};
+use crate::replica::epoch::{Ack, site};
+
+/// The digits of a digest that reports compare.
+pub(super) const DIGEST_DIGITS: usize = 16;
+
+/// Where a node stands with the current order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Standing {
+    Done,
+    /// The node has not answered the order: it may be away.
+    Silent,
+    /// The node works on the order, or waits for something.
+    Working,
+    /// The node cannot carry out the order, for this reason.
+    Failed(String),
+}
+
+words! {
+    /// How the rows of a node compare with those of the others.
+    pub enum Rows {
+        /// The values were equal when the nodes last read them.
+        Equal = "equal",
+        /// Rows were written since, or have not reached every node.
+        InFlight = "in flight",
+        /// The node holds other values than a node with the same sources or the same writes.
+        Differs = "differs",
+        /// A node of format 1 reports a digest of an unknown moment.
+        NotCompared = "not compared",
+    }
+}
+
+/// The order of a migration, and the nodes' reports.
+#[derive(Clone, Debug)]
+pub struct Fleet {
+    pub order: Order,
+    /// The last report of each node; one that has never reported has no phase.
+    pub reports: Vec<Report>,
+    /// The flags that an order needs on this node, according to its service.
+    pub flags: String,
+}
+
+/// Reads a fleet from the database of one node.
+pub fn look(db: &Path, id: &str) -> Result<Fleet> {
+    let conn = db::open(db, Access::Read)?;
+    let order = Order::read(&conn, id)?.ok_or_else(|| not_started(id))?;
+    Fleet::read(&conn, id, order)
+}
+
+impl Fleet {
+    pub(super) fn read(conn: &Connection, id: &str, order: Order) -> Result<Self> {
+        let known = Report::all(conn, id)?;
+        let own_site = site(conn, id)?.0;
+        let own = known.iter().find(|report| Some(&report.site) == own_site.as_ref());
+        let flags = own.and_then(|report| Some(report.answer.as_ref()?.flags.clone()));
+        let mut reports = Vec::new();
+        for node in &order.wanted.nodes {
+            let report = known.iter().find(|report| report.node == *node).cloned();
+            let mut report =
+                report.unwrap_or_else(|| Report { node: node.clone(), ..Report::default() });
+            match report.format() {
+                0 => "has not reported".clone_into(&mut report.says),
+                1 => {}
+                FORMAT if report.answer_to(&order.stamp.order).is_some() => {}
+                FORMAT => "has not answered this order".clone_into(&mut report.says),
+                later => {
+                    return Err(later_release(
+                        id,
+                        &format!("the report of node {node}"),
+                        &format!("format {later}"),
+                    ));
+                }
+            }
+            if report.phase == REMOVED {
+                report.mode.clear();
+            }
+            reports.push(report);
+        }
+        Ok(Self { order, reports, flags: flags.unwrap_or_default() })
+    }
+
+    /// The mode that a node has acknowledged.
+    pub fn mode_of(report: &Report) -> Option<Mode> {
+        Mode::named(&report.mode)
+    }
+
+    /// Whether every node has carried out the order.
+    pub fn is_done(&self) -> bool {
+        self.reports.iter().all(|report| self.standing(report) == Standing::Done)
+    }
+
+    /// Where a node stands.
+    pub fn standing(&self, report: &Report) -> Standing {
+        if report.format() == 1 {
+            return self.standing_without_answer(report);
+        }
+        match report.answer_to(&self.order.stamp.order) {
+            None => Standing::Silent,
+            Some(Answer { failure: Some(reason), .. }) => Standing::Failed(reason.clone()),
+            Some(Answer { done: true, .. }) => Standing::Done,
+            Some(_) => Standing::Working,
+        }
+    }
+
+    /// A report of format 1 names no order, so its state has to match the order.
+    fn standing_without_answer(&self, report: &Report) -> Standing {
+        let (wanted, phase) = (&self.order.wanted, Phase::named(&report.phase));
+        let is_done = match wanted.end {
+            Some(End::Remove) => report.phase == REMOVED,
+            Some(End::Close) => phase == Some(Phase::Closed),
+            None => {
+                let ack: Option<Ack> = serde_json::from_str(&report.ack).ok();
+                let in_mode = |mode| ack.is_some_and(|ack| ack.mode == mode && !ack.is_closing);
+                let in_share = wanted.share().is_some_and(|share| report.says == refusing(share));
+                matches!(phase, Some(Phase::Following | Phase::Closed))
+                    && (in_share || wanted.mode.is_none_or(in_mode))
+            }
+        };
+        if is_done {
+            Standing::Done
+        } else if phase == Some(Phase::Failed) || report.says.starts_with("migration ") {
+            Standing::Failed(report.says.clone())
+        } else {
+            Standing::Working
+        }
+    }
+
+    /// Compares a node's rows with those of the others. `None` if it has no verified rows of this run.
+    pub fn rows(&self, report: &Report) -> Option<Rows> {
+        let values = self.values_of(report)?;
+        let compared = || self.reports.iter().filter(|other| self.values_of(other).is_some());
+        let alike = compared().filter(|other| self.values_of(other) == Some(values)).count();
+        let is_majority = alike * 2 > compared().count();
+        let rows = report.answer.as_ref().and_then(|answer| answer.rows.as_ref());
+        Some(if !is_majority && compared().any(|other| have_diverged(report, other)) {
+            Rows::Differs
+        } else if rows.is_some_and(|rows| rows.outdated) {
+            Rows::InFlight
+        } else if is_majority {
+            Rows::Equal
+        } else if compared().any(|other| other.format() == 1) {
+            Rows::NotCompared
+        } else {
+            Rows::InFlight
+        })
+    }
+
+    fn values_of<'r>(&self, report: &'r Report) -> Option<&'r str> {
+        match &report.answer {
+            _ if !report.is_of_run(&self.order.stamp.run) => None,
+            Some(answer) => Some(&answer.rows.as_ref()?.values),
+            None => report.digest.get(..DIGEST_DIGITS),
+        }
+    }
+}
+
+/// Whether two reports prove that the nodes hold different values, whatever is still in flight.
+fn have_diverged(one: &Report, other: &Report) -> bool {
+    let (Some(a), Some(b)) = (&one.answer, &other.answer) else { return false };
+    let (Some(rows), Some(theirs)) = (&a.rows, &b.rows) else { return false };
+    if a.file != b.file || rows.values == theirs.values {
+        return false;
+    }
+    let same_sources = !rows.sources.is_empty() && rows.sources == theirs.sources;
+    let at_rest = rows.at_rest.as_ref().zip(theirs.at_rest.as_ref());
+    let same_writes = at_rest
+        .is_some_and(|(a, b)| a.received.covers(&b.written) && b.received.covers(&a.written));
+    same_sources || (same_writes && (&one.phase, &one.mode) == (&other.phase, &other.mode))
+}

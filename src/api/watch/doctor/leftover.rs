@@ -1,0 +1,91 @@
+//! Triggers and tables of ours that have lost each other, or the migration that they belong to; and
+//! the triggers that stay when a closed epoch has ended.
+
+use std::collections::BTreeMap;
+
+use super::{Doctor, Finding, shell};
+use crate::db::quote::ident;
+use crate::db::{DbError, Doing, Sql, has_table};
+use crate::derived::kind::set::epoch::MERGING_TABLE;
+use crate::job::state::{ChangeRow, Phase};
+
+impl Doctor<'_> {
+    pub(super) fn leftovers<'c>(
+        &mut self,
+        changes: impl Iterator<Item = &'c ChangeRow>,
+    ) -> Result<(), DbError> {
+        let drop = |kind: &str, name: &str| format!("DROP {kind} {}; ", ident(name));
+        if !self.broken.is_empty() {
+            let detail = format!(
+                "{} lost one of dotfill's tables: every write that fires them FAILS; `dotfill \
+                 run` with the migration file repairs that. To abandon the migration instead, \
+                 drop them",
+                self.broken.join(", ")
+            );
+            let sql: String = self.broken.iter().map(|name| drop("TRIGGER", name)).collect();
+            let next = shell::sqlite(self.db, &sql);
+            self.findings.push(Finding::wrong("triggers of dotfill", detail, next));
+        }
+        let followed = changes.filter(|c| !matches!(c.phase, Phase::Closed | Phase::RolledBack));
+        let followed: Vec<i64> = followed.map(|change| change.n).collect();
+        let ours: Vec<(String, String)> = self.conn.all(
+            "list dotfill's tables",
+            "SELECT upper(type), name FROM sqlite_schema WHERE type IN ('trigger', 'table') \
+             AND name GLOB '_dotfill_*' ORDER BY type DESC, name",
+            [],
+            |row| Ok((row.get(0)?, row.get(1)?)),
+        )?;
+        // For each change that nobody follows: triggers, then the tables that they write.
+        let mut left: BTreeMap<i64, Vec<(String, String)>> = BTreeMap::new();
+        for (kind, name) in ours.into_iter().filter(|(_, name)| !self.broken.contains(name)) {
+            let prefixes: &[&str] = match kind.as_str() {
+                "TRIGGER" => &["_dotfill_"],
+                _ => &["_dotfill_dirty_", "_dotfill_user_", "_dotfill_frontier_"],
+            };
+            let rest = prefixes.iter().find_map(|prefix| name.strip_prefix(prefix));
+            let number = rest.and_then(|rest| rest.split('_').next()?.parse().ok());
+            if let Some(n) = number.filter(|n| !followed.contains(n)) {
+                left.entry(n).or_default().push((kind, name));
+            }
+        }
+        for (n, ours) in left {
+            let harm = match ours[0].0.as_str() {
+                "TRIGGER" => "they collect keys that are never read",
+                _ => "they hold nothing that is needed",
+            };
+            let names: Vec<&str> = ours.iter().map(|(_, name)| name.as_str()).collect();
+            let names = names.join(", ");
+            let sql: String = ours.iter().map(|(kind, name)| drop(kind, name)).collect();
+            self.findings.push(Finding::owed(
+                format!("leftovers of change {n}"),
+                format!("{names} belong to no migration that is followed here: {harm}"),
+                shell::sqlite(self.db, &sql),
+            ));
+        }
+        Ok(())
+    }
+
+    /// The triggers that refuse writes of an old form that has gone, whosever they are.
+    pub(super) fn kept_triggers(&mut self) -> Result<(), DbError> {
+        let (names, look): (Option<String>, Option<bool>) = self
+            .conn
+            .query_row(
+                "SELECT group_concat(name, ', '), max(instr(sql, ?1) > 0) FROM sqlite_schema \
+             WHERE type = 'trigger' AND name GLOB '_dotfill_kept_*'",
+                [MERGING_TABLE],
+                |row| Ok((row.get(0)?, row.get(1)?)),
+            )
+            .doing("look at the triggers that have stayed")?;
+        let Some(names) = names else { return Ok(()) };
+        let what = "triggers that have stayed";
+        self.findings.push(if look == Some(true) && !has_table(&self.conn, MERGING_TABLE)? {
+            let detail =
+                format!("{names} lost table {MERGING_TABLE}: every write that fires them FAILS");
+            let sql = format!("CREATE TABLE {MERGING_TABLE} (token INTEGER);");
+            Finding::wrong(what, detail, shell::sqlite(self.db, &sql))
+        } else {
+            Finding::ok(what, format!("{names} refuse writes of an old form that no longer exists"))
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,147 @@
+//! `doctor`: what is wrong with one database or owed to it, each with the next command. Reads one
+//! snapshot (of what a Corrosion agent has to do: two, a second apart), and works while a job runs;
+//! repairs nothing.
+
+mod change;
+mod corrosion;
+mod file;
+mod leftover;
+mod migration;
+pub(crate) mod shell;
+mod stamp;
+#[cfg(test)]
+mod tests;
+
+use std::cmp::Reverse;
+use std::path::Path;
+
+use rusqlite::Connection;
+use serde::Serialize;
+
+use crate::db::crdt::{Environment, crsqlite, environment};
+use crate::db::locks::LockWatch;
+use crate::db::{self, Access, DbError, Doing, standing};
+use crate::job::state::{ChangeRow, MigrationRow};
+
+words! {
+    /// How bad a finding is.
+    pub enum Severity {
+        /// As it should be; worth knowing.
+        Ok = "ok",
+        /// Something is to be done, at a time of the operator's choosing.
+        Owed = "owed",
+        /// Something is broken, or will break.
+        Wrong = "wrong",
+    }
+}
+
+/// One thing that was looked at.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Finding {
+    /// How bad it is.
+    pub severity: Severity,
+    /// What it is about: `file`, `wal`, `migration machines-owner`, ..
+    pub what: String,
+    /// What was found, for people.
+    pub detail: String,
+    /// The command that comes next, if there is one.
+    pub next: Option<String>,
+}
+
+impl Finding {
+    fn ok(what: impl Into<String>, detail: impl Into<String>) -> Self {
+        Self { severity: Severity::Ok, what: what.into(), detail: detail.into(), next: None }
+    }
+
+    fn owed(what: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { severity: Severity::Owed, next: Some(next.into()), ..Self::ok(what, detail) }
+    }
+
+    fn wrong(what: impl Into<String>, detail: impl Into<String>, next: impl Into<String>) -> Self {
+        Self { severity: Severity::Wrong, next: Some(next.into()), ..Self::ok(what, detail) }
+    }
+}
+
+/// Whether nothing is wrong or owed.
+pub fn is_healthy(findings: &[Finding]) -> bool {
+    findings.iter().all(|finding| finding.severity == Severity::Ok)
+}
+
+/// Looks at everything, worst first.
+pub fn examine(db: &Path) -> Result<Vec<Finding>, DbError> {
+    match file::exclusive_lock(db) {
+        Some(finding) => Ok(vec![finding]),
+        None => db::unlocked::repeat_if_changed(db, || examine_once(db)),
+    }
+}
+
+fn examine_once(db: &Path) -> Result<Vec<Finding>, DbError> {
+    let conn = db::open(db, Access::Read)?;
+    crsqlite::register(&conn)?;
+    let locks = LockWatch::new(db);
+    conn.execute_batch("BEGIN").doing("begin a snapshot")?;
+    let environment = environment(&conn)?;
+    let broken = standing::broken(&conn)?;
+    let misfit = crsqlite::misfit(&conn, &environment)?;
+    let knows_crsqlite = misfit.is_none();
+    let mut doctor = Doctor { db, conn, environment, knows_crsqlite, broken, findings: Vec::new() };
+    let rows = MigrationRow::all(&doctor.conn)?;
+    let changes = rows.iter().map(|row| ChangeRow::of(&doctor.conn, &row.id));
+    let changes: Vec<Vec<ChangeRow>> = changes.collect::<Result<_, _>>()?;
+    doctor.file(&locks)?;
+    doctor.findings.push(cr_sqlite(&doctor.environment, misfit));
+    doctor.corrosion()?;
+    doctor.leftovers(changes.iter().flatten())?;
+    doctor.kept_triggers()?;
+    for (row, changes) in rows.iter().zip(&changes) {
+        doctor.migration(row, changes)?;
+    }
+    if rows.is_empty() {
+        doctor.findings.push(Finding::ok("migrations", "none was run here"));
+    }
+    doctor.conn.execute_batch("COMMIT").doing("end a snapshot")?;
+    doctor.findings.sort_by_cached_key(|finding| Reverse(finding.severity as usize));
+    Ok(doctor.findings)
+}
+
+/// What is being looked at, and what was found.
+struct Doctor<'a> {
+    db: &'a Path,
+    /// For reading, inside one snapshot.
+    conn: Connection,
+    environment: Environment,
+    knows_crsqlite: bool,
+    /// Triggers of ours whose table is gone.
+    broken: Vec<String>,
+    findings: Vec<Finding>,
+}
+
+impl Doctor<'_> {
+    /// `dotfill VERB ID --db FILE`.
+    fn command(&self, verb: &str, id: &str) -> String {
+        shell::dotfill(verb, id, self.db)
+    }
+}
+
+fn cr_sqlite(environment: &Environment, misfit: Option<String>) -> Finding {
+    let corrosion = if environment.corrosion {
+        "; the tables of a Corrosion agent are there too: columns come from its schema files, and \
+         strategy = \"replicate\" is refused"
+    } else {
+        ""
+    };
+    let detail = match misfit {
+        None if !environment.crsqlite => format!("not here: plain SQLite{corrosion}"),
+        None if !environment.site_versions => "its tables have version 0.16".to_owned(),
+        None => format!("its tables have version 0.17{corrosion}"),
+        Some(problem) => {
+            let detail = format!(
+                "its tables are neither those of 0.16 nor of 0.17: {problem}; only read-only \
+                 commands work{corrosion}"
+            );
+            let next = "`dotfill --version`, then a release of dotfill that knows this version";
+            return Finding::wrong("cr-sqlite", detail, next);
+        }
+    };
+    Finding::ok("cr-sqlite", detail)
+}

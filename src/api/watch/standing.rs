@@ -1,0 +1,57 @@
+//! A cheap look at how far migrations are in one database: enough to decide whether a command over
+//! many databases or many migrations has anything to do there. Reads no rows of the application.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::api::engine;
+use crate::db::{self, Access, DbError, Doing};
+use crate::job::settings::Settings;
+use crate::job::state::lease::Holder;
+use crate::job::state::proof::{is_unchanged, recorded};
+use crate::job::state::{MigrationRow, Phase};
+use crate::replica::epoch::rows_waiting;
+use crate::script;
+
+/// A migration that the database knows.
+#[derive(Clone, Debug)]
+pub(crate) struct Standing {
+    pub phase: Phase,
+    /// The digest of the file that was run.
+    pub digest: Vec<u8>,
+    /// Whether it is verified, and no write or schema change since then calls for another run.
+    pub is_current: bool,
+    /// Whether a process holds its lease.
+    pub is_running: bool,
+    pub is_paused: bool,
+}
+
+/// Reads the standing of each migration in one snapshot; `None` for those that never ran here.
+pub(crate) fn read(db: &Path, ids: &[String]) -> Result<Vec<Option<Standing>>, DbError> {
+    let conn = db::open(db, Access::Read)?;
+    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    ids.iter().map(|id| read_one(&snapshot, id)).collect()
+}
+
+fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
+    let Some(row) = MigrationRow::read(conn, id)? else { return Ok(None) };
+    let is_current = match (row.phase, recorded(&row)) {
+        (Phase::Closed, _) => true,
+        (Phase::Following, Some(proof)) => {
+            // A later migration may have altered the table. That is harmless while the triggers work.
+            rows_waiting(conn, id)? == 0
+                // If its table is gone, a run reports that.
+                && !script::has_pending_rows(conn, id).unwrap_or(true)
+                && (is_unchanged(conn, id, &proof)? || engine::problem(conn, &row)?.is_none())
+        }
+        _ => false,
+    };
+    Ok(Some(Standing {
+        phase: row.phase,
+        digest: row.digest.clone(),
+        is_current,
+        is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
+        is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),
+    }))
+}

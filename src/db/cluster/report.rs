@@ -1,0 +1,176 @@
+//! The row of one node in `dotfill_replicas`.
+
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+use super::{FORMAT, TABLES};
+use crate::db::crdt::positions::Position;
+use crate::db::quote::text;
+use crate::db::{Datum, DbError, Sql};
+
+/// The last report of one node about one migration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub struct Report {
+    pub node: String,
+    /// The site id of its database, in hexadecimal digits.
+    pub site: String,
+    /// The mode of a migration of sets; empty for columns.
+    pub mode: String,
+    /// `filling`, `following`, `closed` and so on; `removed` once nothing is left.
+    pub phase: String,
+    /// The share of its rows that are done, from 0 to 100.
+    pub percent: u8,
+    /// The digest of its rows when it last read them.
+    pub digest: String,
+    /// The acknowledgement that the gates of sets read, as JSON.
+    #[serde(skip)]
+    pub ack: String,
+    /// What the node is doing or waiting for, in words.
+    pub says: String,
+    /// The time of the report in seconds since 1970, by the node's clock.
+    pub updated_at: i64,
+    /// Absent in format 1.
+    #[serde(skip)]
+    pub answer: Option<Answer>,
+}
+
+/// A node's answer to one order. It is one cell, because the cells of a row can arrive at different times.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Answer {
+    /// The format number. Of a later format, nothing else is read.
+    pub format: u32,
+    /// The order that it answers.
+    pub order: String,
+    /// The run, and the digest of the file, whose state the node's database holds.
+    pub run: String,
+    pub file: String,
+    /// As [`Report::phase`].
+    pub phase: String,
+    /// Whether the node has carried out the order.
+    pub done: bool,
+    /// Why it cannot.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// Present while the node refuses all old writes of its sets.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refusing: Option<Refusing>,
+    /// Its position when it agreed to close; once it is closed, its position after closing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closing: Option<Position>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rows: Option<RowDigests>,
+    /// The flags that an order needs on this node, such as ` --crsqlite PATH`.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub flags: String,
+}
+
+/// A node that refuses old writes. Every old write that it accepted in this round is within `position`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusing {
+    pub round: u32,
+    pub position: Position,
+}
+
+/// The rows of a node when it last read them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RowDigests {
+    /// The start of the digest of the values.
+    pub values: String,
+    /// The start of the digest of their sources; empty if it was not computed.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub sources: String,
+    /// Whether rows were written since.
+    pub outdated: bool,
+    /// Present if no row has changed since before they were read, and another node reports other values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at_rest: Option<AtRest>,
+}
+
+/// Two nodes must hold the same rows if each has received what the other has written.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AtRest {
+    /// The last versions that have records in the migration's tables.
+    pub written: Position,
+    /// The node's position, up to the versions that any node reports as written.
+    pub received: Position,
+}
+
+impl Report {
+    /// The reports about a migration, by node name.
+    pub fn all(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
+        let sql = "SELECT node, node_site, mode, phase, percent, digest, ack, says, updated_at \
+                   FROM dotfill_replicas WHERE migration = ?1 ORDER BY node";
+        conn.all("read the reports of the nodes", sql, [migration], |row| {
+            let (site, answer) = split_site(&row.get::<_, String>(1)?);
+            let readable = answer.as_ref().filter(|answer| answer.format == FORMAT);
+            Ok(Self {
+                node: row.get(0)?,
+                site,
+                mode: row.get(2)?,
+                phase: readable.map_or_else(|| row.get(3), |answer| Ok(answer.phase.clone()))?,
+                percent: row.get(4)?,
+                digest: row.get(5)?,
+                ack: row.get(6)?,
+                says: row.get(7)?,
+                updated_at: row.get(8)?,
+                answer,
+            })
+        })
+    }
+
+    /// The cells that a node's service writes. `mode` and `ack` are written with each acknowledgement.
+    pub fn cells(&self) -> Vec<(&'static str, Datum)> {
+        let text = |text: &str| Datum::Text(text.into());
+        let answer = self.answer.as_ref().map(|answer| format!(" {}", serde_json::json!(answer)));
+        vec![
+            ("node_site", text(&(self.site.clone() + &answer.unwrap_or_default()))),
+            ("phase", text(&self.phase)),
+            ("percent", Datum::Integer(self.percent.into())),
+            ("digest", text(&self.digest)),
+            ("says", text(&self.says)),
+            ("updated_at", Datum::Integer(self.updated_at)),
+        ]
+    }
+
+    /// The format number; 0 if the node has not reported.
+    pub fn format(&self) -> u32 {
+        let unmarked = u32::from(self.updated_at != 0 || !self.phase.is_empty());
+        self.answer.as_ref().map_or(unmarked, |answer| answer.format)
+    }
+
+    /// The node's answer, if it is about this order.
+    pub fn answer_to(&self, order: &str) -> Option<&Answer> {
+        self.answer.as_ref().filter(|answer| answer.order == order)
+    }
+
+    /// False if the report is known to be about another run.
+    pub fn is_of_run(&self, run: &str) -> bool {
+        let theirs = self.answer.as_ref().map_or("", |answer| &answer.run);
+        run.is_empty() || theirs.is_empty() || theirs == run
+    }
+
+    /// The version in which the node reported its phase. All of its earlier writes have lower versions.
+    pub fn position_of_phase(
+        &self,
+        conn: &Connection,
+        migration: &str,
+    ) -> Result<Position, DbError> {
+        let key_is = format!("migration = {} AND node = {}", text(migration), text(&self.node));
+        Position::of_cell(conn, TABLES[1].0, &key_is, "phase")
+    }
+}
+
+/// Splits the cell `node_site`. An answer that cannot be read counts as one of a later format.
+fn split_site(cell: &str) -> (String, Option<Answer>) {
+    #[derive(Deserialize)]
+    struct Marker {
+        format: u32,
+    }
+    let Some((site, json)) = cell.split_once(' ') else { return (cell.to_owned(), None) };
+    let format = serde_json::from_str::<Marker>(json).map_or(0, |marker| marker.format);
+    let answer = serde_json::from_str(json).ok().filter(|_| format == FORMAT);
+    let later = || Answer { format: format.max(FORMAT + 1), ..Answer::default() };
+    (site.to_owned(), Some(answer.unwrap_or_else(later)))
+}

@@ -1,0 +1,289 @@
+//! What passes between a kind and the pipeline: rows that were derived, seen or drained.
+
+use std::collections::{BTreeMap, HashMap};
+
+use rusqlite::Connection;
+
+use super::set::elements::Flaw;
+use crate::db::feed::PackedRows;
+use crate::db::{Datum, DbError, Position, Range, Table};
+use crate::exchange::digest::RangeCheck;
+use crate::job::error::Result;
+use crate::job::state::Counters;
+
+/// The derived values of one range.
+#[derive(Clone, Debug)]
+pub struct ChangeBatch {
+    /// The range.
+    pub range: Range,
+    /// The range that it was a part of, and the digest which that has once exactly these values are in it.
+    pub whole: (Range, Checked),
+    /// The drain's epoch before the snapshot was taken.
+    pub epoch: u64,
+    /// The scan keys and values that are to be written, in order. The value of a set is its adds, as
+    /// [`super::set::read::encoded_adds`] reads them.
+    pub rows: PackedRows,
+    /// Elements of sets that are left out.
+    pub skipped: u64,
+}
+
+impl ChangeBatch {
+    /// How many rows are written for it.
+    pub fn writes(&self) -> u64 {
+        self.rows.writes().sum()
+    }
+
+    /// The first rows, at least one, for which about `writes` are written, and the rest.
+    pub fn split_at(mut self, writes: u64) -> (Self, Option<Self>) {
+        let mut sum = 0;
+        let fits = |row: &u64| {
+            sum += row;
+            sum <= writes
+        };
+        let at = self.rows.writes().take_while(fits).count().max(1);
+        if at >= self.rows.len() {
+            return (self, None);
+        }
+        let rows = self.rows.split_off(at);
+        let through = self.rows.iter().next_back().and_then(|row| Position::decode(row.key));
+        let through = through.expect("a packed key is encoded");
+        let range;
+        (self.range, range) = self.range.split_at(through, at as u64);
+        let skipped = std::mem::take(&mut self.skipped);
+        let rest = Self { range, whole: self.whole.clone(), rows, skipped, ..self };
+        (self, Some(rest))
+    }
+
+    /// Takes back what [`Self::split_at`] has cut off.
+    pub fn join(&mut self, rest: Self) {
+        self.range.join(rest.range);
+        self.rows.rejoin(rest.rows);
+        self.skipped += rest.skipped;
+    }
+}
+
+/// What is derived for a range.
+#[derive(Debug, Default)]
+pub struct Derived {
+    /// The rows that are to be written.
+    pub rows: PackedRows,
+    /// What is left out of sets.
+    pub flaws: Flaws,
+    /// Of all sources and values.
+    pub check: RangeCheck,
+}
+
+impl Derived {
+    /// The batch of `range`; `epoch` was read before its rows were.
+    pub fn into_batch(self, range: Range, epoch: u64) -> ChangeBatch {
+        let Self { rows, mut check, flaws } = self;
+        let (skipped, checked) = (flaws.skipped(), Checked { hash: check.finish(), flaws });
+        ChangeBatch { whole: (range.clone(), checked), range, epoch, rows, skipped }
+    }
+}
+
+/// What a [`RangeCheck`] came to.
+#[derive(Clone, Debug)]
+pub struct Checked {
+    /// The hash of all rows.
+    pub hash: blake3::Hash,
+    /// What was left out of sets.
+    pub flaws: Flaws,
+}
+
+/// What is to be written next.
+#[derive(Clone, Debug)]
+pub enum Input {
+    /// A range whose values the writer derives.
+    Range(Range),
+    /// What readers have derived.
+    Derived(ChangeBatch),
+}
+
+impl Input {
+    /// Its range.
+    pub fn range(&self) -> &Range {
+        match self {
+            Self::Range(range) => range,
+            Self::Derived(batch) => &batch.range,
+        }
+    }
+
+    /// How many rows are written for it, at most.
+    pub fn writes(&self) -> u64 {
+        match self {
+            Self::Range(range) => range.rows,
+            Self::Derived(batch) => batch.writes(),
+        }
+    }
+
+    /// Whether a part of it can be written by itself.
+    pub fn is_divisible(&self) -> bool {
+        match self {
+            Self::Range(range) => range.rows > 1,
+            Self::Derived(batch) => batch.rows.len() > 1,
+        }
+    }
+
+    /// Cuts off what about so many rows are written for; the second part is the rest, if there may be one.
+    pub fn cut(
+        self,
+        conn: &Connection,
+        table: &Table,
+        writes: u64,
+    ) -> Result<(Self, Option<Self>), DbError> {
+        Ok(match self {
+            Self::Range(range) => {
+                let (range, rest) = range.cut(conn, table, writes)?;
+                (Self::Range(range), rest.map(Self::Range))
+            }
+            Self::Derived(batch) => {
+                let (batch, rest) = batch.split_at(writes);
+                (Self::Derived(batch), rest.map(Self::Derived))
+            }
+        })
+    }
+
+    /// Takes back what [`Self::cut`] has cut off.
+    pub fn join(&mut self, rest: Self) {
+        match (self, rest) {
+            (Self::Derived(batch), Self::Derived(rest)) => batch.join(rest),
+            (Self::Range(range), rest) => range.join(rest.range().clone()),
+            (Self::Derived(batch), Self::Range(rest)) => batch.range.join(rest),
+        }
+    }
+}
+
+/// Keys that the drain has decided, by the epoch in which it did: what readers have derived from an older snapshot must
+/// not overwrite them.
+pub type DrainedKeys = HashMap<Vec<u8>, u64>;
+
+/// Whether the row with this encoded key was drained after the snapshot that a batch of `epoch` was read from.
+pub fn is_drained(drained: &DrainedKeys, key: &[u8], epoch: u64) -> bool {
+    !drained.is_empty() && drained.get(key).is_some_and(|at| *at > epoch)
+}
+
+/// What one drain did.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Drained {
+    /// Notes taken.
+    pub notes: u64,
+    /// What it did to rows.
+    pub counters: Counters,
+    /// The scan keys of the rows that it decided, encoded.
+    pub keys: Vec<Vec<u8>>,
+    /// Whether a cell that was left as it is, and ours, has a clock row.
+    pub null_clocks: bool,
+}
+
+impl Drained {
+    pub fn join(&mut self, more: Self) {
+        self.notes += more.notes;
+        self.counters += more.counters;
+        self.keys.extend(more.keys);
+        self.null_clocks |= more.null_clocks;
+    }
+}
+
+/// What becomes of a noted cell that is ours.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Then {
+    /// It is derived again.
+    Derive,
+    /// It is emptied.
+    Clear,
+    /// It stays as it is: whoever ships values writes it.
+    Leave,
+}
+
+/// Of which rows a proof evaluates the expression.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evaluate {
+    /// Of all.
+    All,
+    /// Of those whose cell is empty.
+    Empty,
+    /// Of none: each cell is taken for one that holds what it should.
+    Nothing,
+    /// Of none, because it fails: each cell is taken for one that differs.
+    Failing,
+}
+
+/// What [`super::Read::scan_rows`] reads.
+#[derive(Clone, Copy, Debug)]
+pub struct ScanOptions {
+    /// The rows whose expression is evaluated.
+    pub evaluate: Evaluate,
+    /// Whether the source columns are encoded too.
+    pub with_sources: bool,
+}
+
+/// Keys of unverified rows that are kept.
+pub const EXAMPLES: usize = 5;
+
+/// What a row holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Holds {
+    /// What it should.
+    Right,
+    /// Something else, though it is managed and nobody has noted it.
+    Wrong,
+    /// Something else that is a user's, or was noted.
+    Claimed,
+    /// Something else, because the table has refused the derived value.
+    Refused,
+    /// Adds of ours, and there is no such row.
+    Stray,
+}
+
+/// A row as it is looked at. Its key and its value are encoded, one after the other, in `cell`.
+pub struct Seen<'s> {
+    pub cell: &'s [u8],
+    /// Where the key ends.
+    pub key: usize,
+    pub sources: &'s [u8],
+    pub cells: u64,
+    pub held: Holds,
+}
+
+/// Takes the rows of a range, in order.
+pub type Visit<'s> = dyn FnMut(&Seen<'_>) + 's;
+
+/// The parts of rows that a scan leaves out as malformed, and the values that it finds in [`super::Kind::store`].
+/// Empty for a column.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[expect(clippy::struct_field_names, reason = "the names that reports use")]
+pub struct Flaws {
+    /// Migrated adds that are there.
+    pub adds: u64,
+    /// Flawed elements, by what is wrong.
+    pub flaws: BTreeMap<Flaw, u64>,
+    /// Keys of some of the objects that have flawed elements.
+    pub flawed: Vec<(Position, Flaw)>,
+}
+
+impl Flaws {
+    pub fn add(&mut self, other: Self) {
+        self.adds += other.adds;
+        for (flaw, count) in other.flaws {
+            *self.flaws.entry(flaw).or_default() += count;
+        }
+        let room = EXAMPLES.saturating_sub(self.flawed.len());
+        self.flawed.extend(other.flawed.into_iter().take(room));
+    }
+
+    /// Flawed elements.
+    pub fn skipped(&self) -> u64 {
+        self.flaws.values().sum()
+    }
+
+    /// Counts what is wrong with elements of an object.
+    pub fn note(&mut self, key: &[Datum], flaws: &[Flaw]) {
+        for flaw in flaws {
+            *self.flaws.entry(*flaw).or_default() += 1;
+        }
+        if let Some(flaw) = flaws.first().filter(|_| self.flawed.len() < EXAMPLES) {
+            self.flawed.push((Position(key.to_vec()), *flaw));
+        }
+    }
+}

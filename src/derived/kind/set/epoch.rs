@@ -1,0 +1,526 @@
+//! The triggers that stand while a set is between its modes, and the side tables that they write.
+//!
+//! # Definitions
+//! - A *local* write comes from the application, a *merge* from replication. On a table of cr-sqlite
+//!   `crsql_internal_sync_bit()` tells them apart: 0 is local, 1 a merge, 2 dotfill. On a plain table the
+//!   application's replication inserts a row into `_dotfill_merging` first and deletes it last, in its own
+//!   transaction; dotfill marks its own ([`not_ours`]).
+//! - `_dotfill_oldwrite_<n>(id, written, key columns, source, counts)`: what arrived, in order. `written` is
+//!   1 with the text or element that was written; 0 for an object that came or lost an element; 2 with the
+//!   dot of an add that a plain replica shipped; 3 for an object that was deleted. `counts` is 1 for what
+//!   this replica has reported to hold while the epoch was being closed.
+//! - `_dotfill_cohort_<n>(key columns)`: the objects whose old writes are refused before the others'.
+//! - `_dotfill_stood(same)`: whether the row that an insert is about to replace holds the same. Written
+//!   before each such insert, read after it.
+//! - `_dotfill_touched_<n>(id, key columns, dot)`: objects whose forms are to be compared again. A remove
+//!   names its object only through the table of adds, so its dot is noted.
+//! - `_dotfill_disagree_<n>(key columns, detail)`: objects whose forms differ, and how.
+//!
+//! # Operations
+//! A local write of the old form aborts with a literal reason, unless it changes nothing: an UPDATE that
+//! leaves the source as it is; an INSERT that inserts nothing, or that gives no source, the column's default,
+//! what the replaced row held, or the empty set if no row stood there. A REPLACE by NULL or the default
+//! passes, since the statement may not name the column: the old form is lost then, and the new one is not.
+//! A row of a child table may go after its object (`ON DELETE CASCADE`). An object that has a set, in either
+//! form, keeps its key: dots and adds belong to it. A merge is never refused, only noted.
+//!
+//! Once the epoch is closed on every replica, the set of an object ends with it: whoever deletes the object,
+//! or hears that it was deleted, removes what it has of the set. So an object that is made again begins
+//! empty everywhere, in whatever order replicas hear of it.
+//!
+//! After the end of a closed epoch the refusals stay (`_dotfill_kept_<id>_<position>_*`), and in a plain
+//! table `_dotfill_merging`, which they read; they refuse whatever is not empty. Nothing is noted, since
+//! nobody would decide it. Their names have no number of this database: numbers begin anew once our tables
+//! are gone.
+//!
+//! # Invariants
+//! - A trigger evaluates nothing of the migration file and calls no function but cr-sqlite's bit. The text of
+//!   `RAISE` is a literal: with an expression there, no `SQLite` before 3.47 could read the file.
+//! - What notes cannot fail: an ordinary table without constraints takes whatever comes.
+//! - A refusal rolls its statement back, so no trigger can count it.
+
+use rusqlite::Connection;
+
+use super::mode::{EpochSet, add_columns, is_visible, visible_adds};
+use super::notes::set_note_schema;
+use super::view::{ViewStage, row_value, without_add};
+use super::{OldForm, SetTarget};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::keys::same;
+use crate::db::quote::{ident, list, text};
+use crate::db::standing::put_back;
+use crate::db::{DbError, Doing, Sql};
+use crate::derived::kind::Kind;
+use crate::derived::kind::column::default_of;
+use crate::derived::kind::trigger::{Triggers, not_ours, of};
+use crate::job::error::Result;
+use crate::job::state::{self, ClosedObjects, ModeRow, side_table};
+use crate::migration::{OldWrites, SetFormat};
+
+/// The table of plain databases that tells merges from local writes.
+pub(crate) const MERGING_TABLE: &str = "_dotfill_merging";
+
+/// The table that tells what an insert replaces.
+const STOOD_TABLE: &str = "_dotfill_stood";
+
+/// The side tables that one mode or another needs.
+const SIDE_TABLES: [&str; 6] = ["dirty", "frontier", "oldwrite", "cohort", "touched", "disagree"];
+
+/// Why an object is noted, as `written` has it.
+pub(crate) const TOUCHED: u8 = 0;
+pub(crate) const WRITTEN: u8 = 1;
+pub(crate) const SHIPPED: u8 = 2;
+pub(crate) const GONE: u8 = 3;
+
+/// Who writes.
+#[derive(Clone, Copy)]
+enum Writer {
+    Local,
+    Merge,
+    /// Either of the two.
+    Others,
+}
+use Writer::{Local, Merge, Others};
+
+impl EpochSet {
+    /// Returns the condition that `writer` is writing, for a table of cr-sqlite or a plain one.
+    fn by(&self, writer: Writer, is_replicated: bool) -> String {
+        let not_ours = not_ours(self.target.n);
+        match (writer, is_replicated) {
+            (Local, true) => "crsql_internal_sync_bit() = 0".to_owned(),
+            (Merge, true) => "crsql_internal_sync_bit() = 1".to_owned(),
+            (Others, true) => "crsql_internal_sync_bit() <> 2".to_owned(),
+            (Local, false) => format!("{not_ours} AND NOT EXISTS (SELECT 1 FROM {MERGING_TABLE})"),
+            (Merge, false) => format!("{not_ours} AND EXISTS (SELECT 1 FROM {MERGING_TABLE})"),
+            (Others, false) => not_ours,
+        }
+    }
+}
+
+/// The table of the old form; names are quoted.
+struct Source {
+    table: String,
+    /// The columns that hold the key of an object.
+    keys: Vec<String>,
+    /// The column that holds the text, or an element.
+    value: String,
+    /// The event in which the old form changes, without BEFORE or AFTER, and the condition that it
+    /// does.
+    update: String,
+    changed: String,
+}
+
+/// Ends a statement with a reason, which `RAISE` takes as a literal.
+fn refuse(reason: &str) -> String {
+    format!("  SELECT RAISE(ABORT, {});\n", text(reason))
+}
+
+/// The condition that one of the columns has changed.
+fn moved(columns: &[String]) -> String {
+    let moved = columns.iter().map(|column| format!("NEW.{column} IS NOT OLD.{column}"));
+    format!("({})", moved.collect::<Vec<_>>().join(" OR "))
+}
+
+impl EpochSet {
+    /// What has to stand in the schema for the set; with what notes touched objects if they are
+    /// compared.
+    pub fn schema(&self, is_compared: bool) -> String {
+        let target = &self.target;
+        let declared = target.side_declarations();
+        let key = format!("PRIMARY KEY ({})) WITHOUT ROWID", list(target.side_keys()));
+        let mut tables = Vec::new();
+        let mut triggers = Triggers::new(format!("_dotfill_{}_epoch_", target.n));
+        if target.is_followed() {
+            tables.push(set_note_schema(target));
+        }
+        if target.closed == ClosedObjects::Cohort {
+            let cohort = target.cohort_table();
+            tables.push(format!("CREATE TABLE {cohort} ({declared}, {key};\n"));
+        }
+        if target.closed != ClosedObjects::None {
+            tables.push(format!(
+                "CREATE TABLE {MERGING_TABLE} (token INTEGER);\n\
+                 CREATE TABLE {STOOD_TABLE} (same INTEGER);\n"
+            ));
+            self.refuse_writes(&mut triggers, &self.by(Local, self.old_replicated), true);
+            self.refuse_keys(&mut triggers);
+        }
+        if target.closed == ClosedObjects::All {
+            tables.push(format!(
+                "CREATE TABLE {} (id INTEGER PRIMARY KEY, written INTEGER, {declared}, source, \
+                 counts INTEGER);\n",
+                self.side("oldwrite")
+            ));
+            self.note_merges(&mut triggers);
+            self.note_objects(&mut triggers);
+        }
+        if is_compared {
+            tables.push(format!(
+                "CREATE TABLE {} (id INTEGER PRIMARY KEY, {declared}, dot);\n\
+                 CREATE TABLE {} ({declared}, detail TEXT, {key};\n",
+                self.side("touched"),
+                self.side("disagree")
+            ));
+            triggers.sql += &self.note_touched();
+        }
+        tables.concat() + &triggers.sql
+    }
+
+    /// Makes what belongs to a mode stand, instead of what belongs to the one in which the set is.
+    /// The caller holds a write transaction.
+    pub fn enter(&self, conn: &Connection, to: ModeRow, is_compared: bool) -> Result<()> {
+        let mut after = self.clone();
+        (after.mode, after.target.closed) = (to, to.closed());
+        replace(conn, self.target.n, &after.schema(is_compared))?;
+        match (self.target.is_followed(), after.target.is_followed()) {
+            (true, false) => after.target.update_view(conn, ViewStage::Alone),
+            (false, true) => after.target.update_view(conn, ViewStage::Following),
+            _ => Ok(()),
+        }
+    }
+
+    /// Leaves the triggers that refuse old writes, and nothing else. The caller holds a write
+    /// transaction.
+    pub fn leave(&self, conn: &Connection) -> Result<(), DbError> {
+        replace(conn, self.target.n, &self.kept_schema())
+    }
+
+    fn source(&self) -> Source {
+        let (value, keys) = match &self.target.old {
+            OldForm::Column { column, .. } => (ident(column), self.target.keys()),
+            OldForm::Rows { element, key, .. } => {
+                (ident(element), key.iter().map(|name| ident(name)).collect())
+            }
+        };
+        let changed = format!("NEW.{value} COLLATE BINARY IS NOT OLD.{value}");
+        let changed = match &self.target.old {
+            OldForm::Column { .. } => changed,
+            OldForm::Rows { .. } => format!("({} OR {changed})", moved(&keys)),
+        };
+        let update = self.target.old_update.clone();
+        Source { table: ident(self.old_table()), keys, value, update, changed }
+    }
+
+    /// The condition that the epoch of an object is closed; empty if those of all are.
+    fn closed(&self, row: &str, keys: &[String]) -> String {
+        if self.target.closed != ClosedObjects::Cohort {
+            return String::new();
+        }
+        let is_key = same(&self.target.side_keys(), &of(row, keys));
+        format!("EXISTS (SELECT 1 FROM {} WHERE {is_key})", self.target.cohort_table())
+    }
+
+    /// What a column of the old form holds where a statement does not name it, as a literal, unless
+    /// that is NULL or there is no such column.
+    fn default(&self) -> Option<String> {
+        let OldForm::Column { column, .. } = &self.target.old else { return None };
+        default_of(&self.target.table, column).map(|value| value.to_string())
+    }
+
+    /// The texts of the empty set.
+    fn empties(&self) -> &'static str {
+        match &self.target.old {
+            OldForm::Column { format: SetFormat::Json, .. } => "'', '[]'",
+            OldForm::Column { format: SetFormat::Csv | SetFormat::Lines, .. } => "''",
+            OldForm::Rows { .. } => "",
+        }
+    }
+
+    /// Refuses writes of the old form that are `local`. Unless it `compares`, whatever says something
+    /// is refused, also if it is there already.
+    fn refuse_writes(&self, triggers: &mut Triggers, local: &str, compares: bool) {
+        let Source { table, keys, value, update, changed } = &self.source();
+        let refuse = refuse(&self.reason);
+        let (old, new) = (self.closed("OLD", keys), self.closed("NEW", keys));
+        let default = self.default().map(|it| format!("NEW.{value} COLLATE BINARY IS NOT {it}"));
+        let default = default.unwrap_or_default();
+        let is_empty = format!("NEW.{value} COLLATE BINARY IN ({})", self.empties());
+        let says = format!("NEW.{value} IS NOT NULL");
+        let mut differs = format!("NOT {is_empty}");
+        if compares {
+            // An object has one text, and many rows of a child table: one of them may be the same.
+            let look = format!(
+                "  DELETE FROM {STOOD_TABLE};\n  INSERT INTO {STOOD_TABLE} (same) \
+                 SELECT max(t.{value} COLLATE BINARY IS NEW.{value}) FROM {table} AS t WHERE {};\n",
+                same(&of("t", keys), &of("NEW", keys))
+            );
+            let when = [local, &says, &default, &new];
+            triggers.add("stood", "BEFORE INSERT", table, &when, &look);
+            differs = format!("NOT coalesce((SELECT same FROM {STOOD_TABLE}), {is_empty})");
+        }
+        let when = [local, &says, &default, &new, &differs];
+        triggers.add("insert", "AFTER INSERT", table, &when, &refuse);
+        let either = if old.is_empty() { String::new() } else { format!("({old} OR {new})") };
+        let when = [local, changed, &either];
+        triggers.add("update", &format!("BEFORE {update}"), table, &when, &refuse);
+        if let OldForm::Rows { .. } = &self.target.old {
+            let object = format!(
+                "EXISTS (SELECT 1 FROM {} AS t WHERE {})",
+                self.target.table.sql(),
+                same(&self.target.keys_of("t"), &of("OLD", keys))
+            );
+            triggers.add("delete", "BEFORE DELETE", table, &[local, &old, &object], &refuse);
+        }
+    }
+
+    /// Refuses another key for an object that has a set.
+    fn refuse_keys(&self, triggers: &mut Triggers) {
+        let target = &self.target;
+        let (keys, table) = (target.keys(), target.table.sql());
+        let mut has_set = format!("EXISTS (SELECT 1 {})", visible_adds(target, &of("OLD", &keys)));
+        if let OldForm::Column { column, .. } = &target.old {
+            // Under the new key others would take it for a new write.
+            let silent = [self.empties().to_owned()].into_iter().chain(self.default());
+            let text = format!("OLD.{} COLLATE BINARY", ident(column));
+            has_set = format!("({has_set} OR {text} NOT IN ({}))", list(silent));
+        }
+        let local = &*self.by(Local, target.is_replicated());
+        let when = [local, &moved(&keys), &self.closed("OLD", &keys), &has_set];
+        let event = format!("BEFORE {}", target.table.update_of_key());
+        let reason = format!(
+            "new key rejected: {table} keeps its {} by key; insert a new row, write its set, delete \
+             the old row",
+            target.name()
+        );
+        triggers.add("key", &event, &table, &when, &refuse(&reason));
+    }
+
+    /// Notes an object, why, and what was written to its old form, if anything.
+    fn note(&self, row: &str, keys: &[String], why: u8, source: &str) -> String {
+        format!(
+            "  INSERT INTO {} (written, {}, source) VALUES ({why}, {}, {source});\n",
+            self.side("oldwrite"),
+            list(self.target.side_keys()),
+            list(of(row, keys))
+        )
+    }
+
+    /// Notes what arrives of the old form in a closed epoch.
+    fn note_merges(&self, triggers: &mut Triggers) {
+        let Source { table, keys, value, update, changed } = &self.source();
+        let merge = &*self.by(Merge, self.old_replicated);
+        let mut arrived = self.note("NEW", keys, WRITTEN, &format!("NEW.{value}"));
+        triggers.add("arrived_insert", "AFTER INSERT", table, &[merge], &arrived);
+        if let OldForm::Rows { .. } = &self.target.old {
+            let lost = self.note("OLD", keys, TOUCHED, "NULL");
+            triggers.add("arrived_delete", "AFTER DELETE", table, &[merge], &lost);
+            arrived = lost + &arrived;
+        }
+        // An application that replicates plain tables may write whole rows.
+        let changed = if self.old_replicated { "" } else { changed };
+        let update = format!("AFTER {update}");
+        triggers.add("arrived_update", &update, table, &[merge, changed], &arrived);
+        let target = &self.target;
+        if self.is_in_fleet
+            && !target.is_replicated()
+            && !self.mode.is_late
+            && self.old_writes != OldWrites::Translate
+        {
+            let (adds, all) = (ident(&target.adds), add_columns(target));
+            let is_add = same(&of("a", &all), &of("NEW", &all));
+            let is_new = format!("NOT EXISTS (SELECT 1 FROM {adds} AS a WHERE {is_add})");
+            let shipped = self.note("NEW", &target.keys(), SHIPPED, "NEW.dot");
+            let when = [&*self.by(Merge, false), &is_new];
+            triggers.add("shipped", "BEFORE INSERT", &adds, &when, &shipped);
+        }
+    }
+
+    /// Notes the objects that come and go in a closed epoch. Once it is closed everywhere, their sets
+    /// end with them.
+    fn note_objects(&self, triggers: &mut Triggers) {
+        let target = &self.target;
+        let (objects, keys) = (target.table.sql(), target.keys());
+        let others = &*self.by(Others, target.is_replicated());
+        let made = self.note("NEW", &keys, TOUCHED, "NULL");
+        let (came, rekeyed) = match &target.old {
+            // Of an object that was merged the text was noted.
+            OldForm::Column { column, .. } => (
+                &*self.by(Local, target.is_replicated()),
+                self.note("NEW", &keys, WRITTEN, &format!("NEW.{}", ident(column))),
+            ),
+            OldForm::Rows { .. } => (others, made.clone()),
+        };
+        let end = |row: &str| {
+            let (removes, adds) = (ident(&target.removes), visible_adds(target, &of(row, &keys)));
+            let end = format!("  INSERT INTO {removes} (dot) SELECT DISTINCT a.dot {adds};\n");
+            if self.mode.is_closing { String::new() } else { end }
+        };
+        let gone = end("OLD") + &self.note("OLD", &keys, GONE, "NULL");
+        let update = format!("AFTER {}", target.table.update_of_key());
+        triggers.add("made", "AFTER INSERT", &objects, &[came], &made);
+        let body = gone.clone() + &rekeyed;
+        triggers.add("rekeyed", &update, &objects, &[others, &moved(&keys)], &body);
+        triggers.add("gone", "AFTER DELETE", &objects, &[others], &gone);
+
+        // A replica may hear at once that an object was deleted and made again: no row is deleted then.
+        // cr-sqlite has begun its columns anew, at version 0, when the first of them arrives.
+        let column = match &target.old {
+            OldForm::Column { column, .. } => Some(column),
+            OldForm::Rows { .. } => {
+                let is_key = |name: &String| target.table.key.iter().any(|key| key.name == *name);
+                let columns = target.table.stored_columns();
+                columns.map(|column| &column.name).find(|name| !is_key(name))
+            }
+        };
+        if let Some(column) = column.filter(|_| target.is_replicated() && !self.mode.is_closing) {
+            let has = |column: &str, version: &str| {
+                format!("EXISTS ({} AND col_version {version})", clock_row(target, "NEW", column))
+            };
+            let when = [&*self.by(Merge, true), &has(column, "= 0"), &has("-1", "> 2")];
+            let event = format!("AFTER UPDATE OF {}", ident(column));
+            triggers.add("made_again", &event, &objects, &when, &end("NEW"));
+        }
+    }
+
+    /// The triggers that stay once a closed epoch has ended, and the table that they look at.
+    pub fn kept_schema(&self) -> String {
+        format!("CREATE TABLE {MERGING_TABLE} (token INTEGER);\n{}", self.kept_triggers())
+    }
+
+    /// Those triggers alone.
+    pub fn kept_triggers(&self) -> String {
+        let local = if self.old_replicated {
+            &*self.by(Local, true)
+        } else {
+            "NOT EXISTS (SELECT 1 FROM _dotfill_merging)"
+        };
+        let mut triggers = Triggers::new(format!("{}{}_", kept(&self.migration), self.position));
+        self.refuse_writes(&mut triggers, local, false);
+        triggers.sql
+    }
+
+    /// The triggers that note objects whenever others write one of their forms. What is written to the old
+    /// one is noted already, to be derived or decided.
+    fn note_touched(&self) -> String {
+        let (target, touched) = (&self.target, self.side("touched"));
+        let noted = self.side(if target.is_followed() { "dirty" } else { "oldwrite" });
+        let others = &*self.by(Others, target.is_replicated());
+        let (adds, removes) = (ident(&target.adds), ident(&target.removes));
+        let (sides, keys, dot) = (target.side_keys(), target.keys(), vec!["dot".to_owned()]);
+        let note = |row: &str, into: &[String], columns: &[String]| {
+            let (into, values) = (list(into.iter().cloned()), list(of(row, columns)));
+            format!("  INSERT INTO {touched} ({into}) VALUES ({values});\n")
+        };
+        let mut triggers = Triggers::new(format!("_dotfill_{}_touched_", target.n));
+        triggers.add("object", "AFTER INSERT", &noted, &["1"], &note("NEW", &sides, &sides));
+        for (what, table, into, columns) in
+            [("add", &adds, &sides, &keys), ("remove", &removes, &dot, &dot)]
+        {
+            let (old, new) = (note("OLD", into, columns), note("NEW", into, columns));
+            let mut add = |event: &str, notes: &str| {
+                let name = format!("{what}_{}", event.to_lowercase());
+                let event = format!("AFTER {event}");
+                triggers.add(&name, &event, table, &[others], notes);
+            };
+            add("INSERT", &new);
+            add("DELETE", &old);
+            add("UPDATE", &(old + &new));
+        }
+        triggers.sql
+    }
+}
+
+/// A query of the clock row that cr-sqlite has for a column of the object with the key of `row`.
+fn clock_row(target: &SetTarget, row: &str, column: &str) -> String {
+    let CrTable { clock, pks, .. } = CrTable::named(&target.table.name);
+    // Its columns have no types: an affinity on the other side would keep SQLite from its index.
+    let is_key = same(&target.keys(), &target.keys_of(&format!("+{row}")));
+    format!(
+        "SELECT 1 FROM {clock} WHERE key = (SELECT __crsql_key FROM {pks} WHERE {is_key}) \
+         AND col_name = {}",
+        text(column)
+    )
+}
+
+/// The statement that notes what the old form of closed objects holds and the new one has never
+/// had, as if it had arrived by replication: while the triggers were gone, nobody refused it.
+pub(crate) fn note_unknown(target: &SetTarget) -> String {
+    let (sides, unknown) = (list(target.side_keys()), without_add(target));
+    let from = match &target.old {
+        OldForm::Column { column, .. } => format!(
+            "SELECT {}, t.{} FROM {} AS t WHERE {} IN (SELECT {} FROM ({unknown}))",
+            list(target.keys_of("t")),
+            ident(column),
+            target.table.sql(),
+            row_value(&target.keys_of("t")),
+            list(target.keys())
+        ),
+        OldForm::Rows { .. } => unknown,
+    };
+    format!(
+        "INSERT INTO {} (written, {sides}, source) SELECT {WRITTEN}, * FROM ({from});\n",
+        side_table("oldwrite", target.n)
+    )
+}
+
+/// The statement that finds the keys of objects that were deleted before the epoch was closed everywhere, and
+/// have a set still. An object that has never been here may be on its way.
+pub(crate) fn deleted_with_set(set: &EpochSet) -> String {
+    let target = &set.target;
+    let of_add = target.keys_of("a");
+    let was_deleted = if target.is_replicated() {
+        // An even version of the sentinel says that the row was deleted.
+        format!("EXISTS ({} AND col_version % 2 = 0)", clock_row(target, "a", "-1"))
+    } else {
+        (!set.is_in_fleet).to_string()
+    };
+    format!(
+        "SELECT DISTINCT {} FROM {} AS a WHERE {was_deleted} \
+         AND NOT EXISTS (SELECT 1 FROM {} AS t WHERE {}) AND {}",
+        list(of_add.iter().cloned()),
+        ident(&target.adds),
+        target.table.sql(),
+        same(&target.keys_of("t"), &of_add),
+        is_visible(target)
+    )
+}
+
+/// Makes `schema` stand for change `n`, and no other trigger or side table of a mode.
+fn replace(conn: &Connection, n: i64, schema: &str) -> Result<(), DbError> {
+    let triggers = triggers(conn, &format!("_dotfill_{n}_"))?;
+    let triggers = triggers.into_iter().map(|name| ("TRIGGER", name));
+    let tables = SIDE_TABLES.map(|what| ("TABLE", side_table(what, n)));
+    for (kind, name) in triggers.chain(tables) {
+        if !schema.contains(&format!(" {name} ")) && !schema.contains(&ident(&name)) {
+            let drop = format!("DROP {kind} IF EXISTS {name}");
+            conn.execute_batch(&drop).doing("drop the triggers of another mode")?;
+        }
+    }
+    put_back(conn, schema)
+}
+
+/// Removes what modes have made for change `n`. The caller holds a write transaction.
+pub(crate) fn forget(conn: &Connection, n: i64) -> Result<(), DbError> {
+    replace(conn, n, "")?;
+    if state::knows_quarantine(conn)? {
+        let sql = "DELETE FROM _dotfill_outcomes WHERE change_n = ?1";
+        conn.run("forget the epochs of a set", sql, [n])?;
+    }
+    Ok(())
+}
+
+/// Our triggers whose name begins with `prefix`, in order.
+pub(crate) fn triggers(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbError> {
+    let sql =
+        "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND name GLOB ?1 || '*' ORDER BY 1";
+    conn.all("list dotfill's triggers", sql, [prefix], |row| row.get(0))
+}
+
+/// How the names of triggers begin that have stayed of a migration.
+fn kept(migration: &str) -> String {
+    format!("_dotfill_kept_{migration}_")
+}
+
+/// The triggers that refuse old writes here although the epoch of a migration has ended.
+pub(crate) fn standing(conn: &Connection, migration: &str) -> Result<Vec<String>, DbError> {
+    triggers(conn, &kept(migration))
+}
+
+/// Has a replica accept old writes again that was fed, and is rolled back.
+pub(crate) fn accept_again(conn: &Connection, migration: &str) -> Result<(), DbError> {
+    for name in standing(conn, migration)? {
+        let drop = format!("DROP TRIGGER {}", ident(&name));
+        conn.execute_batch(&drop).doing("drop the triggers that refuse old writes")?;
+    }
+    Ok(())
+}

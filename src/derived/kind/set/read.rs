@@ -1,0 +1,324 @@
+//! Reading objects: their old form, and the adds that they have.
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row, params_from_iter};
+use serde_json::json;
+
+use super::elements::{Elements, Flaw};
+use super::sql::SetStore;
+use super::verify::see_objects;
+use super::{OldForm, SetTarget};
+use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, decode, each_row, encode};
+use crate::derived::kind::contents::{self, Held};
+use crate::derived::kind::rows::{Derived, Flaws, ScanOptions};
+use crate::derived::kind::{Kind, Read, Subject};
+use crate::exchange::digest::dot::{Dot, DotDeriver};
+use crate::exchange::digest::tree::shape;
+use crate::job::error::{Result, RunError};
+use crate::job::state::Phase;
+use crate::migration::SetFormat;
+
+/// What the adds that one thread derives at once may weigh, unless they are those of one object.
+pub const DERIVED_BYTES_MAX: u64 = 8 << 20;
+
+impl SetTarget {
+    /// The error that names an object with a malformed element.
+    pub fn malformed(&self, key: &[Datum], flaw: Flaw) -> RunError {
+        RunError::Malformed {
+            table: self.table.name.clone(),
+            key: Position(key.to_vec()).to_string(),
+            source_name: self.name().to_owned(),
+            reason: flaw.reason(),
+        }
+    }
+
+    /// Derives the adds of the objects of a range; those without elements are left out. Ends with
+    /// [`RunError::TooMuch`] once they weigh more than `bytes_max`.
+    pub fn derive_adds(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Derived> {
+        let mut derived = Derived::default();
+        let mut dots = self.dots.clone();
+        SetStore::new(self).each_object(conn, Pick::Range(range), &mut |key, old| {
+            let elements = old.elements();
+            derived.flaws.note(key, &elements.flaws);
+            if let (Some(flaw), false) = (elements.flaws.first(), self.skip_malformed) {
+                return Err(self.malformed(key, *flaw));
+            }
+            dots.object(key.iter().map(Datum::as_ref));
+            let checked = derived.check.row();
+            old.encode(checked);
+            let start = checked.len();
+            encode_adds(&mut dots, &elements, checked);
+            if checked.len() > start {
+                let (adds, writes) = (ValueRef::Blob(&checked[start..]), elements.sound.len());
+                derived.rows.push(&crate::db::encoded(key), adds, writes as u64);
+            }
+            if derived.rows.bytes() > bytes_max {
+                return Err(RunError::TooMuch);
+            }
+            Ok::<_, RunError>(())
+        })?;
+        Ok(derived)
+    }
+}
+
+/// The old form of one object.
+pub enum Source<'s> {
+    /// A text.
+    Text(ValueRef<'s>, SetFormat),
+    /// What the rows of a child table hold.
+    Rows(&'s [Datum]),
+}
+
+impl Source<'_> {
+    /// The set that it is.
+    pub fn elements(&self) -> Elements<'_> {
+        match self {
+            Self::Text(text, format) => Elements::of_text(*text, *format),
+            Self::Rows(values) => Elements::of_values(values.iter().map(Datum::as_ref)),
+        }
+    }
+
+    /// Appends its encoding: a text as it is, of rows the sound elements in order.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Text(text, _) => encode(*text, out),
+            Self::Rows(_) => self.elements().sound.iter().for_each(|e| encode(e.as_ref(), out)),
+        }
+    }
+}
+
+/// Takes an object: its key and its old form.
+pub type Visit<'v, E> = dyn FnMut(&[Datum], &Source<'_>) -> Result<(), E> + 'v;
+
+impl SetStore<'_> {
+    /// Visits objects with their old form, in order.
+    pub fn each_object<E: From<DbError>>(
+        &self,
+        conn: &Connection,
+        pick: Pick<'_>,
+        visit: &mut Visit<'_, E>,
+    ) -> Result<(), E> {
+        let what = "read the old form";
+        let sql =
+            if let Pick::One(_) = pick { &self.source } else { &self.target.sources_sql(pick) };
+        let mut statement = conn.prepare_cached(sql).doing(what)?;
+        let mut rows = statement.query(params_from_iter(pick.parameters())).doing(what)?;
+        let keys = self.target.table.key.len();
+        // The rows of one object of a child table.
+        let mut group: Option<(Vec<Datum>, Vec<Datum>)> = None;
+        let mut key = vec![Datum::Null; keys];
+        while let Some(row) = rows.next().doing(what)? {
+            for (i, value) in key.iter_mut().enumerate() {
+                *value = row.get(i).doing(what)?;
+            }
+            if let OldForm::Column { format, .. } = &self.target.old {
+                visit(&key, &Source::Text(row.get_ref(keys).doing(what)?, *format))?;
+                continue;
+            }
+            let has_member: bool = row.get(keys).doing(what)?;
+            let member = has_member.then(|| row.get(keys + 1)).transpose().doing(what)?;
+            match &mut group {
+                Some((same, values)) if *same == key => values.extend(member),
+                _ => {
+                    if let Some((key, values)) =
+                        group.replace((key.clone(), Vec::from_iter(member)))
+                    {
+                        visit(&key, &Source::Rows(&values))?;
+                    }
+                }
+            }
+        }
+        group.map_or(Ok(()), |(key, values)| visit(&key, &Source::Rows(&values)))
+    }
+
+    /// What `read` makes of the old form of the object with this key; `None` if there is none.
+    pub fn one_object<T, E: From<DbError>>(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        read: impl FnOnce(&Elements<'_>) -> Result<T, E>,
+    ) -> Result<Option<T>, E> {
+        let (mut found, mut read) = (None, Some(read));
+        self.each_object::<E>(conn, Pick::One(key), &mut |_, old| {
+            if let Some(read) = read.take() {
+                found = Some(read(&old.elements())?);
+            }
+            Ok(())
+        })?;
+        Ok(found)
+    }
+
+    /// The adds of one object, whosever they are: each element with what stands for its dot.
+    pub fn adds(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<(Datum, Datum)>, DbError> {
+        let add = |row: &Row<'_>| Ok((row.get(key.len())?, row.get(key.len() + 1)?));
+        conn.all("read the adds", &self.adds, params_from_iter(key), add)
+    }
+
+    /// Whether cr-sqlite has a clock row for an add: it is a user's, was published, or was deleted.
+    pub fn is_clocked(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        (element, dot): Add<'_>,
+    ) -> Result<bool, DbError> {
+        let Some(sql) = &self.is_clocked else { return Ok(false) };
+        let add = [element.into(), dot.into()];
+        let add = params_from_iter(key.iter().chain(&add));
+        conn.has("look at the clock row of an add", sql, add)
+    }
+
+    /// The adds of ours, object by object: those with the dot of their fact and without a clock row.
+    pub fn own_adds(
+        &self,
+        conn: &Connection,
+        dots: &mut DotDeriver,
+        pick: Pick<'_>,
+    ) -> Result<Vec<OwnAdds>, DbError> {
+        let mut objects = Vec::new();
+        for (key, adds) in StoredAdds::read(conn, self, pick, usize::MAX)?.objects() {
+            let key = Position::decode(key).map(|key| key.0).unwrap_or_default();
+            dots.object(key.iter().map(Datum::as_ref));
+            let mut ours = Vec::new();
+            for (element, dot) in encoded_adds(adds) {
+                if dots.element(element) == dot && !self.is_clocked(conn, &key, (element, dot))? {
+                    ours.push((element.into(), dot));
+                }
+            }
+            objects.push((key, ours));
+        }
+        Ok(objects)
+    }
+
+    /// The adds of ours of the object with this key, to which `dots` turns.
+    pub fn ours_of(
+        &self,
+        conn: &Connection,
+        dots: &mut DotDeriver,
+        key: &[Datum],
+    ) -> Result<Vec<(Datum, Dot)>, DbError> {
+        let ours = self.own_adds(conn, dots, Pick::One(key))?;
+        dots.object(key.iter().map(Datum::as_ref));
+        Ok(ours.into_iter().flat_map(|(_, adds)| adds).collect())
+    }
+}
+
+/// An element and its dot.
+pub type Add<'a> = (ValueRef<'a>, Dot);
+
+/// A key with the adds of ours that its object has.
+pub type OwnAdds = (Vec<Datum>, Vec<(Datum, Dot)>);
+
+/// The adds that may be migrated ones, by the length of their dots. All are in one buffer.
+#[derive(Default)]
+pub struct StoredAdds {
+    pub bytes: Vec<u8>,
+    /// Of each object, where its key begins, where its adds begin, and where they end.
+    objects: Vec<[usize; 3]>,
+}
+
+impl StoredAdds {
+    /// Reads those of some objects; leaves off once they weigh more than `bytes_max`.
+    pub fn read(
+        conn: &Connection,
+        store: &SetStore<'_>,
+        pick: Pick<'_>,
+        bytes_max: usize,
+    ) -> Result<Self, DbError> {
+        let (what, keys, mut stored) =
+            ("read the adds", store.target.table.key.len(), Self::default());
+        let Self { bytes, objects } = &mut stored;
+        let sql = if let Pick::One(_) = pick { &store.adds } else { &store.target.adds_sql(pick) };
+        each_row(conn, (what, sql), params_from_iter(pick.parameters()), &mut |row| {
+            let Some(dot) = Dot::stored(row.get_ref(keys + 1)?) else { return Ok(true) };
+            let start = bytes.len();
+            bytes.reserve(256);
+            for i in 0..keys {
+                encode(row.get_ref(i)?, bytes);
+            }
+            let same = objects.pop_if(|[key, adds, _]| bytes[*key..*adds] == bytes[start..]);
+            let [key, adds, end] = same.unwrap_or([start, bytes.len(), bytes.len()]);
+            bytes.truncate(end);
+            encode_add((row.get_ref(keys)?, dot), bytes);
+            objects.push([key, adds, bytes.len()]);
+            Ok(bytes.len() <= bytes_max)
+        })?;
+        Ok(stored)
+    }
+
+    /// Each object's encoded key, and its adds as [`encoded_adds`] reads them.
+    pub fn objects(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+        self.objects
+            .iter()
+            .map(|&[key, adds, end]| (&self.bytes[key..adds], &self.bytes[adds..end]))
+    }
+}
+
+/// Appends the adds of the object that `dots` has turned to: each element, encoded, and its dot.
+pub fn encode_adds(dots: &mut DotDeriver, elements: &Elements<'_>, out: &mut Vec<u8>) {
+    for element in &elements.sound {
+        encode_add((element.as_ref(), dots.element(element.as_ref())), out);
+    }
+}
+
+pub fn encode_add((element, dot): Add<'_>, out: &mut Vec<u8>) {
+    encode(element, out);
+    out.extend_from_slice(&dot.0);
+}
+
+/// Reads back what [`encode_adds`] wrote.
+pub fn encoded_adds(mut bytes: &[u8]) -> impl Iterator<Item = Add<'_>> {
+    std::iter::from_fn(move || {
+        let (element, rest) = decode(bytes)?;
+        let (dot, rest) = rest.split_first_chunk()?;
+        bytes = rest;
+        Some((element, Dot(*dot)))
+    })
+}
+
+/// Adds of one object that are shown.
+const ADDS_SHOWN: usize = 32;
+
+impl Read for SetTarget {
+    fn derive(&self, conn: &Connection, range: &Range, bytes_max: u64) -> Result<Option<Derived>> {
+        match self.derive_adds(conn, range, bytes_max.min(DERIVED_BYTES_MAX)) {
+            Err(RunError::Malformed { .. } | RunError::TooMuch) => Ok(None),
+            derived => derived.map(Some),
+        }
+    }
+
+    fn scan_rows(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        ScanOptions { evaluate, .. }: ScanOptions,
+        see: &mut crate::derived::kind::rows::Visit<'_>,
+    ) -> Result<Flaws, DbError> {
+        see_objects(conn, self, range, evaluate, see)
+    }
+
+    fn count_sql(&self, range: &Range) -> String {
+        let [rows, adds] = self.rows_and_adds(range);
+        format!("SELECT (SELECT count(*) FROM {rows}), (SELECT count(*) FROM {adds})")
+    }
+
+    /// Its old form, if that is a column, and its adds, whosever they are.
+    fn contents(&self, conn: &Connection, key: &[Datum]) -> Result<Option<Held>, DbError> {
+        let sources = match &self.old {
+            OldForm::Column { column, .. } if self.compares => std::slice::from_ref(column),
+            OldForm::Column { .. } | OldForm::Rows { .. } => &[],
+        };
+        let adds = SetStore::new(self).adds(conn, key)?.into_iter();
+        let add = |(element, dot)| json!({ "element": contents::shown(element), "dot": contents::shown(dot) });
+        let cell = adds.take(ADDS_SHOWN).map(add).collect();
+        Ok(contents::contents(conn, &self.table, (sources, None), key)?
+            .map(|held| Held { cell, ..held }))
+    }
+
+    fn for_verification(&self, _: Phase, is_noted: bool) -> (Subject, bool) {
+        (self.boxed(), is_noted)
+    }
+
+    fn shape(&self) -> String {
+        shape(&self.table, self.name(), self.form(), None)
+    }
+}

@@ -1,0 +1,235 @@
+//! Writing adds: appending what readers derived, and making those of single objects what they should be. Every method is
+//! a part of the caller's transaction.
+//!
+//! # Invariants
+//! Only clockless migrated adds are written or deleted: a user's add is never touched, and what is removed stays so, for
+//! its dot is in the removes.
+
+use std::collections::HashSet;
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, params_from_iter};
+
+use super::SetTarget;
+use super::elements::Element;
+use super::read::{Add, DERIVED_BYTES_MAX, encoded_adds};
+use super::sql::SetStore;
+use crate::db::{Datum, DbError, Doing, Pick, Position, Range, Sql, encoded};
+use crate::derived::kind::reship::Reship;
+use crate::derived::kind::rows::{Drained, DrainedKeys, Input, Then, is_drained};
+use crate::derived::kind::{Drain, Kind, Write};
+use crate::exchange::digest::dot::Dot;
+use crate::job::error::Result;
+use crate::job::state::{ChangeRow, Counters};
+
+/// How the adds of ours of an object differ from those that it should have.
+#[derive(Debug, Default, PartialEq)]
+pub struct Difference {
+    pub surplus: Vec<(Datum, Dot)>,
+    pub missing: Vec<(Datum, Dot)>,
+}
+
+impl SetStore<'_> {
+    /// Appends what was derived for a range of objects. What is there already stays; a change of the old form since then
+    /// is noted, and drained later.
+    pub(crate) fn append(
+        &self,
+        conn: &Connection,
+        input: &Input,
+        drained: &DrainedKeys,
+    ) -> Result<Counters> {
+        let what = "append adds";
+        let now;
+        let (rows, epoch, rows_skipped) = match input {
+            Input::Derived(batch) => (&batch.rows, batch.epoch, batch.skipped),
+            Input::Range(range) => {
+                let most = if input.is_divisible() { DERIVED_BYTES_MAX } else { u64::MAX };
+                now = self.target.derive_adds(conn, range, most)?;
+                (&now.rows, u64::MAX, now.flaws.skipped())
+            }
+        };
+        let current = rows.iter().filter(|row| !is_drained(drained, row.key, epoch));
+        let objects: Vec<_> = current
+            .filter_map(|row| Some((Position::decode(row.key)?, row.value.as_blob().ok()?)))
+            .collect();
+        let mut adds = Vec::new();
+        for (key, value) in &objects {
+            adds.extend(encoded_adds(value).map(|add| (&key.0[..], add)));
+        }
+        let rows_written = self.insert(conn, &adds).doing(what)?;
+        conn.run(what, &self.set_frontier, params_from_iter(&input.range().through.0))?;
+        Ok(Counters { rows_written, rows_skipped, ..Counters::default() })
+    }
+
+    /// Inserts adds, each with the key of its object; how many were new. Clock rows are looked at only if there are any.
+    fn insert(&self, conn: &Connection, adds: &[(&[Datum], Add<'_>)]) -> rusqlite::Result<u64> {
+        let run = |sql: &str, at_once: usize, adds: &[(&[Datum], Add<'_>)]| {
+            if adds.is_empty() {
+                return Ok(0);
+            }
+            let (mut insert, mut written) = (conn.prepare_cached(sql)?, 0);
+            for some in adds.chunks(at_once) {
+                let mut at = 0;
+                let mut bind = |value| {
+                    at += 1;
+                    insert.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
+                };
+                for (key, (element, dot)) in some {
+                    for value in *key {
+                        bind(value.as_ref())?;
+                    }
+                    bind(*element)?;
+                    bind(ValueRef::Blob(&dot.0))?;
+                }
+                written += insert.raw_execute()? as u64;
+            }
+            Ok(written)
+        };
+        if let Some(any) = &self.any_key
+            && !adds.is_empty()
+            && conn.prepare_cached(any)?.exists([])?
+        {
+            return run(&self.insert_unless_clocked, 1, adds);
+        }
+        let (mut rest, mut written) = (adds, 0);
+        for (at_once, sql) in &self.inserts {
+            let most;
+            (most, rest) = rest.split_at(rest.len() - rest.len() % at_once);
+            written += run(sql, *at_once, most)?;
+        }
+        Ok(written)
+    }
+
+    /// What the old form of an object says; nothing if there is no such object.
+    fn wanted(&self, conn: &Connection, key: &[Datum]) -> Result<Vec<Datum>> {
+        let want = self.one_object(conn, key, |elements| match elements.flaws.first() {
+            Some(flaw) if !self.target.skip_malformed => Err(self.target.malformed(key, *flaw)),
+            _ => Ok(elements.sound.iter().map(Element::to_datum).collect()),
+        })?;
+        Ok(want.unwrap_or_default())
+    }
+
+    /// Compares the adds of ours of an object with the set that it should have.
+    pub fn difference(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        want: Vec<Datum>,
+    ) -> Result<Difference, DbError> {
+        let mut dots = self.target.dots.clone();
+        let ours = self.ours_of(conn, &mut dots, key)?;
+        let want = want.into_iter().map(|element| {
+            let dot = dots.element(element.as_ref());
+            (element, dot)
+        });
+        let want: Vec<(Datum, Dot)> = want.collect();
+        if ours.is_empty() || ours == want {
+            let missing = if ours.is_empty() { want } else { Vec::new() };
+            return Ok(Difference { surplus: Vec::new(), missing });
+        }
+        let all = |adds: &[(Datum, Dot)]| adds.iter().map(|(_, dot)| *dot).collect::<HashSet<_>>();
+        let (there, wanted) = (all(&ours), all(&want));
+        let surplus = ours.into_iter().filter(|(_, dot)| !wanted.contains(dot));
+        let missing = want.into_iter().filter(|(_, dot)| !there.contains(dot));
+        Ok(Difference { surplus: surplus.collect(), missing: missing.collect() })
+    }
+
+    pub fn delete(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        element: &Datum,
+        dot: Dot,
+    ) -> Result<(), DbError> {
+        let dot = dot.into();
+        conn.run("delete an add", &self.delete, params_from_iter(key.iter().chain([element, &dot])))
+            .map(drop)
+    }
+
+    /// Makes the adds of ours of an object what they should be; how many were written.
+    pub fn set(
+        &self,
+        conn: &Connection,
+        key: &[Datum],
+        difference: &Difference,
+    ) -> Result<u64, DbError> {
+        for (element, dot) in &difference.surplus {
+            self.delete(conn, key, element, *dot)?;
+        }
+        let missing =
+            difference.missing.iter().map(|(element, dot)| (key, (element.as_ref(), *dot)));
+        self.insert(conn, &missing.collect::<Vec<_>>()).doing("write an add")
+    }
+}
+
+impl Drain for SetStore<'_> {
+    fn drain(&self, conn: &Connection, limit: u64) -> Result<Drained> {
+        let what = "read the dirty rows";
+        let noted = conn.all(what, &self.take, [limit], |row| {
+            let key = (1..=self.target.table.key.len())
+                .map(|i| row.get(i))
+                .collect::<Result<Vec<Datum>, _>>()?;
+            Ok((row.get::<_, i64>(0)?, key))
+        })?;
+        let mut drained = Drained { notes: noted.len() as u64, ..Drained::default() };
+        let mut seen = HashSet::new();
+        let reship = Reship::kept(conn, self.target.n, &self.target.table)?;
+        for (_, key) in &noted {
+            if key.contains(&Datum::Null) || !seen.insert(encoded(key)) {
+                continue;
+            }
+            if let Some(reship) = &reship {
+                // Even if nothing changes: while it was noted, it was not shipped.
+                reship.add(conn, key)?;
+            }
+            if self.target.is_followed() {
+                let want = self.wanted(conn, key)?;
+                drained.counters.rows_written +=
+                    self.set(conn, key, &self.difference(conn, key, want)?)?;
+            }
+        }
+        drained.keys = seen.into_iter().collect();
+        if let Some((last, _)) = noted.last() {
+            conn.run("remove the marks of derived rows", &self.forget, [last])?;
+        }
+        Ok(drained)
+    }
+}
+
+impl Write for SetTarget {
+    fn fill(
+        &self,
+        conn: &Connection,
+        _: &ChangeRow,
+        input: &Input,
+        drained: &DrainedKeys,
+    ) -> Result<Counters> {
+        SetStore::new(self).append(conn, input, drained)
+    }
+
+    fn drainer(&self, _: &str, then: Then) -> Option<Box<dyn Drain + '_>> {
+        (then == Then::Derive && self.is_followed()).then(|| Box::new(SetStore::new(self)) as _)
+    }
+
+    fn note(&self, conn: &Connection, range: &Range) -> Result<u64, DbError> {
+        let what = "note rows that verification found missing";
+        range.run(conn, what, &self.note_sql(range))
+    }
+
+    fn clear(&self, conn: &Connection, range: &Range) -> Result<u64> {
+        // An object may go beyond the end of its range of adds, and is cleared whole.
+        let object = |add: &Position| Position(add.0[..self.table.key.len()].to_vec());
+        let (after, through) = (range.after.as_ref().map(object), object(&range.through));
+        let objects = Pick::Range(&Range { after, through, rows: range.rows });
+        let (store, mut removed) = (SetStore::new(self), 0);
+        for (key, surplus) in store.own_adds(conn, &mut self.dots.clone(), objects)? {
+            removed += surplus.len() as u64;
+            store.set(conn, &key, &Difference { surplus, missing: Vec::new() })?;
+        }
+        Ok(removed)
+    }
+
+    fn value_bytes(&self) -> u64 {
+        40 + 16 * self.table.key.len() as u64
+    }
+}

@@ -1,0 +1,289 @@
+//! What a job refuses before anything is written.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::gone;
+use super::order::Order;
+use crate::db::quote::ident;
+use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::state::{AppliedRow, ChangeRow, IndexRow, MigrationRow, Phase};
+use crate::job::triggers;
+use crate::migration::Migration;
+
+/// What a job is for, which decides what has to fit before it begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose<'p> {
+    /// Deriving: every expression is judged.
+    Derive,
+    /// Looking after a migration that this database knows: where it was fed by deltas, expressions
+    /// need not fit.
+    Tend,
+    /// Taking a migration back, whatever became of its tables.
+    TakeBack,
+    /// Writing shipped values of the changes that are true here.
+    Apply(Applying<'p>),
+}
+
+/// What a job applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Applying<'p> {
+    /// By change: true if its values are shipped.
+    pub shipped: &'p [bool],
+    /// Whether only some rows are.
+    pub partial: bool,
+}
+
+/// Refuses what can be known not to fit before anything is written; the changes as they fit, and how they
+/// depend on one another.
+pub(crate) fn check(
+    conn: &mut Connection,
+    db: &Path,
+    migration: &Migration,
+    purpose: Purpose<'_>,
+    options: &RunOptions,
+) -> Result<(Vec<ResolvedChange>, Order)> {
+    gone::drop_broken(conn)?;
+    if migration.script().is_some() {
+        // Its statements are judged by `crate::script`.
+        return Ok((Vec::new(), Order::of_file(0)));
+    }
+    let mut resolved = resolve_all(conn, migration, purpose)
+        .map_err(|error| gone::or_forget(conn, migration, error))?;
+    if let Some(known) = MigrationRow::read(conn, migration.id.as_str())? {
+        check_same(&known, migration)?;
+    }
+    if purpose != Purpose::TakeBack {
+        gone::check(conn, migration).map_err(|error| gone::or_forget(conn, migration, error))?;
+    }
+    if triggers::are_skipped(conn, migration.id.as_str(), options)? {
+        triggers::skip(&mut resolved);
+    }
+    triggers::check(migration, &resolved)?;
+    let begins = !matches!(purpose, Purpose::Tend | Purpose::TakeBack);
+    for (index, change) in resolved.iter().enumerate() {
+        match change {
+            ResolvedChange::Values(subject) => {
+                subject.check(conn, migration, index, options.may())?;
+            }
+            ResolvedChange::Index(change) if begins => change.check(At(migration, index))?,
+            ResolvedChange::Index(_) | ResolvedChange::Gone => {}
+        }
+        if begins {
+            check_is_free(conn, migration.id.as_str(), change)?;
+        }
+    }
+    if let Purpose::Apply(applying) = purpose {
+        check_may_apply(conn, migration, applying.partial)?;
+        // Without its expression nothing tells whose the cells are.
+        gone::must_be_noted(conn, migration)?;
+    }
+    let order = match Order::find(conn, migration, &resolved) {
+        Err(RunError::Unfit { .. }) if purpose != Purpose::Derive => Order::of_file(resolved.len()),
+        other => other?,
+    };
+    if purpose == Purpose::Derive {
+        crate::job::space::check(db, migration, &resolved, &options.tuning)?;
+    }
+    Ok((resolved, order))
+}
+
+/// Refuses a file that is not the one that `known` was begun with, naming what differs.
+pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<()> {
+    // Some statements of a SQL file may be edited; `crate::script` knows which.
+    let both_are_sql =
+        migration.script().is_some() && crate::migration::script::is_stored_sql(&known.text);
+    if known.digest == migration.digest || both_are_sql {
+        return Ok(());
+    }
+
+    let id = &known.id;
+    let forget = format!("`dotfill forget {id} --db FILE`, then run this one");
+    Err(RunError::refused(
+        id,
+        format!("this database {}", another_file(known, migration)),
+        match known.phase {
+            Phase::Failed => format!(
+                "that one has failed. If you edited only the change that failed, repeat the \
+                 command with --retry; otherwise, or if that is refused too, run `dotfill rollback \
+                 {id} --db FILE`, {forget}"
+            ),
+            Phase::RolledBack => format!("that one was rolled back: {forget}"),
+            Phase::Closed => format!(
+                "use the file that was run, and a new id for other columns; or {forget}, with \
+                 overwrite = true if a plain table is to get other values"
+            ),
+            _ => format!(
+                "use the file that was run, and a new id for other columns; or roll it back: \
+                 `dotfill rollback {id} --db FILE`, {forget}"
+            ),
+        },
+    ))
+}
+
+/// Refuses what another migration has made here: each would take the other's work for its own.
+fn check_is_free(conn: &Connection, id: &str, resolved: &ResolvedChange) -> Result<()> {
+    for MigrationRow { id: other, phase, .. } in MigrationRow::all(conn)? {
+        if other == id || phase == Phase::RolledBack {
+            continue;
+        }
+        let keep =
+            format!("`dotfill close {other} --db FILE`, then `dotfill forget {other} --db FILE`");
+        for change in ChangeRow::of(conn, &other)? {
+            if let ResolvedChange::Values(subject) = resolved
+                && let Some(shared) = subject.shared_with(conn, &change)?
+            {
+                let problem = format!(
+                    "{shared} by migration {other} already (it is {phase}): each would overwrite \
+                     the other's values"
+                );
+                let remedy = format!(
+                    "`dotfill rollback {other} --db FILE` removes its values; {keep} keep them"
+                );
+                return Err(RunError::refused(id, problem, remedy));
+            }
+            if let ResolvedChange::Index(index) = resolved
+                && let Some(IndexRow { name, made: true, .. }) = IndexRow::read(conn, change.n)?
+                && name.eq_ignore_ascii_case(&index.target.name)
+            {
+                let problem = format!(
+                    "index {} was built by migration {other} (it is {phase}), whose rollback \
+                     would drop it",
+                    ident(&name)
+                );
+                let remedy = format!("{keep} keep the index; then repeat the command");
+                return Err(RunError::refused(id, problem, remedy));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn resolve_all(
+    conn: &mut Connection,
+    migration: &Migration,
+    purpose: Purpose<'_>,
+) -> Result<Vec<ResolvedChange>> {
+    let is_fed =
+        purpose == Purpose::Tend && AppliedRow::read(conn, migration.id.as_str())?.is_some();
+    let resolve = |index| {
+        let at = At(migration, index);
+        match purpose {
+            Purpose::Apply(apply) if apply.shipped[index] => at.resolve(conn, Origin::Deltas),
+            Purpose::TakeBack if !gone::is_left(conn, at)? => Ok(ResolvedChange::Gone),
+            _ => Ok(at.resolve_any(conn, is_fed || purpose == Purpose::TakeBack)?.0),
+        }
+    };
+    (0..migration.changes.len()).map(resolve).collect()
+}
+
+/// Refuses a migration that this database has never run; writes nothing.
+pub fn check_known(conn: &Connection, db: &Path, migration: &Migration) -> Result<()> {
+    let id = migration.id.as_str();
+    Phase::of(conn, id)?.map(drop).ok_or_else(|| RunError::never_run(id, db))
+}
+
+/// Refuses deltas for a replica whose own work on the migration they could spoil, and some rows for
+/// one that would take them for all.
+fn check_may_apply(conn: &Connection, migration: &Migration, partial: bool) -> Result<()> {
+    let id = migration.id.as_str();
+    let known = MigrationRow::read(conn, id)?;
+    let (problem, remedy) = match known.map(|row| row.phase) {
+        None | Some(Phase::Applying) if partial => (
+            "these deltas hold only some of its rows, and this replica lacks the others",
+            "apply a complete export first".to_owned(),
+        ),
+        None | Some(Phase::Applying | Phase::Applied | Phase::Following | Phase::Closed) => {
+            return Ok(());
+        }
+        Some(Phase::Filling) => (
+            "this replica has begun to derive the values itself",
+            format!(
+                "`dotfill run {id} --db FILE` continues that; or `dotfill rollback {id} --db \
+                 FILE`, `dotfill forget {id} --db FILE`, then apply again"
+            ),
+        ),
+        Some(Phase::Failed) => (
+            "this replica has tried to derive the values itself, and failed",
+            format!(
+                "`dotfill rollback {id} --db FILE`, `dotfill forget {id} --db FILE`, then \
+                     apply again"
+            ),
+        ),
+        Some(Phase::RollingBack | Phase::RolledBack) => (
+            "it was rolled back here",
+            format!(
+                "`dotfill rollback {id} --db FILE` completes that, `dotfill forget {id} --db \
+                 FILE` removes its record; then apply again"
+            ),
+        ),
+    };
+    Err(RunError::refused(id, problem, remedy))
+}
+
+/// Says that a migration was rolled back.
+pub fn rolled_back(id: &str) -> RunError {
+    RunError::refused(
+        id,
+        "it was rolled back here",
+        format!("`dotfill forget {id} --db FILE` removes its record, then run it again"),
+    )
+}
+
+/// Refuses what cannot be run from this phase. One that is closed can where a chain of deltas is
+/// still to be completed (`feeds`).
+pub fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> {
+    match phase {
+        Some(Phase::RollingBack | Phase::RolledBack) => Err(rolled_back(id)),
+        Some(Phase::Closed) if !feeds => Err(RunError::refused(
+            id,
+            "it is closed: its rows were verified, and are no longer followed",
+            format!(
+                "`dotfill status {id} --db FILE` shows the result; to begin again, `dotfill \
+                 forget {id} --db FILE`, then run it, on a plain table with overwrite = true in \
+                 the file: dotfill no longer knows which of its values were derived"
+            ),
+        )),
+        // A replica that was fed by deltas may derive for itself from now on.
+        Some(
+            Phase::Filling
+            | Phase::Following
+            | Phase::Closed
+            | Phase::Failed
+            | Phase::Applying
+            | Phase::Applied,
+        )
+        | None => Ok(()),
+    }
+}
+
+/// The row of a migration whose rows were verified here; refuses any other.
+pub fn check_verified(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
+    let id = migration.id.as_str();
+    if migration.script().is_some() {
+        return Err(RunError::not_for_sql(id));
+    }
+    let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
+    if row.digest != migration.digest {
+        let problem = format!("{} {}", db.display(), another_file(&row, migration));
+        let remedy = format!(
+            "`dotfill verify {id} --db FILE` verifies the one that was run; every command takes its id"
+        );
+        return Err(RunError::refused(id, problem, remedy));
+    }
+    match row.phase {
+        Phase::Following | Phase::Closed | Phase::Applied => Ok(row),
+        phase => Err(RunError::not_verified(id, phase)),
+    }
+}
+
+fn another_file(known: &MigrationRow, migration: &Migration) -> String {
+    // A text that does not parse was written by another release.
+    let before = Migration::parse(&known.text, Path::new("the file that was run")).ok();
+    let differs =
+        before.and_then(|before| before.difference(migration)).map(|it| format!(": {it}"));
+    format!("has run another file under that id{}", differs.unwrap_or_default())
+}

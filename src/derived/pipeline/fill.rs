@@ -1,0 +1,261 @@
+//! Fills one change, or several columns in one pass, from the checkpoint to the last row: the threads, and the
+//! channels between them.
+//!
+//! ```text
+//! splitter -> [readers ->] writer -> verifiers
+//!                                \-> checkpointer
+//! ```
+//! Every channel is bounded. The writer owns the inner ends, and ends all other stages by dropping them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crossbeam::channel::bounded;
+
+use super::prepare::Prepared;
+use super::read_ahead::ReadAhead;
+use super::verify::trailing::{self, Trailing, with_earlier_rows};
+use super::verify::{Findings, Task};
+use super::writer::{Shared, Writer, records_max};
+use crate::db::threads;
+use crate::db::{Position, Range, Splitter, Table};
+use crate::derived::kind::Subject;
+use crate::derived::kind::column::Target;
+use crate::derived::kind::column::cost::Cost;
+use crate::derived::kind::rows::Input;
+use crate::derived::kind::set::view::ViewStage;
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::ordered::{Cut, HandOut, ordered};
+use crate::job::readers::Readers;
+use crate::job::report::ChangeReport;
+use crate::job::state::{ChangeRow, Strategy};
+use crate::job::wal::checkpointing;
+
+/// Rows of a range that the writer derives; it joins ranges to batches.
+const GRAIN_ROWS: u64 = 250;
+/// Such ranges that the splitter may be ahead of the writer.
+const GRAINS_AHEAD: usize = 256;
+
+/// From this cost of the expression for a row, readers evaluate it. A cheaper one costs less in the writer's own
+/// statement, and again in the verifier, than passing its values between threads does.
+const READERS_FROM: Duration = Duration::from_nanos(500);
+/// The most verifiers. One verifies faster than the writer writes, unless it evaluates.
+const VERIFIERS_MAX: usize = 16;
+/// How often the fill begins again because the schema changed under it.
+const RESTARTS: u32 = 100;
+
+/// Fills a change from its checkpoint, and records how far it came. Returns the findings if the whole table was
+/// verified on the way.
+pub(crate) fn fill(
+    job: &mut Job<'_>,
+    ready: &mut Prepared,
+    report: &mut ChangeReport,
+) -> Result<Option<Findings>> {
+    let column = ready.subject.as_column();
+    let cost = column.map(|column| column.cost(job.conn())).transpose()?;
+    let by_readers = column.zip(cost).is_none_or(|(it, cost)| is_for_readers(job, it, cost));
+    report.evaluated(by_readers, cost);
+    let ahead = by_readers.then(|| ReadAhead::new(job.threads(), cost));
+    Ok(fill_all(job, std::slice::from_mut(ready), ahead.as_ref())?.pop())
+}
+
+impl ChangeReport {
+    /// Records which threads evaluate the expression, and its measured cost.
+    pub(crate) fn evaluated(&mut self, by_readers: bool, cost: Option<Cost>) {
+        self.evaluated_by = if by_readers { "readers" } else { "writer" }.into();
+        self.expression_ns_per_row =
+            cost.map(|cost| cost.time.as_nanos().try_into().unwrap_or(u64::MAX));
+    }
+}
+
+/// Whether readers evaluate a column's expression, and not the writer.
+pub(super) fn is_for_readers(job: &Job<'_>, column: &Target, cost: Cost) -> bool {
+    cost.time >= READERS_FROM && column.strategy != Strategy::Replicate && job.threads() > 1
+}
+
+/// Fills changes of one table that have the same checkpoint. With `ahead`, readers derive the values of the one
+/// change. Returns the findings of each, or none if the table has to be verified again.
+pub(super) fn fill_all(
+    job: &mut Job<'_>,
+    group: &mut [Prepared],
+    ahead: Option<&ReadAhead>,
+) -> Result<Vec<Findings>> {
+    let (subjects, mut changes): (Vec<_>, Vec<_>) =
+        group.iter().map(|ready| (ready.subject.clone(), ready.change.clone())).unzip();
+    let filled = fill_with_restarts(job, &subjects, &mut changes, ahead);
+    group.iter_mut().zip(changes).for_each(|(ready, change)| ready.change = change);
+    if matches!(filled, Ok(_) | Err(RunError::Stopped(_))) {
+        save(job, group, filled.is_ok())?;
+    }
+    let (start, mut findings) = filled?;
+    if let Some(start) = start {
+        let earlier = (&start, group[0].change.rows_total);
+        for (subject, found) in subjects.iter().zip(&mut findings) {
+            *found = with_earlier_rows(job, subject, earlier, std::mem::take(found))?;
+        }
+    }
+    // Rows that were renumbered meanwhile may have slipped past the verifiers.
+    let is_same = |found: &Findings| found.schema == job.session.schema_version();
+    let is_sound = subjects[0].table().scan.stable
+        || findings.iter().all(is_same) && !job.session.schema_changed()?;
+    Ok(if is_sound { findings } else { Vec::new() })
+}
+
+fn save(job: &mut Job<'_>, group: &mut [Prepared], filled: bool) -> Result<()> {
+    for ready in &mut *group {
+        ready.change.filled = filled;
+    }
+    job.session.transact_again(|conn| {
+        for Prepared { subject, change } in &*group {
+            if let Some(set) = subject.as_set().filter(|_| filled) {
+                set.update_view(conn, ViewStage::Following)?;
+            }
+            change.save(conn)?;
+        }
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Returns the position after which the last attempt began, and the findings from there on.
+fn fill_with_restarts(
+    job: &mut Job<'_>,
+    subjects: &[Subject],
+    changes: &mut [ChangeRow],
+    ahead: Option<&ReadAhead>,
+) -> Result<(Option<Position>, Vec<Findings>)> {
+    for _ in 0..RESTARTS {
+        let start = start(job, &subjects[0], &changes[0]);
+        for change in &mut *changes {
+            if start.is_none() {
+                change.counters.rows_passed = 0;
+            }
+            job.touched.remove(&change.n);
+        }
+        job.pace.stage(Stage::Filling, changes[0].counters.rows_passed, changes[0].rows_total);
+        let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
+        match run(job, subjects, changes, start.as_ref(), ahead) {
+            Ok(findings) => {
+                let stamp = |found| Findings { seen, schema, ..found };
+                return Ok((start, findings.into_iter().map(stamp).collect()));
+            }
+            Err(RunError::SchemaChanged) => {
+                job.monitor.note("the schema changed: reading it again");
+                for (subject, change) in subjects.iter().zip(&mut *changes) {
+                    if job.look_again(subject)? {
+                        change.checkpoint = None;
+                    }
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Err(RunError::SchemaChanged)
+}
+
+/// Where to begin: the checkpoint, unless rows may have been renumbered since it was written.
+fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Position> {
+    let (scan, schema) = (&subject.table().scan, job.session.schema_version());
+    let position = change.checkpoint_position()?;
+    let holds = scan.stable || change.checkpoint_schema == Some(schema);
+    (position.0.len() == scan.terms.len() && holds).then_some(position)
+}
+
+/// Fills and verifies the rows after `start`. Every thread has ended on return.
+fn run(
+    job: &mut Job<'_>,
+    subjects: &[Subject],
+    changes: &mut [ChangeRow],
+    start: Option<&Position>,
+    ahead: Option<&ReadAhead>,
+) -> Result<Vec<Findings>> {
+    let (db, readers, subject) = (&*job.db.clone(), &*Arc::clone(&job.pace.readers), &subjects[0]);
+    let (rows_total, by_readers) = (changes[0].rows_total.into(), ahead.is_some());
+    let shared = &Shared { by_readers, rows_total, ..Shared::default() };
+    let count = || count_rows(readers, subject.table(), &shared.rows_total);
+    let grain = GRAIN_ROWS.min(records_max(job, subject));
+    let rows = || ahead.map_or(grain, ReadAhead::rows);
+    let cut: Cut<'_, Range> = &|to| split(readers, subject, start, &rows, to);
+    let read = |range| match ahead {
+        Some(ahead) => derive(readers, subject, (shared, ahead), range),
+        None => Ok(Input::Range(range)),
+    };
+    let (written, to_verify) = bounded(trailing::QUEUE);
+    let pass_on: Cut<'_, Task> = &|to| {
+        to_verify.iter().all(to);
+        Ok(())
+    };
+    let verify = |task| trailing::verify(readers, subjects, task);
+    let found = std::thread::scope(|scope| {
+        // Dropped before the scope waits for the threads that listen to it.
+        let written = written;
+        // If threads are few, the indispensable ones are started first.
+        let verifiers = (job.threads() - 1).max(subjects.len().min(job.threads()));
+        let verifiers = if verifiers > 1 { verifiers.min(VERIFIERS_MAX) } else { 0 };
+        let verified = ordered(scope, (verifiers, trailing::QUEUE), pass_on, &verify)?;
+        let deriving = ahead.map(|ahead| (job.threads().min(ahead.ranges), ahead.ranges));
+        let inputs = ordered(scope, deriving.unwrap_or((0, GRAINS_AHEAD)), cut, &read)?;
+        let counter = threads::spawn(scope, count);
+        if counter.is_err() {
+            count()?;
+        }
+        let trailing = Trailing::new(subjects.len(), written, verified);
+        let found = checkpointing(db, &job.pace.wal.kicked(), || {
+            Writer::new(subjects, shared, changes, inputs, trailing).run(job)
+        })?;
+        if let Ok(counter) = counter {
+            counter.join().map_err(|_| RunError::Panicked { doing: "counting rows" })??;
+        }
+        Ok(found)
+    });
+    for change in changes {
+        change.rows_total = shared.rows_total.load(Ordering::Relaxed);
+    }
+    found
+}
+
+/// Hands out the ranges after `start`, each with as many rows as `rows` says at that moment.
+fn split(
+    readers: &Readers,
+    subject: &Subject,
+    start: Option<&Position>,
+    rows: &dyn Fn() -> u64,
+    hand_out: HandOut<'_, Range>,
+) -> Result<()> {
+    // A row may have any number of values in a store. A range with too many would be left to the writer.
+    let every = subject.store().map_or(0, |_| 16);
+    let mut splitter = Splitter::new(subject.table(), rows(), start.cloned()).weighing(every);
+    while let Some(range) = readers.read(|conn| Ok(splitter.next_range(conn)?))?
+        && hand_out(range)
+    {
+        splitter.resize(rows());
+    }
+    Ok(())
+}
+
+/// Derives a range on a reader; leaves it to the writer if a row fails or the values are too large.
+fn derive(
+    readers: &Readers,
+    subject: &Subject,
+    (shared, ahead): (&Shared, &ReadAhead),
+    range: Range,
+) -> Result<Input> {
+    let epoch = shared.epoch.load(Ordering::Acquire);
+    let derived = readers.read(|conn| subject.derive(conn, &range, ahead.range_bytes_max))?;
+    ahead.observe(range.rows, derived.as_ref().map(|derived| derived.rows.bytes()));
+    Ok(match derived {
+        Some(derived) => Input::Derived(derived.into_batch(range, epoch)),
+        None => Input::Range(range),
+    })
+}
+
+/// Counts the rows of a table, unless that was done.
+pub(super) fn count_rows(readers: &Readers, table: &Table, total: &AtomicU64) -> Result<()> {
+    if total.load(Ordering::Relaxed) == 0 {
+        total.store(readers.read_long(|conn| Ok(table.count_rows(conn)?))?, Ordering::Relaxed);
+    }
+    Ok(())
+}

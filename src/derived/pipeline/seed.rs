@@ -1,0 +1,97 @@
+//! Reading whose cells are users' already, before the first cell is filled.
+
+use std::sync::Arc;
+
+use super::prepare::Prepared;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::{Splitter, Table};
+use crate::derived::kind::column::seed::Seeder;
+use crate::job::Job;
+use crate::job::error::Result;
+use crate::job::monitor::Stage;
+use crate::job::ordered::{Cut, ordered};
+use crate::job::state::ChangeRow;
+
+/// Notes that one transaction settles, at most.
+const NOTES: u64 = 500;
+/// Rows that one transaction looks at, at most.
+const RANGE_ROWS: u64 = 2000;
+
+/// Seeds the users' keys of a column, unless that has been done. Begins again after a stop, which does no harm: a key is
+/// noted once. A set needs none: whose an add is can be told from the add.
+pub(crate) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
+    let Prepared { subject, change } = ready;
+    let Some(column) = subject.as_column().filter(|_| !change.seeded) else { return Ok(()) };
+    let seeder = column.ownership_scan(change);
+    job.steadily(subject, |job| match seeder.clocks() {
+        Some(cr) => seed_clock(job, &seeder, cr, change),
+        None => seed_rows(job, subject.table(), &seeder, change),
+    })?;
+    // The last notes are taken in the transaction that ends it: each later one is a change to what was read.
+    while !change.seeded {
+        job.turn()?;
+        let done = job.session.transact_again(|conn| {
+            let is_seeded = seeder.settle(conn, &change.migration, NOTES)? < NOTES;
+            ChangeRow { seeded: is_seeded, ..change.clone() }.save(conn)?;
+            Ok(is_seeded)
+        })?;
+        change.seeded = job.pace.after_batch(done, 0, 0);
+    }
+    Ok(())
+}
+
+fn seed_rows(
+    job: &mut Job<'_>,
+    table: &Table,
+    seeder: &Seeder<'_>,
+    change: &ChangeRow,
+) -> Result<()> {
+    job.pace.stage(Stage::Scanning, 0, change.rows_total);
+    let rows = job.pace.tuning().batch_rows_max.min(RANGE_ROWS);
+    let mut splitter = Splitter::new(table, rows, None);
+    while let Some(range) = splitter.next_range(job.conn())? {
+        job.turn()?;
+        let done = job.session.transact(|conn| Ok(seeder.note(conn, &range)?))?;
+        job.pace.after_scan(done, range.rows, 0);
+        job.pace.passed(range.rows);
+    }
+    Ok(())
+}
+
+/// Reads the clock table in slices of key numbers, on all threads; only slices that hold rows of the column take
+/// the write lock.
+fn seed_clock(
+    job: &mut Job<'_>,
+    seeder: &Seeder<'_>,
+    cr: &CrTable,
+    change: &mut ChangeRow,
+) -> Result<()> {
+    const SLICE_KEYS: i64 = 4000;
+    let end = Seeder::clock_end(job.conn(), cr)?;
+    job.pace.stage(Stage::Scanning, 0, end.unsigned_abs());
+    let (readers, threads) = (Arc::clone(&job.pace.readers), job.threads());
+    let cut: Cut<'_, (i64, i64)> = &|hand_out| {
+        let mut after = -1;
+        while after < end && hand_out((after, after.saturating_add(SLICE_KEYS).min(end))) {
+            after = after.saturating_add(SLICE_KEYS);
+        }
+        Ok(())
+    };
+    // Our triggers note what is written after a slice was read.
+    let read = |slice| readers.read(|conn| Ok((slice, seeder.slice_has_rows(conn, cr, slice)?)));
+    std::thread::scope(|scope| {
+        for read in ordered(scope, (threads, 2 * threads), cut, &read)? {
+            let (slice, has_rows) = read?;
+            let rows = slice.1.abs_diff(slice.0);
+            if has_rows {
+                job.turn()?;
+                let done = job.session.transact_change(change, |conn, change| {
+                    seeder.seed_slice(conn, cr, slice, change)
+                })?;
+                job.pace.after_scan(done, rows, 0);
+            }
+            job.pace.passed(rows);
+        }
+        Ok(())
+    })
+}

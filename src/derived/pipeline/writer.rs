@@ -1,0 +1,339 @@
+//! The single writer's loop: takes what the splitter or the readers send, in order, writes it at
+//! the job's pace, hands it to the verifiers, and drains what others note meanwhile.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::drain::drain;
+use super::fill::count_rows;
+use super::read_ahead::RANGES_MAX;
+use super::verify::Findings;
+use super::verify::trailing::Trailing;
+use crate::db::{Range, Sql};
+use crate::derived::kind::Subject;
+use crate::derived::kind::column::{Target, together};
+use crate::derived::kind::rows::{Checked, DrainedKeys, Input, Then};
+use crate::job::Job;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::ordered::Ordered;
+use crate::job::session::{Committed, Session};
+use crate::job::state::{ChangeRow, Counters, Strategy, any_dirty};
+
+/// Batches of fewer rows are as large as they are because each of these weighs much.
+const FEW: u64 = 16;
+
+/// A batch that would leave more than this part of its rows unused takes a part of the next range.
+const UNUSED_SHARE: u64 = 20;
+
+/// What a change record weighs at least, for the budget: table, key, column, value and clocks.
+const RECORD_BYTES: u64 = 64;
+
+/// What the writer shares with the threads beside it.
+#[derive(Default)]
+pub struct Shared {
+    pub by_readers: bool,
+    /// The number of drains that have been committed.
+    pub epoch: AtomicU64,
+    pub rows_total: AtomicU64,
+}
+
+pub struct Writer<'w> {
+    /// The changes that are filled: one, or several columns of one table.
+    subjects: &'w [Subject],
+    /// The first of them.
+    subject: &'w Subject,
+    shared: &'w Shared,
+    /// Their states as they were last committed.
+    changes: &'w mut [ChangeRow],
+    inputs: Ordered<Input>,
+    /// What was taken and not written yet: the last is the next.
+    waiting: Vec<Input>,
+    trailing: Trailing,
+    drained: DrainedKeys,
+    /// Drains, with the number of the batch after which they were made.
+    drains: VecDeque<(u64, u64)>,
+    batches: u64,
+}
+
+impl<'w> Writer<'w> {
+    pub fn new(
+        subjects: &'w [Subject],
+        shared: &'w Shared,
+        changes: &'w mut [ChangeRow],
+        inputs: Ordered<Input>,
+        trailing: Trailing,
+    ) -> Self {
+        let (subject, (waiting, drained, drains, batches)) = (&subjects[0], Default::default());
+        Self {
+            subjects,
+            subject,
+            shared,
+            changes,
+            inputs,
+            waiting,
+            trailing,
+            drained,
+            drains,
+            batches,
+        }
+    }
+
+    /// Writes until the input ends; returns what was verified of each change.
+    pub fn run(mut self, job: &mut Job<'_>) -> Result<Vec<Findings>> {
+        loop {
+            let rows = job.pace.before_batch(&mut job.session)?.min(records_max(job, self.subject));
+            // A share of the rows needs their number. A stage from a limits file is known only after the first turn.
+            if job.pace.tuning().stage_percent.is_some() {
+                count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
+            }
+            let Some(input) = self.gather(job.conn(), rows)? else { break };
+            // Counted meanwhile: `status` reads it beside the checkpoint.
+            let total = self.shared.rows_total.load(Ordering::Relaxed);
+            self.changes.iter_mut().for_each(|change| change.rows_total = total);
+            self.write(job, input, rows)?;
+            (0..self.changes.len()).try_for_each(|index| self.drain(job, index))?;
+            job.pace.end_after_stage(self.changes[0].counters.rows_passed, total);
+            if let Some(why) = over_budget(job, &self.changes[0].counters) {
+                job.pace.stop(Stop::Budget(why));
+            }
+        }
+        job.pace.wal.copy_now();
+        job.pace.finish_gap();
+        // Values in another table may lie behind the last row.
+        let end = self.changes[0].checkpoint_position();
+        self.trailing.finish(self.subject.store().map(|_| Range::beyond(end)))
+    }
+
+    fn next(&mut self) -> Result<Option<Input>> {
+        self.waiting.pop().map(Ok).or_else(|| self.inputs.next()).transpose()
+    }
+
+    /// The next batch: ranges are joined until they have about `rows` rows.
+    fn gather(&mut self, conn: &Connection, rows: u64) -> Result<Option<Input>> {
+        let mut joined = match self.next()? {
+            Some(Input::Range(range)) => range,
+            other => return Ok(other),
+        };
+        while joined.rows < rows {
+            match self.next()? {
+                Some(Input::Range(next)) if joined.rows + next.rows <= rows => joined.join(next),
+                Some(Input::Range(next)) if rows - joined.rows > rows / UNUSED_SHARE => {
+                    let (first, rest) = next.cut(conn, self.subject.table(), rows - joined.rows)?;
+                    joined.join(first);
+                    self.waiting.extend(rest.map(Input::Range));
+                    break;
+                }
+                other => {
+                    self.waiting.extend(other);
+                    break;
+                }
+            }
+        }
+        Ok(Some(Input::Range(joined)))
+    }
+
+    /// Writes the batch, or as much of it as one transaction may have: the rest waits.
+    fn write(&mut self, job: &mut Job<'_>, input: Input, rows: u64) -> Result<()> {
+        let limit = if self.subject.strategy() == Strategy::Replicate {
+            rows
+        } else {
+            job.pace.tuning().batch_rows_max
+        };
+        // A little more than is polite may pass.
+        let is_too_large =
+            input.writes() > limit.min(if rows < FEW { rows } else { rows.saturating_mul(2) });
+        let (mut input, rest) = if is_too_large {
+            input.cut(job.conn(), self.subject.table(), rows)?
+        } else {
+            (input, None)
+        };
+        if !job.pace.gap_left().is_zero() {
+            // Pages that are read now need not be read under the lock. The transaction reports any error.
+            let _ = input.range().count(job.conn(), self.subject.table());
+            job.pace.finish_gap();
+        }
+        if input.is_divisible() {
+            job.session.within(job.pace.share());
+        }
+        let done = match self.commit(&mut job.session, &input) {
+            Err(RunError::TooMuch) => {
+                job.pace.was_too_much(input.writes());
+                if let Some(rest) = rest {
+                    input.join(rest);
+                }
+                self.waiting.push(input);
+                return Ok(());
+            }
+            done => done?,
+        };
+        let (passed, bytes) =
+            (input.range().rows, done.value.rows_written * self.subject.value_bytes());
+        let unwritten = passed.max(input.writes()).saturating_sub(done.value.rows_written);
+        if self.is_cheap_and_local() {
+            job.pace.after_tight_batch(done, passed.max(input.writes()), bytes);
+        } else {
+            job.pace.after_batch(done, passed.max(input.writes()), bytes);
+        }
+        job.pace.refund(unwritten);
+        job.pace.total(self.shared.rows_total.load(Ordering::Relaxed));
+        job.pace.passed(passed);
+        match (input, &rest) {
+            // It is verified as it was read.
+            (Input::Derived(_), Some(_)) => {}
+            (Input::Derived(batch), None) => self.done(batch.whole.0, Some(batch.whole.1))?,
+            (Input::Range(range), _) => self.done(range, None)?,
+        }
+        self.waiting.extend(rest);
+        Ok(())
+    }
+
+    /// Whether neither readers nor replication compete with the application for processors.
+    fn is_cheap_and_local(&self) -> bool {
+        !self.shared.by_readers && !self.subject.is_replicated()
+    }
+
+    /// Writes it, with the checkpoint, in one transaction; in several if the database takes that back because of a row
+    /// that it does not name.
+    fn commit(&mut self, session: &mut Session<'_>, input: &Input) -> Result<Committed<Counters>> {
+        if self.subjects.len() > 1 {
+            return self.commit_together(session, input.range());
+        }
+        let (subject, drained, schema) = (self.subject, &self.drained, session.schema_version());
+        let done = session.transact_change(&mut self.changes[0], |conn, change| {
+            let count = subject.fill(conn, change, input, drained)?;
+            Ok(advance(change, input.range(), count, schema))
+        });
+        match done {
+            Err(RunError::TakenBack { message }) => {
+                self.commit_halves(session, input.range(), message)
+            }
+            done => done,
+        }
+    }
+
+    /// Fills a range of all columns, and saves all checkpoints, in one transaction. The failure of a row is reported as
+    /// [`RunError::TakenBack`], because it is not known which column caused it.
+    fn commit_together(
+        &mut self,
+        session: &mut Session<'_>,
+        range: &Range,
+    ) -> Result<Committed<Counters>> {
+        let targets: Vec<_> = self.subjects.iter().filter_map(|one| one.as_column()).collect();
+        let (mut changes, schema) = (self.changes.to_vec(), session.schema_version());
+        let done = session.transact(|conn| {
+            let counts = match together::fill(conn, &targets, &changes, range) {
+                Err(error) if error.is_row_error() => {
+                    return Err(RunError::TakenBack { message: error.to_string() });
+                }
+                counts => counts?,
+            };
+            for (change, count) in changes.iter_mut().zip(&counts) {
+                advance(change, range, *count, schema);
+                change.save(conn)?;
+            }
+            Ok(counts.into_iter().max_by_key(|count| count.rows_written).unwrap_or_default())
+        })?;
+        self.changes.clone_from_slice(&changes);
+        Ok(done)
+    }
+
+    /// Fills a range whose transaction was taken back, until the row that is the cause is alone.
+    fn commit_halves(
+        &mut self,
+        session: &mut Session<'_>,
+        range: &Range,
+        message: String,
+    ) -> Result<Committed<Counters>> {
+        let table = self.subject.table();
+        let rows = range.one_by_one(session.conn(), table)?;
+        if let [_, .., _] = rows[..] {
+            let (half, through) = (rows.len() as u64 / 2, &rows[rows.len() / 2 - 1].through);
+            let (first, rest) = range.clone().split_at(through.clone(), half);
+            let first = self.commit(session, &Input::Range(first))?;
+            let rest = self.commit(session, &Input::Range(rest))?;
+            return Ok(rest.after(&first).map(|mut rest| {
+                rest += first.value;
+                rest
+            }));
+        }
+        let skips = self.subject.as_column().and_then(Target::skipping);
+        if let (Some(row), None) = (rows.first(), &skips) {
+            let key = row.through.key(session.conn(), table)?.to_string();
+            return Err(RunError::Row { table: table.name.clone(), key, message });
+        }
+        let schema = session.schema_version();
+        session.transact_change(&mut self.changes[0], |conn, change| {
+            for (row, skips) in rows.iter().zip(skips) {
+                let at = params_from_iter(&row.through.0);
+                conn.run("remember a refused value", &skips.remember, at)?;
+            }
+            let count = Counters { rows_skipped: rows.len() as u64, ..Counters::default() };
+            Ok(advance(change, range, count, schema))
+        })
+    }
+
+    /// Hands a committed range to the verifiers.
+    fn done(&mut self, range: Range, checked: Option<Checked>) -> Result<()> {
+        self.batches += 1;
+        self.trailing.push(range, checked)
+    }
+
+    /// Derives some of the rows of change number `index` that others have made dirty meanwhile.
+    fn drain(&mut self, job: &mut Job<'_>, index: usize) -> Result<()> {
+        let (subject, change) = (&self.subjects[index], &mut self.changes[index]);
+        if !any_dirty(job.conn(), change.n)? {
+            return Ok(());
+        }
+        let drained = drain(job, subject, change, Then::Derive, u64::MAX)?;
+        let epoch = self.shared.epoch.load(Ordering::Relaxed) + 1;
+        if self.shared.by_readers {
+            self.drained.extend(drained.keys.into_iter().map(|key| (key, epoch)));
+            self.drains.push_back((epoch, self.batches));
+        }
+        self.shared.epoch.store(epoch, Ordering::Release);
+        // No batch that was read before a drain can still be on its way after all queues have
+        // been emptied once.
+        let queued = (RANGES_MAX * 2) as u64;
+        while let Some((epoch, _)) =
+            self.drains.pop_front_if(|(_, batch)| *batch + queued < self.batches)
+        {
+            self.drained.retain(|_, at| *at > epoch);
+        }
+        Ok(())
+    }
+}
+
+/// How many rows a transaction may have, if each is a change record.
+pub fn records_max(job: &Job<'_>, subject: &Subject) -> u64 {
+    let most = job.pace.tuning().records_per_transaction.max(1);
+    if subject.strategy() == Strategy::Replicate { most } else { u64::MAX }
+}
+
+/// Moves the checkpoint behind a range, with what was done there.
+fn advance(change: &mut ChangeRow, range: &Range, count: Counters, schema: i64) -> Counters {
+    change.checkpoint = Some(range.through.to_text());
+    change.checkpoint_schema = Some(schema);
+    let count = Counters { rows_passed: range.rows, ..count };
+    change.counters += count;
+    count
+}
+
+/// Why the budget of the migration is passed, if it is.
+pub fn over_budget(job: &Job<'_>, counters: &Counters) -> Option<String> {
+    let budget = &job.migration.budget;
+    #[expect(clippy::cast_precision_loss, reason = "a ratio")]
+    if let Some(most) = budget.change_records_per_row_max {
+        let seen = counters.change_records_written as f64 / counters.rows_passed.max(1) as f64;
+        if seen > most {
+            return Some(format!("change_records_per_row_max {seen:.3} > {most}"));
+        }
+    }
+    let most = budget.wire_bytes_max?;
+    if counters.change_records_written == 0 {
+        return None;
+    }
+    let seen = counters.change_records_written.saturating_mul(RECORD_BYTES);
+    (seen > most).then(|| format!("wire_bytes_max {seen} > {most} (estimated while running)"))
+}

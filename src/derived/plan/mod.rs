@@ -1,0 +1,30 @@
+//! From a migration file and a database to a `Plan`: a value that can be printed and is exactly
+//! what `run` executes, with what every way of getting there costs. Writes nothing.
+
+mod advice;
+mod application;
+mod cells;
+mod column;
+mod cost;
+mod estimate;
+mod index;
+mod preview;
+mod schema;
+mod scratch;
+mod script;
+mod set;
+
+#[doc(hidden)]
+#[allow(deprecated, reason = "a former name")]
+pub use crate::compat::library::PlanError;
+pub use crate::derived::kind::column::triggers::UserTrigger;
+pub(crate) use application::SMALL_BYTES_MAX;
+pub use cells::{Cells, Estimate};
+pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
+pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};
+pub(crate) use index::rough_build_cost;
+pub use index::{BuildCost, IndexPlan, build_cost};
+pub use preview::Example;
+pub use schema::{SchemaStatement, schema};
+pub use script::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan};
+pub use set::SetPlan;

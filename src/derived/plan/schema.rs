@@ -1,0 +1,129 @@
+//! The SQL that a cluster's schema files need before a migration runs: columns that are to be there on
+//! every node, and the tables of a set's new form. Reads the database for the types of keys; writes
+//! nothing.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use crate::db::cluster::TABLES;
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::crdt::{environment, reader};
+use crate::db::quote::{ident, text};
+use crate::db::{DbError, Sql, Table, has_table, with_column};
+use crate::derived::kind::index::resolve::{Found, one_line, resolve_index};
+use crate::derived::kind::resolve::At;
+use crate::derived::kind::set::tables::{adds_schema, removes_schema};
+use crate::job::error::Result;
+use crate::migration::{Change, ColumnChange, Migration, OrSetChange};
+
+/// One statement.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SchemaStatement {
+    /// The table that it makes or alters, as the migration file names it.
+    pub table: String,
+    /// The statement, with the semicolon and a line break: on Corrosion as its schema files have it, with
+    /// the whole table, else what adds the column or makes the table by hand.
+    pub sql: String,
+    /// Whether this database has it already.
+    pub exists: bool,
+}
+
+/// The statements for `migration`, with keys as the database at `path` has them.
+pub fn schema(path: &Path, migration: &Migration) -> Result<Vec<SchemaStatement>> {
+    let conn = reader(path)?;
+    let corrosion = environment(&conn)?.corrosion;
+    let mut statements = Vec::new();
+    for (index, change) in migration.changes.iter().enumerate() {
+        let read = |name: &str| At(migration, index).table("table", Table::read(&conn, name));
+        match change {
+            Change::Column(change) => {
+                let table = read(&change.table)?;
+                let known =
+                    statements.iter().position(|one: &SchemaStatement| one.table == table.name);
+                // A schema file has each table once, with all of its columns.
+                let before = known.filter(|_| corrosion).map(|at| statements.remove(at));
+                statements.push(column(&conn, &table, change, corrosion, before)?);
+            }
+            Change::OrSet(change) => {
+                statements.extend(set(&conn, &read(&change.table)?, change, corrosion)?);
+            }
+            Change::Constraint(_) => return Err(At(migration, index).needs_server()),
+            Change::Index(change) => {
+                let resolved = resolve_index(&conn, At(migration, index), change)?;
+                statements.push(SchemaStatement {
+                    table: resolved.target.table.name.clone(),
+                    sql: format!("{};\n", one_line(&resolved.target.create())),
+                    exists: resolved.found == Found::Same,
+                });
+            }
+        }
+    }
+    if corrosion {
+        for (name, sql) in TABLES {
+            let (table, sql, exists) = (name.to_owned(), sql.to_owned(), has_table(&conn, name)?);
+            statements.push(SchemaStatement { table, sql, exists });
+        }
+    }
+    Ok(statements)
+}
+
+fn column(
+    conn: &Connection,
+    table: &Table,
+    change: &ColumnChange,
+    corrosion: bool,
+    before: Option<SchemaStatement>,
+) -> Result<SchemaStatement, DbError> {
+    let definition = format!("{} {}", ident(&change.column), change.type_name);
+    let definition = definition.trim_end();
+    let exists = table.column(&change.column).is_some();
+    let sql = if corrosion {
+        let create = if let Some(before) = &before {
+            before.sql.trim_end_matches(";\n").to_owned()
+        } else {
+            let sql = "SELECT sql FROM sqlite_schema WHERE type = 'table' AND name = ?1";
+            conn.value("read how a table is made", sql, [&table.name])?
+        };
+        let definition = bare(conn, definition, [&change.column]);
+        format!("{};\n", if exists { create } else { with_column(&create, &definition) })
+    } else {
+        format!("ALTER TABLE {} ADD COLUMN {definition};\n", table.sql())
+    };
+    let exists = exists && before.is_none_or(|before| before.exists);
+    Ok(SchemaStatement { table: table.name.clone(), sql, exists })
+}
+
+/// `sql` with these names without quotes, if they need none: an agent takes a quoted key for another column.
+fn bare<'n>(conn: &Connection, sql: &str, names: impl IntoIterator<Item = &'n String>) -> String {
+    let needs_none = |name: &&String| {
+        name.chars().all(|c| c == '_' || c.is_ascii_alphanumeric())
+            && conn.prepare(&format!("SELECT 1 AS {name}")).is_ok()
+    };
+    let plain = names.into_iter().filter(needs_none);
+    plain.fold(sql.to_owned(), |sql, name| sql.replace(&ident(name), name))
+}
+
+fn set(
+    conn: &Connection,
+    table: &Table,
+    change: &OrSetChange,
+    corrosion: bool,
+) -> Result<[SchemaStatement; 2], DbError> {
+    let replicated = CrTable::find(conn, table)?.is_some();
+    let made = [
+        (&change.adds, adds_schema(table, &change.adds, replicated)),
+        (&change.removes, removes_schema(&change.removes, replicated)),
+    ];
+    Ok(made.map(|(name, mut sql)| {
+        if corrosion {
+            let keys = table.key.iter().map(|key| &key.name);
+            sql = bare(conn, &sql, keys.chain([&change.adds, &change.removes]));
+        } else if replicated {
+            let by_hand = "with cr-sqlite alone (a Corrosion agent does it itself)";
+            let _ = writeln!(sql, "-- {by_hand}: SELECT crsql_as_crr({});", text(name));
+        }
+        SchemaStatement { table: name.clone(), sql, exists: Table::read(conn, name).is_ok() }
+    }))
+}

@@ -1,0 +1,312 @@
+//! Scratch databases, on which costs are measured: with the page size and encoding of the original,
+//! and rows from several places of a table. They hold the user's rows, so nobody else may read them.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::time::Instant;
+
+use rusqlite::config::DbConfig;
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, ToSql, params_from_iter};
+use tempfile::TempDir;
+
+use crate::db::crdt::crsqlite::{self, CrTable};
+use crate::db::keys::same;
+use crate::db::quote::{ident, list, text};
+use crate::db::{
+    Datum, DbError, Doing, Pick, Position, Range, Splitter, Sql, Table, absent, beside, clock,
+    used_bytes,
+};
+use crate::job::error::Result;
+
+/// How many stretches of rows are sampled.
+const STRETCHES: u64 = 8;
+/// Bytes of values that one stretch may have; rows wider than that are sampled one by one.
+const STRETCH_BYTES_MAX: u64 = 2 << 20;
+
+/// A database in a temporary folder, which goes with the last copy.
+pub(super) struct Scratch {
+    pub conn: Connection,
+    path: PathBuf,
+    folder: Rc<TempDir>,
+}
+
+/// What was done to a scratch database.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Measured {
+    /// Bytes by which the file grew.
+    pub grown: u64,
+    /// Bytes written to the WAL.
+    pub wal: u64,
+    pub seconds: f64,
+}
+
+impl Scratch {
+    /// An empty one, with the page size, vacuuming and encoding of `original`.
+    pub fn like(original: &Connection) -> Result<Self, DbError> {
+        let (what, mut folder) = ("make the plan's sample", tempfile::Builder::new());
+        let folder = folder.prefix("dotfill-plan-").permissions(Permissions::from_mode(0o700));
+        let folder = folder.tempdir().map_err(|source| DbError::Io {
+            path: std::env::temp_dir(),
+            doing: "make a folder there for the plan's sample (see TMPDIR)",
+            source,
+        })?;
+        let encoding: String =
+            original.query_row("PRAGMA encoding", [], |row| row.get(0)).doing(what)?;
+        let path = folder.path().join("sample.db");
+        let conn = connect(&path)?;
+        conn.execute_batch(&format!(
+            "PRAGMA page_size = {}; PRAGMA auto_vacuum = {}; PRAGMA encoding = {}; \
+             PRAGMA journal_mode = OFF; PRAGMA cache_size = -65536;",
+            original.setting::<u64>("page_size")?,
+            original.setting::<u64>("auto_vacuum")?,
+            text(&encoding)
+        ))
+        .doing(what)?;
+        Ok(Self { conn, path, folder: Rc::new(folder) })
+    }
+
+    /// A copy of it.
+    pub fn copy(&self, name: &str) -> Result<Self, DbError> {
+        let path = self.folder.path().join(name);
+        let copied = std::fs::copy(&self.path, &path);
+        copied.map_err(|source| DbError::Io {
+            path: path.clone(),
+            doing: "copy the plan's sample",
+            source,
+        })?;
+        Ok(Self { conn: connect(&path)?, path, folder: Rc::clone(&self.folder) })
+    }
+
+    /// Measures some work on it.
+    pub fn measure<T>(
+        &mut self,
+        work: impl FnOnce(&mut Connection) -> Result<T>,
+    ) -> Result<(T, Measured)> {
+        let pragmas = "PRAGMA journal_mode = WAL; PRAGMA wal_autocheckpoint = 0; \
+                       PRAGMA cache_size = -8192;";
+        self.conn.execute_batch(pragmas).doing("measure the plan's sample")?;
+        let used = used_bytes(&self.conn)?;
+        let began = Instant::now();
+        let done = work(&mut self.conn)?;
+        let seconds = began.elapsed().as_secs_f64();
+        let wal = std::fs::metadata(beside(&self.path, "-wal")).map_or(0, |meta| meta.len());
+        let grown = used_bytes(&self.conn)?.saturating_sub(used);
+        Ok((done, Measured { grown, wal, seconds }))
+    }
+
+    /// Makes tables like those of `original`, with their indexes.
+    pub fn imitate(&self, original: &Connection, tables: &[String]) -> Result<(), DbError> {
+        let what = "copy the table's schema into the plan's sample";
+        let sql = "SELECT type = 'table', sql FROM sqlite_schema WHERE tbl_name = ?1 \
+                   AND sql IS NOT NULL AND type IN ('table', 'index') ORDER BY type DESC";
+        for name in tables {
+            let made: Vec<(bool, String)> =
+                original.all(what, sql, [name], |row| Ok((row.get(0)?, row.get(1)?)))?;
+            for (is_table, sql) in made {
+                if is_table {
+                    absent::imitate(&self.conn, &sql).doing(what)?;
+                } else {
+                    // An index may need a function that only the application has.
+                    let _ = self.conn.execute_batch(&sql);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies about `most` of the `rows` of a table of `original`, with what cr-sqlite keeps of them;
+    /// how many were copied.
+    pub fn sample(
+        &self,
+        original: &Connection,
+        (table, cr): (&Table, Option<&CrTable>),
+        rows: u64,
+        most: u64,
+    ) -> Result<u64, DbError> {
+        let name = table.sql();
+        let what = format!("sample rows of {name}");
+        let stored = table.stored_columns();
+        let columns = list(stored.map(|column| ident(&column.name)));
+        let copy = |select: &str, parameters: &[&dyn ToSql], into: &str, most| {
+            copy_rows(original, select, parameters, &self.conn, into, most).doing(&what)
+        };
+        self.conn.execute_batch("BEGIN").doing(&what)?;
+        let mut copied = 0;
+        for stretch in stretches(original, table, rows, most)? {
+            let parameters: Vec<_> = stretch.parameters().collect();
+            let select = table.select(&columns, Pick::Range(&stretch));
+            let into = format!("{name} ({columns})");
+            copied += copy(&select, &parameters, &into, STRETCH_BYTES_MAX)?;
+            let Some(CrTable { clock, pks, .. }) = cr else { continue };
+            let (keys, rows) = (list(table.keys()), table.rows(&stretch));
+            // The plus keeps the row's affinity from the pks table's columns, which have none, so that
+            // their index can be used.
+            let same = same(&table.keys_of("p"), &table.keys_of("+r"));
+            let numbered =
+                format!("FROM (SELECT {keys} FROM {rows}) AS r CROSS JOIN {pks} AS p ON {same}");
+            copy(&format!("SELECT p.* {numbered}"), &parameters, pks, u64::MAX)?;
+            let cells = format!("CROSS JOIN {clock} AS c ON c.key = p.__crsql_key ORDER BY 1, 2");
+            copy(&format!("SELECT c.* {numbered} {cells}"), &parameters, clock, u64::MAX)?;
+        }
+        self.conn.execute_batch("COMMIT").doing(&what)?;
+        Ok(copied)
+    }
+}
+
+fn connect(path: &Path) -> Result<Connection, DbError> {
+    let what = "open the plan's sample";
+    let conn = Connection::open(path).doing(what)?;
+    clock::register(&conn)?;
+    absent::imitate_collations(&conn).doing(what)?;
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(what)?;
+    conn.execute_batch(
+        "PRAGMA synchronous = OFF; PRAGMA temp_store = MEMORY; PRAGMA foreign_keys = OFF; \
+         PRAGMA ignore_check_constraints = ON;",
+    )
+    .doing(what)?;
+    // What is tried here calls the function that numbers change records.
+    crsqlite::register(&conn)?;
+    Ok(conn)
+}
+
+/// Copies what `select` finds, until that has `most` bytes; how many rows.
+pub(super) fn copy_rows(
+    from: &Connection,
+    select: &str,
+    parameters: &[&dyn ToSql],
+    to: &Connection,
+    into: &str,
+    most: u64,
+) -> rusqlite::Result<u64> {
+    let mut statement = from.prepare_cached(select)?;
+    let columns = statement.column_count();
+    let values = list((1..=columns).map(|i| format!("?{i}")));
+    // Somebody may have changed rows between two of our statements.
+    let mut insert =
+        to.prepare_cached(&format!("INSERT OR IGNORE INTO {into} VALUES ({values})"))?;
+    let mut rows = statement.query(parameters)?;
+    let (mut copied, mut bytes) = (0, 0);
+    while bytes < most
+        && let Some(row) = rows.next()?
+    {
+        let values: Vec<ToSqlOutput<'_>> = (0..columns)
+            .map(|i| row.get_ref(i).map(ToSqlOutput::Borrowed))
+            .collect::<Result<_, _>>()?;
+        bytes += values.iter().map(weight).sum::<u64>();
+        insert.execute(params_from_iter(values))?;
+        copied += 1;
+    }
+    Ok(copied)
+}
+
+fn weight(value: &ToSqlOutput<'_>) -> u64 {
+    match value {
+        ToSqlOutput::Borrowed(ValueRef::Text(bytes) | ValueRef::Blob(bytes)) => bytes.len() as u64,
+        _ => 8,
+    }
+}
+
+/// A few stretches of a table, in order and disjoint, with at most `most` of its `rows` together:
+/// found by seeks if the table's order is a number, else by one walk of the b-tree.
+pub(super) fn stretches(
+    conn: &Connection,
+    table: &Table,
+    rows: u64,
+    most: u64,
+) -> Result<Vec<Range>, DbError> {
+    let next = |size, after| Splitter::new(table, size, after).next_range(conn);
+    if rows <= most {
+        return Ok(next(most.max(1), None)?.into_iter().collect());
+    }
+    let size = (most / STRETCHES).max(1);
+    let mut found: Vec<Range> = Vec::new();
+    for place in numbers(conn, table)? {
+        let after = match found.last().map(|range| range.through.0.as_slice()) {
+            Some([Datum::Integer(last)]) => place.max(*last),
+            _ => place,
+        };
+        found.extend(next(size, Some(Position(vec![Datum::Integer(after)])))?);
+    }
+    // A stretch that meets the table's end early says that the numbers are not spread evenly.
+    let is_spread = found.iter().rev().skip(1).all(|range| range.rows == size);
+    if is_spread && found.len() as u64 == STRETCHES {
+        return Ok(found);
+    }
+    found.clear();
+    let mut places = Splitter::new(table, (rows / STRETCHES).max(1), None);
+    let mut after = None;
+    while (found.len() as u64) < STRETCHES
+        && let Some(range) = next(size, after)?
+    {
+        found.push(range);
+        let Some(place) = places.next_range(conn)? else { break };
+        after = Some(place.through);
+    }
+    Ok(found)
+}
+
+/// Where the stretches of a table begin whose order is a number: each at the row after one of these, at
+/// even distances.
+fn numbers(conn: &Connection, table: &Table) -> Result<Vec<i64>, DbError> {
+    let [term] = table.scan.terms.as_slice() else { return Ok(Vec::new()) };
+    // Two subqueries are two seeks; min and max in one SELECT are a full scan.
+    let (key, name) = (&term.sql, table.sql());
+    let sql = format!("SELECT (SELECT min({key}) FROM {name}), (SELECT max({key}) FROM {name})");
+    let ends = conn.query_row(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
+    let (Datum::Integer(min), Datum::Integer(max)) =
+        ends.doing(format!("find the first and last row of {name}"))?
+    else {
+        return Ok(Vec::new());
+    };
+    let (min, max) = (i128::from(min), i128::from(max));
+    let step = (max - min) / i128::from(STRETCHES);
+    let places = (0..STRETCHES).map(|i| i64::try_from(min + step * i128::from(i) - 1));
+    Ok(if term.descending { Vec::new() } else { places.flatten().collect() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(schema: &str, ids: &str, rows: u64) -> Vec<Range> {
+        let conn = Connection::open_in_memory().expect("memory");
+        conn.execute_batch(&format!(
+            "{schema}; WITH RECURSIVE n(i) AS (SELECT 0 UNION ALL SELECT i + 1 FROM n \
+             WHERE i < {}) INSERT INTO t SELECT {ids}, 'x' FROM n;",
+            rows - 1
+        ))
+        .expect("rows");
+        let table = Table::read(&conn, "t").expect("a table");
+        stretches(&conn, &table, rows, 80).expect("stretches")
+    }
+
+    #[test]
+    fn a_sample_is_spread_over_the_table() {
+        let integer = "CREATE TABLE t (id INTEGER PRIMARY KEY, a)";
+        let far = "CASE i WHEN 999 THEN 9223372036854775807 ELSE i END";
+        let text = "CREATE TABLE t (id TEXT PRIMARY KEY, a) WITHOUT ROWID";
+        for (schema, ids, last) in
+            [(integer, "i", "877"), (integer, far, "884"), (text, "printf('k%05d', i)", "'k00884'")]
+        {
+            let found = found(schema, ids, 1000);
+            assert_eq!(found.len(), 8, "{ids}");
+            assert!(found.iter().all(|range| range.rows == 10), "{ids}");
+            assert_eq!(found[7].through.to_string(), last, "{ids}");
+        }
+        let small = found(integer, "-i", 50);
+        assert_eq!((small.len(), small[0].through.to_string()), (1, "0".to_owned()));
+    }
+
+    #[test]
+    fn nobody_else_can_read_a_sample_and_it_goes_away() {
+        let scratch = Scratch::like(&Connection::open_in_memory().expect("memory")).expect("one");
+        let folder = scratch.folder.path().to_owned();
+        let mode = std::fs::metadata(&folder).expect("it exists").permissions().mode();
+        assert_eq!(mode & 0o077, 0);
+        drop(scratch);
+        assert!(!folder.exists());
+    }
+}

@@ -1,0 +1,122 @@
+//! The plan of a SQL file. [`crate::api::engine::plan_script`] makes it.
+
+use serde::Serialize;
+
+use crate::db::Datum;
+
+/// What a SQL file will do, also the JSON of `plan --json`.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct ScriptPlan {
+    /// The migration.
+    #[serde(skip)]
+    pub migration: String,
+    /// The database, as it was named.
+    pub database: String,
+    /// How many statements earlier runs have finished.
+    pub statements_done: usize,
+    /// The statements that are left.
+    pub statements: Vec<StatementPlan>,
+    /// The time that they take without other users of the database.
+    pub seconds: f64,
+    /// The longest time for which one of them holds the write lock while the application uses the database.
+    pub lock_seconds: f64,
+    /// The size of the undo log.
+    pub undo_bytes: u64,
+    /// The line of the first statement that drops a column, or a table that the file has not created: it cannot be rolled back after it.
+    pub point_of_no_return: Option<usize>,
+    /// Whether a run switches the database to WAL mode.
+    pub switches_to_wal: bool,
+}
+
+/// What one statement will do.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct StatementPlan {
+    /// The line on which it begins.
+    pub line: usize,
+    /// Its beginning.
+    pub sql: String,
+    /// `update`, `delete` or `insert` if it runs in batches; `None` if it runs in one transaction.
+    pub verb: Option<String>,
+    /// Why it is evaluated whole before its first write, if it is.
+    pub evaluated_whole: Option<String>,
+    /// The rows that it goes through.
+    pub rows_total: u64,
+    /// The rows that it writes.
+    pub rows_matching: u64,
+    /// Whether these numbers were counted, and not scaled from a sample.
+    pub is_exact: bool,
+    /// A few of the rows that it writes.
+    pub sample: Vec<SampleRow>,
+    /// The first row of the sample for which it fails, and why.
+    pub failure: Option<String>,
+    /// Whether that failure will stop a run. False if it may be due to rows that the sample lacks, or is skipped.
+    pub stops_run: bool,
+    /// The writes that `rollback` will not undo.
+    pub not_undone: Option<String>,
+    /// The time that it takes.
+    pub seconds: f64,
+    /// The longest time for which it holds the write lock.
+    pub lock_seconds: f64,
+    /// Its part of the undo log.
+    pub undo_bytes: u64,
+    /// The application's triggers that it fires, and what each writes.
+    pub triggers: Vec<String>,
+    /// What foreign key actions do for it.
+    pub cascades: Vec<String>,
+    /// What cannot be rolled back of it, and what can stop it.
+    pub warnings: Vec<String>,
+    /// Indexes that would spare a subquery its scan.
+    pub indexes_advised: Vec<String>,
+    /// The table whose online rebuild it is a part of.
+    pub rebuilds: Option<String>,
+    /// The disk that the copy of that table needs until the old rows are deleted.
+    pub copy_bytes: u64,
+    /// Both ways to build the index, if it creates one.
+    pub index_ways: Option<IndexWays>,
+    /// What it costs the other replicas, if its table is replicated.
+    pub fleet: Option<FleetCost>,
+}
+
+/// The cost of an index that is built in one transaction, and of one that is built with `--online-indexes`.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct IndexWays {
+    /// The time of the one transaction, for all of which other writers wait.
+    pub locking_seconds: f64,
+    /// The size of the index; the WAL of that transaction is as large.
+    pub index_bytes: u64,
+    /// The time of the online build without other users of the database.
+    pub online_seconds: f64,
+    /// The size of the copy of the table with all its indexes.
+    pub online_bytes: u64,
+    /// The limit of the WAL during the online build.
+    pub online_wal_bytes: u64,
+}
+
+/// One row before and after a statement.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct SampleRow {
+    /// The key of the row that is updated or deleted, or that an inserted row comes from; as SQL literals.
+    pub key: Option<String>,
+    /// The columns of `before`, and of `after` unless the row is inserted.
+    pub columns: Vec<String>,
+    /// Their values now; none for an inserted row.
+    pub before: Vec<Datum>,
+    /// Their values afterwards; none for a deleted row.
+    pub after: Vec<Datum>,
+}
+
+/// What a statement costs a fleet.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct FleetCost {
+    /// The change records that this node writes, at most. Every other replica merges as many.
+    pub change_records: u64,
+    /// The bytes of their fields, sent to each other replica.
+    pub wire_bytes_per_replica: u64,
+    /// Whether a `column` change could derive the same values on each replica, without any change record.
+    pub could_be_derived: bool,
+}

@@ -1,0 +1,65 @@
+//! Runs long read-only work on another thread while the job keeps its lease and obeys the operator.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
+
+use super::Job;
+use super::progress::Watch;
+use crate::db::threads;
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::{Quiet, Stage};
+
+/// How often the job checks for requests of the operator, and for how long.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+const LOOK: Duration = Duration::from_millis(1);
+
+/// Work that the job does between two polls.
+type Meanwhile<'m> = &'m mut dyn FnMut(&mut Job<'_>) -> Result<()>;
+
+/// Runs `work` on another thread. If the job must stop, sets `leave`, which ends the work early.
+pub(crate) fn run_cancellable<T: Send>(
+    job: &mut Job<'_>,
+    leave: &Arc<AtomicBool>,
+    meanwhile: Meanwhile<'_>,
+    work: impl FnOnce(&Watch<'_>) -> Result<T> + Send,
+) -> Result<T> {
+    if let Some(stop) = job.pace.asked_to_stop() {
+        return Err(RunError::Stopped(stop));
+    }
+    let watch = Watch::new(Stage::Verifying, "verifying", leave, &Quiet);
+    let (end, ended) = bounded::<()>(0);
+    std::thread::scope(|scope| {
+        let watch = &watch;
+        let verifying = threads::spawn(scope, move || {
+            let _end = end;
+            work(watch)
+        })?;
+        let polled = poll_until_done(job, watch, &ended, meanwhile);
+        leave.store(polled.is_err(), Ordering::Relaxed);
+        let verified = verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
+        polled.and(verified)
+    })
+}
+
+/// Reports progress until the worker drops its end of the channel.
+fn poll_until_done(
+    job: &mut Job<'_>,
+    watch: &Watch<'_>,
+    ended: &Receiver<()>,
+    meanwhile: Meanwhile<'_>,
+) -> Result<()> {
+    let mut shown = 0;
+    loop {
+        let is_over = ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Disconnected);
+        let rows = watch.rows();
+        job.pace.passed(rows - std::mem::replace(&mut shown, rows));
+        if is_over {
+            return Ok(());
+        }
+        meanwhile(job)?;
+        job.pace.idle(&mut job.session, LOOK)?;
+    }
+}

@@ -1,0 +1,361 @@
+//! Why a job failed. What it has committed stays, and the same call continues from there.
+
+use std::path::Path;
+
+use crate::db::DbError;
+use crate::db::quote::shown;
+use crate::exchange::segment::DeltaError;
+use crate::function::FunctionError;
+use crate::job::state::Phase;
+use crate::job::throttle::TuningError;
+use crate::migration::MigrationError;
+
+/// Why a job failed. The variant tells the caller whether to correct something, to wait or to
+/// repeat.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RunError {
+    /// The options are wrong; nothing was written.
+    #[error(transparent)]
+    Tuning(#[from] TuningError),
+    /// The database failed.
+    #[error(transparent)]
+    Db(#[from] DbError),
+    /// Delta segments are damaged, foreign, or cannot be written or read.
+    #[error(transparent)]
+    Delta(#[from] DeltaError),
+    /// The migration file is wrong.
+    #[error(transparent)]
+    Migration(#[from] MigrationError),
+    /// The caller's functions cannot be used. The failure of a single call is its row's error.
+    #[error(transparent)]
+    Function(FunctionError),
+    /// The migration does not fit the database.
+    #[error("{at}: {problem}; {remedy}")]
+    Unfit {
+        /// File and line of what is refused.
+        at: String,
+        /// What does not fit.
+        problem: String,
+        /// What the operator can do.
+        remedy: String,
+    },
+    /// Another process has taken the lease, so this one must not write any more.
+    #[error("another dotfill process has taken over this migration; this process stopped writing")]
+    Replaced,
+    /// Internal: the batch is too large for one transaction, and is retried with fewer rows.
+    #[doc(hidden)]
+    #[error("the rows exceed the size limit of one transaction")]
+    TooMuch,
+    /// Internal: the schema has changed, and must be read again before the job continues.
+    #[doc(hidden)]
+    #[error("the schema of the database changed while the job was running")]
+    SchemaChanged,
+    /// A trigger with RAISE(ROLLBACK) ended our transaction, or a constraint failed as it was
+    /// committed: one of its rows is the cause, and it does not say which.
+    #[doc(hidden)]
+    #[error("the database rolled back dotfill's transaction: {message}; none of it was written")]
+    TakenBack {
+        /// `SQLite`'s message.
+        message: String,
+    },
+    /// The database refuses a value that another replica has.
+    #[error(
+        "table {table}, row ({}) rejects its value from the deltas: {message}; fix the cause on \
+         this replica, then repeat the command to continue",
+        shown(key)
+    )]
+    Value {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// `SQLite`'s message.
+        message: String,
+    },
+    /// An index cannot be built, or is not what its table holds.
+    #[error("index {index} of table {table}: {problem}")]
+    Index {
+        /// The index.
+        index: String,
+        /// The table.
+        table: String,
+        /// What stands in its way, with the remedy.
+        problem: String,
+    },
+    /// The expression or a constraint failed for one row.
+    #[error(
+        "table {table}, row ({}): {message}; correct the row or the expression, or set \
+         on_error = \"skip\", then repeat the command (`run` with --retry)",
+        shown(key)
+    )]
+    Row {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// `SQLite`'s message.
+        message: String,
+    },
+    /// A row's expression failed, so nothing is verified of it.
+    #[error("verification of table {table} stopped at row ({}): {message}", shown(key))]
+    Unverifiable {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// `SQLite`'s message.
+        message: String,
+    },
+    /// The old form holds something that is not an element.
+    #[error(
+        "table {table}, row ({}), {source_name}: {reason}; correct the row, or set \
+         malformed = \"skip\", then repeat the command (`run` with --retry)",
+        shown(key)
+    )]
+    Malformed {
+        /// The table.
+        table: String,
+        /// The key, as SQL literals.
+        key: String,
+        /// The column, or the child table.
+        source_name: String,
+        /// What is wrong.
+        reason: &'static str,
+    },
+    /// Another process runs this migration; nothing was written.
+    #[error(
+        "migration {migration} is in progress: {owner} runs it ({percent:.1} % done); `dotfill \
+         status {migration} --db FILE` shows it, `dotfill wait {migration} --db FILE` waits for \
+         it, `dotfill stop {migration} --db FILE` stops it"
+    )]
+    Held {
+        /// The migration.
+        migration: String,
+        /// `host:pid` of that process.
+        owner: String,
+        /// Its host.
+        host: String,
+        /// Its process id.
+        pid: i64,
+        /// How far it is, from 0 to 100.
+        percent: f64,
+    },
+    /// The migration has failed permanently, in this process or in the one that ran it.
+    #[error("migration {migration} has failed: {message}")]
+    Failed {
+        /// The migration.
+        migration: String,
+        /// The row, the reason, and what was rolled back; the same for every process.
+        message: String,
+    },
+    /// The rows were verified before, and no longer hold the expected values.
+    #[error(
+        "migration {migration}: {rows} rows do not hold the derived value{}; {remedy}",
+        such_as(example.as_deref())
+    )]
+    Unverified {
+        /// The migration.
+        migration: String,
+        /// How many rows.
+        rows: u64,
+        /// One of them, if one is known.
+        example: Option<String>,
+        /// Whether each of them is a managed cell: the replica has diverged.
+        diverged: bool,
+        /// What to do.
+        remedy: String,
+    },
+    /// Another connection altered or rebuilt a table while the job was running. Committed batches stay;
+    /// the same command reads the table's definition again and continues.
+    #[error(
+        "migration {migration}: table {table} was altered while the job was running; repeat the \
+         command"
+    )]
+    Altered {
+        /// The migration.
+        migration: String,
+        /// The table.
+        table: String,
+    },
+    /// The command does not fit the state of the migration; nothing was written.
+    #[error("migration {migration}: {problem}; {remedy}")]
+    Refused {
+        /// The migration.
+        migration: String,
+        /// What does not fit.
+        problem: String,
+        /// What to do instead.
+        remedy: String,
+    },
+    /// The job ended before its work was done; the same call continues.
+    #[error("{}; the same command continues", .0.reason())]
+    Stopped(Stop),
+    /// A signal came before anything was written, or where nothing ever is.
+    #[error("interrupted while {doing}; nothing was written; repeat the command to start again")]
+    Interrupted {
+        /// What it was doing.
+        doing: &'static str,
+    },
+    /// Managed cells differed from the derived value again and again.
+    #[error(
+        "{rows} rows of {table} still differ from the derived value after {rounds} rounds, for \
+         example ({example}); find the program that writes the column without firing triggers, \
+         stop it, then repeat the command"
+    )]
+    StillDiffers {
+        /// The table.
+        table: String,
+        /// How many rows.
+        rows: u64,
+        /// One of them.
+        example: String,
+        /// Rounds of deriving and verifying.
+        rounds: u32,
+    },
+    /// A trigger of the application keeps the rows from getting their values.
+    #[error("{message}")]
+    Trigger {
+        /// The trigger, the cause and the remedy.
+        message: String,
+        /// Whether rows hold other values than the derived ones because of it.
+        diverged: bool,
+    },
+    /// A statement of a SQL file has failed. After a correction, the same call continues.
+    #[error("{at}: {problem}")]
+    Statement {
+        /// File and line of the statement.
+        at: String,
+        /// The row, the cause and the remedy.
+        problem: String,
+    },
+    /// A statement of a SQL file has not run, because it would lose writes of the application.
+    #[error("{at}: {problem}")]
+    Blocked {
+        /// File and line of the statement.
+        at: String,
+        /// What would be lost, and what helps.
+        problem: String,
+    },
+    /// A thread of dotfill panicked: a bug. Committed batches are intact.
+    #[error("a thread of dotfill panicked while {doing}; please report this with the log")]
+    Panicked {
+        /// What it was doing.
+        doing: &'static str,
+    },
+}
+
+/// Tells a job that was ended from one that has failed.
+pub(crate) fn apart<T>(result: Result<T>) -> Result<Result<T, Stop>> {
+    match result {
+        Err(RunError::Stopped(stop)) => Ok(Err(stop)),
+        other => other.map(Ok),
+    }
+}
+
+impl From<FunctionError> for RunError {
+    fn from(error: FunctionError) -> Self {
+        match error {
+            FunctionError::Interrupted => Self::Stopped(Stop::Interrupted),
+            FunctionError::Db(error) => Self::Db(error),
+            other => Self::Function(other),
+        }
+    }
+}
+
+impl RunError {
+    pub(crate) fn altered(migration: &str, table: &str) -> Self {
+        Self::Altered { migration: migration.to_owned(), table: table.to_owned() }
+    }
+
+    /// The database has never run it.
+    pub(crate) fn never_run(migration: &str, db: &Path) -> Self {
+        let db = db.display();
+        Self::refused(
+            migration,
+            format!("{db} has never run it"),
+            format!(
+                "`dotfill status --db {db}` lists its migrations, `dotfill run MIGRATION.toml \
+                 --db {db}` runs a migration file"
+            ),
+        )
+    }
+
+    /// The command needs verified rows, and in this phase there are none.
+    pub(crate) fn not_verified(migration: &str, phase: Phase) -> Self {
+        let remedy = match phase {
+            Phase::RollingBack | Phase::RolledBack => {
+                format!("`dotfill forget {migration} --db FILE`, then run it again")
+            }
+            Phase::Applying => "`dotfill apply` of the same deltas completes it first".to_owned(),
+            Phase::Failed => format!("`dotfill run {migration} --db FILE --retry` tries it again"),
+            Phase::Filling | Phase::Following | Phase::Closed | Phase::Applied => {
+                format!("`dotfill run {migration} --db FILE` fills and verifies them first")
+            }
+        };
+        Self::refused(migration, format!("it is {phase}, and its rows are not verified"), remedy)
+    }
+
+    pub(crate) fn refused(
+        migration: &str,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self::Refused {
+            migration: migration.to_owned(),
+            problem: problem.into(),
+            remedy: remedy.into(),
+        }
+    }
+
+    /// The command is for changes that replicas derive, and the migration is a SQL file.
+    pub(crate) fn not_for_sql(migration: &str) -> Self {
+        Self::refused(
+            migration,
+            "it is a SQL file, which runs once on one database, and this works only for the changes of a TOML file",
+            "use `dotfill plan`, `run` and `verify` with --db FILE",
+        )
+    }
+
+    /// The migration does not fit the database.
+    pub(crate) fn unfit(
+        at: impl Into<String>,
+        problem: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Self {
+        Self::Unfit { at: at.into(), problem: problem.into(), remedy: remedy.into() }
+    }
+}
+
+fn such_as(example: Option<&str>) -> String {
+    example.map_or_else(String::new, |example| format!(", for example ({example})"))
+}
+
+/// Why a job ended before its work was done. The same call continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// A signal.
+    Interrupted,
+    /// `dotfill stop`.
+    Requested,
+    /// Outside the time window.
+    Window(String),
+    /// The requested part of the rows is done.
+    Stage(String),
+    /// A budget was exceeded.
+    Budget(String),
+}
+
+impl Stop {
+    /// The reason in words.
+    pub fn reason(&self) -> String {
+        match self {
+            Self::Interrupted => "interrupted by a signal".to_owned(),
+            Self::Requested => "stopped by `dotfill stop`".to_owned(),
+            Self::Window(why) | Self::Budget(why) | Self::Stage(why) => why.clone(),
+        }
+    }
+}
+
+/// The result of an operation on a migration.
+pub type Result<T, E = RunError> = std::result::Result<T, E>;

@@ -1,0 +1,117 @@
+//! How a job works.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use crate::derived::kind::May;
+use crate::exchange::segment::SegmentSize;
+use crate::function::Functions;
+use crate::job::error::Result;
+use crate::job::throttle::{Limits, Tuning, TuningError};
+
+/// How a job works.
+#[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent choices")]
+pub struct RunOptions {
+    /// How fast it may go, and when it waits for others.
+    pub tuning: Tuning,
+    /// The cr-sqlite extension to load. Without it, cr-sqlite's tables are written directly.
+    pub crsqlite: Option<PathBuf>,
+    /// The configuration file of the Corrosion agent that has the database open, if it is not to be looked for.
+    pub agent: Option<PathBuf>,
+    /// What operators ask for, as `dotfill tune` does; `None` leaves that as it is.
+    pub asked: Option<Limits>,
+    /// What `plan` said, for who compares it with what came to pass.
+    pub estimate: Option<String>,
+    /// Goes on deriving dirty rows until it is stopped.
+    pub follow: bool,
+    /// Closes the migration when its rows are verified.
+    pub close: bool,
+    /// Allows the application's triggers to fire even if they write replicated tables.
+    pub user_triggers_allowed: bool,
+    /// Keeps the application's triggers from firing for dotfill's writes. The migration remembers this for
+    /// later jobs, until one sets `user_triggers_allowed`.
+    pub user_triggers_skipped: bool,
+    /// How long the heartbeat of a process may stand still before another one takes over: this
+    /// one's, and at least that of others. 10 s by default, from 1 s to 1 h.
+    pub lease: Duration,
+    /// The size of the blocks and segments of deltas that a run writes.
+    pub segments: SegmentSize,
+    /// If another process runs the migration, `run` fails with [`crate::api::engine::RunError::Held`] instead of
+    /// waiting for its result.
+    pub no_wait: bool,
+    /// `run` tries a migration again that has failed for good.
+    pub retry: bool,
+    /// The caller's own functions and extensions, for the statements of a `.sql` file.
+    pub functions: Functions,
+    /// Choices that only a SQL file has.
+    pub sql: SqlOptions,
+    /// Set it to true, for example from a signal handler, and the job ends after its batch; the
+    /// same call continues.
+    pub cancel: Arc<AtomicBool>,
+}
+
+/// Choices that only a SQL file has.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent choices")]
+pub struct SqlOptions {
+    /// Keeps no copy of old values, so the file cannot be rolled back.
+    pub no_undo: bool,
+    /// Leaves a row as it is if the statement fails for it, and continues.
+    pub skip_errors: bool,
+    /// Runs a file although the same statements have run under another id.
+    pub run_again: bool,
+    /// Drops a table or a column although it holds writes that the file has not carried over.
+    pub drop_anyway: bool,
+    /// Builds each index by a copy of its table, so that other writers do not wait for it. Also for TOML files.
+    pub online_indexes: bool,
+    /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
+    pub(crate) tracks_writes: bool,
+}
+
+impl Default for RunOptions {
+    fn default() -> Self {
+        Self {
+            tuning: Tuning::default(),
+            crsqlite: None,
+            agent: None,
+            asked: None,
+            estimate: None,
+            follow: false,
+            close: false,
+            user_triggers_allowed: false,
+            user_triggers_skipped: false,
+            lease: Duration::from_secs(10),
+            segments: SegmentSize::default(),
+            no_wait: false,
+            retry: false,
+            sql: SqlOptions::default(),
+            functions: Functions::default(),
+            cancel: Arc::new(AtomicBool::new(false)),
+        }
+    }
+}
+
+/// The shortest and the longest lease period.
+const LEASE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hours(1));
+
+impl RunOptions {
+    pub(crate) fn check(&self) -> Result<()> {
+        self.tuning.validate()?;
+        if !(LEASE.0..=LEASE.1).contains(&self.lease) {
+            let problem = format!("is {} s; write 1 to 3600", self.lease.as_secs_f64());
+            return Err(TuningError::Flag { flag: "lease-seconds", problem }.into());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn may(&self) -> May {
+        May {
+            use_extension: self.crsqlite.is_some(),
+            fire_replicating_triggers: self.user_triggers_allowed,
+        }
+    }
+}

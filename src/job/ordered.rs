@@ -1,0 +1,104 @@
+//! Work in parallel, results in order.
+
+use std::collections::HashMap;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::thread::Scope;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+
+use crate::db::threads;
+use crate::job::error::{Result, RunError};
+
+type Numbered<T> = (usize, Result<T>);
+
+/// Calls `work` for each item that `cut` hands out, which ends when it is told that nobody wants more.
+///
+/// Up to `threads` workers are started as items come; if that is 0, or the
+/// system allows none, the thread that cuts also works. At most `ahead` items are worked on or wait for
+/// earlier ones, however slow one of them is.
+pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
+    scope: &'scope Scope<'scope, '_>,
+    (threads, ahead): (usize, usize),
+    cut: Cut<'scope, I>,
+
+    work: &'scope (dyn Fn(I) -> Result<T> + Sync),
+) -> Result<Ordered<T>> {
+    let (give, tickets) = bounded(ahead);
+    let (send_item, items) = bounded::<(usize, I)>(ahead);
+    let (send, results) = bounded::<Numbered<T>>(ahead);
+    for _ in 0..ahead {
+        let _ = give.try_send(());
+    }
+    threads::spawn(scope, move || {
+        let worker = || {
+            let send = send.clone();
+            move |(number, item)| send.send((number, caught(|| work(item)))).is_ok()
+        };
+        let (mut number, mut has_workers, alone) = (0, false, worker());
+        let mut hand_out = |item| {
+            if number < threads {
+                let (items, work) = (items.clone(), worker());
+                has_workers |= threads::spawn(scope, move || _ = items.iter().all(work)).is_ok();
+            }
+            let item = (number, item);
+            number += 1;
+            tickets.recv().is_ok()
+                && if has_workers { send_item.send(item).is_ok() } else { alone(item) }
+        };
+        if let Err(error) = caught(|| cut(&mut hand_out)) {
+            let _ = send.send((number, Err(error)));
+        }
+    })?;
+    Ok(Ordered { results, tickets: give, next: 0, early: HashMap::new() })
+}
+
+/// Takes items; false if nobody wants more.
+pub type HandOut<'h, I> = &'h mut dyn FnMut(I) -> bool;
+/// Hands out items, in order.
+pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
+
+/// A panic as an error, so that nobody waits for what never comes.
+fn caught<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+    let panicked = |_| Err(RunError::Panicked { doing: "reading rows" });
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(panicked)
+}
+
+/// The results. Dropping it ends every thread.
+pub(crate) struct Ordered<T> {
+    results: Receiver<Numbered<T>>,
+    tickets: Sender<()>,
+    next: usize,
+    early: HashMap<usize, Result<T>>,
+}
+
+impl<T> Ordered<T> {
+    /// Waits at most `time`; true if [`Iterator::next`] will return at once.
+    pub fn is_ready_within(&mut self, time: Duration) -> bool {
+        let deadline = Instant::now() + time;
+        while !self.early.contains_key(&self.next) {
+            match self.results.recv_deadline(deadline) {
+                Ok((number, result)) => drop(self.early.insert(number, result)),
+                Err(error) => return error == RecvTimeoutError::Disconnected,
+            }
+        }
+        true
+    }
+}
+
+impl<T> Iterator for Ordered<T> {
+    type Item = Result<T>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(result) = self.early.remove(&self.next) {
+                self.next += 1;
+                // Whoever cuts may have ended already.
+                let _ = self.tickets.try_send(());
+                return Some(result);
+            }
+            let (number, result) = self.results.recv().ok()?;
+            self.early.insert(number, result);
+        }
+    }
+}

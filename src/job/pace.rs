@@ -1,0 +1,526 @@
+//! When the next batch may be written, and how large it may be: one place that asks the limits,
+//! the signals, the neighbours, the WAL, the operator and the budget.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::options::RunOptions;
+use super::session::{Committed, Session};
+use super::settings::Settings;
+use super::share::Share;
+use super::wal::Wal;
+use crate::db::PinnedFile;
+use crate::db::crdt::environment;
+use crate::db::locks::LockWatch;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
+use crate::job::readers::Readers;
+use crate::job::state;
+use crate::job::state::lease::Fence;
+use crate::job::throttle::{
+    Clock, Limits, Pause, Politeness, SystemClock, Throttles, Tuning, TuningError, Verdict, Work,
+};
+use crate::migration::MigrationId;
+
+/// The longest sleep between two looks at the cancel flag.
+const SLICE: Duration = Duration::from_millis(50);
+/// When a reason that changes while the job pauses is written down again; later each time four times
+/// as long after the last one, so that a long pause writes nearly nothing.
+const NEWS: Duration = Duration::from_secs(1);
+/// What a row is taken to weigh until some were written, in bytes.
+const ROW_BYTES_FIRST: u64 = 64 << 10;
+/// Pages that a small transaction writes whatever its rows are: of our own tables, and inner ones.
+const PAGES_OF_OURS: u64 = 16;
+/// How often it is looked for what operators ask.
+const HEARS: Duration = Duration::from_millis(250);
+/// How often progress is shown at most.
+const SHOW: Duration = Duration::from_millis(100);
+
+/// Whether a signal is `--rows-per-second` or `--bytes-per-second`.
+fn is_rate(signal: &str) -> bool {
+    signal.ends_with("per-second")
+}
+
+/// Paces one job. Lives in the writer's thread.
+pub(crate) struct Pace<'a> {
+    clock: SystemClock,
+    monitor: &'a dyn Monitor,
+    migration: &'a MigrationId,
+    cancel: Arc<AtomicBool>,
+    pub readers: Arc<Readers>,
+    tuning: Tuning,
+    /// What operators ask for, as it was read last, and when that was.
+    asked_for: (Limits, Option<Instant>),
+    /// The tuning without that.
+    base: Tuning,
+    throttles: Throttles,
+    politeness: Politeness,
+    /// Who else has the database open.
+    pub locks: LockWatch,
+    /// The database that bears the name: the job ends soon after another one does.
+    pub file: PinnedFile,
+    /// The WAL, for its checkpointer.
+    pub(crate) wal: Wal,
+    work: Work,
+    /// When the gap that others are owed ends, by the monotonic clock.
+    gap_ends: Duration,
+    /// What a row weighs that is written, in bytes.
+    row_bytes: u64,
+    /// How often the lease's row is looked at while nothing is written.
+    listens: Duration,
+    listened: Instant,
+    /// When the reason of a pause was written down, and when it may be again.
+    told: (Instant, Duration),
+    batches: u64,
+    stop: Option<Stop>,
+    /// The reason of the pause has changed, and `status` does not show it yet.
+    unseen: bool,
+    /// Warnings that are no events yet.
+    warnings: Vec<String>,
+    progress: Progress,
+    shown: Instant,
+    rate: RateMeter,
+}
+
+impl<'a> Pace<'a> {
+    pub(crate) fn new(
+        (db, conn): (&Path, &Connection),
+        options: &RunOptions,
+        monitor: &'a dyn Monitor,
+        migration: &'a MigrationId,
+    ) -> Result<Self> {
+        let tuning = options.tuning.clone();
+        if let Some(sql) = &tuning.pause_when {
+            crate::job::ask::check(conn, sql)?;
+        }
+        let wal = Wal::new(db, conn, tuning.wal_bytes_max)?;
+        let hold = Duration::from_millis(tuning.hold_ms);
+        let mut throttles = Throttles::new(&tuning);
+        if environment(conn)?.corrosion {
+            throttles.watch_corrosion();
+        }
+        Ok(Self {
+            clock: SystemClock::new(),
+            monitor,
+            migration,
+            cancel: Arc::clone(&options.cancel),
+            readers: Arc::new(Readers::new(db)),
+            throttles,
+            politeness: Politeness::new(hold, tuning.batch_rows_max),
+            asked_for: (Limits::default(), None),
+            base: tuning.clone(),
+            tuning,
+            locks: LockWatch::new(db),
+            file: PinnedFile::at(db),
+            wal,
+            work: Work::default(),
+            gap_ends: Duration::ZERO,
+            row_bytes: ROW_BYTES_FIRST,
+            listens: options.lease / 4,
+            listened: Instant::now(),
+            told: (Instant::now(), NEWS),
+            batches: 0,
+            stop: None,
+            unseen: false,
+            warnings: Vec::new(),
+            progress: Progress { migration: migration.as_str().to_owned(), ..Progress::default() },
+            shown: Instant::now(),
+            rate: RateMeter::new(),
+        })
+    }
+
+    /// The tuning in force.
+    pub(crate) fn tuning(&self) -> &Tuning {
+        &self.tuning
+    }
+
+    /// Whether another process has the database open.
+    pub(crate) fn has_neighbour(&self) -> bool {
+        self.locks.neighbour().is_some()
+    }
+
+    /// Whether others have the database open, or have used it a moment ago.
+    pub(crate) fn has_company(&self) -> bool {
+        self.has_neighbour() || self.politeness.company() != crate::job::throttle::Company::Alone
+    }
+
+    /// Time spent in pauses that a signal or a limit asked for.
+    pub(crate) fn paused(&self) -> Duration {
+        self.progress.pauses.values().sum()
+    }
+
+    /// The part of [`Self::paused`] that was spent keeping to a rate limit.
+    pub(crate) fn throttled(&self) -> Duration {
+        let pauses = self.progress.pauses.iter();
+        pauses.filter(|(signal, _)| is_rate(signal)).map(|(_, time)| *time).sum()
+    }
+
+    /// Batches so far.
+    pub(crate) fn batches(&self) -> u64 {
+        self.batches
+    }
+
+    /// Begins a phase of `total` rows of which `done` are behind us.
+    pub(crate) fn stage(&mut self, phase: Stage, done: u64, total: u64) {
+        let progress = &mut self.progress;
+        (progress.phase, progress.rows_done, progress.rows_total) = (phase, done, total);
+        (progress.paused, progress.bottleneck) = (None, None);
+        self.rate = RateMeter::new();
+        self.show(true);
+    }
+
+    /// Shows what limits the pace, until the next stage.
+    pub(crate) fn set_bottleneck(&mut self, bottleneck: Option<Bottleneck>) {
+        self.progress.bottleneck = bottleneck;
+    }
+
+    /// Corrects what the phase will pass.
+    pub(crate) fn total(&mut self, total: u64) {
+        self.progress.rows_total = total;
+    }
+
+    /// Ends the job after this batch.
+    pub(crate) fn stop(&mut self, why: Stop) {
+        self.stop.get_or_insert(why);
+    }
+
+    /// Ends the job after this batch if as many rows are done as `--stage` asks for.
+    #[expect(clippy::cast_precision_loss, reason = "a percentage")]
+    pub(crate) fn end_after_stage(&mut self, done: u64, total: u64) {
+        let Some(percent) = self.tuning.stage_percent else { return };
+        if total > 0 && 100.0 * done as f64 / total as f64 >= percent {
+            self.stop(Stop::Stage(format!("--stage {percent} % of the rows are done")));
+        }
+    }
+
+    /// Waits until the next batch may be written, except for [`Self::finish_gap`]. Returns how many rows it may have.
+    ///
+    /// # Errors
+    /// [`RunError::Stopped`] if the job is to end.
+    pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64> {
+        loop {
+            self.file.check()?;
+            if let Some(stop) = self.asked_to_stop() {
+                return Err(RunError::Stopped(stop));
+            }
+            let pause = match self.verdict(session)? {
+                Verdict::Go => break,
+                Verdict::Stop(why) => return Err(RunError::Stopped(Stop::Window(why))),
+                Verdict::Pause(pause) => pause,
+            };
+            self.pause(session, &pause)?;
+        }
+        if session.throttle().is_some() {
+            session.set_throttle(None);
+        }
+        self.progress.paused = None;
+        let (foreign, busy) = (false, false);
+        let now = self.clock.now().monotonic;
+        self.politeness.observe(now, self.locks.neighbour().is_some(), foreign, busy);
+        let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
+        let light = self.wal.next_batch_bytes() / self.row_bytes.max(1);
+        Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
+    }
+
+    /// Why the job is to end, if it is.
+    pub(crate) fn asked_to_stop(&mut self) -> Option<Stop> {
+        if self.cancel.load(Ordering::Relaxed) {
+            self.stop(Stop::Interrupted);
+        }
+        self.stop.clone()
+    }
+
+    fn verdict(&mut self, session: &mut Session<'_>) -> Result<Verdict> {
+        if let Some(error) = self.hear(session)? {
+            let (seen, wait) = (error.to_string(), Duration::from_millis(500));
+            return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
+        }
+        if let Some(pause) = self.wal.relieve(session.conn(), &self.readers, &self.locks)? {
+            return Ok(Verdict::Pause(pause));
+        }
+        let verdict = self.throttles.check(self.clock.now(), &self.work, &mut &*self.readers);
+        for warning in self.throttles.take_warnings() {
+            self.monitor.warn(&warning);
+            self.warnings.push(warning);
+        }
+        self.record_warnings(session)?;
+        Ok(verdict)
+    }
+
+    /// Records warnings as events, for whoever asks for the status later. What cannot be recorded
+    /// now, because others hold the lock or have changed the schema, is recorded the next time.
+    fn record_warnings(&mut self, session: &mut Session<'_>) -> Result<()> {
+        let id = self.migration.as_str();
+        while let Some(warning) = self.warnings.last() {
+            if self.locks.writer().is_some() {
+                break;
+            }
+            match session.transact(|conn| Ok(state::event(conn, id, "warning", warning)?)) {
+                Ok(done) if done.stop => self.stop(Stop::Requested),
+                Ok(_) => {}
+                Err(RunError::SchemaChanged) => break,
+                Err(error) => return Err(error),
+            }
+            self.warnings.pop();
+        }
+        Ok(())
+    }
+
+    /// Begins with these flags.
+    pub(crate) fn begin(&mut self, tuning: Tuning) {
+        self.base = tuning.clone();
+        self.retune(tuning);
+    }
+
+    /// Hears what operators ask for; returns what is wrong with that.
+    fn hear(&mut self, session: &Session<'_>) -> Result<Option<TuningError>> {
+        let (known, at) = &self.asked_for;
+        if at.is_some_and(|at| at.elapsed() < HEARS) {
+            return Ok(None);
+        }
+        let asked = Settings::read(session.conn(), self.migration.as_str())?.asked;
+        let asked = crate::compat::options::given().under(asked);
+        if asked != *known {
+            match asked.over(&self.base) {
+                Ok(tuning) => self.retune(tuning),
+                Err(error) => return Ok(Some(error)),
+            }
+            self.monitor.note(&format!("limits set by an operator: {asked}"));
+        }
+        self.asked_for = (asked, Some(Instant::now()));
+        Ok(None)
+    }
+
+    fn retune(&mut self, tuning: Tuning) {
+        self.throttles.retune(&tuning);
+        self.politeness.retune(Duration::from_millis(tuning.hold_ms), tuning.batch_rows_max);
+        self.wal.retune(tuning.wal_bytes_max);
+        if let Some(why) = self.wal.raised_from(tuning.wal_bytes_max) {
+            self.monitor.warn(&why);
+        }
+        self.tuning = tuning;
+    }
+
+    fn pause(&mut self, session: &mut Session<'_>, pause: &Pause) -> Result<()> {
+        // A job that keeps to a rate is running, not paused.
+        let reason = (!is_rate(pause.signal)).then(|| pause.to_string());
+        let began = session.throttle().is_some() != reason.is_some();
+        let news = session.throttle() != reason.as_deref();
+        if news {
+            session.set_throttle(reason.clone());
+            self.unseen = true;
+        }
+        let (told, patience) = self.told;
+        if began || (self.unseen && told.elapsed() >= patience) {
+            self.told = (Instant::now(), if began { NEWS } else { patience * 4 });
+            self.tell_unless_locked(session)?;
+        }
+        self.progress.paused = reason;
+        self.show(false);
+        let slice = pause.wait.clamp(Duration::from_millis(1), SLICE);
+        self.clock.sleep(slice);
+        *self.progress.pauses.entry(pause.signal.trim_end_matches(':')).or_default() += slice;
+        self.listen(session)
+    }
+
+    /// Hears whether the job is to stop, or was replaced. Writes nothing: that we live is told by the
+    /// pulse.
+    fn listen(&mut self, session: &Session<'_>) -> Result<()> {
+        if self.listened.elapsed() < self.listens {
+            return Ok(());
+        }
+        self.listened = Instant::now();
+        match session.fence() {
+            Ok(Fence::Ours) => Ok(()),
+            Ok(Fence::StopRequested) => {
+                self.stop(Stop::Requested);
+                Ok(())
+            }
+            Ok(Fence::Replaced) => Err(RunError::Replaced),
+            Err(error) if error.is_busy() => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Writes down why the job pauses; later where somebody is in a write transaction: an agent that
+    /// applies a large version may be for a minute, and waiting for the lock would not hear an
+    /// interrupt.
+    fn tell_unless_locked(&mut self, session: &mut Session<'_>) -> Result<()> {
+        if self.locks.writer().is_some() {
+            return Ok(());
+        }
+        self.unseen = false;
+        match session.transact(|_| Ok(())) {
+            Ok(done) if done.stop => self.stop(Stop::Requested),
+            // The next batch finds out what changed.
+            Ok(_) | Err(RunError::SchemaChanged) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// What a transaction may do now that learns on the way how long its rows take.
+    pub(crate) fn share(&self) -> Share {
+        let rows = self.throttles.batch_rows_max(&self.work).min(self.tuning.batch_rows_max);
+        Share { rows: rows.max(1), time: self.politeness.hold(), pages: self.wal.batch_pages() }
+    }
+
+    /// A batch of `rows` rows was not written, because it would have been too large.
+    pub(crate) fn was_too_much(&mut self, rows: u64) {
+        self.politeness.was_too_much(rows);
+    }
+
+    /// After a commit: learns from it, and leaves the others their turn. Returns its value.
+    pub(crate) fn after_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+        self.politeness.set_tight(false);
+        let value = self.learn(done, rows, bytes);
+        self.finish_gap();
+        value
+    }
+
+    /// As [`Self::after_batch`], with the margins of [`Politeness::set_tight`]. It returns at once, so that the caller
+    /// can use the gap, and call [`Self::finish_gap`] before its next transaction.
+    pub(crate) fn after_tight_batch<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+        self.politeness.set_tight(true);
+        let pages = done.pages;
+        let value = self.learn(done, rows, bytes);
+        self.wal.expect_batch(pages);
+        value
+    }
+
+    fn learn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+        self.politeness.held(rows, done.hold);
+        let written = self.wal.bytes(done.pages);
+        if let Some(row_bytes) = written.checked_div(rows) {
+            // A light batch between heavy ones is forgotten slowly.
+            self.row_bytes = row_bytes.max(self.row_bytes / 2);
+            self.politeness.weighed(self.row_bytes);
+        }
+        self.leave_turn(done, rows, bytes)
+    }
+
+    /// What is left of the gap after the last batch.
+    pub(crate) fn gap_left(&self) -> Duration {
+        self.gap_ends.saturating_sub(self.clock.now().monotonic)
+    }
+
+    /// Waits until that gap has ended.
+    pub(crate) fn finish_gap(&self) {
+        let left = self.gap_left();
+        if !left.is_zero() {
+            self.clock.sleep(left);
+        }
+    }
+
+    /// As [`Self::after_batch`], for a transaction that read `rows` rows and wrote only `written` of them. A limit on
+    /// rows per second counts the written ones.
+    pub(crate) fn after_scan<T>(&mut self, done: Committed<T>, rows: u64, written: u64) -> T {
+        let value = self.after_batch(done, rows, 0);
+        self.refund(rows.saturating_sub(written));
+        value
+    }
+
+    /// Exempts rows of the last batch from the limit on rows per second, because they were read but not written.
+    pub(crate) fn refund(&mut self, rows: u64) {
+        self.work.rows -= rows.min(self.work.rows);
+    }
+
+    /// As [`Self::after_batch`], for a transaction that was sized by [`Self::share`]: what its rows
+    /// cost says nothing of those of other batches.
+    pub(crate) fn after_share<T>(&mut self, done: Committed<T>, rows: u64) -> T {
+        self.politeness.set_tight(false);
+        let value = self.leave_turn(done, rows, 0);
+        self.finish_gap();
+        value
+    }
+
+    fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
+        self.batches += 1;
+        self.progress.locked += done.hold;
+        self.listened = Instant::now();
+        self.work.rows += rows;
+        self.work.bytes += bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)));
+        self.wal.after_commit();
+        if done.stop {
+            self.stop(Stop::Requested);
+        }
+        let now = self.clock.now().monotonic;
+        let neighbour = self.locks.neighbour().is_some();
+        self.politeness.observe(now, neighbour, done.foreign, done.was_busy);
+        self.gap_ends = now + self.politeness.gap(done.hold);
+        done.value
+    }
+
+    /// Counts rows as passed, and shows it now and then.
+    pub(crate) fn passed(&mut self, rows: u64) {
+        self.progress.rows_done += rows;
+        // Until they are counted, nothing is said of how many there are.
+        if self.progress.rows_total > 0 && self.progress.rows_done > self.progress.rows_total {
+            // Others insert ahead of us: how many are left is not known, and it is not done.
+            self.progress.rows_total = self.progress.rows_done + 1;
+        }
+        self.show(false);
+    }
+
+    fn show(&mut self, always: bool) {
+        if !always && self.shown.elapsed() < SHOW {
+            return;
+        }
+        self.shown = Instant::now();
+        self.progress.rows_per_second =
+            self.rate.update(self.clock.now().monotonic, self.progress.rows_done);
+        self.monitor.progress(&self.progress);
+    }
+
+    /// Waits while nothing is to be done, hearing the operator.
+    ///
+    /// # Errors
+    /// [`RunError::Stopped`] if the job is to end.
+    pub(crate) fn idle(&mut self, session: &mut Session<'_>, time: Duration) -> Result<()> {
+        let mut left = time;
+        while left > Duration::ZERO {
+            let slice = left.min(SLICE);
+            self.clock.sleep(slice);
+            left -= slice;
+            self.listen(session)?;
+            self.file.check()?;
+            if let Some(stop) = self.asked_to_stop() {
+                return Err(RunError::Stopped(stop));
+            }
+        }
+        self.show(false);
+        Ok(())
+    }
+}
+
+/// Rows per second over about the last two seconds.
+#[derive(Debug)]
+struct RateMeter {
+    marks: std::collections::VecDeque<(Duration, u64)>,
+}
+
+impl RateMeter {
+    fn new() -> Self {
+        Self { marks: std::collections::VecDeque::with_capacity(32) }
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    fn update(&mut self, now: Duration, rows: u64) -> f64 {
+        self.marks.push_back((now, rows));
+        while self.marks.len() > 2
+            && self.marks.front().is_some_and(|(at, _)| now.saturating_sub(*at).as_secs() >= 2)
+        {
+            self.marks.pop_front();
+        }
+        match self.marks.front() {
+            Some((at, then)) if now > *at => {
+                rows.saturating_sub(*then) as f64 / (now.saturating_sub(*at)).as_secs_f64()
+            }
+            _ => 0.0,
+        }
+    }
+}

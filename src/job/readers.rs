@@ -1,0 +1,107 @@
+//! The connections by which threads read a database. Each piece of work takes one that is idle, so that no more
+//! are opened than are used at once.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use parking_lot::{Condvar, Mutex};
+use rusqlite::Connection;
+
+use crate::db::crdt::reader;
+use crate::db::{Position, Range, Splitter};
+use crate::job::error::Result;
+use crate::job::ordered::HandOut;
+
+pub(crate) struct Readers {
+    db: PathBuf,
+    idle: Mutex<Vec<Connection>>,
+    snapshots: Snapshots,
+}
+
+impl Readers {
+    pub fn new(db: &Path) -> Self {
+        Self { db: db.to_owned(), idle: Mutex::default(), snapshots: Snapshots::default() }
+    }
+
+    /// Does a short piece of work, which the writer may wait for.
+    pub fn read<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        self.read_long(|conn| {
+            let _reading = self.snapshots.begin();
+            work(conn)
+        })
+    }
+
+    /// Does work of any length. If that fails, its connection is not used again.
+    pub fn read_long<T>(&self, work: impl FnOnce(&mut Connection) -> Result<T>) -> Result<T> {
+        let idle = self.idle.lock().pop();
+        let mut conn = idle.map_or_else(|| reader(&self.db), Ok)?;
+        let done = work(&mut conn)?;
+        self.idle.lock().push(conn);
+        Ok(done)
+    }
+
+    /// Hands out the ranges of a table; returns the end of the last one.
+    pub fn split(
+        &self,
+        mut splitter: Splitter<'_>,
+        hand_out: HandOut<'_, Range>,
+    ) -> Result<Option<Position>> {
+        let mut end = None;
+        while !splitter.is_done()
+            && let Some(range) = self.read(|conn| Ok(splitter.next_range(conn)?))?
+        {
+            end = Some(range.through.clone());
+            if !hand_out(range) {
+                break;
+            }
+        }
+        Ok(end)
+    }
+
+    /// Closes the connections that are not in use.
+    pub fn close_idle(&self) {
+        self.idle.lock().clear();
+    }
+
+    /// Waits until the short snapshots that are open now have ended. Readers begin new ones meanwhile.
+    pub fn wait(&self) {
+        let mut open = self.snapshots.open.lock();
+        let later = open.next;
+        while open.numbers.first().is_some_and(|oldest| *oldest < later) {
+            self.snapshots.ended.wait(&mut open);
+        }
+    }
+}
+
+/// The short snapshots, numbered in the order in which they began.
+#[derive(Default)]
+struct Snapshots {
+    open: Mutex<Open>,
+    ended: Condvar,
+}
+
+#[derive(Default)]
+struct Open {
+    next: u64,
+    numbers: BTreeSet<u64>,
+}
+
+/// Counts as open until it is dropped.
+struct Snapshot<'s>(&'s Snapshots, u64);
+
+impl Snapshots {
+    fn begin(&self) -> Snapshot<'_> {
+        let mut open = self.open.lock();
+        let number = open.next;
+        open.next += 1;
+        open.numbers.insert(number);
+        Snapshot(self, number)
+    }
+}
+
+impl Drop for Snapshot<'_> {
+    fn drop(&mut self) {
+        self.0.open.lock().numbers.remove(&self.1);
+        self.0.ended.notify_all();
+    }
+}

@@ -1,0 +1,246 @@
+//! How fast a job may go: limits, signals to pause, and politeness towards other writers.
+//!
+//! Touches no database: a query is answered by the caller, and time is passed in.
+//!
+//! # Invariants
+//! A pause always carries its reason, and a signal that cannot be read pauses. Nothing here ends a
+//! job but `Verdict::Stop`, which leaves it resumable.
+
+use std::fmt;
+use std::time::{Duration, Instant};
+
+use crate::db::crdt::corrosion::Backlog;
+
+mod corrosion;
+mod politeness;
+#[cfg(test)]
+mod tests;
+mod tuning;
+mod window;
+
+use corrosion::Corrosion;
+pub(crate) use politeness::{Company, Politeness};
+#[cfg(test)]
+pub(crate) use tests::SimulatedClock;
+pub use tuning::{Limits, Tuning, TuningError};
+pub use window::Window;
+
+/// The database is asked at most this often: an answer may cost more than a batch.
+const ASK_EVERY: Duration = Duration::from_millis(250);
+/// How much time's worth of unused rows or bytes is kept, so that a pause is followed by no burst.
+const BURST: Duration = Duration::from_millis(50);
+
+/// One point in time, as both clocks of the machine show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Moment {
+    /// Time since the clock was made; never falls. Rates, gaps and pauses are measured with it.
+    pub monotonic: Duration,
+    /// Seconds since 1970-01-01 00:00 UTC; may jump. Only windows read it.
+    pub unix_seconds: i64,
+}
+
+/// Where a job's time comes from, and how it waits.
+pub(crate) trait Clock: Send + Sync {
+    fn now(&self) -> Moment;
+    /// The engine waits in small slices, so that a pause can be ended.
+    fn sleep(&self, wait: Duration);
+}
+
+/// The clock of the machine, whose monotonic time begins when it is made.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SystemClock(Instant);
+
+impl SystemClock {
+    pub fn new() -> Self {
+        Self(Instant::now())
+    }
+}
+
+impl Clock for SystemClock {
+    fn now(&self) -> Moment {
+        let unix_seconds = jiff::Timestamp::now().as_second();
+        Moment { monotonic: self.0.elapsed(), unix_seconds }
+    }
+
+    fn sleep(&self, wait: Duration) {
+        std::thread::sleep(wait);
+    }
+}
+
+/// What the job has written so far: the totals of this process, which never fall.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Work {
+    pub rows: u64,
+    /// As the estimate counts them.
+    pub bytes: u64,
+}
+
+/// What to do before the next batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// Write the next batch.
+    Go,
+    /// Wait, show the reason and ask again; nothing is lost.
+    Pause(Pause),
+    /// End the job, resumable (exit code 4), and say why.
+    Stop(String),
+}
+
+/// Why a job pauses: `<signal> <seen>`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Pause {
+    /// The flag that asked for the pause, without its dashes; a signal that is not a flag ends with
+    /// a colon.
+    pub signal: &'static str,
+    pub seen: String,
+    /// When to ask again at the latest; asking earlier is always right.
+    pub wait: Duration,
+}
+
+impl fmt::Display for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.signal, self.seen)
+    }
+}
+
+/// Answers what signals ask of the database, on a connection that cannot write. An error is what
+/// `SQLite` says, and pauses.
+pub(crate) trait Ask {
+    /// The first value of a query, if `SQLite` takes it as true: a number that is not zero.
+    fn truth(&mut self, sql: &str) -> Result<Option<String>, String>;
+
+    /// What the Corrosion agent of the database is behind with.
+    fn backlog(&mut self) -> Result<Backlog, String>;
+}
+
+/// The signals that a [`Tuning`] asks for. Kept by the writer's thread, and asked before each
+/// batch.
+#[derive(Clone, Debug)]
+pub(crate) struct Throttles {
+    tuning: Tuning,
+    corrosion: Option<Corrosion>,
+    /// When the database was last asked, and why that pauses the job.
+    asked: Option<(Duration, Option<Pause>)>,
+    /// Of rows and of bytes.
+    rates: [Rate; 2],
+}
+
+impl Throttles {
+    /// The signals that `tuning` sets. Rates count from the first check.
+    pub fn new(tuning: &Tuning) -> Self {
+        Self { tuning: tuning.clone(), corrosion: None, asked: None, rates: Default::default() }
+    }
+
+    /// Also pauses while the Corrosion agent of the database is behind; for every job on one.
+    pub fn watch_corrosion(&mut self) {
+        self.corrosion.get_or_insert_default();
+    }
+
+    /// What signals want the operator to hear, once for each job; empty most of the time.
+    pub fn take_warnings(&mut self) -> Vec<String> {
+        self.corrosion.as_mut().map(|c| std::mem::take(&mut c.warnings)).unwrap_or_default()
+    }
+
+    /// Takes another tuning. A query that stays the same is not asked any sooner.
+    pub fn retune(&mut self, tuning: &Tuning) {
+        if self.tuning.pause_when != tuning.pause_when {
+            self.asked = None;
+        }
+        let rates = |tuning: &Tuning| (tuning.rows_per_second, tuning.bytes_per_second);
+        if rates(&self.tuning) != rates(tuning) {
+            self.rates = Default::default();
+        }
+        self.tuning = tuning.clone();
+    }
+
+    /// Whether the job may go on.
+    ///
+    /// The window comes first, because what it says ends the job; rates come last, because they
+    /// pass by themselves.
+    pub fn check(&mut self, now: Moment, work: &Work, ask: &mut dyn Ask) -> Verdict {
+        if let Some(window) = &self.tuning.window {
+            let verdict = window.check(now.unix_seconds);
+            if verdict != Verdict::Go {
+                return verdict;
+            }
+        }
+        let paused = self.tuning.paused.clone();
+        paused
+            .map(|by| Pause { signal: "paused", seen: format!("by {by}"), wait: ASK_EVERY })
+            .or_else(|| self.ask(now.monotonic, ask))
+            .or_else(|| self.rate(now.monotonic, work))
+            .map_or(Verdict::Go, Verdict::Pause)
+    }
+
+    /// What the database says now, or said within [`ASK_EVERY`].
+    fn ask(&mut self, now: Duration, ask: &mut dyn Ask) -> Option<Pause> {
+        if let Some((at, pause)) = &self.asked {
+            let wait = ASK_EVERY.saturating_sub(now.saturating_sub(*at));
+            if !wait.is_zero() {
+                return pause.clone().map(|pause| Pause { wait, ..pause });
+            }
+        }
+        let query = self.tuning.pause_when.as_ref().and_then(|sql| {
+            let truth = ask.truth(sql).transpose()?;
+            let seen = truth.map(|value| format!("{} from {}", cut(&value), cut(sql)));
+            let seen = seen.unwrap_or_else(|error| error);
+            Some(Pause { signal: "pause-when", seen, wait: ASK_EVERY })
+        });
+        let pause = query.or_else(|| {
+            let seen = self.corrosion.as_mut()?.judge(now, ask.backlog())?;
+            Some(Pause { signal: "corrosion:", seen, wait: ASK_EVERY })
+        });
+        self.asked = Some((now, pause.clone()));
+        pause
+    }
+
+    fn rate(&mut self, now: Duration, work: &Work) -> Option<Pause> {
+        let limits = [
+            ("rows-per-second", self.tuning.rows_per_second, work.rows),
+            ("bytes-per-second", self.tuning.bytes_per_second, work.bytes),
+        ];
+        limits.into_iter().zip(&mut self.rates).find_map(|((signal, limit, total), rate)| {
+            let wait = rate.wait(limit?, now, total);
+            let seen = format!("has reached its limit of {}", limit?);
+            (!wait.is_zero()).then_some(Pause { signal, seen, wait })
+        })
+    }
+
+    /// The rows that the next batch may have so that the rates pass it without jerks, given what
+    /// rows weighed so far; at least 1.
+    pub fn batch_rows_max(&self, work: &Work) -> u64 {
+        let burst = |limit: Option<u64>| limit.map_or(u64::MAX, |per_second| per_second / 20);
+        let row_bytes = work.bytes.checked_div(work.rows).unwrap_or(0).max(1);
+        let heavy = burst(self.tuning.bytes_per_second) / row_bytes;
+        burst(self.tuning.rows_per_second).min(heavy).max(1)
+    }
+}
+
+/// A limit on how fast a total grows. A batch larger than the limit allows is waited for in full:
+/// over any time span, what was written is at most limit x (span + [`BURST`]) and one batch.
+#[derive(Clone, Copy, Debug, Default)]
+struct Rate {
+    /// The total at the last check.
+    total: Option<u64>,
+    /// When all that was written is paid for.
+    paid_at: Duration,
+}
+
+impl Rate {
+    fn wait(&mut self, per_second: u64, now: Duration, total: u64) -> Duration {
+        let written = total.saturating_sub(self.total.replace(total).unwrap_or(total));
+        let nanos = u128::from(written) * 1_000_000_000 / u128::from(per_second.max(1));
+        let time = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        self.paid_at = self.paid_at.saturating_add(time).max(now.saturating_sub(BURST));
+        self.paid_at.saturating_sub(now)
+    }
+}
+
+/// `text` on one line, with its end cut off when long.
+fn cut(text: &str) -> String {
+    let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    match line.char_indices().nth(60) {
+        Some((end, _)) => format!("{}...", &line[..end]),
+        None => line,
+    }
+}

@@ -1,0 +1,340 @@
+//! Keeps the WAL small: copies it into the database outside the write lock, and has the writer
+//! wait a moment now and then so that the WAL can start again from its beginning.
+//!
+//! A WAL starts again when all of it has been copied and no reader needs it. The writer waits
+//! the few milliseconds that our own readers need.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use rusqlite::Connection;
+
+use super::session::{wal_pages, without_waiting};
+use crate::db::locks::LockWatch;
+use crate::db::threads;
+use crate::db::{self, Access, DbError, Doing, beside, has_table};
+use crate::job::error::{Result, RunError};
+use crate::job::readers::Readers;
+use crate::job::throttle::Pause;
+
+/// Pages of WAL at which it is copied while others have the database open: usually the first, and up to the second
+/// before small batches. `SQLite` has whoever commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our
+/// neighbours do not pay for what we wrote.
+const NEIGHBOUR_PAGES: (u64, u64) = (700, 970);
+/// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
+/// open until the WAL has this many pages, so each would wait for the other.
+const LITESTREAM_PAGES: u64 = 1000;
+/// Bytes of the header of each page in the WAL.
+const FRAME_HEADER_BYTES: u64 = 24;
+/// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
+/// so that little is left to copy while the writer waits for a restart.
+const CHECKPOINT_BYTES: u64 = 600 << 10;
+/// The size to which transactions shrink before a restart.
+const LAST_BATCH_BYTES: u64 = 1 << 20;
+
+/// The writer's side.
+#[derive(Debug)]
+pub(crate) struct Wal {
+    path: PathBuf,
+    page_bytes: u64,
+    max_bytes: u64,
+    /// The lowest limit at which a job can work beside Litestream; 0 without Litestream.
+    floor_bytes: u64,
+    /// Whether a reader kept the last checkpoint from completing.
+    is_held: bool,
+    peak_bytes: u64,
+    seen_pages: u64,
+    /// What the next transaction will write, if that is known.
+    next_pages: Option<u64>,
+    kick: Sender<()>,
+    kicked: Receiver<()>,
+}
+
+impl Wal {
+    pub(crate) fn new(db: &Path, conn: &Connection, max_bytes: u64) -> Result<Self, DbError> {
+        let page_bytes: i64 =
+            conn.query_row("PRAGMA page_size", [], |row| row.get(0)).doing("read the page size")?;
+        let (kick, kicked) = bounded(1);
+        let page_bytes = page_bytes.unsigned_abs();
+        // As many pages as the smallest limit holds of 4 KiB ones.
+        let floor_bytes = if has_table(conn, "_litestream_seq")? { 1024 * page_bytes } else { 0 };
+        Ok(Self {
+            path: beside(db, "-wal"),
+            page_bytes,
+            max_bytes: max_bytes.max(floor_bytes),
+            floor_bytes,
+            is_held: false,
+            peak_bytes: 0,
+            seen_pages: 0,
+            next_pages: None,
+            kick,
+            kicked,
+        })
+    }
+
+    pub(crate) fn retune(&mut self, max_bytes: u64) {
+        self.max_bytes = max_bytes.max(self.floor_bytes);
+    }
+
+    /// Explains why the limit in force is higher than the one that was `asked` for, if it is.
+    pub(crate) fn raised_from(&self, asked: u64) -> Option<String> {
+        (self.max_bytes > asked).then(|| {
+            format!(
+                "--wal-bytes-max is raised to {} bytes: Litestream lets the WAL restart only once \
+                 it has {LITESTREAM_PAGES} pages",
+                self.max_bytes
+            )
+        })
+    }
+
+    /// The most of the WAL that was in use after a commit of ours, in bytes. The file is as large,
+    /// unless others had made it larger before.
+    pub(crate) fn peak_bytes(&self) -> u64 {
+        self.peak_bytes
+    }
+
+    /// Bytes of the WAL in use after the last commit of ours.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        wal_pages() * (self.page_bytes + FRAME_HEADER_BYTES)
+    }
+
+    /// What `pages` pages weigh.
+    pub(crate) fn bytes(&self, pages: u64) -> u64 {
+        pages * self.page_bytes
+    }
+
+    /// What one transaction may write, so that the limit holds between two copies of the WAL.
+    pub(crate) fn batch_bytes(&self) -> u64 {
+        let room = if self.is_held { self.room_bytes() / 4 } else { u64::MAX };
+        (self.max_bytes / 8).min(room.max(self.page_bytes))
+    }
+
+    /// The size at which the WAL is restarted.
+    fn restart_bytes(&self) -> u64 {
+        self.max_bytes / 8 * 5
+    }
+
+    /// What the next transaction should write. The last ones before a restart are small, because the writer waits
+    /// while they are copied.
+    pub(crate) fn next_batch_bytes(&self) -> u64 {
+        let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
+        self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES))
+    }
+
+    fn room_bytes(&self) -> u64 {
+        self.max_bytes.saturating_sub(self.used_bytes())
+    }
+
+    /// As [`Self::batch_bytes`], in pages.
+    pub(crate) fn batch_pages(&self) -> u64 {
+        // A transaction also writes some pages of our own tables.
+        (self.batch_bytes() / self.page_bytes.max(1)).max(16)
+    }
+
+    /// What the checkpointer thread listens to.
+    pub(crate) fn kicked(&self) -> Receiver<()> {
+        self.kicked.clone()
+    }
+
+    /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
+    pub(crate) fn expect_batch(&mut self, pages: u64) {
+        self.next_pages = Some(pages);
+    }
+
+    /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
+    pub(crate) fn after_commit(&mut self) {
+        self.next_pages = None;
+        let pages = wal_pages();
+        self.peak_bytes = self.peak_bytes.max(self.used_bytes());
+        if pages < self.seen_pages {
+            self.seen_pages = 0;
+        }
+        if (pages - self.seen_pages) * self.page_bytes >= CHECKPOINT_BYTES {
+            self.seen_pages = pages;
+            // A full channel means that the checkpointer has been woken already.
+            let _ = self.kick.try_send(());
+        }
+    }
+
+    /// Has the checkpointer copy what there is, while others still work, if that is worth its syncs.
+    pub(crate) fn copy_now(&self) {
+        if self.used_bytes() >= LAST_BATCH_BYTES {
+            let _ = self.kick.try_send(());
+        }
+    }
+
+    /// Before a batch: where more than half of the limit is used, sees to it that the WAL can start again.
+    /// A pause says who keeps it from that.
+    pub(crate) fn relieve(
+        &mut self,
+        conn: &Connection,
+        readers: &Readers,
+        locks: &LockWatch,
+    ) -> Result<Option<Pause>, DbError> {
+        let used = self.used_bytes();
+        self.is_held = false;
+        let (early, late) = NEIGHBOUR_PAGES;
+        let most = self.next_pages.map_or(early, |next| late.saturating_sub(2 * next).max(early));
+        let crowded = wal_pages() >= most && locks.neighbour().is_some();
+        if used < self.restart_bytes() && !crowded {
+            return Ok(None);
+        }
+        let complete = prepare_restart(conn, readers)?;
+        self.is_held = !complete;
+        let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
+        let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
+        if complete || !near_limit || (used..self.max_bytes).contains(&(litestream_bytes - 1)) {
+            return Ok(None);
+        }
+        let readers = locks.readers();
+        let who = match readers.as_slice() {
+            [] => "a reader".to_owned(),
+            pids => format!(
+                "held by process {}",
+                pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+            ),
+        };
+        Ok(Some(Pause {
+            signal: "wal-bytes-max",
+            seen: format!("{used} bytes ({who}), near the limit of {}", self.max_bytes),
+            wait: Duration::from_millis(100),
+        }))
+    }
+
+    /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
+    pub(crate) fn begin(&self, conn: &Connection) -> Result<(), DbError> {
+        let bytes = std::fs::metadata(&self.path).map_or(0, |meta| meta.len());
+        if bytes > self.max_bytes { Self::finish(conn) } else { Ok(()) }
+    }
+
+    /// At the end of a job: copies what is left, and truncates the file where nobody uses it.
+    pub(crate) fn finish(conn: &Connection) -> Result<(), DbError> {
+        const TRIES: u32 = 10;
+        for _ in 0..TRIES {
+            // TRUNCATE holds the write lock while it waits for readers, so we wait between tries.
+            if !checkpoint(conn, "PASSIVE")? || without_waiting(|| checkpoint(conn, "TRUNCATE"))? {
+                break;
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+
+    /// Truncates a WAL that must not be left behind, and waits a second at most for its readers.
+    pub(crate) fn empty(conn: &Connection) -> Result<(), DbError> {
+        let began = Instant::now();
+        while !without_waiting(|| checkpoint(conn, "TRUNCATE"))? && began.elapsed().as_secs() < 1 {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
+    }
+}
+
+/// Copies all of the WAL and waits for our own readers, so that the next transaction restarts it. Returns false if
+/// another process prevents that. Our readers are never stopped: a snapshot that begins after the last commit does not
+/// hold the checkpoint back, and one that begins after the checkpoint does not use the WAL.
+fn prepare_restart(conn: &Connection, readers: &Readers) -> Result<bool, DbError> {
+    const TRIES: u32 = 400;
+    readers.wait();
+    for _ in 0..TRIES {
+        match try_checkpoint(conn, "PASSIVE")? {
+            Some(true) => {
+                readers.wait();
+                return Ok(true);
+            }
+            Some(false) => break,
+            // Usually our own checkpointer, which is doing this work.
+            None => std::thread::sleep(Duration::from_micros(250)),
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the whole WAL is in the database now.
+fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
+    Ok(try_checkpoint(conn, mode)? == Some(true))
+}
+
+/// As [`checkpoint`]; `None` if another connection holds a lock that the checkpoint needs.
+fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<bool>, DbError> {
+    let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
+        let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        Ok((busy == 0).then_some(log == done))
+    });
+    match result {
+        Err(error) if db::is_busy(&error) => Ok(None),
+        other => other.doing("checkpoint the WAL"),
+    }
+}
+
+/// Copies the WAL into the database whenever the writer says that there is enough, until the
+/// writer's side is gone.
+pub(crate) fn checkpointer(
+    db: &Path,
+    kicked: &Receiver<()>,
+    ended: &Receiver<()>,
+) -> Result<(), DbError> {
+    let is_woken = || {
+        crossbeam::select! {
+            recv(kicked) -> woken => woken.is_ok(),
+            recv(ended) -> _ => false,
+        }
+    };
+    if is_woken() {
+        let conn = db::open(db, Access::Write)?;
+        loop {
+            checkpoint(&conn, "PASSIVE")?;
+            // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
+            db::sync_database(db)?;
+            if !is_woken() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
+/// waits for little.
+pub(crate) fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
+    const EVERY: Duration = Duration::from_millis(20);
+    let sync = |ended: &Receiver<()>| {
+        let (wal, mut synced) = (beside(db, "-wal"), 0);
+        while ended.recv_timeout(EVERY) == Err(RecvTimeoutError::Timeout) {
+            let bytes = std::fs::metadata(&wal).map_or(0, |meta| meta.len());
+            if bytes >= synced + LAST_BATCH_BYTES {
+                db::sync_beside(db, "-wal")?;
+                synced = bytes;
+            }
+        }
+        Ok(())
+    };
+    with_helper(sync, work)
+}
+
+/// Does `work` while another thread, if one is to be had, copies the WAL into the database.
+pub fn checkpointing<T>(
+    db: &Path,
+    kicked: &Receiver<()>,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    with_helper(|ended| checkpointer(db, kicked, ended), work)
+}
+
+/// Does `work` beside `helper`, whose channel is disconnected when it is to end.
+fn with_helper<T>(
+    helper: impl FnOnce(&Receiver<()>) -> Result<(), DbError> + Send,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    std::thread::scope(|scope| {
+        let (end, ended) = bounded::<()>(0);
+        let thread = threads::spawn(scope, move || helper(&ended));
+        let done = work()?;
+        drop(end);
+        if let Ok(thread) = thread {
+            thread.join().map_err(|_| RunError::Panicked { doing: "checkpointing" })??;
+        }
+        Ok(done)
+    })
+}

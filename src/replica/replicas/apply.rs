@@ -1,0 +1,565 @@
+//! `apply`: a chain of delta segments, written into a replica that derives nothing, or lacks some
+//! of what it derives. One thread decodes, one writes at the job's pace, one verifies from the data what was
+//! written before.
+//!
+//! # Invariants
+//! A chain is always applied from its start: what is right already is not written again, so a call that was
+//! stopped or killed is repeated, and ends as if it had never been.
+
+mod chain;
+mod report;
+pub(crate) mod rows;
+
+use std::io::Read;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use self::chain::{AgainKeys, Batch, Fed, Feed, check_shapes, migration, open, pick};
+use self::rows::{Applier, ShippedProof};
+use super::{fed, shapes};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::threads;
+use crate::db::{Datum, Doing};
+use crate::derived::kind::deltas::{AppliedCount, Overwrite, key, refused_value};
+use crate::derived::kind::orphans::orphan_schema;
+use crate::derived::kind::resolve::{At, Origin};
+use crate::derived::pipeline::change::Ready;
+use crate::derived::pipeline::check::{Applying, Purpose};
+use crate::derived::pipeline::prepare::{Prepared, prepare};
+use crate::derived::pipeline::{marks, seed};
+use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Rows, Scope};
+use crate::job::error::{Result, RunError, apart};
+use crate::job::monitor::{Monitor, Stage};
+use crate::job::options::RunOptions;
+use crate::job::report::Outcome;
+use crate::job::state::{
+    self, AppliedRow, MigrationRow, Phase, any_dirty, is_noted, note_schema_drop, orphans,
+};
+use crate::job::wal::checkpointing;
+use crate::job::{Job, Planned};
+use crate::replica::epoch::chain::ChainEpoch;
+
+pub use report::ApplyReport;
+
+/// Rounds of writing again what a proof found missing.
+const ROUNDS: u32 = 5;
+/// Remembered rows that one transaction looks at, at most.
+const ORPHAN_ROWS: u64 = 2000;
+/// Keys of adds without an object that one transaction looks at.
+const STRAY_KEYS: u64 = 500;
+/// How long the writer rests where there is nothing to write.
+const REST: Duration = Duration::from_millis(1);
+
+/// Where deltas come from.
+pub enum Deltas {
+    /// A folder of segments.
+    Folder(PathBuf),
+    /// One stream of them.
+    Stream(Box<dyn Read + Send>),
+}
+
+/// Applies a chain of delta segments to one replica.
+///
+/// # Errors
+/// [`RunError`]. A folder that is damaged, or does not fit, is refused before anything is written.
+/// What was committed stays, and the same call ends the same.
+pub fn apply(
+    db: &Path,
+    deltas: Deltas,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<ApplyReport> {
+    let place = match &deltas {
+        Deltas::Folder(dir) => dir.display().to_string(),
+        Deltas::Stream(_) => "-".to_owned(),
+    };
+    let (mut chain, known) = open(deltas, &options.cancel)?;
+    chain.apply_to(db);
+    let header = chain.header().clone();
+    let migration = migration(&header)?;
+    let shipped: Vec<bool> = header.shapes.iter().map(shapes::is_shipped).collect();
+    check_shapes(db, &migration, &header)?;
+
+    let partial = header.scope == Scope::Some;
+    let purpose = Purpose::Apply(Applying { shipped: &shipped, partial });
+    let mut job = Planned::new(purpose, db, &migration, options)?.begin(monitor)?;
+    let result = Apply::begin(&mut job, &header, known.stats, place)
+        .and_then(|apply| apply.run(chain, known.again));
+    let mut report = job.end(result)?;
+    report.finish(&job)?;
+    Ok(report)
+}
+
+/// What a replica is to the migration whose values it gets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Replica {
+    /// It derives nothing: its phase is `applying`, then `applied`.
+    Fed,
+    /// It derives, and stays open: only what it lacks is filled.
+    Derives,
+    /// It has derived, and stays closed: what differs is written where nobody else owns the cell.
+    Closed,
+}
+
+/// One change.
+struct Change {
+    ready: Prepared,
+    applier: Arc<Applier>,
+    /// Whether values of it are in the chain.
+    is_shipped: bool,
+}
+
+/// One apply, as it goes.
+struct Apply<'r, 'a> {
+    job: &'r mut Job<'a>,
+    /// By change.
+    changes: Vec<Change>,
+    replica: Replica,
+    /// The row that says what was applied; none of a chain that holds only some rows.
+    applied: Option<AppliedRow>,
+    /// Written, and not verified yet.
+    unverified: Option<Batch>,
+    end: ChainStats,
+    /// True while everything that is there was applied and found, up to a manifest.
+    is_idle: bool,
+    /// What `PRAGMA data_version` said when it was last looked whether rows have arrived.
+    data_version: Option<i64>,
+    report: ApplyReport,
+}
+
+impl<'r, 'a> Apply<'r, 'a> {
+    /// Makes every change ready: column, side tables, and whose cells are users' already.
+    fn begin(
+        job: &'r mut Job<'a>,
+        header: &ChainHeader,
+        known: ChainStats,
+        place: String,
+    ) -> Result<Self> {
+        let (migration, epoch) = (job.id().to_owned(), ChainEpoch::of_facts(&known.facts));
+        let known = Some(known).filter(|stats| stats.is_whole);
+        if epoch == Some(ChainEpoch::Compacted) && header.scope == Scope::All {
+            fed::stop_deriving(job)?;
+        }
+        let phase = Phase::of(job.conn(), &migration)?;
+        let (replica, overwrite) = match phase {
+            Some(Phase::Following) => (Replica::Derives, Overwrite::Missing),
+            Some(Phase::Closed) => (Replica::Closed, Overwrite::Differing),
+            _ => (Replica::Fed, Overwrite::Differing),
+        };
+        let all = header.scope == Scope::All;
+        let mut changes = Vec::new();
+        for (index, shape) in header.shapes.iter().enumerate() {
+            let mut ready = prepare(job, index, replica != Replica::Fed)?;
+            if replica != Replica::Derives {
+                ready.subject = ready.subject.without_sources();
+            }
+            let is_shipped = shapes::is_shipped(shape);
+            if is_shipped && replica == Replica::Fed && all {
+                let total = known.as_ref().and_then(|stats| stats.rows.get(index));
+                ready.change.rows_total = total.copied().unwrap_or(0);
+                ready.change.counters.rows_passed = 0;
+            }
+            let cr = CrTable::find(job.conn(), ready.subject.table())?;
+            let applier = Applier::new(&ready.subject, &migration, overwrite, cr.as_ref());
+            changes.push(Change { ready, applier: Arc::new(applier), is_shipped });
+        }
+        let report = ApplyReport::new(&migration, known.map(|stats| stats.rows.iter().sum()));
+        let (ordinal, digest, rows_done, whole) = (0, Vec::new(), 0, false);
+        let applied = AppliedRow { migration, place, ordinal, digest, rows_done, whole };
+        let applied = all.then_some(applied);
+        job.session.transact_again(|conn| {
+            if let Some(applied) = &applied {
+                applied.save(conn)?;
+                if phase == Some(Phase::Applied) {
+                    MigrationRow::set_phase(conn, &applied.migration, Phase::Applying, None)?;
+                }
+            }
+            Ok(())
+        })?;
+        Ok(Self {
+            job,
+            changes,
+            replica,
+            applied,
+            unverified: None,
+            end: ChainStats::default(),
+            is_idle: false,
+            data_version: None,
+            report,
+        })
+    }
+
+    fn run(mut self, chain: ChainReader, again: AgainKeys) -> Result<ApplyReport> {
+        let done = apart(self.all(chain, again))?;
+        for change in self.changes.iter().filter(|change| change.is_shipped) {
+            self.report.orphans += orphans(self.job.conn(), change.ready.change.n)?;
+        }
+        match done {
+            Err(stop) => {
+                self.verify_last()?;
+                if self.is_idle {
+                    // One that follows is only ever stopped; what it has done is done.
+                    self.complete()?;
+                }
+                Ok(self.report.stopped(&stop))
+            }
+            Ok(()) if self.end.is_whole => {
+                self.complete()?;
+                Ok(self.report)
+            }
+            Ok(()) => Ok(self.report.unfinished()),
+        }
+    }
+
+    fn all(&mut self, chain: ChainReader, again: AgainKeys) -> Result<()> {
+        self.begin_changes()?;
+        self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
+        let feed = Feed::start(chain, again, self.job.options.follow)?;
+        checkpointing(&self.job.db.clone(), &self.job.pace.wal.kicked(), || self.feed(feed))?;
+        self.fill_orphans()?;
+        self.derive_noted()?;
+        self.clear_strays()
+    }
+
+    /// Makes each change ready to have shipped values written.
+    fn begin_changes(&mut self) -> Result<()> {
+        for Change { ready, .. } in self.changes.iter_mut().filter(|change| change.is_shipped) {
+            marks::put_back(self.job, ready)?;
+            let schema = orphan_schema(ready.change.n, ready.subject.table());
+            self.job.session.transact_again(|conn| {
+                let what = "create the table of values without a row";
+                Ok(conn.execute_batch(&schema).doing(what)?)
+            })?;
+            seed::seed(self.job, ready)?;
+            if self.replica != Replica::Derives {
+                fed::settle(self.job, ready)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes and verifies the whole chain, as far as it goes.
+    fn feed(&mut self, mut feed: Feed) -> Result<()> {
+        loop {
+            let rows = self.job.turn()?;
+            match feed.next(rows)? {
+                Fed::Batch(batch) => {
+                    if std::mem::take(&mut self.is_idle) {
+                        self.mark(Phase::Applying)?;
+                    }
+                    self.batch(batch)?;
+                }
+                Fed::Waiting => {
+                    self.job.pace.idle(&mut self.job.session, REST)?;
+                }
+                Fed::Idle(end) => {
+                    self.verify_last()?;
+                    self.ended(end);
+                    self.follow()?;
+                }
+                Fed::End(end) => {
+                    self.ended(end);
+                    return self.verify_last();
+                }
+            }
+        }
+    }
+
+    fn ended(&mut self, end: ChainStats) {
+        self.report.end(&end);
+        self.end = end;
+    }
+
+    /// Writes a batch while the one before is verified.
+    fn batch(&mut self, batch: Batch) -> Result<()> {
+        if batch.is_again {
+            // Its rows may be the same.
+            self.verify_last()?;
+        }
+        let rows = batch.range.len() as u64 + batch.passed;
+        self.report.rows += rows;
+        if self.replica == Replica::Fed {
+            self.changes[batch.change].ready.change.counters.rows_passed += rows;
+        }
+        let before = self.unverified.take();
+        let proof = std::thread::scope(|scope| {
+            let verifying = before.as_ref().map(|before| {
+                let applier = Arc::clone(&self.changes[before.change].applier);
+                let readers = Arc::clone(&self.job.pace.readers);
+                threads::spawn(scope, move || {
+                    readers.read(|conn| applier.verify(conn, &before.rows, before.range.clone()))
+                })
+            });
+            let verifying = verifying.transpose()?;
+            let written = self.write(batch.change, &batch.rows, batch.range.clone());
+            let proof = verifying.map(|verifying| {
+                verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })
+            });
+            written?;
+            proof.transpose()?.transpose()
+        })?;
+        self.job.pace.passed(rows);
+        self.unverified = Some(batch);
+        if let (Some(before), Some(proof)) = (before, proof) {
+            self.judge(before, proof)?;
+        }
+        self.stage_is_done();
+        Ok(())
+    }
+
+    /// Ends the job where the part of the rows that was asked for is done.
+    fn stage_is_done(&mut self) {
+        if let Some(total) = self.report.rows_total {
+            self.job.pace.end_after_stage(self.report.rows, total.max(1));
+        }
+    }
+
+    /// Writes rows in one transaction; in halves where the database refuses one of them without saying
+    /// which.
+    fn write(&mut self, index: usize, rows: &Rows, range: Range<usize>) -> Result<AppliedCount> {
+        if range.is_empty() {
+            return Ok(AppliedCount::default());
+        }
+        loop {
+            let Change { ready, applier, .. } = &mut self.changes[index];
+            match applier.write(&mut self.job.session, rows, &range, &mut ready.change) {
+                Ok(done) => {
+                    let values = done.value.map_or(0, |count| count.values);
+                    let bytes = values * ready.subject.value_bytes();
+                    let most = values.max(range.len() as u64);
+                    if let Some(count) = self.job.pace.after_batch(done, most, bytes) {
+                        self.report.wrote(&count);
+                        return Ok(count);
+                    }
+                    // Others have noted more than one transaction settles.
+                    self.job.turn()?;
+                }
+                Err(RunError::SchemaChanged) => _ = self.job.look_again(&ready.subject)?,
+                Err(RunError::TakenBack { message }) if range.len() == 1 => {
+                    return Err(refused_value(ready.subject.table(), rows, range.start, message));
+                }
+                Err(RunError::TakenBack { .. }) => {
+                    let middle = range.start + range.len() / 2;
+                    let mut count = self.write(index, rows, range.start..middle)?;
+                    count += self.write(index, rows, middle..range.end)?;
+                    return Ok(count);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Verifies what was written last.
+    fn verify_last(&mut self) -> Result<()> {
+        let Some(batch) = self.unverified.take() else { return Ok(()) };
+        let applier = &self.changes[batch.change].applier;
+        let proof = applier.verify(self.job.conn(), &batch.rows, batch.range.clone())?;
+        self.judge(batch, proof)
+    }
+
+    /// Counts what a proof found, and writes again what it missed, until nothing is missing.
+    fn judge(&mut self, batch: Batch, mut proof: ShippedProof) -> Result<()> {
+        let mut rows = batch.rows;
+        for _ in 0..ROUNDS {
+            self.report.verified(&proof);
+            if proof.wrong.is_empty() {
+                return Ok(());
+            }
+            rows = Arc::new(pick(&rows, &proof.wrong));
+            self.write(batch.change, &rows, 0..rows.len())?;
+            proof =
+                self.changes[batch.change].applier.verify(self.job.conn(), &rows, 0..rows.len())?;
+        }
+        let Some(first) = proof.wrong.first() else { return Ok(()) };
+        let example = key(&rows, *first).iter().map(Datum::to_string).collect::<Vec<_>>();
+        Err(RunError::StillDiffers {
+            table: self.changes[batch.change].ready.subject.table().name.clone(),
+            rows: proof.wrong.len() as u64,
+            example: example.join(", "),
+            rounds: ROUNDS,
+        })
+    }
+
+    /// Writes remembered values whose row has arrived since.
+    fn fill_orphans(&mut self) -> Result<()> {
+        for index in 0..self.changes.len() {
+            let mut after: Option<Vec<Datum>> = None;
+            while self.changes[index].is_shipped {
+                self.job.turn()?;
+                let (applier, conn) = (&self.changes[index].applier, self.job.conn());
+                let rows = applier.orphans(conn, after.as_deref(), ORPHAN_ROWS)?;
+                let Some(last) = rows.len().checked_sub(1) else { break };
+                after = Some(key(&rows, last));
+                self.report.rows_deleted += self.write(index, &rows, 0..rows.len())?.deleted;
+            }
+        }
+        Ok(())
+    }
+
+    /// On a replica that derives, derives again what is noted: the rows among the shipped ones that
+    /// hold another value, and others.
+    fn derive_noted(&mut self) -> Result<()> {
+        if self.replica != Replica::Derives {
+            return Ok(());
+        }
+        for (index, change) in self.changes.iter_mut().enumerate().filter(|(_, c)| c.is_shipped) {
+            let (n, conn) = (change.ready.change.n, self.job.conn());
+            if !is_noted(conn, n)? || !any_dirty(conn, n)? {
+                continue;
+            }
+            let mut ready = change.ready.clone();
+            // What was shipped needs no expression; this does.
+            let at = At(self.job.migration, index);
+            ready.subject =
+                at.values(&self.job.pace.readers.read(|conn| at.resolve(conn, Origin::Rows))?)?;
+            ready.subject.load_state(&ready.change);
+            let (before, mut ready) = (ready.change.counters.rows_written, Ready::Values(ready));
+            let left = ready.drain_all(self.job);
+            change.ready.change = ready.change().clone();
+            self.report.rows_derived += change.ready.change.counters.rows_written - before;
+            left?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the adds of ours of objects that are not here any more: no chain tells of them.
+    fn clear_strays(&mut self) -> Result<()> {
+        if self.replica != Replica::Fed || self.applied.is_none() {
+            return Ok(());
+        }
+        for Change { ready, applier, .. } in self.changes.iter().filter(|change| change.is_shipped)
+        {
+            let mut after: Option<Vec<Datum>> = None;
+            loop {
+                let conn = self.job.conn();
+                let keys = applier.adds_without_object(conn, after.as_deref(), STRAY_KEYS)?;
+                if keys.is_empty() {
+                    break;
+                }
+                self.job.turn()?;
+                match self
+                    .job
+                    .session
+                    .transact(|conn| applier.clear_adds(conn, &ready.change, &keys))
+                {
+                    Err(RunError::SchemaChanged) => {
+                        self.job.look_again(&ready.subject)?;
+                        continue;
+                    }
+                    done => self.job.pace.after_batch(done?, keys.len() as u64, 0),
+                }
+                after = keys.last().cloned();
+            }
+        }
+        Ok(())
+    }
+
+    /// Everything that is there has been written and found: fills what arrives, until there is more.
+    fn follow(&mut self) -> Result<()> {
+        if self.end.is_whole && !self.is_idle {
+            self.fill_orphans()?;
+            self.derive_noted()?;
+            self.is_idle = true;
+            self.mark(Phase::Applied)?;
+            self.job.pace.stage(Stage::Following, 0, 0);
+            self.job.monitor.note("all deltas so far are applied; waiting for more until stopped");
+        }
+        if self.has_arrived()? {
+            return self.fill_orphans();
+        }
+        self.job.pace.idle(&mut self.job.session, REST)?;
+        Ok(())
+    }
+
+    /// Whether a row has arrived whose value is remembered. Settles whose the cells are that others have
+    /// written; a replica that derives does so by itself.
+    fn has_arrived(&mut self) -> Result<bool> {
+        let version = self.job.session.data_version()?;
+        if self.data_version.replace(version) == Some(version) {
+            return Ok(false);
+        }
+        let mut arrived = false;
+        for change in self.changes.iter_mut().filter(|change| change.is_shipped) {
+            if self.replica != Replica::Derives {
+                // A stop is heard before the next batch.
+                fed::settle(self.job, &mut change.ready)?;
+            }
+            arrived |= change.applier.has_arrived(self.job.conn())?;
+        }
+        Ok(arrived)
+    }
+
+    /// What others see while the chain is followed.
+    fn mark(&mut self, phase: Phase) -> Result<()> {
+        if let (Replica::Fed, Some(row)) = (self.replica, &self.applied) {
+            self.job.session.transact_again(|conn| {
+                Ok(MigrationRow::set_phase(conn, &row.migration, phase, None)?)
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Everything was written and found: the replica has what the chain ships.
+    fn complete(&mut self) -> Result<()> {
+        let id = self.job.id();
+        let text = serde_json::to_string(&self.report.proof()).unwrap_or_default();
+        let ChainStats { files, digest, ref rows, .. } = self.end;
+        let (ordinal, digest) = (files.saturating_sub(1), digest.to_vec());
+        let rows_done = rows.iter().sum();
+        let applied = self.applied.clone();
+        let applied =
+            applied.map(|row| AppliedRow { ordinal, digest, rows_done, whole: true, ..row });
+        // One of some rows does not make a replica that lacks others.
+        let becomes_fed = self.replica == Replica::Fed && applied.is_some();
+        let (changes, replica, migration) = (&self.changes, self.replica, self.job.migration);
+        let epoch = ChainEpoch::of_facts(&self.end.facts);
+        let is_closed = matches!(epoch, Some(ChainEpoch::Closed | ChainEpoch::Compacted));
+        self.job.session.transact_again(|conn| {
+            for (position, Change { ready, .. }) in changes.iter().enumerate() {
+                if let Some(set) = ready.subject.as_set().filter(|_| becomes_fed && is_closed) {
+                    set.refuse_old_writes(conn, migration, position)?;
+                }
+                let mut change = ready.change.clone();
+                if becomes_fed {
+                    change.phase = Phase::Applied;
+                    change.filled = true;
+                    // Of a stream it is known only now.
+                    change.rows_total = change.counters.rows_passed;
+                }
+                change.save(conn)?;
+                end_notes(conn, replica, ready)?;
+            }
+            if let Some(applied) = &applied {
+                applied.save(conn)?;
+            }
+            if becomes_fed {
+                MigrationRow::set_phase(conn, id, Phase::Applied, Some(&text))?;
+            }
+            Ok(state::event(conn, id, "applied", &text)?)
+        })?;
+        self.report.outcome = Outcome::Complete;
+        Ok(())
+    }
+}
+
+/// Ends the noting of what others write if something else tells whose a cell is, or nothing has to;
+/// drops the table of what waits if nothing does.
+fn end_notes(conn: &Connection, replica: Replica, ready: &Prepared) -> Result<()> {
+    let n = ready.change.n;
+    if ready.subject.as_column().is_some() {
+        match replica {
+            Replica::Closed => {}
+            Replica::Fed if ready.subject.is_replicated() => {}
+            Replica::Fed | Replica::Derives => return Ok(()),
+        }
+        conn.execute_batch(&note_schema_drop(n)).doing("drop dotfill's triggers")?;
+    }
+    if orphans(conn, n)? == 0 {
+        fed::drop_orphans(conn, n)?;
+    }
+    Ok(())
+}

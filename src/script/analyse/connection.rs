@@ -1,0 +1,73 @@
+//! What every connection that works on a SQL file needs: readers, the writer and the copy of the schema.
+
+use rusqlite::functions::{Context, FunctionFlags};
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Error};
+
+use crate::db::{self, Datum, DbError, Doing};
+use crate::function::Functions;
+use crate::script::in_place::{feed, propose};
+use crate::script::undo::capture;
+
+/// What the statements of one file may call.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Equipment {
+    /// The one instant of the file, in UTC: `2026-01-31 23:59:59.999`.
+    pub now: String,
+    /// The user's own functions and extensions.
+    pub functions: Functions,
+}
+
+impl Equipment {
+    /// Registers the functions, unless this connection has them.
+    pub fn equip(&self, conn: &Connection) -> Result<(), DbError> {
+        if conn.prepare_cached("SELECT _dotfill_pack()").is_ok() {
+            return Ok(());
+        }
+        db::math::register(conn)?;
+        self.functions.load_extensions(conn)?;
+        self.register(conn).doing("register dotfill's functions")
+    }
+
+    /// Registers the functions, in place of those for another instant.
+    pub fn register(&self, conn: &Connection) -> rusqlite::Result<()> {
+        let innocuous = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_INNOCUOUS;
+        let pure = innocuous | FunctionFlags::SQLITE_DETERMINISTIC;
+        // These keywords are calls, also in a column's default and in a trigger.
+        for (name, part) in [("timestamp", 0..19), ("date", 0..10), ("time", 11..19)] {
+            let text = self.now.get(part).unwrap_or_default().to_owned();
+            let name = format!("current_{name}");
+            conn.create_scalar_function(name.as_str(), 0, pure, move |_| Ok(text.clone()))?;
+        }
+        let now = format!("{}Z", self.now);
+        conn.create_scalar_function("_dotfill_now", 1, pure, move |call| {
+            Ok(match call.get_raw(0) {
+                ValueRef::Text(time) if time.eq_ignore_ascii_case(b"now") => now.clone().into(),
+                _ => ToSqlOutput::Arg(0),
+            })
+        })?;
+        conn.create_scalar_function("_dotfill_constant", 1, pure, |call| {
+            let value = call.get_raw(0).as_blob().ok().and_then(Datum::decode);
+            value.map(|(value, _)| value).ok_or(Error::InvalidQuery)
+        })?;
+        conn.create_scalar_function("_dotfill_pack", -1, pure, |call| {
+            Ok(packed(call, 0..call.len()))
+        })?;
+        propose::register(conn)?;
+        feed::register(conn)?;
+        crate::script::in_place::relay::register(conn)?;
+        capture::register(conn)
+    }
+}
+
+/// Some arguments of a call, encoded one after another.
+pub(crate) fn packed(call: &Context<'_>, arguments: std::ops::Range<usize>) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    arguments.for_each(|at| db::encode(call.get_raw(at), &mut bytes));
+    bytes
+}
+
+/// Turns foreign keys on or off. `SQLite` ignores that inside a transaction.
+pub(crate) fn enforce_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
+    conn.pragma_update(None, "foreign_keys", on).doing("configure foreign keys")
+}

@@ -1,0 +1,84 @@
+//! Makes a message of `SQLite` about a statement useful: the line of the fault, the name that was meant, the remedy.
+
+use rusqlite::Connection;
+
+use super::Refusal;
+use super::rehearse::with_foreign_key_hint;
+use crate::db::Sql;
+use crate::db::quote::ident;
+use crate::function::{Functions, restore_names};
+use crate::migration::nearest;
+use crate::migration::script::Statement;
+
+/// The line of the file at which `SQLite` has found the fault that `refusal` describes, if it says so.
+pub(crate) fn faulty_line(
+    scratch: &Connection,
+    functions: &Functions,
+    statement: &Statement,
+    Refusal(problem): &Refusal,
+) -> Option<usize> {
+    let renamed = super::calls::find(scratch, functions, &statement.text);
+    [renamed.ok()?.0, statement.text.clone()].iter().find_map(|text| match scratch.prepare(text) {
+        Err(rusqlite::Error::SqlInputError { msg, offset, .. }) if problem.starts_with(&msg) => {
+            Some(statement.line + text.get(..usize::try_from(offset).ok()?)?.matches('\n').count())
+        }
+        _ => None,
+    })
+}
+
+/// Adds the name that a typing mistake most likely meant.
+pub(crate) fn explained(
+    scratch: &Connection,
+    functions: &Functions,
+    Refusal(problem): Refusal,
+) -> Refusal {
+    let problem = restore_names(&problem);
+    let (message, _) = problem.split_once(';').unwrap_or((&problem, ""));
+    let (names, missing) = match message.split_once(": ") {
+        Some(("no such table", name)) => {
+            ("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')", name)
+        }
+        Some(("no such column", name)) => (
+            "SELECT c.name FROM sqlite_schema AS t, pragma_table_xinfo(t.name) AS c WHERE t.type = 'table'",
+            name,
+        ),
+        Some(("no such function", name)) => {
+            let known: Vec<&str> = functions.names().collect();
+            let remedy = match nearest(name, &known) {
+                _ if known.iter().any(|known| known.eq_ignore_ascii_case(name)) => {
+                    "your functions can be called from UPDATE, DELETE, INSERT and CREATE TABLE .. AS, but not from a view, a \
+                     trigger, an index or a constraint"
+                        .to_owned()
+                }
+                Some(meant) => format!("did you mean {meant}?"),
+                None => "correct the name, or supply it with --functions FILE".to_owned(),
+            };
+            return Refusal(format!("{message}; {remedy}"));
+        }
+        _ => return Refusal(problem),
+    };
+    let names: Vec<String> =
+        scratch.all("list names", names, [], |row| row.get(0)).unwrap_or_default();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let missing = missing.rsplit('.').next().unwrap_or_default();
+    match nearest(missing, &names).filter(|name| !name.eq_ignore_ascii_case(missing)) {
+        Some(name) => Refusal(format!("{message}; did you mean {}?", ident(name))),
+        None => Refusal(problem),
+    }
+}
+
+/// The message of a row that has failed, with what helps. A function's traceback comes last, on lines of its own.
+pub(crate) fn with_remedy(message: &str, is_editable: bool) -> String {
+    let is_call = message.starts_with("function ");
+    let (cause, traceback) =
+        message.split_at(message.find('\n').filter(|_| is_call).unwrap_or(message.len()));
+    let culprit = match (is_call, is_editable) {
+        (true, _) => "the function or the row",
+        (false, true) => "the row or the statement",
+        (false, false) => "the row",
+    };
+    format!(
+        "{}; the rows before it are kept: correct {culprit} and repeat the command, or add --skip-errors to leave such rows as they are{traceback}",
+        with_foreign_key_hint(cause)
+    )
+}

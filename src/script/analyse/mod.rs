@@ -1,0 +1,384 @@
+//! What a statement that writes rows reads and writes, and whether it can be evaluated range by range. Works on an
+//! empty copy of the schema, and compiles statements without running them.
+
+pub(crate) mod calls;
+pub(crate) mod connection;
+pub(crate) mod constants;
+pub(crate) mod explain;
+pub(crate) mod order;
+pub(crate) mod query;
+pub(crate) mod rehearse;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc;
+
+use rusqlite::Connection;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+use super::analyse::query::{Query, Rows, declared};
+use super::analyse::rehearse::cut;
+use crate::db::effects::{Effects, TableWrites, Writes};
+use crate::db::expr::plain;
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
+use crate::function::{Calls, Functions};
+use crate::migration::script::clauses::{Body, Clauses};
+use crate::migration::script::tokens::Tokens;
+use crate::script::copy::Selection;
+
+/// Columns by table, as the schema spells them. A table may be read without any of its columns.
+pub(crate) type Reads = BTreeMap<String, BTreeSet<String>>;
+
+/// Why a statement is refused, with the remedy.
+pub(crate) struct Refusal(pub String);
+
+/// Stands in for the driver, so that reads of a row's own cells can be told from reads of other rows.
+pub(crate) const TWIN: &str = "_dotfill_own_row";
+
+words! {
+    /// What a statement does to rows.
+    pub enum Verb {
+        /// `UPDATE`.
+        Update = "update",
+        /// `DELETE`.
+        Delete = "delete",
+        /// `INSERT .. SELECT` or `CREATE TABLE .. AS`.
+        Insert = "insert",
+    }
+}
+
+/// A statement that runs in batches.
+#[derive(Clone, Debug)]
+pub(crate) struct Batched {
+    pub verb: Verb,
+    pub clauses: Clauses,
+    /// The table that it writes; `None` for a view or a virtual table.
+    pub target: Option<Table>,
+    pub query: Query,
+    pub effects: Effects,
+    /// The columns that it reads of the driver's row.
+    pub own_reads: BTreeSet<String>,
+    /// What it reads of other rows, in any table.
+    pub other_reads: Reads,
+    /// Whether evaluating it again for the same rows is harmless, and gives the same result.
+    pub is_repeatable: bool,
+    /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
+    pub defers_foreign_keys: bool,
+    /// How it makes its rows, if it can be the copy of an online rebuild.
+    pub selection: Option<Selection>,
+}
+
+impl From<rusqlite::Error> for Refusal {
+    fn from(error: rusqlite::Error) -> Self {
+        Self(format!("{}; correct the statement", plain(&error)))
+    }
+}
+
+impl From<DbError> for Refusal {
+    fn from(error: DbError) -> Self {
+        match error {
+            DbError::Sql { source, .. } => source.into(),
+            DbError::Unusable { problem, remedy, .. } => Self(format!("{problem}; {remedy}")),
+            other => Self(other.to_string()),
+        }
+    }
+}
+
+/// Analyses an `UPDATE`, a `DELETE` or an `INSERT` that compiles. `None` if it runs as it is written, in one transaction.
+pub(crate) fn analyse(
+    scratch: &mut Connection,
+    functions: &Functions,
+    sql: &str,
+) -> Result<Option<Batched>, Refusal> {
+    let (sql, calls) = super::analyse::calls::find(scratch, functions, sql)?;
+    if calls.is_empty() {
+        return analyse_clauses(scratch, cut(&sql), &sql, calls);
+    }
+    let sql = selecting_values(&sql);
+    let batched = analyse_clauses(scratch, cut(&sql), &sql, calls)?;
+    batched.map(Some).ok_or_else(|| {
+        Refusal(
+            "this statement runs under the write lock, where your functions are never called; store their results in a table \
+             with INSERT .. SELECT first"
+                .to_owned(),
+        )
+    })
+}
+
+/// An `INSERT .. VALUES` as an `INSERT .. SELECT`, which is evaluated outside the lock.
+fn selecting_values(sql: &str) -> String {
+    let tokens = Tokens::new(sql).ok().filter(|_| cut(sql).body == Body::Values);
+    let edited = tokens.and_then(|tokens| {
+        let start = tokens.find(tokens.all(), "values")?;
+        let end = tokens.find(start..tokens.all().end, "on returning").unwrap_or(tokens.all().end);
+        let select = format!("SELECT * FROM ({}) WHERE 1 ", tokens.text(start..end));
+        Some(tokens.replaced(vec![(tokens.bytes(&(start..end)), select)]))
+    });
+    edited.unwrap_or_else(|| sql.to_owned())
+}
+
+fn analyse_clauses(
+    scratch: &mut Connection,
+    clauses: Clauses,
+    sql: &str,
+    calls: Calls,
+) -> Result<Option<Batched>, Refusal> {
+    let relation = db::relation(scratch, &clauses.table)?;
+    let is_table = relation.is_some_and(|[kind, ..]| kind == "table");
+    if clauses.table.to_ascii_lowercase().starts_with("sqlite_") {
+        return Ok(None);
+    }
+    let target = is_table.then(|| Table::read_to_index(scratch, &clauses.table)).transpose()?;
+    let (verb, mut query) = match (&clauses.body, &target) {
+        (Body::Update { .. }, Some(table)) => (Verb::Update, Query::changing(&clauses, table)),
+        (Body::Delete(_), Some(table)) => (Verb::Delete, Query::changing(&clauses, table)),
+        (Body::Insert { select, .. }, _) => {
+            let whole = format!("{} SELECT * FROM ({select})", clauses.with);
+            let width = scratch.prepare(&whole)?.column_count();
+            (Verb::Insert, Query::inserting(scratch, &clauses, select, width))
+        }
+        _ => return Ok(None),
+    };
+    query.calls = calls;
+    let effects = Effects::of(scratch, &query.store_sql(&clauses))?;
+    let refers = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"table\" = ?1 COLLATE NOCASE";
+    let mut batched = Batched {
+        defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
+        is_repeatable: !is_random(sql),
+        selection: None,
+        own_reads: BTreeSet::new(),
+        other_reads: reads(scratch, &query.sql(Rows::All, false))?,
+        verb,
+        clauses,
+        target,
+        query,
+        effects,
+    };
+    batched.separate_own_reads(scratch)?;
+    batched.selection = super::selection::of(scratch, &batched);
+    Ok(Some(batched))
+}
+
+/// Whether SQL calls one of `SQLite`'s random functions.
+pub(crate) fn is_random(sql: &str) -> bool {
+    Tokens::new(sql).is_ok_and(|all| {
+        all.all().any(|at| all.is_any(at, "random randomblob") && all.is(at + 1, "("))
+    })
+}
+
+/// What a statement reads, also through views.
+pub(crate) fn reads(scratch: &mut Connection, sql: &str) -> Result<Reads, Refusal> {
+    let (sender, read) = mpsc::channel();
+    scratch.authorizer(Some(move |context: AuthContext<'_>| {
+        if let AuthAction::Read { table_name, column_name } = context.action {
+            let _ = sender.send((table_name.to_owned(), column_name.to_owned()));
+        }
+        Authorization::Allow
+    }))?;
+    let compiled = scratch.prepare(sql).map(drop);
+    scratch.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
+    compiled?;
+    let mut reads = Reads::new();
+    for (table, column) in read.try_iter().collect::<BTreeSet<_>>() {
+        // Without a column, the table is named as the statement spells it.
+        let table = db::relation(scratch, &table)?.map_or(table, |[_, name, _]| name);
+        reads.entry(table).or_default().extend(Some(column).filter(|name| !name.is_empty()));
+    }
+    for (name, columns) in &mut reads {
+        if let Ok(table) = Table::read_to_index(scratch, name) {
+            let bases = table.with_bases(&columns.iter().cloned().collect::<Vec<_>>());
+            columns.extend(bases);
+        }
+    }
+    Ok(reads)
+}
+
+/// Whether `writes` can change what is read of the same table.
+fn reaches(writes: &TableWrites, read: &BTreeSet<String>) -> bool {
+    writes.inserts || writes.deletes || !writes.updates.is_disjoint(read)
+}
+
+impl Batched {
+    /// The table whose rows it goes through.
+    pub fn driver(&self) -> Option<&Table> {
+        self.query.driver.as_ref().map(|driver| &driver.table)
+    }
+
+    /// All that it reads.
+    pub fn reads(&self) -> Reads {
+        let mut reads = self.other_reads.clone();
+        if let Some(driver) = self.driver() {
+            reads.entry(driver.name.clone()).or_default().extend(self.own_reads.iter().cloned());
+        }
+        reads
+    }
+
+    /// Splits `other_reads`, which has all reads, and refuses what depends on the order of evaluation.
+    fn separate_own_reads(&mut self, scratch: &mut Connection) -> Result<(), Refusal> {
+        let Some(table) = self.driver().cloned() else { return Ok(()) };
+        let columns = list(table.columns.iter().map(|column| ident(&column.name)));
+        scratch.execute_batch(&format!("CREATE TEMP TABLE {TWIN} ({columns})"))?;
+        let over_twin = self.query.sql_over(TWIN).map(|sql| reads(scratch, &sql));
+        let checked = super::analyse::order::check(self, &table, scratch);
+        scratch.execute_batch(&format!("DROP TABLE temp.{TWIN}"))?;
+        match over_twin {
+            Some(Ok(mut reads)) => {
+                let own: Vec<String> = reads.remove(TWIN).unwrap_or_default().into_iter().collect();
+                self.own_reads = table.with_bases(&own).into_iter().collect();
+                self.other_reads = reads;
+            }
+            // A column is named with its schema: any read may be one of another row.
+            _ => self.own_reads = self.other_reads.get(&table.name).cloned().unwrap_or_default(),
+        }
+        checked
+    }
+
+    /// Everything that it can write, by table: itself, by foreign key actions, and by triggers.
+    pub fn writes(&self) -> impl Iterator<Item = (&String, &TableWrites)> {
+        self.effects.direct.iter().chain(self.effects.triggers.values().flatten())
+    }
+
+    /// A table in which its writes can change what is `read`.
+    pub fn reached<'r>(&self, read: &'r Reads) -> Option<&'r String> {
+        let replaces =
+            |table: &str| self.may_replace() && self.clauses.table.eq_ignore_ascii_case(table);
+        let is_reached = |(name, columns): &(&String, &BTreeSet<String>)| {
+            replaces(name)
+                || self.writes().any(|(table, writes)| table == *name && reaches(writes, columns))
+        };
+        read.iter().find(is_reached).map(|(name, _)| name)
+    }
+
+    /// Whether storing a row may remove another one that has the same unique key.
+    pub fn may_replace(&self) -> bool {
+        self.verb != Verb::Delete
+            && (self.clauses.replaces()
+                || self.target.as_ref().is_some_and(|table| table.resolves_conflicts))
+    }
+
+    /// Whether it changes the keys by which its table is walked.
+    pub fn moves_rows(&self) -> bool {
+        let Some(table) = self.target.as_ref().filter(|_| self.verb == Verb::Update) else {
+            return false;
+        };
+        match table.key_kind {
+            KeyKind::Rowid => self.query.sets.contains(&declared(table, "")),
+            _ => table.key.iter().any(|key| self.query.sets.contains(&key.name)),
+        }
+    }
+
+    /// Whether a later batch may write a row again that an earlier one has written.
+    pub fn revisits_rows(&self) -> bool {
+        let is_upsert =
+            matches!(&self.clauses.body, Body::Insert { upsert, .. } if !upsert.is_empty());
+        let mut by_triggers = self.effects.triggers.values().flatten();
+        is_upsert && self.writes().any(|(_, writes)| !writes.updates.is_empty())
+            || self.may_replace()
+            || self.moves_rows()
+            || self.has_actions()
+            || by_triggers.any(|(table, _)| self.effects.direct.contains_key(table))
+    }
+
+    /// The writes that its undo log has to record. What `ON UPDATE CASCADE` does is undone by the same action when the
+    /// parent gets its old key back.
+    pub fn recorded_writes(&self, conn: &Connection) -> Result<Writes, DbError> {
+        let mut writes = self.effects.direct.clone();
+        if self.verb != Verb::Update || self.may_replace() {
+            return Ok(writes);
+        }
+        for key in ForeignKey::all(conn)?.iter().filter(|key| key.cascades_updates) {
+            let is_own = |column: &String| {
+                key.child.eq_ignore_ascii_case(&self.clauses.table)
+                    && self.query.sets.contains(column)
+            };
+            if let Some(child) = writes.get_mut(&key.child) {
+                child.updates.retain(|column| {
+                    is_own(column) || key.columns.iter().all(|(name, _)| name != column)
+                });
+            }
+        }
+        Ok(writes)
+    }
+
+    /// Whether foreign key actions update rows for it.
+    pub fn has_actions(&self) -> bool {
+        let is_own = |table: &String, column: &String| {
+            self.target.as_ref().is_some_and(|target| {
+                target.name == *table && self.query.sets.contains(&declared(target, column))
+            })
+        };
+        let mut direct = self.effects.direct.iter();
+        direct.any(|(table, writes)| writes.updates.iter().any(|column| !is_own(table, column)))
+    }
+
+    /// Why it has to be evaluated whole before its first write; `None` if ranges give the same result at no higher
+    /// cost. `conn` has the tables, and their statistics.
+    pub fn why_whole(&self, conn: &Connection) -> Result<Option<&'static str>, DbError> {
+        let Some(driver) = self.driver().filter(|_| !self.query.is_ordered()) else {
+            return Ok(Some("it sorts, limits or combines rows"));
+        };
+        let by_triggers =
+            self.effects.triggers.values().filter_map(|writes| writes.get(&driver.name));
+        let direct = self
+            .effects
+            .direct
+            .get(&driver.name)
+            .filter(|_| self.verb != Verb::Update || self.has_actions());
+        // A row that is gone when its turn comes is not written, so deletions alone change nothing.
+        let changes_rows = |writes: &TableWrites| {
+            writes.inserts
+                || !writes.updates.is_disjoint(&self.own_reads)
+                || self.verb == Verb::Insert && writes.deletes
+        };
+        let mut virtual_reads = self.other_reads.keys().filter(|_| self.target.is_none());
+        if self.reached(&self.other_reads).is_some()
+            || self.moves_rows()
+            || by_triggers.chain(direct).any(changes_rows)
+            || virtual_reads.any(|name| name.eq_ignore_ascii_case(&self.clauses.table))
+        {
+            return Ok(Some("its writes change what it reads"));
+        }
+        let repeats = |step: &String| {
+            let is_once = step.contains("SUBQUERY") && !step.starts_with("CORRELATED");
+            is_once
+                || ["MATERIALIZE", "CO-ROUTINE", "AUTOMATIC", "BLOOM FILTER"]
+                    .iter()
+                    .any(|word| step.contains(word))
+        };
+        let steps = self.query_plan(conn)?;
+        let per_row: BTreeSet<i64> =
+            steps.iter().fold(BTreeSet::new(), |mut inside, (id, parent, step)| {
+                inside.extend(
+                    (step.starts_with("CORRELATED") || inside.contains(parent)).then_some(*id),
+                );
+                inside
+            });
+        let mut loops =
+            steps.iter().filter(|(_, parent, step)| *parent == 0 && step.starts_with('S'));
+        let is_driver_first =
+            loops.next().is_some_and(|(.., step)| step.contains('>') || step.contains('<'));
+        let scans_again =
+            loops.any(|(.., step)| step.starts_with("SCAN") && !step.contains("VIRTUAL TABLE"));
+        let once = steps.iter().any(|(id, _, step)| {
+            repeats(step) && (!per_row.contains(id) || step.contains("SUBQUERY"))
+        });
+        Ok((once || scans_again || !is_driver_first)
+            .then_some("every batch would repeat a subquery or a join"))
+    }
+
+    /// How `SQLite` evaluates one range: number, parent and description of each step.
+    pub fn query_plan(&self, conn: &Connection) -> Result<Vec<(i64, i64, String)>, DbError> {
+        self.query.calls.register(conn).doing("register functions")?;
+        let somewhere = Position(vec![db::Datum::Null; self.query.key_width()]);
+        let range = Range { after: Some(somewhere.clone()), through: somewhere, rows: 0 };
+        let sql = format!(
+            "EXPLAIN QUERY PLAN {}",
+            self.query.sql(Rows::Some(Pick::Range(&range)), false)
+        );
+        let bounds = rusqlite::params_from_iter(range.parameters());
+        conn.all("plan a statement", &sql, bounds, |row| {
+            Ok((row.get(0)?, row.get(1)?, row.get(3)?))
+        })
+    }
+}

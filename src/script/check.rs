@@ -1,0 +1,303 @@
+//! What is refused of a SQL file before anything is written, and how a file begins or continues.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
+use super::conflicts::marks::Marks;
+use super::in_place::follow;
+use super::ledger::Ledger;
+use crate::db::crdt::reader;
+use crate::db::quote::ident;
+use crate::db::{Doing, Sql};
+use crate::derived::pipeline::check::rolled_back;
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::migration::Migration;
+
+/// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
+pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
+    let conn = reader(db)?;
+    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+    judge(&snapshot, &mut None, migration, options).map(drop)
+}
+
+/// Where a file stands, and the statements that are left. `schema` is an empty database with the schema that earlier files
+/// will leave, if there are any; afterwards it has the schema that this file leaves.
+pub(super) fn judge(
+    conn: &Connection,
+    schema: &mut Option<Connection>,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<(Ledger, Vec<Step>)> {
+    let ledger = continued(conn, migration, options)?;
+    let ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
+    let before = schema.take().map_or_else(|| scratch(conn, &ledger.equipment(options)), Ok)?;
+    let steps = rehearse(schema.insert(before), migration, &ledger, options)?;
+    check_is_free(conn, migration, &steps)?;
+    for step in &steps {
+        super::rebuild::check(conn, migration, &ledger, step)?;
+        super::in_place::replicated::check(conn, step, options)
+            .map_err(|refusal| refused(migration, &step.statement, refusal))?;
+    }
+    if options.follow || options.sql.tracks_writes || ledger.follows {
+        follow::check(migration)?;
+    }
+    Ok((ledger, steps))
+}
+
+/// The ledger from which the file continues; `None` if it begins, also after a rollback.
+fn continued(
+    conn: &Connection,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Option<Ledger>> {
+    let id = migration.id.as_str();
+    let known = MigrationRow::read(conn, id)?;
+    if let Some(known) = &known {
+        crate::derived::pipeline::check::check_same(known, migration)?;
+    }
+    let phase = known.map(|row| row.phase);
+    if phase == Some(Phase::RollingBack) {
+        return Err(rolled_back(id));
+    }
+    let Some(mut ledger) = Ledger::read(conn, id)?.filter(|_| phase != Some(Phase::RolledBack))
+    else {
+        if matches!(phase, Some(Phase::Following | Phase::Closed))
+            || phase != Some(Phase::RolledBack) && !ChangeRow::of(conn, id)?.is_empty()
+        {
+            return Err(lost(id, "table _dotfill_scripts no longer says what it has done"));
+        }
+        check_is_new(conn, migration, options)?;
+        return Ok(None);
+    };
+    if let Some(table) = ledger.missing_table(conn)? {
+        return Err(lost(id, &format!("table {table} was dropped")));
+    }
+    check_edits(conn, migration, &mut ledger, phase)?;
+    Ok(Some(ledger))
+}
+
+fn lost(id: &str, what: &str) -> RunError {
+    let remedy = format!(
+        "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
+    );
+    RunError::refused(id, format!("it can neither continue nor be rolled back: {what}"), remedy)
+}
+
+/// Refuses the text of a file that has run under another name.
+fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) -> Result<()> {
+    let id = migration.id.as_str();
+    let is_same = |other: &MigrationRow| {
+        other.id != id && other.digest == migration.digest && other.phase != Phase::RolledBack
+    };
+    match MigrationRow::all(conn)?.into_iter().find(is_same) {
+        Some(other) if !options.sql.run_again && !statements(migration).is_empty() => {
+            Err(RunError::refused(
+                id,
+                format!(
+                    "the same statements have run here as migration {}, and would change its rows a second time",
+                    other.id
+                ),
+                "give the file its old name again, or pass --run-again if that is what you want",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Refuses edits of statements that have written rows. One that has failed may be corrected.
+fn check_edits(
+    conn: &Connection,
+    migration: &Migration,
+    ledger: &mut Ledger,
+    phase: Option<Phase>,
+) -> Result<()> {
+    let (id, statements) = (migration.id.as_str(), statements(migration));
+    let is_edited = |position: usize, digest: &String| {
+        statements.get(position).is_none_or(|one| one.digest != *digest)
+    };
+    let mut edited = ledger
+        .done
+        .iter()
+        .enumerate()
+        .find(|(at, digest)| is_edited(*at, digest))
+        .map(|(at, _)| at);
+    let position = ledger.done.len();
+    if phase == Some(Phase::Closed) && statements.len() > position {
+        edited = edited.or(Some(position));
+    }
+    if let Some(current) =
+        ledger.current.as_ref().filter(|current| is_edited(position, &current.digest))
+    {
+        let changes = ChangeRow::of(conn, id)?;
+        let has_written = changes
+            .iter()
+            .any(|change| change.position == position && change.counters.rows_written > 0);
+        let is_corrected = phase == Some(Phase::Failed) && !current.is_whole;
+        if has_written && !is_corrected || position >= statements.len() {
+            edited = edited.or(Some(position));
+        }
+    }
+    let Some(position) = edited else { return Ok(()) };
+    let what = match statements.get(position) {
+        Some(statement) => format!(
+            "the statement at {} is not the one that has run here",
+            place(migration, statement)
+        ),
+        None => format!("statement {} has run here, and is no longer in the file", position + 1),
+    };
+    let remedy = if phase != Some(Phase::Closed) && ledger.can_roll_back() {
+        format!(
+            "to run the corrected file, first `dotfill rollback {id} --db FILE`; or restore the old text, and put the correction into a new file"
+        )
+    } else {
+        "restore the old text, and put the correction into a new file".to_owned()
+    };
+    Err(RunError::refused(id, what, remedy))
+}
+
+/// Refuses a file whose statements are not those that the database has run.
+pub(crate) fn check_unedited(known: &MigrationRow, migration: &Migration) -> Result<()> {
+    if known.digest == migration.digest {
+        return Ok(());
+    }
+    let remedy = format!(
+        "`dotfill run MIGRATION --db FILE` runs statements that were added; the id {} names the file as it was run",
+        known.id
+    );
+    Err(RunError::refused(
+        &known.id,
+        format!("{} has changed since it was run", migration.path.display()),
+        remedy,
+    ))
+}
+
+/// Refuses a file while another unfinished one writes its tables.
+fn check_is_free(conn: &Connection, migration: &Migration, steps: &[Step]) -> Result<()> {
+    let mut used: Vec<String> =
+        super::conflicts::watch::wanted(steps).into_iter().map(|(table, _)| table).collect();
+    for step in steps {
+        used.extend(step.effects().into_iter().flat_map(|effects| effects.direct.keys().cloned()));
+        used.extend(
+            step.batched().into_iter().flat_map(|batched| batched.other_reads.keys().cloned()),
+        );
+        used.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
+    }
+    for table in &used {
+        if let Some(other) =
+            crate::script::copy::rebuilt_by_other(conn, migration.id.as_str(), table)?
+        {
+            return Err(RunError::refused(
+                migration.id.as_str(),
+                format!("migration {other} is rebuilding table {}", ident(table)),
+                format!(
+                    "finish it with `dotfill run {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
+                ),
+            ));
+        }
+    }
+    for (other, ledger) in
+        Ledger::all(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str())
+    {
+        let mut written = ledger.watches.iter().filter(|watch| watch.is_written);
+        if let Some(watch) =
+            written.find(|watch| used.iter().any(|table| table.eq_ignore_ascii_case(&watch.table)))
+        {
+            let end =
+                if Phase::of(conn, &other)? == Some(Phase::Following) { "close" } else { "run" };
+            return Err(RunError::refused(
+                migration.id.as_str(),
+                format!(
+                    "migration {other} writes table {}, and is not finished",
+                    ident(&watch.table)
+                ),
+                format!(
+                    "finish it with `dotfill {end} {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to continue if writes of the application may have gone unnoticed, or rows have got other numbers.
+pub(super) fn check_intact(
+    conn: &Connection,
+    migration: &Migration,
+    ledger: &Ledger,
+) -> Result<()> {
+    let id = migration.id.as_str();
+    for watch in &ledger.watches {
+        if !watch.is_intact(conn)? {
+            return Err(RunError::refused(
+                id,
+                format!(
+                    "table {} was dropped, renamed or rebuilt, or dotfill's triggers on it were removed, so the \
+                     application's writes since then are unknown",
+                    ident(&watch.table)
+                ),
+                format!(
+                    "`dotfill rollback {id} --db FILE` restores what it can, then run the file again; `dotfill forget {id} --db FILE` keeps the rows as they are"
+                ),
+            ));
+        }
+    }
+    let driver = ledger.current.as_ref().and_then(|current| current.driver.as_deref());
+    for marks in Marks::all(conn, ledger)? {
+        let is_used = driver == Some(&marks.table.name)
+            || marks.watch.last_notes(conn)?.0 > 0
+            || marks.any(conn, "1")?;
+        if is_used && ledger.was_renumbered(conn, &marks.table)? {
+            let table = marks.table.sql();
+            return Err(lost(
+                id,
+                &format!(
+                    "a VACUUM or a restored dump may have renumbered the rows of {table}, which it walks by rowid"
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Records that the file begins or continues, with its present text. `None` if it is closed.
+pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
+    let (migration, options, id) = (job.migration, job.options, job.id());
+    if job.phase()? == Some(Phase::Closed) {
+        return Ok(None);
+    }
+    let started = job.session.transact_again(|conn| {
+        let mut ledger = if let Some(ledger) = continued(conn, migration, options)? {
+            ledger
+        } else {
+            Ledger::read(conn, id)?.map_or(Ok(()), |rolled_back| rolled_back.remove(conn))?;
+            ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
+            let mut ledger = Ledger::new(conn)?;
+            ledger.create(conn, id)?;
+            state::event(
+                conn,
+                id,
+                "started",
+                &format!("{} statements", statements(migration).len()),
+            )?;
+            ledger
+        };
+        let is_finished = ledger.done.len() == statements(migration).len();
+        // A file that is finished keeps its undo log.
+        ledger.keeps_undo &= !options.sql.no_undo || is_finished;
+        ledger.follows |= options.follow || options.sql.tracks_writes;
+        ledger.save(conn)?;
+        let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
+        conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
+        if !is_finished {
+            let sql = "UPDATE _dotfill_migrations SET phase = ?2, proof = NULL WHERE id = ?1";
+            conn.run("record the file", sql, (id, Phase::Filling))?;
+        }
+        Ok(ledger)
+    })?;
+    Ok(Some(started.value))
+}

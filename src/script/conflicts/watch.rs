@@ -1,0 +1,253 @@
+//! The triggers that record which rows the application writes while a file runs, and the tables that they record in.
+//!
+//! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one row for each write, with the row's key after and before
+//!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. A note that has
+//!   been read is deleted; the last one stays without its verb, so that `id` only grows.
+//! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::marks`]).
+//!
+//! The triggers compare values and evaluate nothing, so they cannot make a write fail.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use serde::{Deserialize, Serialize};
+
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::migration::script::Ddl;
+use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::{Reads, Verb};
+use crate::script::ledger::Ledger;
+
+const EVENTS: [&str; 3] = ["insert", "update", "delete"];
+
+/// A table whose writes are recorded.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Watch {
+    /// `<n>_<w>`, in the names of its tables and triggers.
+    suffix: String,
+    pub table: String,
+    /// Whether the file writes the table.
+    pub is_written: bool,
+    /// The columns that statements have read of all its rows, as [`label`]s; `None` if none has read it.
+    pub read: Option<BTreeSet<String>>,
+}
+
+/// How notes and marks name a column.
+pub(crate) fn label(column: &str) -> String {
+    db::hex(column.to_ascii_lowercase().as_bytes())
+}
+
+/// Keeps the triggers of this file from recording what `conn` itself writes. Those of other migrations still do.
+pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<(), DbError> {
+    let notes = format!("_dotfill_notes_{}_", ledger.n);
+    conn.authorizer(Some(move |context: AuthContext<'_>| match context.action {
+        AuthAction::Insert { table_name }
+            if context.accessor.is_some() && table_name.starts_with(&notes) =>
+        {
+            Authorization::Ignore
+        }
+        _ => Authorization::Allow,
+    }))
+    .doing("configure the connection")
+}
+
+/// The tables that must be watched from the first of `steps` on, by the names that they have then, and whether the
+/// file writes them.
+pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
+    let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
+    for step in steps.iter().rev() {
+        if let Some(part) = &step.rebuild {
+            // A rebuild notes the application's writes itself, and gives the table its name back.
+            let looked_up =
+                step.batched().into_iter().flat_map(|batched| batched.other_reads.keys());
+            let is_dropped =
+                |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+            wanted.extend(looked_up.filter(is_dropped).map(|name| (name.clone(), true)));
+            dropped.push(part.table.clone());
+            continue;
+        }
+        match step.ddl() {
+            Some(Ddl::RenameTable { from, to }) => {
+                let names = wanted.iter_mut().map(|(name, _)| name).chain(&mut dropped);
+                names
+                    .filter(|name| name.eq_ignore_ascii_case(to))
+                    .for_each(|name| name.clone_from(from));
+            }
+            Some(Ddl::DropColumn { table, .. }) => dropped.push(table.clone()),
+            _ => dropped.extend(step.dropped_table().map(str::to_owned)),
+        }
+        let is_dropped =
+            |name: &&String| dropped.iter().any(|other| other.eq_ignore_ascii_case(name));
+        if let crate::script::analyse::rehearse::How::Plain { reads, .. } = &step.how {
+            wanted.extend(reads.keys().filter(is_dropped).map(|name| (name.clone(), true)));
+        }
+        let Some(batched) = step.batched() else { continue };
+        wanted.extend(batched.effects.direct.keys().map(|name| (name.clone(), true)));
+        wanted.extend(batched.reads().keys().filter(is_dropped).map(|name| (name.clone(), true)));
+        wanted.extend(batched.driver().map(|driver| (driver.name.clone(), false)));
+        let decides = batched.other_reads.keys().filter(|_| batched.verb == Verb::Delete);
+        wanted.extend(decides.map(|name| (name.clone(), false)));
+    }
+    wanted
+}
+
+impl Ledger {
+    /// Watches the ordinary tables among `wanted`, and renews the triggers of all watches for the columns that their
+    /// tables have now. The caller holds a write transaction.
+    pub fn watch_all(
+        &mut self,
+        conn: &Connection,
+        wanted: &[(String, bool)],
+    ) -> Result<(), DbError> {
+        for (name, is_written) in wanted {
+            if self.watch(name).is_none() {
+                let Some([kind, table, _]) = db::relation(conn, name)? else { continue };
+                if kind != "table" || table.starts_with("sqlite_") {
+                    continue;
+                }
+                let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
+                let mut free = suffixes
+                    .filter(|suffix| self.watches.iter().all(|watch| watch.suffix != *suffix));
+                let watch = Watch {
+                    suffix: free.next().unwrap_or_default(),
+                    table,
+                    is_written: false,
+                    read: None,
+                };
+                watch.create_tables(conn)?;
+                self.watches.push(watch);
+            }
+            let watches =
+                self.watches.iter_mut().filter(|watch| watch.table.eq_ignore_ascii_case(name));
+            watches.for_each(|watch| watch.is_written |= is_written);
+        }
+        self.watches.iter().try_for_each(|watch| watch.create_triggers(conn))
+    }
+
+    /// Ends all watches.
+    pub fn unwatch_all(&mut self, conn: &Connection) -> Result<(), DbError> {
+        self.watches.drain(..).try_for_each(|watch| watch.remove(conn))
+    }
+
+    /// Records that `reads` are read from now on.
+    pub fn note_reads(&mut self, reads: &Reads) {
+        for watch in &mut self.watches {
+            if let Some(columns) = reads.get(&watch.table) {
+                watch.read.get_or_insert_default().extend(columns.iter().map(|name| label(name)));
+            }
+        }
+    }
+}
+
+impl Watch {
+    pub fn notes(&self) -> String {
+        format!("_dotfill_notes_{}", self.suffix)
+    }
+
+    pub fn marks(&self) -> String {
+        format!("_dotfill_marks_{}", self.suffix)
+    }
+
+    fn trigger(&self, event: &str) -> String {
+        format!("_dotfill_watch_{}_{event}", self.suffix)
+    }
+
+    fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
+        let table = Table::read_to_index(conn, &self.table)?;
+        let declarations = |prefix| table.scan_declarations(prefix);
+        let (notes, marks, keys, former) =
+            (self.notes(), self.marks(), declarations('k'), declarations('o'));
+        let order = table.scan.over('k').order();
+        conn.execute_batch(&format!(
+            "CREATE TABLE {notes} (id INTEGER PRIMARY KEY, verb TEXT, changed TEXT, {keys}, {former});
+             CREATE TABLE {marks} ({keys}, mark TEXT, is_behind INTEGER, todo INTEGER, follow INTEGER, \
+                                   PRIMARY KEY ({order})) WITHOUT ROWID;
+             CREATE INDEX {marks}_todo ON {marks} (todo) WHERE todo IS NOT NULL;"
+        ))
+        .doing("create dotfill's tables")
+    }
+
+    fn create_triggers(&self, conn: &Connection) -> Result<(), DbError> {
+        let what = "create dotfill's triggers";
+        let table = Table::read_to_index(conn, &self.table)?;
+        let differs = |name: &str| {
+            format!(
+                "OLD.{name} IS NOT NEW.{name} COLLATE BINARY OR typeof(OLD.{name}) <> typeof(NEW.{name})"
+            )
+        };
+        let stored = table.stored_columns();
+        let labels: Vec<String> = stored
+            .map(|column| {
+                format!(
+                    "CASE WHEN {} THEN '{},' ELSE '' END",
+                    differs(&ident(&column.name)),
+                    label(&column.name)
+                )
+            })
+            .collect();
+        // In groups, because SQLite limits the depth of an expression.
+        let changed = labels
+            .chunks(32)
+            .map(|some| format!("({})", some.join(" || ")))
+            .collect::<Vec<_>>()
+            .join(" || ");
+        let key =
+            |row: &str| list(table.scan.terms.iter().map(|term| format!("{row}.{}", term.sql)));
+        let (new, old, first) = (key("NEW"), key("OLD"), &table.scan.terms[0].sql);
+        let rows = [
+            format!("VALUES (NULL, 'insert', '', {new}, {new})"),
+            format!(
+                "SELECT NULL, 'update', changed, {new}, {old} FROM (SELECT {changed} AS changed) \
+                 WHERE changed <> '' OR OLD.{first} <> NEW.{first}"
+            ),
+            format!("VALUES (NULL, 'delete', '', {old}, {old})"),
+        ];
+        for (event, row) in EVENTS.into_iter().zip(rows) {
+            let (name, notes) = (self.trigger(event), self.notes());
+            let sql = format!(
+                "CREATE TRIGGER {name} AFTER {event} ON {} BEGIN INSERT INTO {notes} {row}; END",
+                table.sql()
+            );
+            if db::definition(conn, "trigger", &name)?.as_ref() != Some(&sql) {
+                conn.execute_batch(&format!("DROP TRIGGER IF EXISTS {name}; {sql}")).doing(what)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn drop_triggers(&self, conn: &Connection) -> Result<(), DbError> {
+        let drops = EVENTS.map(|event| format!("DROP TRIGGER IF EXISTS {};", self.trigger(event)));
+        conn.execute_batch(&drops.concat()).doing("drop dotfill's triggers")
+    }
+
+    /// Drops its triggers and its tables.
+    pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
+        self.drop_triggers(conn)?;
+        let drops =
+            format!("DROP TABLE IF EXISTS {}; DROP TABLE IF EXISTS {}", self.notes(), self.marks());
+        conn.execute_batch(&drops).doing("drop dotfill's tables")
+    }
+
+    /// Whether its triggers and tables are all there, so that no write has gone unnoticed.
+    pub fn is_intact(&self, conn: &Connection) -> Result<bool, DbError> {
+        let sql = "SELECT count(*) FROM sqlite_schema \
+                   WHERE name IN (?2, ?3) OR name IN (?4, ?5, ?6) AND tbl_name = ?1 COLLATE NOCASE";
+        let [insert, update, delete] = EVENTS.map(|event| self.trigger(event));
+        let names = (&self.table, self.notes(), self.marks(), insert, update, delete);
+        Ok(conn.value::<u8>("look for dotfill's triggers", sql, names)? == 5)
+    }
+
+    /// The last note, and the last one that has been read.
+    pub fn last_notes(&self, conn: &Connection) -> Result<(i64, i64), DbError> {
+        let notes = self.notes();
+        let sql = format!(
+            "SELECT coalesce((SELECT max(id) FROM {notes}), 0), \
+             coalesce((SELECT id - (verb IS NOT NULL) FROM {notes} ORDER BY id LIMIT 1), 0)"
+        );
+        Ok(conn
+            .first("read the application's writes", &sql, [], |row| row.try_into())?
+            .unwrap_or_default())
+    }
+}

@@ -1,0 +1,122 @@
+//! Ends a SQL file: `close` gives up its undo log, `forget` removes every trace of it.
+
+use rusqlite::Connection;
+
+use super::check::{check_intact, check_unedited};
+use super::conflicts::marks::Marks;
+use super::in_place::follow;
+use super::ledger::Ledger;
+use super::run::Runner;
+use super::undo::rollback::why_final;
+use crate::db::{self, DbError, Sql};
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::state::proof::Proof;
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::migration::Migration;
+
+/// How often a followed file tries to find a moment without new writes.
+const TRIES: u32 = 200;
+
+/// Deletes all rows of one of our tables, at the job's pace: dropping a large one would hold the lock.
+pub(super) fn empty_in_batches(runner: &mut Runner<'_, '_>, table: &str) -> Result<()> {
+    let what = "empty a table of dotfill's";
+    let sql = format!("DELETE FROM {table} WHERE rowid IN (SELECT rowid FROM {table} LIMIT ?1)");
+    while db::has_table(runner.job.conn(), table)?
+        && runner.job.conn().has(what, &format!("SELECT 1 FROM {table}"), [])?
+    {
+        runner.job.turn()?;
+        let share = runner.job.pace.share();
+        let share = crate::job::share::Share { rows: u64::MAX, time: share.time / 4, ..share };
+        let done = runner
+            .job
+            .session
+            .transact(|conn| Ok(share.spend(|rows| conn.run(what, &sql, [rows]))?))?;
+        runner.job.pace.after_share(done, 0);
+    }
+    Ok(())
+}
+
+/// Deletes the undo log.
+pub(super) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    empty_in_batches(runner, &runner.ledger.table("undo"))?;
+    runner.transact(|_, ledger| {
+        ledger.verified = 0;
+        Ok(())
+    })?;
+    Ok(())
+}
+
+/// Closes a file under its lease; returns the rows that were verified.
+pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
+    let id = job.id();
+    let row =
+        MigrationRow::read(job.conn(), id)?.ok_or_else(|| RunError::never_run(id, &job.db))?;
+    check_unedited(&row, job.migration)?;
+    let ledger = Ledger::read(job.conn(), id)?
+        .filter(|_| matches!(row.phase, Phase::Following | Phase::Closed));
+    let mut runner =
+        Runner::new(job, ledger.ok_or_else(|| RunError::not_verified(id, row.phase))?)?;
+    runner.retry_on_schema_change(|runner| {
+        check_intact(runner.job.conn(), runner.job.migration, &runner.ledger)?;
+        runner.marks = Marks::all(runner.job.conn(), &runner.ledger)?;
+        close_verified(runner)
+    })?;
+    Ok(Proof::read(job.conn(), id)?.rows)
+}
+
+/// Closes a file that is verified. One that is followed first catches up with the last write.
+pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let id = runner.job.id();
+    for _ in 0..TRIES {
+        follow::catch_up(runner, false)?;
+        let marks = runner.marks.clone();
+        let is_closed = runner.transact_drained(None, |conn, ledger| {
+            if marks
+                .iter()
+                .try_fold(false, |any, marks| Ok::<_, DbError>(any || marks.any(conn, "1")?))?
+            {
+                return Ok(false);
+            }
+            ledger.follows = false;
+            ledger.unwatch_all(conn)?;
+            for change in ChangeRow::of(conn, id)? {
+                ChangeRow { phase: Phase::Closed, ..change }.save(conn)?;
+            }
+            state::event(conn, id, "closed", "the undo log is deleted")?;
+            Proof::read(conn, id)?.save(conn, id, Phase::Closed)?;
+            Ok(true)
+        })?;
+        if is_closed {
+            return purge_log(runner);
+        }
+    }
+    let remedy = "repeat the command when the database is less busy";
+    Err(RunError::refused(
+        id,
+        "the application writes rows faster than the file can be applied to them",
+        remedy,
+    ))
+}
+
+/// Why an unfinished file may be forgotten: it cannot be rolled back, or cannot continue.
+pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Result<Option<String>> {
+    let Some(ledger) = Ledger::read(conn, migration.id.as_str())? else {
+        return Ok(Some("its state is gone".to_owned()));
+    };
+    if let Some(why) = why_final(conn, &ledger)? {
+        return Ok(Some(why));
+    }
+    let is_damaged =
+        ledger.record(conn, ledger.last_record(conn)?)?.is_some_and(|record| record.data.is_none());
+    Ok(match check_intact(conn, migration, &ledger) {
+        Err(RunError::Refused { problem, .. }) => Some(problem),
+        checked => checked.map(|()| is_damaged.then(|| "its undo log is damaged".to_owned()))?,
+    })
+}
+
+/// Drops what a file, or a rebuild, has in the database. The caller holds a write transaction.
+pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
+    crate::script::copy::forget(conn, id)?;
+    Ledger::read(conn, id)?.map_or(Ok(()), |ledger| ledger.remove(conn))
+}

@@ -1,0 +1,480 @@
+//! Runs one statement in batches, from its checkpoint to its verified end: the threads, and the channels between them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::proposal::{Key, Piece};
+use super::propose::{Evaluation, PIECE_BYTES};
+use super::verify::verifying;
+use super::write::{Source, Writer};
+use super::{recheck, staged, stragglers};
+use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
+use crate::function::{self, AskOptions, Calls, Resolver};
+use crate::job::Job;
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::ordered::{Cut, ordered};
+use crate::job::readers::Readers;
+use crate::job::state::{ChangeRow, Counters, Phase};
+use crate::job::wal::checkpointing;
+use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::calls::{self, Supply};
+use crate::script::analyse::connection::{Equipment, enforce_foreign_keys};
+use crate::script::analyse::constants::constants;
+use crate::script::analyse::rehearse::{Step, refused, run_to_end, scratch};
+use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use crate::script::conflicts::marks::{Marks, Pass};
+use crate::script::conflicts::watch;
+use crate::script::ledger::{Current, Ledger};
+use crate::script::run::Runner;
+use crate::script::undo::capture;
+
+/// The rows of the first ranges, and of the largest.
+const GRAIN_FIRST: u64 = 16;
+const GRAIN_MAX: u64 = 6000;
+/// The same for a statement that calls functions, whose answers for the ranges in flight are lost at a kill.
+const GRAIN_MAX_WITH_CALLS: u64 = 2000;
+/// How long a reader should take for one range.
+const RANGE_TIME: Duration = Duration::from_millis(20);
+/// Ranges that may wait for the writer, whatever the number of threads: bounds the memory.
+const AHEAD_MAX: usize = 48;
+/// How long the writer waits for the user's functions before it attends to other things.
+const PATIENCE: Duration = Duration::from_millis(50);
+/// Instructions of `SQLite` between two looks at the flags that end a reader.
+const INSTRUCTIONS: i32 = 10_000;
+
+/// How the readers of a statement get at the database.
+#[derive(Clone)]
+pub(crate) struct Reading {
+    readers: Arc<Readers>,
+    equipment: Equipment,
+    cancel: Arc<AtomicBool>,
+    skips_errors: bool,
+    /// Ends what is being read.
+    pub leave: Arc<AtomicBool>,
+}
+
+impl Reading {
+    pub fn new(runner: &Runner<'_, '_>) -> Self {
+        let (readers, cancel) =
+            (Arc::clone(&runner.job.pace.readers), Arc::clone(&runner.job.options.cancel));
+        Self {
+            readers,
+            equipment: runner.ledger.equipment(runner.job.options),
+            cancel,
+            skips_errors: runner.job.options.sql.skip_errors,
+            leave: Arc::default(),
+        }
+    }
+
+    /// Does `work` in one short snapshot.
+    pub fn snapshot<T>(&self, work: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
+        self.readers.read(|conn| self.within(conn, work))
+    }
+
+    /// Does `work` in one snapshot of any length, on another thread, while the job hears the operator.
+    pub fn long_snapshot<T: Send>(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        work: impl FnOnce(&Connection) -> Result<T> + Send,
+    ) -> Result<T> {
+        run_cancellable(runner.job, &self.leave, &mut |_| Ok(()), |_| {
+            self.readers.read_long(|conn| self.within(conn, work))
+        })
+    }
+
+    /// How the user's functions are asked.
+    pub fn ask_options(&self) -> AskOptions {
+        let stop = vec![Arc::clone(&self.cancel), Arc::clone(&self.leave)];
+        AskOptions { skip_errors: self.skips_errors, stop, ..AskOptions::default() }
+    }
+
+    /// Does `pass` in short snapshots until its `calls` have their answers, which are returned too.
+    pub fn resolve<T>(
+        &self,
+        calls: &Calls,
+        mut pass: impl FnMut(&Connection) -> Result<T>,
+    ) -> Result<(T, Resolver)> {
+        let mut resolver = calls.resolver(self.ask_options());
+        Ok((resolver.resolve(|| self.snapshot(&mut pass))?, resolver))
+    }
+
+    /// The same in snapshots of any length, on another thread, while the job hears the operator.
+    pub fn resolve_long<T: Send>(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        resolver: &mut Resolver,
+        meanwhile: &mut dyn FnMut(&mut Job<'_>) -> Result<()>,
+        mut pass: impl FnMut(&Connection) -> Result<T> + Send,
+    ) -> Result<T> {
+        runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
+        run_cancellable(runner.job, &self.leave, meanwhile, |_| {
+            resolver.resolve(|| self.readers.read_long(|conn| self.within(conn, &mut pass)))
+        })
+    }
+
+    fn within<T>(
+        &self,
+        conn: &mut Connection,
+        work: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        let what = "begin a snapshot";
+        self.equipment.equip(conn)?;
+        let flags = [Arc::clone(&self.cancel), Arc::clone(&self.leave)];
+        let ends = move || flags.iter().any(|flag| flag.load(Ordering::Relaxed));
+        conn.progress_handler(INSTRUCTIONS, Some(ends)).doing(what)?;
+        let done = conn
+            .unchecked_transaction()
+            .doing(what)
+            .map_err(RunError::from)
+            .and_then(|snapshot| work(&snapshot));
+        conn.progress_handler(0, None::<fn() -> bool>).doing(what)?;
+        done
+    }
+}
+
+/// Runs the first of `steps`, whose rehearsal is `rehearsed`.
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    rehearsed: &Batched,
+    create: Option<&str>,
+) -> Result<()> {
+    let step = &steps[0];
+    enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
+    let batched = begin(runner, steps, rehearsed, create)?;
+    batched.query.calls.register(runner.job.conn()).doing("register functions")?;
+    let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
+    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
+    let mut writer = Writer::new(
+        runner,
+        step,
+        &batched,
+        changes,
+        if is_whole { Source::Staged } else { Source::Ranges },
+    )?;
+    let reading = Reading::new(runner);
+    let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
+    checkpointing(&db, &kicked, || {
+        verifying(runner, &mut writer, |runner, writer| {
+            if is_whole {
+                staged::run(runner, writer, &reading)
+            } else {
+                walk(runner, writer, &reading)
+            }?;
+            stragglers::visit(runner, writer, &reading)
+        })
+    })?;
+    capture::uninstall(runner.job.conn())?;
+    stragglers::list_left(runner, &writer, &reading)?;
+    let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
+    runner.transact_drained(writer.pass.as_ref(), |conn, ledger| {
+        ledger.note_reads(&rehearsed.reads());
+        ledger.done.push(step.statement.digest.clone());
+        (ledger.current, ledger.verified) = (None, ledger.last_record(conn)?);
+        Ok(change.save(conn)?)
+    })
+}
+
+/// Fixes the text of a statement and decides how it is evaluated, unless an earlier run has.
+fn begin(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    rehearsed: &Batched,
+    create: Option<&str>,
+) -> Result<Batched> {
+    let (step, id) = (&steps[0], runner.job.id());
+    let known = runner.ledger.current.clone();
+    if let Some(known) = known.as_ref().filter(|known| known.digest == step.statement.digest) {
+        let batched = reanalyse(runner, step, rehearsed, &known.sql, None)?;
+        accept_correction(runner, step, &batched, known)?;
+        return Ok(batched);
+    }
+    runner.job.pace.stage(Stage::Preparing, 0, 0);
+    let sql = with_constants(runner, step, rehearsed)?;
+    let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
+    let driver = batched.driver().map(|driver| driver.name.clone());
+    let is_whole = batched.why_whole(runner.job.conn())?.is_some();
+    let change = ChangeRow::of(runner.job.conn(), id)?
+        .into_iter()
+        .find(|change| change.position == step.position);
+    let mut change = change.ok_or(RunError::SchemaChanged)?;
+    if change.counters.rows_written == 0 {
+        let rows_total = batched
+            .driver()
+            .map_or(Ok(0), |driver| count(runner.job.conn(), driver, change.rows_total))?;
+        change =
+            ChangeRow { checkpoint: None, counters: Counters::default(), rows_total, ..change };
+    } else if known.as_ref().is_some_and(|known| {
+        (known.verb, &known.driver, false) != (batched.verb, &driver, is_whole)
+    }) {
+        let problem = format!(
+            "the corrected statement cannot continue where the old one failed, because it goes through other rows or reads what that \
+             has written; run `dotfill rollback {id} --db FILE`, then the file"
+        );
+        return Err(refused(runner.job.migration, &step.statement, Refusal(problem)));
+    }
+    let mut others: Reads = rehearsed.other_reads.clone();
+    others.retain(|table, _| Some(table) != driver.as_ref());
+    let current = Current {
+        digest: step.statement.digest.clone(),
+        sql,
+        verb: batched.verb,
+        driver,
+        is_whole,
+        staged: None,
+        failed_row: None,
+        bottleneck: None,
+    };
+    let pass = known.and_then(|_| Writer::pass(step, &batched, &change, None));
+    runner.transact_drained(pass.as_ref(), |conn, ledger| {
+        if let Some(create) = create {
+            super::plain::change_schema(
+                conn,
+                ledger,
+                step,
+                Some(&batched.clauses.table),
+                &|conn| run_to_end(conn, create),
+            )?;
+            ledger.watch_all(conn, &watch::wanted(steps))?;
+        }
+        super::plain::note_unrecorded(conn, ledger, step, &batched.clauses.table)?;
+        ledger.note_reads(&others);
+        ledger.current = Some(current.clone());
+        Ok(change.save(conn)?)
+    })?;
+    Ok(batched)
+}
+
+/// The rows of a table; `counted` unless that is 0, as it is for a table that the file has filled.
+fn count(conn: &Connection, table: &Table, counted: u64) -> Result<u64, DbError> {
+    if counted > 0 { Ok(counted) } else { table.count_rows(conn) }
+}
+
+/// The text of a statement with the value of each uncorrelated subquery in its place.
+fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched) -> Result<String> {
+    let has_subquery = |tokens: Tokens<'_>| tokens.all().any(|at| tokens.is_subquery(at));
+    if !Tokens::new(&step.sql).is_ok_and(has_subquery) {
+        return Ok(step.sql.clone());
+    }
+    let scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let (sql, calls) = calls::find(&scratch, &runner.job.options.functions, &step.sql)
+        .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    let Ok(tokens) = Tokens::new(&sql) else { return Ok(step.sql.clone()) };
+    let constants = constants(&scratch, &tokens, &rehearsed.clauses.with);
+    let reading = Reading::new(runner);
+    let mut resolver = calls.resolver(reading.ask_options());
+    let edits = reading.resolve_long(runner, &mut resolver, &mut |_| Ok(()), |conn| {
+        let mut edits = Vec::new();
+        for constant in &constants {
+            let (what, sql) = ("evaluate a subquery", &constant.select);
+            match function::begin_query(conn, sql)
+                .doing(what)
+                .and_then(|()| conn.value::<Datum>(what, sql, []))
+            {
+                Ok(value) => edits.extend(constant.edit(&value)),
+                // The statement may never need it. If it does, it fails there.
+                Err(error) if error.is_row_error() => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Ok(edits)
+    })?;
+    let sql = tokens.replaced(edits);
+    Ok(if calls.is_empty() { sql } else { function::restore_names(&sql) })
+}
+
+/// The analysis of `sql`, which is the statement of `step` with its constants.
+fn reanalyse(
+    runner: &Runner<'_, '_>,
+    step: &Step,
+    rehearsed: &Batched,
+    sql: &str,
+    create: Option<&str>,
+) -> Result<Batched> {
+    if sql == step.sql {
+        return Ok(rehearsed.clone());
+    }
+    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    enforce_foreign_keys(&scratch, step.statement.foreign_keys)?;
+    create.map_or(Ok(()), |create| run_to_end(&scratch, create)).doing("copy the schema")?;
+    let batched = analyse(&mut scratch, &runner.job.options.functions, sql)
+        .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    Ok(batched.unwrap_or_else(|| rehearsed.clone()))
+}
+
+/// Has the row that failed judged by its present values: what was written to it since is its correction.
+fn accept_correction(
+    runner: &mut Runner<'_, '_>,
+    step: &Step,
+    batched: &Batched,
+    known: &Current,
+) -> Result<()> {
+    let position = known.failed_row.as_deref().and_then(Position::from_text);
+    let marks = known.driver.as_ref().and_then(|driver| Marks::of(&runner.marks, driver)).cloned();
+    let (Some(position), Some(marks), false) =
+        (position, marks, known.is_whole || known.verb == Verb::Delete)
+    else {
+        return Ok(());
+    };
+    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
+    let pass = changes
+        .iter()
+        .find(|change| change.position == step.position)
+        .and_then(|change| Writer::pass(step, batched, change, None));
+    runner.transact_drained(pass.as_ref(), |conn, ledger: &mut Ledger| {
+        let key = Key::at(&position);
+        if let Some(mark) = marks.get(conn, &key)? {
+            marks.put(
+                conn,
+                &key,
+                &crate::script::conflicts::marks::Mark { is_held: false, ..mark },
+            )?;
+        }
+        ledger.current.iter_mut().for_each(|current| current.failed_row = None);
+        Ok(())
+    })
+}
+
+/// What the readers of a walk share.
+struct Walk<'w> {
+    batched: &'w Batched,
+    pass: Pass,
+    marks: Vec<Marks>,
+    feed: Option<super::feed::Feed>,
+    skips_errors: bool,
+    keeps_undo: bool,
+    /// If the statement calls the user's functions.
+    supply: Option<Supply>,
+    /// See [`Query::called_value`](crate::script::analyse::query::Query::called_value).
+    called_value: Option<usize>,
+    /// The rows of the next range, and their limit.
+    grain: AtomicU64,
+    grain_max: AtomicU64,
+}
+
+impl Walk<'_> {
+    /// Proposes the changes of a range, and learns how large the next one should be.
+    fn propose(&self, reading: &Reading, range: &Range) -> Result<Piece> {
+        let (mut took, rows) = (Duration::ZERO, range.rows.max(1));
+        let query = &self.batched.query;
+        let mut evaluate = |conn: &Connection| {
+            let began = Instant::now();
+            let driver = Marks::of_driver(&self.marks, self.batched);
+            let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
+            let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
+            let skipped = skipped.transpose()?.unwrap_or_default();
+            let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
+            let evaluation = Evaluation { query, skipped: &skipped };
+            let piece = evaluation.range(conn, range.clone(), self.skips_errors)?;
+            took = began.elapsed();
+            Ok(Piece { seen, others_seen, ..piece })
+        };
+        let mut answers = query.calls.resolver(reading.ask_options());
+        let pass = || reading.snapshot(&mut evaluate);
+        let mut piece = match self.called_value {
+            Some(column) => answers.resolve_in_one_pass(
+                usize::try_from(rows).unwrap_or(0),
+                pass,
+                |piece, values| piece.with_answers(query, column, values),
+            ),
+            None => answers.resolve(pass),
+        }?;
+        let read = piece.range.as_ref().map_or(rows, |range| range.rows.max(1));
+        let by_time = u128::from(read) * RANGE_TIME.as_nanos() / took.as_nanos().max(1);
+        let by_size = read * (PIECE_BYTES / 2) as u64 / (piece.proposals.size() as u64).max(1);
+        let by_calls = self.supply.map_or(u64::MAX, |supply| supply.rows(rows, answers.work()));
+        if recheck::needs_answers(self.batched, &self.marks) {
+            piece.answers = answers.into();
+        }
+        self.grain.store(
+            u64::try_from(by_time)
+                .unwrap_or(u64::MAX)
+                .min(by_size)
+                .min(by_calls)
+                .clamp(1, 8 * rows),
+            Ordering::Relaxed,
+        );
+        if let Some(feed) = self.feed.as_ref().filter(|_| {
+            !piece.proposals.is_inexact && piece.verdicts.is_empty() && piece.waiting() > 0
+        }) {
+            piece.block =
+                Some(feed.block(&piece.proposals, 0..piece.waiting(), self.keeps_undo)?);
+        }
+        Ok(piece)
+    }
+
+    fn grain(&self) -> u64 {
+        self.grain.load(Ordering::Relaxed).min(self.grain_max.load(Ordering::Relaxed)).max(1)
+    }
+}
+
+/// Goes through the driver range by range, from the checkpoint to the row that is the last now.
+fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
+    let (batched, Some(pass)) = (writer.batched, writer.pass.clone()) else { return Ok(()) };
+    let Some(table) = batched.driver() else { return Ok(()) };
+    let start = writer.change.checkpoint_position();
+    let has_calls = !batched.query.calls.is_empty();
+    let supply = has_calls.then(|| Supply::new(&runner.job.options.functions));
+    runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
+    let grain_max = if has_calls { GRAIN_MAX_WITH_CALLS } else { GRAIN_MAX };
+    // SQLite converts the text that a function returns to the database's encoding.
+    let is_utf8 = runner.job.conn().setting::<String>("encoding")? == "UTF-8";
+    let walk = &Walk {
+        batched,
+        pass,
+        marks: runner.marks.clone(),
+        feed: writer.feed.clone(),
+        skips_errors: runner.job.options.sql.skip_errors,
+        keeps_undo: runner.ledger.keeps_undo,
+        supply,
+        called_value: batched.query.called_value().filter(|_| is_utf8),
+        grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
+        grain_max: writer.range_rows_max(runner, grain_max).into(),
+    };
+    let cut: Cut<'_, Range> = &|hand_out| {
+        let mut splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
+        while !splitter.is_done()
+            && let Some(range) = reading.snapshot(|conn| {
+                splitter.resize(walk.grain());
+                Ok(splitter.next_range(conn)?)
+            })?
+            && hand_out(range)
+        {}
+        Ok(())
+    };
+    let propose = |range: Range| walk.propose(reading, &range);
+    let threads = runner.job.threads();
+    let (threads, ahead) =
+        supply.map_or((threads, 8 * threads), |supply| (supply.readers, 2 * supply.readers));
+    std::thread::scope(|scope| {
+        let mut pieces =
+            ordered(scope, (threads.min(AHEAD_MAX), ahead.min(AHEAD_MAX)), cut, &propose)?;
+        let (mut rest, mut must_write) = (None, false);
+        let done = writer.write_all(runner, &mut |rows| {
+            // A range that fits into one transaction keeps the block that its reader has made.
+            walk.grain_max.store(rows.clamp(1, grain_max), Ordering::Relaxed);
+            // Answers are costly: the writer stores those that it has before anything is waited for or computed again.
+            if std::mem::take(&mut must_write)
+                || has_calls && rest.is_none() && !pieces.is_ready_within(PATIENCE)
+            {
+                return Ok(Some(Piece::default()));
+            }
+            let Some(piece) =
+                rest.take().map_or_else(|| pieces.next(), |range| Some(propose(range)))
+            else {
+                return Ok(None);
+            };
+            let mut piece = piece?;
+            rest = piece.rest.take();
+            must_write = has_calls && rest.is_some();
+            Ok(Some(piece))
+        });
+        reading.leave.store(done.is_err(), Ordering::Relaxed);
+        done
+    })
+}

@@ -1,0 +1,244 @@
+//! `--follow`: applies the `UPDATE`s of a finished file again to rows that the application inserts or changes, for old
+//! clients that keep writing the old form. A statement's `WHERE` must no longer match a row that it has written.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::batches::Reading;
+use super::proposal::Key;
+use super::recheck::matching;
+use super::stragglers::store_picked;
+use super::verify::verifying;
+use super::write::{Source, Writer};
+use crate::db::{self, DbError, Pick, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::state::ChangeRow;
+use crate::migration::script::clauses::{Body, Clauses};
+use crate::migration::script::{Action, Statement};
+use crate::migration::{Migration, MigrationError};
+use crate::script::analyse::connection::enforce_foreign_keys;
+use crate::script::analyse::constants::with_one_instant;
+use crate::script::analyse::rehearse::{How, Step, cut, place, refused, scratch, statements};
+use crate::script::analyse::{Refusal, analyse};
+use crate::script::conflicts::left::shown;
+use crate::script::conflicts::marks::Marks;
+use crate::script::ledger::Ledger;
+use crate::script::run::Runner;
+
+/// The time between two looks for new writes.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// Rounds that one statement gets before the next has its turn.
+const ROUNDS: usize = 64;
+
+/// The `UPDATE`s of a file, with their positions.
+fn updates(migration: &Migration) -> Vec<(usize, &Statement, Clauses)> {
+    let all =
+        statements(migration).iter().enumerate().filter(|(_, one)| one.action == Action::Rows);
+    let all = all.map(|(position, one)| (position, one, cut(&one.text)));
+    all.filter(|(.., clauses)| {
+        matches!(clauses.body, Body::Update { .. }) && !clauses.table.starts_with("sqlite_")
+    })
+    .collect()
+}
+
+/// The tables that following a file watches.
+pub(crate) fn tables(migration: &Migration) -> Vec<String> {
+    updates(migration).into_iter().map(|(.., clauses)| clauses.table).collect()
+}
+
+/// Refuses a file that cannot be followed.
+pub(crate) fn check(migration: &Migration) -> Result<()> {
+    let updates = updates(migration);
+    let Some((first, ..)) = updates.first() else {
+        let problem =
+            "--follow applies UPDATE statements again, and the file has none; leave the flag out"
+                .to_owned();
+        return Err(MigrationError { at: migration.path.display().to_string(), problem }.into());
+    };
+    let refuse =
+        |statement, problem: &str| Err(refused(migration, statement, Refusal(problem.to_owned())));
+    for (_, statement, clauses) in &updates {
+        if matches!(&clauses.body, Body::Update { filter, .. } if filter.condition.is_none() || !filter.order.is_empty())
+        {
+            return refuse(
+                statement,
+                "--follow needs a WHERE that a row no longer matches once it is written, and no LIMIT; add one, such as WHERE new_column IS NULL",
+            );
+        }
+    }
+    for statement in &statements(migration)[*first..] {
+        let changed =
+            if let Action::Schema(ddl) = &statement.action { ddl.removes_from() } else { None };
+        if changed.is_some_and(|table| {
+            updates.iter().any(|(.., clauses)| clauses.table.eq_ignore_ascii_case(table))
+        }) {
+            return refuse(
+                statement,
+                "--follow cannot apply an UPDATE again after this has dropped or renamed what it uses; move this statement into a later file",
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Stops a followed file if its statement still matches a row among `keys` that it has just written.
+pub(crate) fn check_settled(
+    runner: &mut Runner<'_, '_>,
+    writer: &Writer<'_>,
+    keys: &[Key],
+) -> Result<()> {
+    let batched = writer.batched;
+    let driver = batched
+        .driver()
+        .filter(|_| runner.ledger.follows && batched.verb == crate::script::analyse::Verb::Update);
+    let Some(marks) = driver.and_then(|driver| Marks::of(&runner.marks, &driver.name)) else {
+        return Ok(());
+    };
+    let (query, position) = (batched.query.keys_only(), writer.step.position);
+    let is_settled = |conn: &Connection, key: &Key| -> Result<bool> {
+        if matching(conn, &query, Pick::One(&key.position().0))?
+            .is_none_or(|found| found.is_empty())
+        {
+            return Ok(true);
+        }
+        // The application may have written the old form again.
+        let is_ours = |mark: crate::script::conflicts::marks::Mark| {
+            !mark.is_held && mark.follow_from > position
+        };
+        Ok(marks.has_note(conn, key)? || !marks.get(conn, key)?.is_none_or(is_ours))
+    };
+    // The condition of a statement that is evaluated whole is too costly to ask of every row.
+    let keys = if writer.source == Source::Staged { &keys[..keys.len().min(1)] } else { keys };
+    // One that calls functions is asked only of the first row that this process writes.
+    let is_first = runner.rows_written <= keys.len() as u64;
+    let keys =
+        if query.condition_has_calls() { &keys[..keys.len().min(is_first.into())] } else { keys };
+    let settled = Reading::new(runner).resolve(&query.calls, |conn| {
+        for key in keys {
+            if !is_settled(conn, key)? {
+                let key = db::quote::shown(&shown(conn, Some(&marks.table), key)?);
+                return Err(RunError::Statement {
+                    at: place(runner.job.migration, &writer.step.statement),
+                    problem: format!(
+                        "table {}, row ({key}) still matches the WHERE after it was written, so --follow would change it again and \
+                         again; run the file without --follow, or roll it back and write a WHERE that excludes finished rows",
+                        marks.table.sql()
+                    ),
+                });
+            }
+        }
+        Ok(())
+    });
+    if matches!(settled, Err(RunError::Statement { .. })) {
+        runner.transact(|_, ledger| {
+            ledger.follows = false;
+            Ok(())
+        })?;
+    }
+    settled.map(drop)
+}
+
+/// The `UPDATE`s, analysed for the schema as it is now.
+fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
+    let migration = runner.job.migration;
+    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let mut steps = Vec::new();
+    for (position, statement, _) in updates(migration) {
+        enforce_foreign_keys(&scratch, statement.foreign_keys)?;
+        let sql = with_one_instant(&statement.text);
+        let batched = analyse(&mut scratch, &runner.job.options.functions, &sql)
+            .map_err(|refusal| refused(migration, statement, refusal))?;
+        let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
+        steps.extend(how.map(|how| Step {
+            position,
+            statement: statement.clone(),
+            sql,
+            how,
+            is_effective: true,
+            rebuild: None,
+        }));
+    }
+    Ok(steps)
+}
+
+/// Whether the application has written rows that a followed file has yet to see. False for any
+/// other migration.
+pub(crate) fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.follows) else {
+        return Ok(false);
+    };
+    is_any_pending(conn, &Marks::all(conn, &ledger)?)
+}
+
+fn is_any_pending(conn: &Connection, all: &[Marks]) -> Result<bool, DbError> {
+    for marks in all {
+        let (last, read) = marks.watch.last_notes(conn)?;
+        if last > read || marks.any(conn, "1")? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Applies a followed file to the rows that were written since; if `waits`, also to later ones, until the job is stopped.
+pub(crate) fn catch_up(runner: &mut Runner<'_, '_>, waits: bool) -> Result<()> {
+    if !runner.ledger.follows {
+        return Ok(());
+    }
+    let (steps, reading) = (steps(runner)?, Reading::new(runner));
+    runner.job.pace.stage(Stage::Following, 0, 0);
+    loop {
+        let is_pending = is_any_pending(runner.job.conn(), &runner.marks)?;
+        let is_behind = is_pending && apply_again(runner, &steps, &reading)?;
+        if runner.job.session.schema_changed()? {
+            return Err(RunError::SchemaChanged);
+        } else if waits && !is_behind {
+            runner.job.pace.idle(&mut runner.job.session, LOOK_EVERY)?;
+        } else if !is_behind {
+            return Ok(());
+        }
+    }
+}
+
+/// Gives each statement its turn. Returns whether rows are waiting that were written before this call.
+fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -> Result<bool> {
+    runner.job.turn()?;
+    runner.transact_drained(None, |_, _| Ok(()))?;
+    let mut is_behind = false;
+    for (number, step) in steps.iter().enumerate() {
+        let Some(batched) = step.batched() else { continue };
+        let Some(marks) = Marks::of(&runner.marks, &batched.clauses.table).cloned() else {
+            continue;
+        };
+        let is_same_table = |other: &&Step| {
+            other
+                .batched()
+                .is_some_and(|other| other.clauses.table.eq_ignore_ascii_case(&marks.table.name))
+        };
+        // A row takes the statements of its table in their order.
+        let from =
+            steps[..number].iter().rfind(is_same_table).map_or(0, |earlier| earlier.position + 1);
+        enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
+        runner.route(super::replicated::written(runner.job.conn(), step)?.is_some())?;
+        let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
+        let mut writer = Writer::new(runner, step, batched, changes, Source::Followed)?;
+        let condition = format!("follow BETWEEN {from} AND {}", step.position);
+        is_behind |= verifying(runner, &mut writer, |runner, writer| {
+            store_picked(runner, writer, reading, &condition, ROUNDS)
+        })?;
+        crate::script::undo::capture::uninstall(runner.job.conn())?;
+        if !steps[number + 1..].iter().any(|later| is_same_table(&later)) {
+            let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.watch.marks());
+            runner.transact(|conn, ledger| {
+                ledger.verified = ledger.last_record(conn)?;
+                Ok(conn.run("forget rows that are done", &sql, [step.position])?)
+            })?;
+        }
+    }
+    if !runner.ledger.keeps_undo {
+        crate::script::end::purge_log(runner)?;
+    }
+    Ok(is_behind)
+}

@@ -1,0 +1,16 @@
+//! Runs a statement on the application's own tables, batch by batch.
+
+pub(crate) mod batches;
+pub(crate) mod feed;
+pub(crate) mod follow;
+pub(crate) mod plain;
+pub(crate) mod proposal;
+pub(crate) mod propose;
+pub(crate) mod recheck;
+pub(crate) mod relay;
+pub(crate) mod replicated;
+pub(crate) mod staged;
+pub(crate) mod store;
+pub(crate) mod stragglers;
+pub(crate) mod verify;
+pub(crate) mod write;

@@ -1,0 +1,275 @@
+//! Evaluates the query of a statement: the one place where the author's expressions run.
+
+use std::cell::RefCell;
+use std::collections::HashSet;
+use std::io::Write;
+
+use rusqlite::functions::FunctionFlags;
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row, params_from_iter};
+
+use super::proposal::{Key, Piece, Proposal, Proposals, Verdict, take};
+use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
+use crate::function;
+use crate::script::analyse::query::{Query, Rows};
+
+/// The size at which a range is cut short, in bytes. One row may have more.
+pub(crate) const PIECE_BYTES: usize = 1 << 20;
+
+/// The same for a statement that calls functions, whose rest would be computed a second time.
+const PIECE_BYTES_WITH_CALLS: usize = 8 << 20;
+
+thread_local! {
+    /// The rows that the query of this thread leaves out.
+    static SKIPPED: RefCell<HashSet<Key>> = RefCell::default();
+}
+
+pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
+    conn.create_scalar_function("_dotfill_skips", -1, FunctionFlags::SQLITE_UTF8, |call| {
+        let key = Key::of((0..call.len()).map(|at| call.get_raw(at)));
+        Ok(SKIPPED.with_borrow(|skipped| skipped.contains(&key)))
+    })
+}
+
+/// A query, and the rows that it must not evaluate.
+#[derive(Clone, Copy)]
+pub(crate) struct Evaluation<'e> {
+    pub query: &'e Query,
+    pub skipped: &'e HashSet<Key>,
+}
+
+/// Is called with the proposals so far before those of another row are added; false ends the evaluation.
+type Between<'b> = &'b mut dyn FnMut(&mut Proposals) -> Result<bool, DbError>;
+
+impl Evaluation<'_> {
+    /// Adds the proposals for `rows` to `into`. Returns false if `between` has ended it early.
+    pub fn run(
+        self,
+        conn: &Connection,
+        rows: Rows<'_>,
+        into: &mut Proposals,
+        between: Between<'_>,
+    ) -> Result<bool, DbError> {
+        let (what, query) = ("evaluate the statement", self.query);
+        SKIPPED.with_borrow_mut(|skipped| skipped.clone_from(self.skipped));
+        let sql = query.sql(rows, !self.skipped.is_empty());
+        function::begin_query(conn, &sql).doing(what)?;
+        let mut statement = conn.prepare_cached(&sql).doing(what)?;
+        let has_calls = !query.calls.is_empty();
+        let key_columns = statement.column_count() - query.key_width()..statement.column_count();
+        let bounds = if let Rows::Some(pick) = rows { Some(pick.parameters()) } else { None };
+        let mut found =
+            statement.query(params_from_iter(bounds.into_iter().flatten())).doing(what)?;
+        let (mut number, mut last) = (0, None);
+        while let Some(row) = found.next().doing(what)? {
+            if has_calls && function::discards_row() {
+                continue;
+            }
+            number += 1;
+            let key = if key_columns.is_empty() {
+                Key::Integer(number)
+            } else {
+                Key::in_row(row, key_columns.clone())
+            };
+            if last.as_ref() == Some(&key) {
+                if query.keeps_last {
+                    into.truncate(into.rows.len().saturating_sub(1));
+                }
+            } else if last.replace(key.clone()).is_some() && !between(into)? {
+                return Ok(false);
+            }
+            push(query, row, key, into).doing(what)?;
+        }
+        if db::absent::has_compared() {
+            return Err(rusqlite::Error::InvalidQuery).doing(db::absent::NEEDS_COLLATION);
+        }
+        Ok(true)
+    }
+
+    fn bytes_max(self) -> usize {
+        if self.query.calls.is_empty() { PIECE_BYTES } else { PIECE_BYTES_WITH_CALLS }
+    }
+
+    /// The proposals for a range. A row that fails gets a verdict; unless `skips_errors`, the piece ends with it.
+    pub fn range(
+        self,
+        conn: &Connection,
+        range: Range,
+        skips_errors: bool,
+    ) -> Result<Piece, DbError> {
+        let mut piece = Piece::default();
+        let Some(table) = self.query.driver.as_ref().map(|driver| &driver.table) else {
+            return Ok(piece);
+        };
+        let mut parts = vec![range.clone()];
+        while let Some(part) = parts.pop() {
+            let before = piece.proposals.rows.len();
+            let has_room = &mut |so_far: &mut Proposals| Ok(so_far.size() < self.bytes_max());
+            let error = match self.run(
+                conn,
+                Rows::Some(Pick::Range(&part)),
+                &mut piece.proposals,
+                has_room,
+            ) {
+                Ok(true) => continue,
+                Ok(false) => return Ok(cut_short(piece, range)),
+                Err(error) => error,
+            };
+            let message = row_error(error)?;
+            piece.proposals.truncate(before);
+            let half = part.rows / 2;
+            let (first, rest) = part.cut(conn, table, half)?;
+            // What follows its only row is empty, and cannot fail.
+            let rest = rest.filter(|rest| rest.after.as_ref() != Some(&rest.through));
+            if rest.is_some() || first.rows > 1 {
+                function::discard_query();
+                parts.extend(rest);
+                parts.push(first);
+                continue;
+            }
+            let only =
+                first.one_by_one(conn, table)?.pop().map_or(first.through, |row| row.through);
+            piece.fail(Key::at(&only), message);
+            if !skips_errors && only != range.through {
+                return Ok(cut_short(piece, range));
+            }
+        }
+        Ok(Piece { range: Some(range), ..piece })
+    }
+
+    /// The proposals for the rows at some keys, as many as fit into a piece; also how many keys these are.
+    pub fn keys(self, conn: &Connection, keys: &[Key]) -> Result<(Piece, usize), DbError> {
+        let (mut piece, mut done) = (Piece::default(), 0);
+        for key in keys {
+            let (before, position) = (piece.proposals.rows.len(), key.position());
+            let rows = Rows::Some(Pick::One(&position.0));
+            if let Err(error) = self.run(conn, rows, &mut piece.proposals, &mut |_| Ok(true)) {
+                piece.proposals.truncate(before);
+                piece.fail(key.clone(), row_error(error)?);
+            }
+            done += 1;
+            if piece.proposals.size() >= self.bytes_max() {
+                break;
+            }
+        }
+        Ok((piece, done))
+    }
+}
+
+impl Piece {
+    fn fail(&mut self, key: Key, message: String) {
+        self.proposals.push_empty(key.clone());
+        self.verdicts.insert(key, Verdict::Failed(message));
+    }
+
+    /// Puts one of `answers` in the place of each proposal's new value number `column`, which is a placeholder. `None`
+    /// unless there is exactly one for each, and `SQLite` would return it unchanged.
+    pub fn with_answers(self, query: &Query, column: usize, answers: &[&Datum]) -> Option<Self> {
+        let Proposals { mut rows, bytes: old, mut is_inexact } = self.proposals;
+        let is_nan = |answer: &&Datum| matches!(answer, Datum::Real(real) if real.is_nan());
+        if rows.len() != answers.len() || !self.verdicts.is_empty() || answers.iter().any(is_nan) {
+            return None;
+        }
+        let (affinity, mut bytes) = (*query.affinities.get(column)?, Vec::with_capacity(old.len()));
+        for (row, answer) in rows.iter_mut().zip(answers) {
+            let [start, guards, new, end] = row.bounds;
+            let (mut rest, moved) = (&old[new..end], bytes.len());
+            (0..column).try_for_each(|_| take(&mut rest).map(drop))?;
+            bytes.extend_from_slice(&old[start..end - rest.len()]);
+            take(&mut rest)?;
+            is_inexact |= !encode_as_stored(answer.as_ref(), affinity, &mut bytes);
+            bytes.extend_from_slice(rest);
+            row.bounds = [moved, moved + guards - start, moved + new - start, bytes.len()];
+        }
+        Some(Self { proposals: Proposals { rows, bytes, is_inexact }, ..self })
+    }
+}
+
+/// A piece that covers `range` up to its last proposal.
+fn cut_short(piece: Piece, range: Range) -> Piece {
+    let rows = &piece.proposals.rows;
+    let through = rows.last().map_or_else(|| range.through.clone(), |last| last.key.position());
+    let (first, rest) = range.split_at(through, rows.len() as u64);
+    Piece { range: Some(first), rest: Some(rest), ..piece }
+}
+
+/// What `SQLite` says of a row that has failed; any other failure is returned as it is.
+pub(crate) fn row_error(error: DbError) -> Result<String, DbError> {
+    match &error {
+        DbError::Sql { source, .. } if error.is_row_error() => Ok(db::expr::plain(source)),
+        _ => Err(error),
+    }
+}
+
+#[inline]
+fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlite::Result<()> {
+    let mut bounds = [into.bytes.len(); 4];
+    let mut column = 0;
+    for (part, count) in [(1, query.sets.len()), (2, query.guards.len())] {
+        for _ in 0..count {
+            db::encode(row.get_ref(column)?, &mut into.bytes);
+            column += 1;
+        }
+        bounds[part] = into.bytes.len();
+    }
+    let mut affinities = query.affinities.iter().copied();
+    let mut add = |value: ValueRef<'_>| {
+        let affinity = affinities.next().unwrap_or(Affinity::Blob);
+        into.is_inexact |= !encode_as_stored(value, affinity, &mut into.bytes);
+    };
+    for (width, column) in query.widths.iter().zip(column..) {
+        match (*width, row.get_ref(column)?) {
+            (1, value) => add(value),
+            (_, ValueRef::Blob(packed)) => super::proposal::values(packed).for_each(&mut add),
+            (width, _) => (0..width).for_each(|_| add(ValueRef::Null)),
+        }
+    }
+    bounds[3] = into.bytes.len();
+    into.rows.push(Proposal { key, bounds });
+    Ok(())
+}
+
+/// Encodes the value that a column of this affinity stores for `value`. Where only `SQLite` can tell, encodes `value`
+/// itself and returns false.
+#[inline]
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "within 2^47, both are exact"
+)]
+fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mut Vec<u8>) -> bool {
+    use Affinity::{Blob, Integer, Numeric, Real, Text};
+    const EXACT: u64 = 1 << 47;
+    let mut digits = [0; 20];
+    let (stored, is_exact) = match (value, affinity) {
+        (ValueRef::Null | ValueRef::Blob(_), _)
+        | (_, Blob)
+        | (ValueRef::Text(_), Text)
+        | (ValueRef::Integer(_), Integer | Numeric) => (value, true),
+        (ValueRef::Integer(n), Real) if n.unsigned_abs() < EXACT => {
+            (ValueRef::Real(n as f64), true)
+        }
+        (ValueRef::Integer(n), Text) => {
+            let mut rest = &mut digits[..];
+            let length = write!(rest, "{n}").map_or(0, |()| 20 - rest.len());
+            (ValueRef::Text(&digits[..length]), true)
+        }
+        (ValueRef::Real(r), Integer | Numeric) if r.fract() == 0.0 && r.abs() < EXACT as f64 => {
+            (ValueRef::Integer(r as i64), true)
+        }
+        (ValueRef::Real(r), Integer | Numeric) => (value, r.fract().abs() > 0.0),
+        (ValueRef::Real(r), Real) => (value, r != 0.0 || r.is_sign_positive()),
+        (ValueRef::Text(text), _) => (value, !may_be_number(text)),
+        _ => (value, false),
+    };
+    db::encode(stored, out);
+    is_exact
+}
+
+/// Whether a numeric column might take this text for a number.
+fn may_be_number(text: &[u8]) -> bool {
+    let is_numeric =
+        |byte: &u8| matches!(byte, b'0'..=b'9' | b'+' | b'-' | b'.' | b'e' | b'E' | b' ' | 9..=13);
+    let is_date = text.len() == 10 && text[..4].iter().all(u8::is_ascii_digit) && text[4] == b'-';
+    !is_date && text.iter().take_while(|byte| **byte != 0).all(is_numeric)
+}

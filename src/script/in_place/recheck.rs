@@ -1,0 +1,147 @@
+//! A row is deleted only if it matches at that moment. A `DELETE` whose condition reads other rows therefore evaluates it
+//! again if the application has written those since.
+//!
+//! The condition must also hold without the rows that earlier statements have left alone: the children of a row that was
+//! not copied have not been copied either.
+
+use std::collections::HashSet;
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::proposal::{Key, Piece, Proposals, Verdict};
+use super::propose::Evaluation;
+use crate::db::quote::all;
+use crate::db::{DbError, Pick, Range};
+use crate::script::analyse::query::{Query, Rows};
+use crate::script::analyse::{Batched, Verb};
+use crate::script::conflicts::marks::Marks;
+
+const NO_LONGER: &str = "the application has written rows that decide whether it is deleted";
+
+/// The watched tables on whose other rows the condition of a `DELETE` depends.
+fn deciding<'m>(batched: &'m Batched, marks: &'m [Marks]) -> impl Iterator<Item = &'m Marks> {
+    marks.iter().filter(|marks| {
+        batched.verb == Verb::Delete && batched.other_reads.contains_key(&marks.table.name)
+    })
+}
+
+/// Whether the writer may evaluate the condition again, with the answers that its functions have given.
+pub(crate) fn needs_answers(batched: &Batched, marks: &[Marks]) -> bool {
+    deciding(batched, marks).next().is_some()
+}
+
+/// A number that grows with each write of the application to those tables.
+pub(crate) fn others_seen(
+    conn: &Connection,
+    batched: &Batched,
+    marks: &[Marks],
+) -> Result<i64, DbError> {
+    deciding(batched, marks).map(|marks| Ok(marks.watch.last_notes(conn)?.0)).sum()
+}
+
+/// The queries that must all find a row for it to be deleted; none if nothing has happened since `seen`.
+fn queries(
+    conn: &Connection,
+    batched: &Batched,
+    marks: &[Marks],
+    seen: i64,
+) -> Result<Vec<Query>, DbError> {
+    if batched.verb != Verb::Delete || !batched.is_repeatable || batched.query.is_ordered() {
+        return Ok(Vec::new());
+    }
+    let mut queries = Vec::from_iter(
+        (others_seen(conn, batched, marks)? > seen).then(|| batched.query.keys_only()),
+    );
+    let mut hidden = Vec::new();
+    for marks @ Marks { watch, table, .. } in deciding(batched, marks) {
+        let is_driver = batched.driver().is_some_and(|driver| driver.name == table.name);
+        if watch.read.is_some() && !is_driver && marks.any(conn, "is_behind")? {
+            let same = all(table
+                .scan
+                .terms
+                .iter()
+                .zip(1..)
+                .map(|(term, i)| format!("m.k{i} = t.{}", term.sql)));
+            hidden.push(format!(
+                "{0} AS NOT MATERIALIZED (SELECT * FROM main.{0} AS t WHERE NOT EXISTS (SELECT 1 FROM {1} AS m WHERE {same} AND m.is_behind))",
+                table.sql(),
+                watch.marks()
+            ));
+        }
+    }
+    let without =
+        (!hidden.is_empty()).then(|| batched.query.keys_only().defining(&hidden.join(", ")));
+    // A statement that names the rowid of such a table does not compile over its stand-in.
+    queries
+        .extend(without.filter(|query| conn.prepare_cached(&query.sql(Rows::All, false)).is_ok()));
+    Ok(queries)
+}
+
+/// The keys among `rows` that a query finds; none if it fails for a row.
+pub(crate) fn matching(
+    conn: &Connection,
+    query: &Query,
+    rows: Pick<'_>,
+) -> Result<Option<HashSet<Key>>, DbError> {
+    let mut found = Proposals::default();
+    match (Evaluation { query, skipped: &HashSet::new() }).run(
+        conn,
+        Rows::Some(rows),
+        &mut found,
+        &mut |_| Ok(true),
+    ) {
+        Err(error) if error.is_row_error() => Ok(None),
+        done => done.map(|_| Some(found.rows.into_iter().map(|row| row.key).collect())),
+    }
+}
+
+/// Checks the proposals before `end` one by one, in the writer's transaction and for about `time`. Returns how far it came.
+pub(crate) fn under_lock(
+    conn: &Connection,
+    batched: &Batched,
+    marks: &[Marks],
+    piece: &mut Piece,
+    end: usize,
+    time: Duration,
+) -> Result<usize, DbError> {
+    let (queries, began) = (queries(conn, batched, marks, piece.others_seen)?, Instant::now());
+    for at in (piece.next..end).filter(|_| !queries.is_empty()) {
+        if at > piece.next && began.elapsed() > time / 2 {
+            return Ok(at);
+        }
+        let key = &piece.proposals.rows[at].key;
+        for query in &queries {
+            let is_found = || matching(conn, query, Pick::One(&key.position().0));
+            if piece.answers.get_mut().recall(is_found)?.is_none_or(|found| found.is_empty()) {
+                piece.verdicts.entry(key.clone()).or_insert(Verdict::Left(NO_LONGER));
+            }
+        }
+    }
+    Ok(end)
+}
+
+/// Checks stored proposals, which are in the table's order, just before they are written. Their condition is too costly
+/// to be evaluated under the lock.
+pub(crate) fn before_lock(
+    conn: &Connection,
+    batched: &Batched,
+    marks: &[Marks],
+    piece: &mut Piece,
+) -> Result<(), DbError> {
+    let rows = &piece.proposals.rows[piece.next..];
+    let (Some(first), Some(last)) = (rows.first(), rows.last()) else { return Ok(()) };
+    let after = if let Key::Integer(key) = first.key {
+        key.checked_sub(1).map(|key| Key::Integer(key).position())
+    } else {
+        None
+    };
+    let range = Range { after, through: last.key.position(), rows: 0 };
+    for query in queries(conn, batched, marks, piece.others_seen)? {
+        let found = matching(conn, &query, Pick::Range(&range))?.unwrap_or_default();
+        for row in rows.iter().filter(|row| !found.contains(&row.key)) {
+            piece.verdicts.insert(row.key.clone(), Verdict::Left(NO_LONGER));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,314 @@
+//! Runs a statement that is evaluated whole: all its proposals are stored before its first write, so that neither its
+//! own writes nor a restart can change them.
+//!
+//! One snapshot is evaluated into a temporary file, which keeps memory bounded and lets the WAL start again. The file is
+//! then copied into `_dotfill_staged_<n>`, at the job's pace. A row of that table is a zstd frame of values in the encoding
+//! of [`crate::db::encode`]: whether a proposal is inexact, then for each its key and three blobs (old values, guards, new
+//! values). `first` is the number of its first proposal.
+
+use std::io;
+use std::path::Path;
+
+use rusqlite::Connection;
+use rusqlite::types::ValueRef;
+
+use super::batches::Reading;
+use super::proposal::{Key, Piece, Proposal, Proposals, Verdict, take};
+use super::propose::{Evaluation, PIECE_BYTES, row_error};
+use super::recheck;
+use super::write::Writer;
+use crate::db::mapped::SpillWriter;
+use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
+use crate::function;
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::script::analyse::calls;
+use crate::script::analyse::query::Rows;
+use crate::script::analyse::rehearse::place;
+use crate::script::conflicts::left::{LeftRow, shown};
+use crate::script::conflicts::marks::{Mark, Marks};
+use crate::script::run::Runner;
+use crate::script::undo::block::{compress, decompress};
+
+/// The proposals of one stored row, unless they are large.
+const FRAME_ROWS: usize = 2000;
+/// The most rows that may fail in a statement that is evaluated whole: each takes evaluations of its own to find.
+const FAILURES_MAX: usize = 1000;
+
+/// The proposals of one snapshot, in a file without a name.
+struct Spill {
+    file: SpillWriter,
+    /// For each frame, its proposals and its bytes.
+    frames: Vec<(u64, usize)>,
+}
+
+impl Spill {
+    fn beside(db: &Path) -> Result<Self, DbError> {
+        // The temporary folder is often in memory.
+        let folder =
+            db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        let file = SpillWriter::create(folder).map_err(failed)?;
+        Ok(Self { file, frames: Vec::new() })
+    }
+
+    fn push(&mut self, proposals: &mut Proposals) -> Result<(), DbError> {
+        let (mut plain, mut previous) = (Vec::with_capacity(2 * proposals.size()), 0);
+        db::encode(ValueRef::Integer(proposals.is_inexact.into()), &mut plain);
+        for row in &proposals.rows {
+            row.key.write(&mut previous, &mut plain);
+            for part in row.bounds.windows(2) {
+                db::encode(ValueRef::Blob(&proposals.bytes[part[0]..part[1]]), &mut plain);
+            }
+        }
+        let frame = compress(&plain)?;
+        self.file.push(&frame).map_err(failed)?;
+        self.frames.push((proposals.rows.len() as u64, frame.len()));
+        proposals.truncate(0);
+        proposals.is_inexact = false;
+        Ok(())
+    }
+}
+
+fn failed(source: io::Error) -> DbError {
+    DbError::Io {
+        path: "a temporary file beside the database".into(),
+        doing: "keep the proposed rows",
+        source,
+    }
+}
+
+fn decode(frame: &[u8]) -> Option<Proposals> {
+    let plain = decompress(frame)?;
+    let (mut rest, mut previous) = (plain.as_slice(), 0);
+    let mut proposals =
+        Proposals { is_inexact: take(&mut rest)? != ValueRef::Integer(0), ..Proposals::default() };
+    while !rest.is_empty() {
+        let (key, mut bounds) = (Key::read(&mut previous, &mut rest)?, [proposals.bytes.len(); 4]);
+        for bound in &mut bounds[1..] {
+            proposals.bytes.extend_from_slice(take(&mut rest)?.as_blob().ok()?);
+            *bound = proposals.bytes.len();
+        }
+        proposals.rows.push(Proposal { key, bounds });
+    }
+    Some(proposals)
+}
+
+/// Stores the proposals unless an earlier run has, and writes those after the checkpoint.
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut Writer<'_>,
+    reading: &Reading,
+) -> Result<()> {
+    let others_seen = match runner.ledger.current.as_ref().and_then(|current| current.staged) {
+        Some((_, others_seen)) => others_seen,
+        None => stage(runner, writer, reading)?,
+    };
+    calls::discard_answers(runner)?;
+    let (table, marks, batched) =
+        (runner.ledger.table("staged"), runner.marks.clone(), writer.batched);
+    let (mut next, total, id) =
+        (writer.change.counters.rows_passed, writer.change.rows_total, runner.job.id());
+    let sql =
+        format!("SELECT first, data FROM {table} WHERE first <= ?1 ORDER BY first DESC LIMIT 1");
+    writer.write_all(runner, &mut |_| {
+        if next >= total {
+            return Ok(None);
+        }
+        let (piece, _) = reading.resolve(&batched.query.calls, |conn| {
+            let found = conn.first("read stored proposals", &sql, [next], |row| {
+                Ok((row.get::<_, u64>(0)?, row.get_ref(1)?.as_blob().ok().and_then(decode)))
+            })?;
+            let found = found.and_then(|(first, proposals)| {
+                Some((usize::try_from(next - first).ok()?, proposals?))
+            });
+            let Some((skipped, proposals)) =
+                found.filter(|(skipped, proposals)| *skipped < proposals.rows.len())
+            else {
+                let remedy = format!("`dotfill rollback {id} --db FILE`, then run the file again");
+                return Err(RunError::refused(id, format!("table {table} is damaged"), remedy));
+            };
+            let mut piece = Piece { proposals, next: skipped, others_seen, ..Piece::default() };
+            recheck::before_lock(conn, batched, &marks, &mut piece)?;
+            Ok(piece)
+        })?;
+        next += piece.waiting() as u64;
+        Ok(Some(piece))
+    })
+}
+
+/// What evaluating a whole statement gives.
+struct Evaluated {
+    spill: Spill,
+    /// The last notes in its snapshot: of the driver, and of the other tables.
+    seen: (i64, i64),
+    failures: Vec<(Key, String)>,
+}
+
+/// Evaluates the statement and stores its proposals. Returns the last note of the other tables in their snapshot.
+fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<i64> {
+    let table = runner.ledger.table("staged");
+    crate::script::end::empty_in_batches(runner, &table)?;
+    runner.transact_drained(writer.pass.as_ref(), |_, _| Ok(()))?;
+    runner.job.pace.stage(Stage::Scanning, 0, 0);
+    let (db, marks, skips_errors) =
+        (runner.job.db.clone(), runner.marks.clone(), runner.job.options.sql.skip_errors);
+    let at = place(runner.job.migration, &writer.step.statement);
+    let statement = (writer.step.position, &writer.batched.query.calls);
+    let evaluated = calls::evaluate_whole(runner, reading, statement, |conn| {
+        evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))
+    });
+    let Evaluated { spill, seen, failures } = evaluated?;
+    if let Some((key, message)) = failures.first().filter(|_| !skips_errors) {
+        return Err(writer.failure(runner, key, message)?);
+    }
+    let rows_total = copy_in(runner, spill, &table)?;
+    let (driver, step) = (writer.batched.driver(), writer.step);
+    writer.change.rows_total = rows_total;
+    writer.change.counters.rows_skipped = failures.len() as u64;
+    writer.pass = Writer::pass(step, writer.batched, &writer.change, Some(seen));
+    let driver_marks =
+        driver.and_then(|driver| Marks::of(&marks, &driver.name)).zip(writer.pass.as_ref());
+    runner.transact(|conn, ledger| {
+        for (key, reason) in failures {
+            let table = driver.map(|driver| driver.name.clone()).unwrap_or_default();
+            let row = LeftRow {
+                line: step.statement.line,
+                table,
+                key: shown(conn, driver, &key)?,
+                reason,
+                matches: None,
+            };
+            ledger.leave(conn, step.position, &row)?;
+            if let Some((marks, pass)) = driver_marks {
+                let mut mark = Mark { is_held: true, ..marks.get(conn, &key)?.unwrap_or_default() };
+                pass.leave(&mut mark);
+                marks.put(conn, &key, &mark)?;
+            }
+        }
+        ledger.current.iter_mut().for_each(|current| current.staged = Some(seen));
+        Ok(writer.change.save(conn)?)
+    })?;
+    Ok(seen.1)
+}
+
+/// Copies the frames into `table`; returns how many proposals they have.
+fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64> {
+    let file = spill.file.finish().map_err(failed)?;
+    let (mut frames, mut first, mut offset) =
+        (spill.frames.into_iter().filter(|(rows, _)| *rows > 0).peekable(), 0, 0);
+    let sql = format!("INSERT INTO {table} VALUES (?1, ?2)");
+    while frames.peek().is_some() {
+        runner.job.turn()?;
+        let share = runner.job.pace.share();
+        let map = file.map_from(offset).map_err(failed)?;
+        let mut rest = &map[..];
+        let done = runner.job.session.transact(|conn| {
+            let (began, start) = (std::time::Instant::now(), offset);
+            while let Some((rows, bytes)) = frames.next_if(|_| {
+                offset == start
+                    || began.elapsed() < share.time / 4 && offset - start < share.pages * 512
+            }) {
+                let frame = rest.split_off(..bytes);
+                let frame = frame.ok_or_else(|| failed(io::ErrorKind::UnexpectedEof.into()))?;
+                conn.run("store proposals", &sql, (first, frame))?;
+                (first, offset) = (first + rows, offset + bytes as u64);
+            }
+            Ok(())
+        })?;
+        runner.job.pace.after_share(done, 0);
+    }
+    Ok(first)
+}
+
+fn evaluate(
+    conn: &Connection,
+    (writer, marks): (&Writer<'_>, &[Marks]),
+    db: &Path,
+    (skips_errors, at): (bool, String),
+) -> Result<Evaluated> {
+    let batched = writer.batched;
+    let driver = Marks::of_driver(marks, batched);
+    let seen = (
+        driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.0,
+        recheck::others_seen(conn, batched, marks)?,
+    );
+    let skipped = driver
+        .zip(writer.pass.as_ref())
+        .map(|(marks, pass)| marks.skipped(conn, pass, &Range::beyond(None)));
+    let (mut skipped, mut failures) = (skipped.transpose()?.unwrap_or_default(), Vec::new());
+    loop {
+        let (mut spill, mut proposals) = (Spill::beside(db)?, Proposals::default());
+        let evaluation = Evaluation { query: &batched.query, skipped: &skipped };
+        let between = &mut |so_far: &mut Proposals| {
+            if so_far.rows.len() >= FRAME_ROWS || so_far.size() >= PIECE_BYTES / 2 {
+                spill.push(so_far).map(|()| true)
+            } else {
+                Ok(true)
+            }
+        };
+        let message = match evaluation.run(conn, Rows::All, &mut proposals, between) {
+            Ok(_) => {
+                return Ok(Evaluated {
+                    spill: spill.push(&mut proposals).map(|()| spill)?,
+                    seen,
+                    failures,
+                });
+            }
+            Err(error) => row_error(error)?,
+        };
+        let found = if failures.is_empty() {
+            failing_rows(conn, evaluation, skips_errors)?
+        } else {
+            Vec::new()
+        };
+        if found.is_empty() || found.len() > FAILURES_MAX {
+            let problem = format!(
+                "{message}; the statement has written nothing: correct it or the rows that it reads, then repeat the command"
+            );
+            return Err(RunError::Statement { at, problem });
+        }
+        skipped.extend(found.iter().map(|(key, _)| key.clone()));
+        failures = found;
+        function::restart_without_failures();
+        if !skips_errors {
+            return Ok(Evaluated { spill, seen, failures });
+        }
+    }
+}
+
+/// The first row of the driver for which the statement fails, or all of them.
+pub(crate) fn failing_rows(
+    conn: &Connection,
+    evaluation: Evaluation<'_>,
+    finds_all: bool,
+) -> Result<Vec<(Key, String)>, DbError> {
+    function::discard_query();
+    let Some(driver) = &evaluation.query.driver else { return Ok(Vec::new()) };
+    let whole = Splitter::new(&driver.table, 1 << 62, None).next_range(conn)?;
+    let (mut parts, mut failures) = (Vec::from_iter(whole), Vec::new());
+    while let Some(part) =
+        parts.pop().filter(|_| failures.is_empty() || finds_all && failures.len() <= FAILURES_MAX)
+    {
+        if part.rows <= 1 {
+            let verdicts = evaluation.range(conn, part, true)?.verdicts.into_iter();
+            failures.extend(verdicts.filter_map(|(key, verdict)| {
+                if let Verdict::Failed(why) = verdict { Some((key, why)) } else { None }
+            }));
+            continue;
+        }
+        let discard = &mut |so_far: &mut Proposals| {
+            so_far.truncate(0);
+            Ok(true)
+        };
+        if let Err(error) =
+            evaluation.run(conn, Rows::Some(Pick::Range(&part)), &mut Proposals::default(), discard)
+        {
+            row_error(error)?;
+            function::discard_query();
+            let half = part.rows / 2;
+            let (first, rest) = part.cut(conn, &driver.table, half)?;
+            parts.extend(rest.into_iter().chain([first]));
+        }
+    }
+    Ok(failures)
+}

@@ -1,0 +1,358 @@
+//! One transaction of the writer: judges proposals by the application's latest writes, stores those that hold, and
+//! records what it has done.
+
+mod advance;
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::feed::Feed;
+use super::proposal::{Key, Piece, Verdict, bind};
+use super::propose::row_error;
+use super::write::{Source, Writer};
+use super::{recheck, stragglers};
+use crate::db::{DbError, Doing};
+use crate::job::error::{Result, RunError};
+use crate::job::state::ChangeRow;
+use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::{Batched, Verb};
+use crate::script::conflicts::marks::{Frontier, Mark, Marks, Pass, drain_all};
+use crate::script::conflicts::watch::label;
+use crate::script::ledger::Ledger;
+use crate::script::undo::capture::{Capture, Event, take_events};
+
+const CHANGED_SINCE: &str = "changed after the statement read it";
+const KEEPS_CHANGING: &str = "the application keeps changing it";
+const OVERWRITES: &str =
+    "storing it would overwrite or delete a row that the application has written";
+
+/// What a transaction has done, or had done when it was rolled back.
+#[derive(Debug, Default)]
+pub(crate) struct Stored {
+    /// For each piece from the first on, the end of the proposals that are dealt with.
+    pub ends: Vec<usize>,
+    /// Proposals that it has tried to store, and the rows that they come from.
+    pub attempted: u64,
+    pub rows_of_driver: u64,
+    /// The numbers of its blocks in the undo log.
+    pub records: Vec<i64>,
+    /// The piece and the row that it tried last.
+    pub last: Option<(usize, Key)>,
+    /// Why that row cannot be stored.
+    pub refusal: Option<Verdict>,
+    /// The row that has failed, at which the statement stops.
+    pub failure: Option<(Key, String)>,
+}
+
+/// One transaction.
+pub(crate) struct Batch<'b> {
+    pub step: &'b Step,
+    pub batched: &'b Batched,
+    pub source: Source,
+    pub pass: Option<&'b Pass>,
+    pub ledger: &'b Ledger,
+    pub marks: &'b [Marks],
+    pub feed: Option<&'b Feed>,
+    /// `None` if the feed stores the rows.
+    pub capture: Option<&'b mut Capture>,
+    pub skips_errors: bool,
+    pub evaluates_in_lock: bool,
+    pub gives_up: bool,
+    /// How long it may store rows one by one.
+    pub time: Duration,
+    pub stored: Stored,
+}
+
+impl Batch<'_> {
+    /// Stores at most `rows` proposals, and moves the checkpoint in `change`. Fails with [`RunError::TooMuch`] to have
+    /// the transaction rolled back; `self.stored` then says why.
+    pub fn store(
+        &mut self,
+        conn: &Connection,
+        queue: &mut VecDeque<Piece>,
+        rows: u64,
+        change: &mut ChangeRow,
+    ) -> Result<()> {
+        let deadline = Instant::now() + self.time;
+        if !drain_all(conn, self.marks, self.pass)? {
+            return Ok(());
+        }
+        if self.batched.defers_foreign_keys {
+            conn.pragma_update(None, "defer_foreign_keys", true).doing("defer foreign keys")?;
+        }
+        take_events();
+        let (mut room, mut events) = (usize::try_from(rows).unwrap_or(usize::MAX), Vec::new());
+        for (number, piece) in queue.iter_mut().enumerate() {
+            let fits = self.capture.is_some() || Writer::can_feed(self.source, piece);
+            if number > 0
+                && (piece.waiting() > room
+                    || !fits
+                    || self.capture.is_some() && Instant::now() > deadline)
+            {
+                break;
+            }
+            let mut end = piece.next + piece.waiting().min(room);
+            if self.source != Source::Staged && end > piece.next {
+                end = piece.end_of_row(end - 1);
+            }
+            end = self.screen(conn, piece, end)?;
+            let end = match self.capture {
+                Some(_) => {
+                    self.store_rows(conn, (number, piece), end, deadline, (&mut events, change))?
+                }
+                None => self.feed_rows(conn, (number, piece), end, change)?,
+            };
+            self.advance(conn, piece, end, change)?;
+            room = room.saturating_sub(end - piece.next);
+            if end < piece.proposals.rows.len() {
+                break;
+            }
+        }
+        if let Some(capture) = self.capture.as_mut().filter(|_| !events.is_empty()) {
+            for block in capture.blocks(conn, events, self.ledger.keeps_undo)? {
+                self.record(conn, &block)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn driver(&self) -> Option<&Marks> {
+        Marks::of_driver(self.marks, self.batched)
+    }
+
+    fn record(&mut self, conn: &Connection, block: &[u8]) -> Result<(), DbError> {
+        let statement = (self.step.position, self.step.statement.foreign_keys);
+        self.stored.records.push(self.ledger.append(conn, statement, "rows", block)?);
+        Ok(())
+    }
+
+    /// Gives a verdict to the proposals before `end` that the application's writes have overtaken. Returns where to
+    /// stop: at `end`, or at a row that has failed.
+    fn screen(&mut self, conn: &Connection, piece: &mut Piece, mut end: usize) -> Result<usize> {
+        if let Some(marks) = self.driver() {
+            let last = marks.watch.last_notes(conn)?.0;
+            if self.evaluates_in_lock && last > piece.seen {
+                end = stragglers::evaluate_again(conn, self.batched, piece, last)?;
+            }
+            match (self.source, self.pass) {
+                _ if !marks.any(conn, "1")? => {}
+                (Source::Ranges, Some(pass)) => defer_changed(conn, marks, pass, piece)?,
+                _ => self.judge_each(conn, marks, piece, end)?,
+            }
+        }
+        if self.source != Source::Staged {
+            recheck::under_lock(conn, self.batched, self.marks, piece, end, self.time)
+                .map(|checked| end = checked)?;
+        }
+        let has_failed = |at: &usize| {
+            matches!(piece.verdicts.get(&piece.proposals.rows[*at].key), Some(Verdict::Failed(_)))
+        };
+        let failed = (piece.next..end)
+            .filter(|_| !self.skips_errors && !piece.verdicts.is_empty())
+            .find(has_failed);
+        Ok(failed.unwrap_or(end))
+    }
+
+    /// Looks up the mark of each proposal before `end`.
+    fn judge_each(
+        &self,
+        conn: &Connection,
+        marks: &Marks,
+        piece: &mut Piece,
+        end: usize,
+    ) -> Result<(), DbError> {
+        let seen = match self.pass.map(|pass| &pass.frontier) {
+            Some(Frontier::Snapshot(last)) => *last,
+            _ => piece.seen,
+        };
+        for row in &piece.proposals.rows[piece.next..end] {
+            let Some(mark) = marks.get(conn, &row.key)? else { continue };
+            let verdict = match self.pass.and_then(|pass| pass.why_left(&mark)) {
+                Some(why) => Verdict::Left(why),
+                None if mark.note <= seen => continue,
+                None if self.source == Source::Staged && (mark.has_moved || !mark.is_gone) => {
+                    Verdict::Left(CHANGED_SINCE)
+                }
+                None if self.gives_up && !mark.is_gone => Verdict::Left(KEEPS_CHANGING),
+                None => Verdict::Skipped,
+            };
+            piece.verdicts.insert(row.key.clone(), verdict);
+        }
+        Ok(())
+    }
+
+    fn feed_rows(
+        &mut self,
+        conn: &Connection,
+        (number, piece): (usize, &mut Piece),
+        end: usize,
+        change: &mut ChangeRow,
+    ) -> Result<usize> {
+        let Some(feed) = self.feed.filter(|_| end > piece.next) else { return Ok(end) };
+        self.stored.last = Some((number, piece.proposals.rows[piece.next].key.clone()));
+        let (rows, block) = feed
+            .store(conn, piece, piece.next..end, self.ledger.keeps_undo)?
+            .ok_or(RunError::TooMuch)?;
+        if rows > 0 {
+            self.record(conn, &block)?;
+        }
+        self.stored.attempted += rows;
+        change.counters.rows_written += rows;
+        Ok(end)
+    }
+
+    /// Stores proposals one by one, until `end` or the deadline; returns where it has stopped.
+    fn store_rows(
+        &mut self,
+        conn: &Connection,
+        (number, piece): (usize, &Piece),
+        end: usize,
+        deadline: Instant,
+        (events, change): (&mut Vec<Event>, &mut ChangeRow),
+    ) -> Result<usize> {
+        let what = "store a row";
+        let sql = self.batched.query.store_sql(&self.batched.clauses);
+        // A function that only the application has fails for the rows whose triggers call it.
+        let mut statement =
+            crate::db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(what)?;
+        let written = self
+            .marks
+            .iter()
+            .filter(|marks| self.batched.effects.direct.contains_key(&marks.table.name));
+        let marked =
+            written.filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect::<Vec<_>>();
+        for at in piece.next..end {
+            let (rows, row) = (&piece.proposals.rows, &piece.proposals.rows[at]);
+            let is_first_of_row = at == piece.next || rows[at - 1].key != row.key;
+            if is_first_of_row && at > piece.next && Instant::now() > deadline {
+                return Ok(at);
+            }
+            if !piece.verdicts.is_empty() && piece.verdicts.contains_key(&row.key) {
+                continue;
+            }
+            self.stored.attempted += 1;
+            self.stored.rows_of_driver += u64::from(is_first_of_row);
+            self.stored.last = Some((number, row.key.clone()));
+            let first = if self.batched.verb == Verb::Insert {
+                Ok(1)
+            } else {
+                row.key.bind(&mut statement)
+            };
+            let bound = first
+                .and_then(|first| bind(&mut statement, first, piece.proposals.new_values(row)));
+            match bound.and_then(|_| statement.raw_execute()).doing(what) {
+                Ok(rows) => change.counters.rows_written += rows as u64,
+                Err(error) => {
+                    let message = row_error(error)?;
+                    let collisions: Vec<Event> =
+                        take_events().into_iter().filter(|event| event.is_collision).collect();
+                    let is_overtaken = message.starts_with("UNIQUE")
+                        && self.touches_marked(conn, &marked, &row.key, &collisions)?;
+                    self.stored.refusal = Some(if is_overtaken {
+                        Verdict::Left(OVERWRITES)
+                    } else {
+                        Verdict::Failed(message)
+                    });
+                    return Err(RunError::TooMuch);
+                }
+            }
+            let caused =
+                self.capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.settle(conn))?;
+            if self.touches_marked(conn, &marked, &row.key, &caused)? {
+                self.stored.refusal = Some(Verdict::Left(OVERWRITES));
+                return Err(RunError::TooMuch);
+            }
+            self.move_marks(conn, &marked, &caused)?;
+            events.extend(caused);
+        }
+        Ok(end)
+    }
+
+    /// The marks of the table that an event is about, if there are any.
+    fn marks_for<'m>(&self, marked: &[&'m Marks], event: &Event) -> Option<&'m Marks> {
+        let shape = &self.capture.as_ref()?.shapes[event.shape];
+        marked.iter().copied().find(|marks| marks.table.name == shape.table)
+    }
+
+    /// Whether storing the row at `key` has changed another row that belongs to the application: by a conflict clause, or
+    /// by deleting what an earlier statement should have copied.
+    fn touches_marked(
+        &self,
+        conn: &Connection,
+        marked: &[&Marks],
+        key: &Key,
+        events: &[Event],
+    ) -> Result<bool, DbError> {
+        for event in events.iter().filter(|_| self.source != Source::Followed) {
+            let (Some(marks), Some(capture)) = (self.marks_for(marked, event), &self.capture)
+            else {
+                continue;
+            };
+            let shape = &capture.shapes[event.shape];
+            let is_target = shape.table.eq_ignore_ascii_case(&self.batched.clauses.table);
+            let is_own = is_target && self.batched.verb != Verb::Insert && event.former_key == *key;
+            let mark = if is_own || shape.verb == Verb::Insert {
+                None
+            } else {
+                marks.get(conn, &event.former_key)?
+            };
+            let Some(mark) = mark.filter(|mark| !mark.is_gone) else { continue };
+            let overwrites =
+                || shape.columns.iter().any(|column| mark.changed.contains(&label(column)));
+            let is_protected = match (is_target, self.batched.verb, shape.verb) {
+                (true, Verb::Insert, _) | (true, Verb::Update, Verb::Delete) => {
+                    mark.is_inserted || overwrites()
+                }
+                (_, _, Verb::Delete) => {
+                    marks.watch.read.is_some() && (mark.is_inserted || mark.is_behind)
+                }
+                _ => false,
+            };
+            if is_protected {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Has marks follow the rows whose keys we change, and go with those that we delete.
+    fn move_marks(
+        &self,
+        conn: &Connection,
+        marked: &[&Marks],
+        events: &[Event],
+    ) -> Result<(), DbError> {
+        for event in events.iter().filter(|event| event.key != event.former_key) {
+            let Some(marks) = self.marks_for(marked, event) else { continue };
+            marks.remove(conn, &event.key)?;
+            if let Some(mark) = marks.get(conn, &event.former_key)? {
+                marks.remove(conn, &event.former_key)?;
+                marks.put(conn, &event.key, &mark)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Passes over the rows of a range that the statement leaves alone, or that have changed since they were read. Those are
+/// evaluated again when the walk has ended.
+fn defer_changed(
+    conn: &Connection,
+    marks: &Marks,
+    pass: &Pass,
+    piece: &mut Piece,
+) -> Result<(), DbError> {
+    let Some(range) = &piece.range else { return Ok(()) };
+    for (key, mark) in marks.within(conn, range, usize::MAX)? {
+        let is_changed = mark.note > piece.seen;
+        if is_changed && !mark.is_gone && !pass.skips(&mark) {
+            marks.put(conn, &key, &Mark { todo_by: Some(pass.position), ..mark.clone() })?;
+        }
+        if is_changed || pass.skips(&mark) {
+            piece.verdicts.insert(key, Verdict::Skipped);
+        }
+    }
+    Ok(())
+}

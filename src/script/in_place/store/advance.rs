@@ -1,0 +1,109 @@
+//! Ends a piece of a batch: lists the rows that were not stored, and moves the checkpoint.
+
+use std::collections::HashSet;
+use std::ops::Range;
+
+use rusqlite::Connection;
+
+use super::Batch;
+use crate::db::{DbError, Sql};
+use crate::job::state::ChangeRow;
+use crate::script::conflicts::left::{LeftRow, shown};
+use crate::script::conflicts::marks::Mark;
+use crate::script::in_place::proposal::{Piece, Verdict};
+use crate::script::in_place::write::Source;
+
+impl Batch<'_> {
+    /// Records the verdicts before `end`, and moves the checkpoint there.
+    pub(super) fn advance(
+        &mut self,
+        conn: &Connection,
+        piece: &Piece,
+        end: usize,
+        change: &mut ChangeRow,
+    ) -> Result<(), DbError> {
+        let rows = &piece.proposals.rows;
+        let is_picked = matches!(self.source, Source::Stragglers | Source::Followed);
+        if is_picked || !piece.verdicts.is_empty() {
+            self.settle_rows(conn, piece, piece.next..end, change)?;
+        }
+        if let Some(next) = rows.get(end).filter(|_| !self.skips_errors)
+            && let Some(Verdict::Failed(message)) = piece.verdicts.get(&next.key)
+            && end == piece.next
+        {
+            self.stored.failure = Some((next.key.clone(), message.clone()));
+        }
+        self.stored.ends.push(end);
+        let taken = (end - piece.next) as u64;
+        match &piece.range {
+            Some(range) if end == rows.len() => {
+                change.checkpoint = Some(range.through.to_text());
+                change.counters.rows_passed += range.rows;
+            }
+            Some(range) if taken > 0 => {
+                change.checkpoint = Some(rows[end - 1].key.position().to_text());
+                change.counters.rows_passed += taken.min(range.rows);
+            }
+            None if self.source == Source::Staged => {
+                change.counters.rows_passed += taken;
+                if end == rows.len() {
+                    let sql =
+                        format!("DELETE FROM {} WHERE first < ?1", self.ledger.table("staged"));
+                    conn.run("remove stored proposals", &sql, [change.counters.rows_passed])?;
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Lists the rows that are left or have failed, and brings the marks of picked rows up to date.
+    fn settle_rows(
+        &self,
+        conn: &Connection,
+        piece: &Piece,
+        rows: Range<usize>,
+        change: &mut ChangeRow,
+    ) -> Result<(), DbError> {
+        let mut settled = HashSet::new();
+        for key in
+            piece.proposals.rows[rows].iter().map(|row| &row.key).filter(|key| settled.insert(*key))
+        {
+            let left = match piece.verdicts.get(key) {
+                Some(Verdict::Left(why)) => Some(((*why).to_owned(), Some(true))),
+                Some(Verdict::Failed(message)) => Some((message.clone(), None)),
+                Some(Verdict::Skipped) | None => None,
+            };
+            let is_left = left.is_some();
+            if let Some((reason, matches)) = left {
+                let driver = self.batched.driver();
+                let table =
+                    driver.map_or(&self.batched.clauses.table, |driver| &driver.name).clone();
+                let row = LeftRow {
+                    line: self.step.statement.line,
+                    table,
+                    key: shown(conn, driver, key)?,
+                    reason,
+                    matches,
+                };
+                self.ledger.leave(conn, self.step.position, &row)?;
+                change.counters.rows_skipped += u64::from(matches.is_none());
+            }
+            let is_picked = matches!(self.source, Source::Stragglers | Source::Followed);
+            let Some(marks) = self.driver().filter(|_| is_left || is_picked) else { continue };
+            let mut mark: Mark = marks.get(conn, key)?.unwrap_or_default();
+            match self.pass {
+                Some(pass) if is_left => {
+                    // None of its cells has been read.
+                    mark.is_held |= mark.changed.is_empty();
+                    pass.leave(&mut mark);
+                }
+                _ if !is_left && mark.note > piece.seen => continue,
+                Some(pass) => (mark.done_by, mark.todo_by) = (Some(pass.position), None),
+                None => mark.follow_from = self.step.position + 1,
+            }
+            marks.put(conn, key, &mark)?;
+        }
+        Ok(())
+    }
+}

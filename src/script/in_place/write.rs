@@ -1,0 +1,359 @@
+//! The single writer of a statement: stores proposals at the job's pace, each batch in one transaction with its block
+//! and the checkpoint.
+
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::Sender;
+
+use super::feed::Feed;
+use super::proposal::{Key, Piece, Verdict};
+use super::replicated::{Route, records_per_row};
+use super::store::{Batch, Stored};
+use crate::db::quote::ident;
+use crate::db::{self, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::state::ChangeRow;
+use crate::script::analyse::Batched;
+use crate::script::analyse::calls::Balance;
+use crate::script::analyse::explain::with_remedy;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::conflicts::left::shown;
+use crate::script::conflicts::marks::{Frontier, Pass};
+use crate::script::run::Runner;
+use crate::script::undo::block::dense;
+use crate::script::undo::capture::{self, Capture};
+
+/// How long the writer waits for further proposals while it has some.
+const GATHER_TIME: Duration = Duration::from_millis(100);
+/// The memory of the proposals of one transaction.
+const GATHER_BYTES: usize = 8 << 20;
+/// Rows that a reader may go through at once however few a transaction may write.
+const RANGE_ROWS_MIN: u64 = 128;
+
+/// Where proposals come from, which decides what the checkpoint is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Source {
+    /// Ranges of the driver; the checkpoint is a position in it.
+    Ranges,
+    /// Stored proposals; the checkpoint is their number.
+    Staged,
+    /// Rows that the walk has passed over; the checkpoint is in their marks.
+    Stragglers,
+    /// Rows that the application has written after the statement; the checkpoint is in their marks.
+    Followed,
+}
+
+pub(crate) struct Writer<'w> {
+    pub step: &'w Step,
+    pub batched: &'w Batched,
+    pub source: Source,
+    pub pass: Option<Pass>,
+    /// As it was last committed.
+    pub change: ChangeRow,
+    pub feed: Option<Feed>,
+    /// Takes the number of each block that is committed.
+    pub to_verify: Option<Sender<i64>>,
+    /// Whether the picked rows are evaluated again under the lock, because they keep changing.
+    pub evaluates_in_lock: bool,
+    /// Whether a row that has changed since its evaluation is left alone, because it keeps changing.
+    pub gives_up: bool,
+    /// The rows that the other statements of the file have passed, and have in all.
+    others: (u64, u64),
+    queue: VecDeque<Piece>,
+    capture: Option<Capture>,
+    finds_collisions: bool,
+    /// The most rows of the next transaction, while the row that makes one fail is looked for.
+    suspects: u64,
+}
+
+/// The rows that some statements have passed, and have in all.
+pub(crate) fn rows_of(changes: &[ChangeRow]) -> (u64, u64) {
+    let done = |change: &ChangeRow| {
+        if change.filled { change.rows_total } else { change.counters.rows_passed }
+    };
+    (changes.iter().map(done).sum(), changes.iter().map(|change| change.rows_total).sum())
+}
+
+impl<'w> Writer<'w> {
+    pub fn new(
+        runner: &Runner<'_, '_>,
+        step: &'w Step,
+        batched: &'w Batched,
+        changes: Vec<ChangeRow>,
+        source: Source,
+    ) -> Result<Self> {
+        let (own, others): (Vec<_>, Vec<_>) =
+            changes.into_iter().partition(|change| change.position == step.position);
+        let change = own.into_iter().next().ok_or(RunError::SchemaChanged)?;
+        let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
+        let is_replicated = !matches!(runner.route, Route::Local);
+        Ok(Self {
+            pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
+            feed: Feed::of(batched).filter(|_| !is_replicated),
+            others: rows_of(&others),
+            finds_collisions: batched.may_replace(),
+            to_verify: None,
+            evaluates_in_lock: false,
+            gives_up: false,
+            queue: VecDeque::new(),
+            capture: None,
+            suspects: u64::MAX,
+            step,
+            batched,
+            source,
+            change,
+        })
+    }
+
+    /// The rules for a statement whose checkpoint is in `change`, or whose proposals are `staged`.
+    pub fn pass(
+        step: &Step,
+        batched: &Batched,
+        change: &ChangeRow,
+        staged: Option<(i64, i64)>,
+    ) -> Option<Pass> {
+        let checkpoint = change.checkpoint_position();
+        Pass::new(
+            step.position,
+            batched,
+            staged.map_or(Frontier::Through(checkpoint), |(last, _)| Frontier::Snapshot(last)),
+        )
+    }
+
+    /// The rows that the file has passed, and has in all.
+    fn progress(&self) -> (u64, u64) {
+        (self.others.0 + self.change.counters.rows_passed, self.others.1 + self.change.rows_total)
+    }
+
+    /// The most rows that one range, and one transaction, may go through if `rows` would be best.
+    pub fn range_rows_max(&self, runner: &Runner<'_, '_>, rows: u64) -> u64 {
+        let tuning = runner.job.pace.tuning();
+        let of_stage = tuning.stage_percent.map_or(u64::MAX, |_| self.progress().1 / 100);
+        rows.max(RANGE_ROWS_MIN).min(tuning.batch_rows_max).min(of_stage).max(1)
+    }
+
+    /// Stores what `next` gives until that is `None`. `next` is told how many rows a range should have at most.
+    /// It returns a blank piece if it has none yet.
+    pub fn write_all(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        next: &mut dyn FnMut(u64) -> Result<Option<Piece>>,
+    ) -> Result<()> {
+        let is_walk = matches!(self.source, Source::Ranges | Source::Staged);
+        if is_walk {
+            let (done, total) = self.progress();
+            runner.job.pace.stage(Stage::Filling, done, total);
+        }
+        let (mut has_ended, mut balance) = (false, Balance::new());
+        let has_calls = !self.batched.query.calls.is_empty();
+        loop {
+            let rows = runner
+                .job
+                .turn()?
+                .min(self.suspects)
+                .min(runner.route.rows_max(runner.job, records_per_row(self.batched)));
+            runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
+            let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
+            while !has_ended
+                && (self.queue.is_empty()
+                    || self.has_room(rows, passed_max) && began.elapsed() < GATHER_TIME)
+            {
+                let piece = next(self.range_rows_max(runner, rows))?;
+                has_ended = piece.is_none();
+                if piece.as_ref().is_some_and(Piece::is_blank) {
+                    break;
+                }
+                self.queue.extend(piece);
+            }
+            let waited = began.elapsed();
+            balance.waiting += waited;
+            if has_calls && is_walk {
+                balance.report(runner)?;
+            }
+            if self.queue.is_empty() && has_ended {
+                return Ok(());
+            } else if self.queue.is_empty() {
+                runner.job.pace.idle(&mut runner.job.session, Duration::from_micros(1))?;
+                continue;
+            }
+            self.write(runner, rows.min(passed_max))?;
+            balance.writing += began.elapsed().saturating_sub(waited);
+            if is_walk {
+                let (done, total) = self.progress();
+                runner.job.pace.end_after_stage(done, total);
+            }
+        }
+    }
+
+    fn has_room(&self, rows: u64, passed_max: u64) -> bool {
+        let sum = |measure: fn(&Piece) -> u64| self.queue.iter().map(measure).sum::<u64>();
+        sum(|piece| piece.waiting() as u64) < rows
+            && sum(|piece| piece.range.as_ref().map_or(0, |range| range.rows)) < passed_max
+            && sum(|piece| piece.proposals.size() as u64) < GATHER_BYTES as u64
+    }
+
+    /// Whether the feed can store a piece. Its statement goes through every row between the first and the last key.
+    pub fn can_feed(source: Source, piece: &Piece) -> bool {
+        !piece.proposals.is_inexact
+            && (source == Source::Ranges
+                || dense(piece.proposals.rows.iter().map(|row| &row.key), 16).is_some())
+    }
+
+    /// Has the temporary triggers in place, or out of the way, as the first piece needs them.
+    fn choose_method(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
+        let conn = runner.job.conn();
+        let feeds = self.feed.is_some()
+            && self.queue.front().is_some_and(|piece| Self::can_feed(self.source, piece));
+        if feeds && self.capture.take().is_some() {
+            capture::uninstall(conn)?;
+        } else if !feeds && self.capture.is_none() {
+            let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
+            self.capture =
+                Some(Capture::install(conn, &self.batched.recorded_writes(conn)?, colliding)?);
+        }
+        // The watch triggers do nothing for our own writes, but they make an update of a range take two passes.
+        let others = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name NOT GLOB ?2";
+        let own = format!("_dotfill_watch_{}_*", runner.ledger.n);
+        let fires =
+            !feeds || conn.has("list triggers", others, [&self.batched.clauses.table, &own])?;
+        Ok(db::fire_triggers(conn, fires)?)
+    }
+
+    /// Stores at most `rows` proposals in one transaction, or finds out why that cannot be done.
+    fn write(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<()> {
+        self.choose_method(runner)?;
+        let mut batch = Batch {
+            step: self.step,
+            batched: self.batched,
+            source: self.source,
+            pass: self.pass.as_ref(),
+            ledger: &runner.ledger,
+            marks: &runner.marks,
+            feed: self.feed.as_ref(),
+            capture: self.capture.as_mut(),
+            skips_errors: runner.job.options.sql.skip_errors,
+            evaluates_in_lock: self.evaluates_in_lock,
+            gives_up: self.gives_up,
+            time: runner.job.pace.share().time,
+            stored: Stored::default(),
+        };
+        let (queue, mut change) = (&mut self.queue, self.change.clone());
+        let is_recorded = matches!(runner.route, Route::Extension);
+        let records =
+            if matches!(runner.route, Route::Local) { 0 } else { records_per_row(self.batched) };
+        let done = runner.route.transact(runner.job, &runner.ledger, |conn| {
+            let before = change.counters.rows_written;
+            batch.store(conn, queue, rows, &mut change)?;
+            change.counters.change_records_written += if is_recorded {
+                conn.value("count change records", "SELECT crsql_get_seq()", [])?
+            } else {
+                (change.counters.rows_written - before) * records
+            };
+            Ok(change.save(conn)?)
+        });
+        let stored = batch.stored;
+        match done {
+            Ok(None) => Ok(()),
+            Ok(Some(done)) => {
+                let passed = change.counters.rows_passed - self.change.counters.rows_passed;
+                runner.rows_written +=
+                    change.counters.rows_written - self.change.counters.rows_written;
+                runner.job.pace.after_batch(done, stored.attempted, 0);
+                runner.job.pace.passed(passed);
+                self.change = change;
+                self.committed(runner, stored)
+            }
+            Err(error @ (RunError::TooMuch | RunError::TakenBack { .. })) => {
+                let message =
+                    if let RunError::TakenBack { message } = error { Some(message) } else { None };
+                self.rolled_back(stored, message);
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn committed(&mut self, runner: &mut Runner<'_, '_>, stored: Stored) -> Result<()> {
+        self.suspects = self.suspects.saturating_mul(2);
+        let mut written = Vec::new();
+        for end in stored.ends {
+            let Some(piece) = self.queue.front_mut() else { break };
+            if runner.ledger.follows {
+                let keys = piece.proposals.rows[piece.next..end].iter().map(|row| &row.key);
+                written.extend(keys.filter(|key| !piece.verdicts.contains_key(key)).cloned());
+            }
+            if let Some(range) = piece.range.as_mut().filter(|_| end > piece.next) {
+                range.after = Some(piece.proposals.rows[end - 1].key.position());
+                range.rows = range.rows.saturating_sub((end - piece.next) as u64);
+            }
+            piece.next = end;
+            if piece.waiting() == 0 {
+                self.queue.pop_front();
+            }
+        }
+        if let Some(pass) = self.pass.as_mut().filter(|_| self.source == Source::Ranges) {
+            pass.frontier = Frontier::Through(self.change.checkpoint_position());
+        }
+        for record in stored.records {
+            let _ = self.to_verify.as_ref().map(|verifiers| verifiers.send(record));
+        }
+        super::follow::check_settled(runner, self, &written)?;
+        stored.failure.map_or(Ok(()), |(key, message)| Err(self.failure(runner, &key, &message)?))
+    }
+
+    /// Learns from a transaction that was rolled back, so that the next one gets further.
+    fn rolled_back(&mut self, stored: Stored, message: Option<String>) {
+        let Some((at, key)) = stored.last else { return };
+        let is_fed = self.capture.is_none();
+        let Some(piece) = self.queue.get_mut(at) else { return };
+        match (stored.refusal, message) {
+            // The feed does not tell which row it is.
+            _ if is_fed => self
+                .queue
+                .iter_mut()
+                .take(at + 1)
+                .for_each(|piece| piece.proposals.is_inexact = true),
+            // The row may collide with one of the application's, which then wins.
+            (Some(Verdict::Failed(message)), _)
+                if !self.finds_collisions && message.starts_with("UNIQUE") =>
+            {
+                (self.finds_collisions, self.capture) = (true, None);
+            }
+            (Some(verdict), _) => drop(piece.verdicts.insert(key, verdict)),
+            // A deferred constraint has failed at the commit.
+            (None, message) if stored.rows_of_driver <= 1 => {
+                piece.verdicts.insert(key, Verdict::Failed(message.unwrap_or_default()));
+            }
+            (None, _) => self.suspects = (stored.attempted / 2).max(1),
+        }
+    }
+
+    /// Remembers the row that has failed, and returns the error that names it.
+    pub fn failure(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        key: &Key,
+        message: &str,
+    ) -> Result<RunError> {
+        let driver = self.batched.driver();
+        let key_shown = db::quote::shown(&shown(runner.job.conn(), driver, key)?);
+        let row = match driver {
+            Some(driver) => format!("table {}, row ({key_shown})", ident(&driver.name)),
+            None => format!("row {key_shown} of the SELECT"),
+        };
+        runner.transact(|_, ledger| {
+            ledger
+                .current
+                .iter_mut()
+                .for_each(|current| current.failed_row = Some(key.position().to_text()));
+            Ok(())
+        })?;
+        let is_editable = self.source != Source::Staged || self.change.counters.rows_written == 0;
+        Ok(RunError::Statement {
+            at: place(runner.job.migration, &self.step.statement),
+            problem: format!("{row}: {}", with_remedy(message, is_editable)),
+        })
+    }
+}

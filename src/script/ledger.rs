@@ -1,0 +1,307 @@
+//! What a database keeps of a SQL file.
+//!
+//! # Tables (version 1)
+//! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
+//!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
+//! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
+//!   without gaps. `data` is a [`super::undo::block`] if `kind` is `rows`, else a [`super::undo::schema_undo::Inverse`] as JSON.
+//!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries.
+//! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
+//! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
+//!   the blocks of a [`crate::function::Journal`].
+//! - `_dotfill_left_<n>`: the rows that were left alone ([`super::conflicts::left`]).
+//! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::conflicts::watch`]).
+//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: one row each, with rowid 2. Whatever renumbers the rows of a
+//!   table without an index (`VACUUM`) or with one (a dump that is restored) renumbers it too.
+
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+use super::analyse::Verb;
+use super::analyse::connection::Equipment;
+use super::conflicts::watch::Watch;
+use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::job::monitor::Bottleneck;
+use crate::job::options::RunOptions;
+use crate::migration::script::Ddl;
+
+const VERSION: u32 = 1;
+
+/// The tables that every file has, without their number.
+const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
+
+/// Where a file stands.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    #[serde(skip)]
+    pub n: i64,
+    version: u32,
+    /// The one instant that `'now'` is.
+    pub now: String,
+    pub keeps_undo: bool,
+    /// Whether its updates are applied again to rows that the application writes.
+    pub follows: bool,
+    /// The digests of the statements that are done and verified.
+    pub done: Vec<String>,
+    /// The statement after these, if it has begun.
+    pub current: Option<Current>,
+    /// The line of the first statement that has dropped a column, or a table that the file has not created.
+    pub dropped_at: Option<usize>,
+    pub watches: Vec<Watch>,
+    /// The last block whose rows were read back.
+    pub verified: i64,
+    /// The tables that the file has created, by their latest names.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub created: Vec<Created>,
+}
+
+/// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Created {
+    pub table: String,
+    /// The last record of the undo log before it got that name, and before it was dropped.
+    pub since: i64,
+    pub until: Option<i64>,
+}
+
+/// A statement that has begun to run in batches.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct Current {
+    pub digest: String,
+    /// Its text, with its constants in place.
+    pub sql: String,
+    pub verb: Verb,
+    /// The table whose rows it goes through.
+    pub driver: Option<String>,
+    /// Whether it is evaluated whole before its first write.
+    pub is_whole: bool,
+    /// Once its proposals are stored: the last notes in their snapshot, of the driver and of the other tables.
+    pub staged: Option<(i64, i64)>,
+    /// The position of the row that has failed.
+    pub failed_row: Option<String>,
+    /// What last limited its pace, if it calls functions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bottleneck: Option<Bottleneck>,
+}
+
+/// A row of the undo log.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub id: i64,
+    pub is_rows: bool,
+    pub foreign_keys: bool,
+    pub undone: usize,
+    /// `None` if it does not match its hash.
+    pub data: Option<Vec<u8>>,
+}
+
+impl Ledger {
+    /// The ledger of a file that has not begun, with the present time.
+    pub fn new(conn: &Connection) -> Result<Self, DbError> {
+        let now = conn.value("read the time", "SELECT strftime('%Y-%m-%d %H:%M:%f')", [])?;
+        Ok(Self { version: VERSION, now, keeps_undo: true, ..Self::default() })
+    }
+
+    /// The ledgers of all files, with their ids.
+    pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        if !db::has_table(conn, "_dotfill_scripts")? {
+            return Ok(Vec::new());
+        }
+        let (what, sql) =
+            ("read the state of SQL files", "SELECT n, migration, state FROM _dotfill_scripts");
+        let later = format!("{sql} WHERE state ->> 'version' > {VERSION}");
+        if conn.has(what, &later, [])? {
+            let problem = "a later release of dotfill has run a SQL file on it";
+            return Err(DbError::unusable(
+                conn.path().unwrap_or_default(),
+                problem,
+                "upgrade dotfill",
+            ));
+        }
+        conn.all(what, sql, [], |row| {
+            Ok((row.get(1)?, Self { n: row.get(0)?, ..db::json_column(row, 2)? }))
+        })
+    }
+
+    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        Ok(Self::all(conn)?.into_iter().find(|(other, _)| other == id).map(|(_, ledger)| ledger))
+    }
+
+    /// Creates its row and its tables. The caller holds a write transaction.
+    pub fn create(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
+        let what = "create dotfill's tables";
+        let scripts = "CREATE TABLE IF NOT EXISTS _dotfill_scripts \
+                       (n INTEGER PRIMARY KEY, migration TEXT NOT NULL, state TEXT NOT NULL)";
+        conn.execute_batch(scripts).doing(what)?;
+        let insert = "INSERT INTO _dotfill_scripts (migration, state) VALUES (?1, '') RETURNING n";
+        self.n = conn.value(what, insert, [id])?;
+        let [undo, staged, answers, left, rowids, indexed] = TABLES.map(|name| self.table(name));
+        conn.execute_batch(&format!(
+            "CREATE TABLE {undo} (id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, foreign_keys INTEGER, \
+                                  undone INTEGER DEFAULT 0, hash BLOB, data BLOB);
+             CREATE TABLE {staged} (first INTEGER PRIMARY KEY, data BLOB);
+             CREATE TABLE {answers} (position INTEGER, data BLOB);
+             CREATE TABLE {left} (position INTEGER, line INTEGER, table_name TEXT, key TEXT, reason TEXT, \
+                                  matches INTEGER, PRIMARY KEY (position, table_name, key)) WITHOUT ROWID;
+             CREATE TABLE {rowids} (x);
+             CREATE TABLE {indexed} (x UNIQUE);
+             INSERT INTO {rowids} (rowid) VALUES (2);
+             INSERT INTO {indexed} (rowid) VALUES (2);"
+        ))
+        .doing(what)?;
+        self.save(conn)
+    }
+
+    pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
+        let state = serde_json::to_string(self).unwrap_or_default();
+        let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
+        conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
+    }
+
+    /// Drops its row, its tables and its triggers, whatever is left of them.
+    pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
+        let what = "drop dotfill's tables";
+        self.watches.iter().try_for_each(|watch| watch.remove(conn))?;
+        let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
+        conn.execute_batch(&drops.concat()).doing(what)?;
+        conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
+    }
+
+    /// Whether the file keeps an undo log, and has not passed its point of no return.
+    pub fn can_roll_back(&self) -> bool {
+        self.keeps_undo && self.dropped_at.is_none()
+    }
+
+    /// The entry of an existing table that the file has created.
+    pub fn created_mut(&mut self, table: &str) -> Option<&mut Created> {
+        self.created
+            .iter_mut()
+            .find(|one| one.until.is_none() && one.table.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether record `id` of the undo log is about a `table` that the file has created and dropped.
+    pub fn is_discarded(&self, table: &str, id: i64) -> bool {
+        self.created.iter().any(|one| {
+            one.table.eq_ignore_ascii_case(table)
+                && one.since < id
+                && one.until.is_some_and(|until| id <= until)
+        })
+    }
+
+    /// Keeps track of the tables that the file has created, and of its point of no return. `ddl`, in this `line`, is about to
+    /// change the schema; `record` is the last one of the undo log. Returns whether it drops a table that the file has created.
+    pub fn note_schema_change(&mut self, ddl: &Ddl, line: usize, record: i64) -> bool {
+        match (ddl, ddl.removes_from().and_then(|table| self.created_mut(table))) {
+            (Ddl::Create { kind, name }, _) if kind == "table" => {
+                self.created.push(Created { table: name.clone(), since: record, until: None });
+            }
+            (Ddl::RenameTable { to, .. }, Some(created)) => {
+                (created.table, created.since) = (to.clone(), record);
+            }
+            (Ddl::Drop { .. }, Some(created)) => {
+                created.until = Some(record);
+                return true;
+            }
+            (Ddl::Drop { kind, .. }, None) if kind != "table" => {}
+            (Ddl::Drop { .. } | Ddl::DropColumn { .. }, _) => {
+                self.dropped_at = self.dropped_at.or(Some(line));
+            }
+            _ => {}
+        }
+        false
+    }
+
+    /// The name of one of its tables.
+    pub fn table(&self, what: &str) -> String {
+        format!("_dotfill_{what}_{}", self.n)
+    }
+
+    /// The first of its tables that somebody has dropped.
+    pub fn missing_table(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        for table in TABLES.map(|name| self.table(name)) {
+            if !db::has_table(conn, &table)? {
+                return Ok(Some(table));
+            }
+        }
+        Ok(None)
+    }
+
+    pub fn equipment(&self, options: &RunOptions) -> Equipment {
+        Equipment { now: self.now.clone(), functions: options.functions.clone() }
+    }
+
+    /// The watch on a table.
+    pub fn watch(&self, table: &str) -> Option<&Watch> {
+        self.watches.iter().find(|watch| watch.table.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether the rowids of `table` may have changed since the file began.
+    pub fn was_renumbered(&self, conn: &Connection, table: &Table) -> Result<bool, DbError> {
+        if table.key_kind != KeyKind::Rowid {
+            return Ok(false);
+        }
+        let has_key = table.column(&table.key[0].name).is_some();
+        let witness = self.table(if has_key { "indexed_rowids" } else { "rowids" });
+        Ok(!conn.has(
+            "look for a VACUUM",
+            &format!("SELECT 1 FROM {witness} WHERE rowid = 2"),
+            [],
+        )?)
+    }
+
+    /// Appends to the undo log; returns the number of the record.
+    pub fn append(
+        &self,
+        conn: &Connection,
+        (position, foreign_keys): (usize, bool),
+        kind: &str,
+        data: &[u8],
+    ) -> Result<i64, DbError> {
+        let sql =
+            format!("INSERT INTO {} VALUES (NULL, ?1, ?2, ?3, 0, ?4, ?5)", self.table("undo"));
+        let hash = blake3::hash(data);
+        conn.run(
+            "write the undo log",
+            &sql,
+            (position, kind, foreign_keys, hash.as_bytes(), data),
+        )?;
+        Ok(conn.last_insert_rowid())
+    }
+
+    /// The number of the last record; 0 if there is none.
+    pub fn last_record(&self, conn: &Connection) -> Result<i64, DbError> {
+        let sql = format!("SELECT coalesce(max(id), 0) FROM {}", self.table("undo"));
+        conn.value("read the undo log", &sql, [])
+    }
+
+    pub fn record(&self, conn: &Connection, id: i64) -> Result<Option<Record>, DbError> {
+        let sql = format!(
+            "SELECT kind = 'rows', foreign_keys, undone, hash, data FROM {} WHERE id = ?1",
+            self.table("undo")
+        );
+        conn.first("read the undo log", &sql, [id], |row| {
+            let (hash, data) = (row.get_ref(3)?.as_blob().ok(), row.get_ref(4)?.as_blob().ok());
+            let data =
+                data.filter(|data| hash == Some(blake3::hash(data).as_bytes())).map(<[u8]>::to_vec);
+            Ok(Record {
+                id,
+                is_rows: row.get(0)?,
+                foreign_keys: row.get(1)?,
+                undone: row.get(2)?,
+                data,
+            })
+        })
+    }
+
+    /// A digest of the whole undo log, and its size in bytes.
+    pub fn summarise_log(&self, conn: &Connection) -> Result<(String, u64), DbError> {
+        let (mut hasher, mut bytes) = (blake3::Hasher::new(), 0);
+        let sql = format!("SELECT hash, length(data) FROM {} ORDER BY id", self.table("undo"));
+        db::each_row(conn, ("read the undo log", &sql), [], &mut |row| {
+            hasher.update(row.get_ref(0)?.as_bytes().unwrap_or_default());
+            bytes += row.get::<_, Option<u64>>(1)?.unwrap_or_default();
+            Ok(true)
+        })?;
+        Ok((hasher.finalize().to_hex().to_string(), bytes))
+    }
+}

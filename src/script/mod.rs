@@ -1,0 +1,36 @@
+//! The engine for SQL files: runs their statements once, online.
+//!
+//! | part | what it does |
+//! |---|---|
+//! | [`analyse`] | runs the file on an empty copy of the schema, and finds out what each statement reads and writes |
+//! | [`in_place`] | runs a statement on the application's tables, in batches |
+//! | [`conflicts`] | records the application's writes meanwhile, and decides what they mean for each row |
+//! | [`undo`] | the undo log, and `rollback` |
+//! | [`copy`] | copies of tables that take the place of their originals |
+//! | [`ledger`] | what the database keeps of a file |
+//!
+//! The lease, the pace, pauses and limits are those of [`crate::job::Job`].
+
+mod analyse;
+mod check;
+mod conflicts;
+pub(crate) mod copy;
+mod end;
+mod in_place;
+mod ledger;
+mod plan;
+mod rebuild;
+mod run;
+mod selection;
+mod undo;
+
+pub(crate) use analyse::calls::bottleneck;
+pub(crate) use check::{check, check_unedited};
+pub use conflicts::left::{LeftRow, rows_left};
+pub(crate) use end::{close, forget, why_only_forget};
+pub(crate) use in_place::follow::has_pending_rows;
+pub(crate) use in_place::verify::verify_record;
+pub use plan::plan;
+pub(crate) use plan::plan_in_order;
+pub(crate) use run::{report, run};
+pub(crate) use undo::rollback::rollback;

@@ -1,0 +1,226 @@
+//! What a SQL file will do and cost: runs it on a [`Sample`] of the rows, and scales the result. Writes nothing.
+
+mod advice;
+pub(crate) mod sample;
+mod trial;
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use self::trial::{scaled, try_batched, try_plain};
+use super::analyse::rehearse::{How, Step, cut};
+use super::check::judge;
+use super::in_place::propose::row_error;
+use super::in_place::replicated;
+use super::ledger::Ledger;
+use super::plan::sample::Sample;
+use crate::db::crdt::reader;
+use crate::db::effects::describe_writes;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Table, used_bytes};
+use crate::derived::plan::{SampleRow, ScriptPlan, StatementPlan};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl};
+
+/// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
+///
+/// # Errors
+/// [`crate::api::engine::RunError`] if the file cannot run on this database.
+pub fn plan(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    is_exact: bool,
+) -> Result<ScriptPlan> {
+    plan_in_order(db, &[migration], options, is_exact)?
+        .pop()
+        .unwrap_or_else(|| Ok(ScriptPlan::default()))
+}
+
+/// Plans each file on what the files before it leave. The list ends with the first file that is refused.
+pub(crate) fn plan_in_order(
+    db: &Path,
+    migrations: &[&Migration],
+    options: &RunOptions,
+    is_exact: bool,
+) -> Result<Vec<Result<ScriptPlan>>> {
+    let (conn, mut schema, mut files, mut refusal) = (reader(db)?, None, Vec::new(), None);
+    for migration in migrations {
+        match judge(&conn, &mut schema, migration, options) {
+            Ok(file) => files.push(file),
+            Err(error) => {
+                refusal = Some(error);
+                break;
+            }
+        }
+    }
+    let mut plans = Vec::new();
+    if let Some((first, _)) = files.first() {
+        let steps: Vec<&Step> = files.iter().flat_map(|(_, steps)| steps).collect();
+        let mut sample = Sample::take(&conn, db, &steps, &first.equipment(options), is_exact)?;
+        for ((ledger, steps), migration) in files.into_iter().zip(migrations) {
+            plans.push(plan_file(&conn, &mut sample, (ledger, &steps), options).map(|plan| {
+                ScriptPlan {
+                    migration: migration.id.to_string(),
+                    database: db.display().to_string(),
+                    switches_to_wal: !db::is_in_wal_mode(db),
+                    ..plan
+                }
+            }));
+        }
+    }
+    plans.extend(refusal.map(Err));
+    Ok(plans)
+}
+
+fn plan_file(
+    conn: &Connection,
+    sample: &mut Sample,
+    (mut ledger, steps): (Ledger, &[Step]),
+    options: &RunOptions,
+) -> Result<ScriptPlan> {
+    let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
+    for step in steps {
+        let mut planned = describe(step);
+        planned.not_undone = not_undone(&sample.conn, &mut ledger, step)?;
+        planned.warnings.extend(
+            planned.not_undone.iter().map(|what| format!("`rollback` does not undo {what}")),
+        );
+        planned.warnings.extend(warning(&sample.conn, &mut ledger, steps, step));
+        let created = step.batched().map(|batched| Ddl::Create {
+            kind: "table".to_owned(),
+            name: batched.clauses.table.clone(),
+        });
+        if let Some(ddl) = step.ddl().or(created.as_ref()).filter(|_| step.is_effective)
+            && ledger.note_schema_change(ddl, step.statement.line, 0)
+            && step.rebuild.is_some()
+        {
+            ledger.dropped_at.get_or_insert(step.statement.line);
+        }
+        try_step(conn, sample, step, options, &mut planned)?;
+        plan.seconds += planned.seconds;
+        plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
+        plan.undo_bytes += planned.undo_bytes;
+        plan.statements.push(planned);
+    }
+    Ok(ScriptPlan { point_of_no_return: ledger.dropped_at, ..plan })
+}
+
+fn try_step(
+    conn: &Connection,
+    sample: &mut Sample,
+    step: &Step,
+    options: &RunOptions,
+    planned: &mut StatementPlan,
+) -> Result<()> {
+    // The sample has no rows for triggers to read, and enforces no foreign keys.
+    sample.is_faithful &=
+        planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
+    let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
+    let tried = match &step.how {
+        How::Batched { batched, create } => {
+            try_batched(sample, (batched, create.as_deref()), options, planned)
+        }
+        How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
+        How::CheckForeignKeys => Ok(()),
+    };
+    match tried {
+        Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
+        other => other?,
+    }
+    let is_skipped = options.sql.skip_errors && step.batched().is_some() && step.rebuild.is_none();
+    planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
+    sample.is_faithful &= planned.failure.is_none();
+    planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
+    let Some(batched) = step.batched() else { return Ok(()) };
+    if step.rebuild.is_some() {
+        let grown = used_bytes(&sample.conn)?.saturating_sub(before);
+        (planned.undo_bytes, planned.copy_bytes) =
+            (0, scaled(grown, sample.scale(&batched.clauses.table)));
+        planned.evaluated_whole = None;
+    }
+    if replicated::written(conn, step)?.is_some() {
+        planned.fleet =
+            Some(replicated::cost(batched, planned.rows_matching, row_bytes(&planned.sample)));
+    }
+    Ok(())
+}
+
+/// Whether what `step` does to a row depends on rows that the sample does not have.
+fn misses_rows(sample: &Sample, step: &Step) -> bool {
+    let read = match &step.how {
+        How::Batched { batched, .. } if batched.query.is_ordered() => batched.reads(),
+        How::Batched { batched, .. } => batched.other_reads.clone(),
+        How::Plain { reads, .. } => reads.clone(),
+        How::CheckForeignKeys => return false,
+    };
+    read.keys().any(|table| sample.scale(table) > 1.0)
+}
+
+/// The writes of `step` that no undo log records. `conn` has the schema as it is before the step.
+fn not_undone(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    step: &Step,
+) -> Result<Option<String>, DbError> {
+    if step.statement.action != Action::Rows {
+        return Ok(None);
+    }
+    let relation = db::relation(conn, &cut(&step.sql).table)?;
+    let unrecorded =
+        relation.filter(|[kind, name, _]| kind != "table" && ledger.created_mut(name).is_none());
+    Ok(unrecorded
+        .map(|[_, name, _]| format!("writes to {}, which is not an ordinary table", ident(&name))))
+}
+
+/// How a write of the application can stop `step`, or escape it.
+fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) -> Option<String> {
+    if let Some(part) = &step.rebuild {
+        let table = Table::read_to_index(conn, &part.table).ok().filter(|_| part.copies)?;
+        return crate::script::copy::has_blobs(&table).then(|| {
+            "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost; see `dotfill guide rebuilds`".to_owned()
+        });
+    }
+    let table = step.dropped_table().filter(|table| ledger.created_mut(table).is_none())?;
+    let earlier = steps.iter().filter(|earlier| earlier.position < step.position);
+    let mut read =
+        earlier.filter_map(Step::batched).flat_map(|batched| batched.reads().into_keys());
+    read.any(|name| name.eq_ignore_ascii_case(table)).then(|| {
+        format!(
+            "this is not an online rebuild (see `dotfill guide rebuilds`): the run stops here if the application writes rows of {} that were already read",
+            ident(table)
+        )
+    })
+}
+
+/// The mean bytes of a key and of the new values, among some rows.
+fn row_bytes(rows: &[SampleRow]) -> (u64, u64) {
+    let mean = |bytes: fn(&SampleRow) -> usize| {
+        (rows.iter().map(bytes).sum::<usize>() / rows.len().max(1)) as u64
+    };
+    (mean(|row| row.key.as_ref().map_or(0, String::len)), mean(|row| db::encoded(&row.after).len()))
+}
+
+fn describe(step: &Step) -> StatementPlan {
+    let mut planned = StatementPlan {
+        line: step.statement.line,
+        sql: step.statement.summary(),
+        is_exact: true,
+        ..StatementPlan::default()
+    };
+    let Some(effects) = step.effects() else { return planned };
+    planned.triggers = effects
+        .triggers
+        .iter()
+        .map(|(name, writes)| format!("{name} {}", describe_writes(writes)))
+        .collect();
+    if let Some(batched) = step.batched() {
+        let mut cascades = effects.direct.clone();
+        cascades.retain(|table, _| !table.eq_ignore_ascii_case(&batched.clauses.table));
+        planned.cascades.extend((!cascades.is_empty()).then(|| describe_writes(&cascades)));
+    }
+    planned
+}

@@ -1,0 +1,271 @@
+//! Runs one statement on the sample, and scales its rows, time and bytes to the real tables.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use rusqlite::{Connection, ErrorCode, params_from_iter};
+
+use super::advice::advise_indexes;
+use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
+use crate::derived::plan::{IndexWays, SampleRow, StatementPlan};
+use crate::function::AskOptions;
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::migration::script::Ddl;
+use crate::script::analyse::query::Rows;
+use crate::script::analyse::rehearse::{Step, run_to_end};
+use crate::script::analyse::{Batched, Verb};
+use crate::script::conflicts::left::shown;
+use crate::script::copy::{Rebuild, try_copy};
+use crate::script::in_place::feed::Feed;
+use crate::script::in_place::proposal::{Proposal, Proposals, bind, values};
+use crate::script::in_place::propose::{Evaluation, row_error};
+use crate::script::in_place::staged::failing_rows;
+use crate::script::plan::sample::{Sample, indexed_table, ratio};
+use crate::script::undo::capture::{self, Capture};
+
+/// The rows that are shown of each statement.
+const SHOWN: usize = 3;
+/// How long a statement is evaluated on the sample.
+const EVALUATION_TIME: Duration = Duration::from_secs(2);
+/// How often each call of the user's functions in a statement is made at most: calls may be slow, or cost money.
+const CALLS_MAX: u64 = 32;
+
+pub(super) fn try_plain(
+    sample: &mut Sample,
+    step: &Step,
+    options: &RunOptions,
+    planned: &mut StatementPlan,
+) -> Result<(), DbError> {
+    sample
+        .conn
+        .pragma_update(None, "legacy_alter_table", step.statement.legacy_alter_table)
+        .doing("try a statement")?;
+    let online = match (indexed_table(step).filter(|_| step.is_effective), step.ddl()) {
+        (Some(table), Some(Ddl::Create { name, .. })) => {
+            let rebuild = Rebuild::adding_index(&sample.conn, &table, name, &step.sql);
+            rebuild.and_then(|rebuild| try_copy(&sample.conn, rebuild)).ok()
+        }
+        _ => None,
+    };
+    let (before, began) = (used_bytes(&sample.conn)?, Instant::now());
+    tolerating_search_index(run_to_end(&sample.conn, &step.sql), ()).doing("try a statement")?;
+    // These go through every row of their table.
+    let table = match step.ddl() {
+        Some(Ddl::DropColumn { table, .. } | Ddl::Alter { table }) => Some(table.clone()),
+        Some(Ddl::RenameTable { from, to }) => {
+            sample.set_scale(to, sample.scale(from));
+            None
+        }
+        _ => indexed_table(step).or(step.dropped_table().map(str::to_owned)),
+    };
+    let (seconds, scale) =
+        (began.elapsed().as_secs_f64(), table.map_or(1.0, |table| sample.scale(&table)));
+    planned.seconds = seconds * scale;
+    planned.lock_seconds = planned.seconds;
+    let index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);
+    let ways = online.map(|(online_seconds, bytes)| IndexWays {
+        locking_seconds: planned.seconds,
+        index_bytes,
+        online_seconds: online_seconds * scale,
+        online_bytes: scaled(bytes, scale),
+        online_wal_bytes: options.tuning.wal_bytes_max.min(scaled(bytes, scale)),
+    });
+    match &step.rebuild {
+        None => planned.index_ways = ways,
+        // In the swap it runs on an empty table.
+        Some(part) => {
+            (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
+            if let Some(ways) = ways.filter(|_| part.copies) {
+                (planned.seconds, planned.copy_bytes) = (ways.online_seconds, ways.online_bytes);
+            }
+        }
+    }
+    Ok(())
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    clippy::cast_precision_loss,
+    reason = "an estimate"
+)]
+pub(super) fn scaled(count: u64, scale: f64) -> u64 {
+    (count as f64 * scale).round() as u64
+}
+
+pub(super) fn try_batched(
+    sample: &mut Sample,
+    (batched, create): (&Batched, Option<&str>),
+    options: &RunOptions,
+    planned: &mut StatementPlan,
+) -> Result<()> {
+    let conn = &sample.conn;
+    let limit = if sample.is_whole { Duration::MAX } else { EVALUATION_TIME };
+    planned.verb = Some(batched.verb.to_string());
+    create.map_or(Ok(()), |create| run_to_end(conn, create)).doing("try a statement")?;
+    planned.evaluated_whole = batched.why_whole(conn)?.map(str::to_owned);
+    planned.indexes_advised = advise_indexes(conn, batched, options)?;
+    let stop = vec![Arc::clone(&options.cancel)];
+    let ask = AskOptions { stop, calls_max: Some(CALLS_MAX), ..AskOptions::default() };
+    let mut resolver = batched.query.calls.resolver(ask);
+    let Tried { proposals, is_all, failure, evaluating } =
+        resolver.resolve(|| try_evaluating(conn, batched, limit))?;
+    planned.failure = failure;
+    let widest = batched.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
+    let mut scale = batched.driver().map_or(widest, |driver| sample.scale(&driver.name));
+    let sampled = batched
+        .driver()
+        .map_or(Ok(proposals.rows.len() as u64), |driver| driver.count_rows(conn))?;
+    planned.rows_total = scaled(sampled, scale);
+    if let Some((driver, last)) = batched.driver().zip(proposals.rows.last()).filter(|_| !is_all) {
+        let range = Range { after: None, through: last.key.position(), rows: 0 };
+        let sql = format!("SELECT count(*) FROM {}", driver.rows(&range));
+        scale *=
+            ratio(sampled, conn.value("count rows", &sql, params_from_iter(range.parameters()))?);
+    }
+    planned.is_exact = is_all && widest <= 1.0;
+    planned.rows_matching = proposals.rows.len() as u64;
+    planned.sample = shown_rows(conn, batched, &proposals)?;
+    let (writing, undo_bytes) = try_storing(conn, batched, &proposals, planned)?;
+    planned.rows_matching = scaled(planned.rows_matching, scale);
+    let readers = if planned.evaluated_whole.is_some() {
+        1
+    } else {
+        crate::job::threads(options.tuning.threads)
+    };
+    let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
+    planned.seconds = scale * (writing + calling + evaluating * ratio(1, readers as u64));
+    planned.undo_bytes = scaled(undo_bytes, scale);
+    let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
+    planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
+    sample.is_faithful &= is_all;
+    if batched.verb == Verb::Insert {
+        sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
+    }
+    Ok(())
+}
+
+/// What a statement proposes for the sample.
+struct Tried {
+    proposals: Proposals,
+    /// Whether it came to the end of the sample.
+    is_all: bool,
+    failure: Option<String>,
+    evaluating: f64,
+}
+
+fn try_evaluating(conn: &Connection, batched: &Batched, limit: Duration) -> Result<Tried> {
+    let (began, mut proposals, mut failure) = (Instant::now(), Proposals::default(), None);
+    let evaluation = Evaluation { query: &batched.query, skipped: &HashSet::new() };
+    let done =
+        evaluation.run(conn, Rows::All, &mut proposals, &mut |_| Ok(began.elapsed() < limit));
+    let is_all = match (done, batched.driver()) {
+        (Err(error), Some(driver)) if error.is_row_error() => {
+            let failed = failing_rows(conn, evaluation, false).unwrap_or_default().pop();
+            let failed = failed
+                .map(|(key, why)| Ok(format!("row ({}): {why}", shown(conn, Some(driver), &key)?)));
+            failure = Some(failed.unwrap_or_else(|| row_error(error))?);
+            false
+        }
+        // The functions have been called as often as a plan may.
+        (Err(DbError::Sql { source, .. }), _)
+            if source.sqlite_error_code() == Some(ErrorCode::OperationInterrupted) =>
+        {
+            false
+        }
+        (done, _) => done?,
+    };
+    Ok(Tried { proposals, is_all, failure, evaluating: began.elapsed().as_secs_f64() })
+}
+
+fn shown_rows(
+    conn: &Connection,
+    batched: &Batched,
+    proposals: &Proposals,
+) -> Result<Vec<SampleRow>, DbError> {
+    let changes = |row: &&Proposal| {
+        proposals.old(row) != proposals.new_values(row) || batched.verb == Verb::Delete
+    };
+    let rows: Vec<_> = proposals.rows.iter().filter(changes).take(SHOWN).collect();
+    let mut sample = Vec::new();
+    for row in rows {
+        let mut one = SampleRow {
+            key: batched.driver().map(|driver| shown(conn, Some(driver), &row.key)).transpose()?,
+            columns: batched.query.sets.clone(),
+            before: values(proposals.old(row)).map(Datum::from).collect(),
+            after: values(proposals.new_values(row)).map(Datum::from).collect(),
+        };
+        if let Some(table) = batched.driver().filter(|_| batched.verb == Verb::Delete) {
+            let sql = format!("SELECT * FROM {} WHERE {}", table.sql(), table.scan.is_at());
+            one.columns = table.columns.iter().map(|column| column.name.clone()).collect();
+            one.before = conn
+                .first("read a row", &sql, params_from_iter(row.key.position().0), db::cells)?
+                .unwrap_or_default();
+        }
+        sample.push(one);
+    }
+    Ok(sample)
+}
+
+/// Stores the proposals in the sample, so that later statements see them. Returns the seconds, and the bytes of undo log.
+fn try_storing(
+    conn: &Connection,
+    batched: &Batched,
+    proposals: &Proposals,
+    planned: &mut StatementPlan,
+) -> Result<(f64, u64), DbError> {
+    let what = "try a statement";
+    let feed = Feed::of(batched).filter(|_| !proposals.is_inexact);
+    let colliding = batched.may_replace().then_some(batched.clauses.table.as_str());
+    let mut capture = feed
+        .is_none()
+        .then(|| Capture::install(conn, &batched.effects.direct, colliding))
+        .transpose()?;
+    let (began, mut events) = (Instant::now(), Vec::new());
+    conn.execute_batch("BEGIN").doing(what)?;
+    let mut statement = conn.prepare(&batched.query.store_sql(&batched.clauses)).doing(what)?;
+    for row in &proposals.rows {
+        let first = if batched.verb == Verb::Insert { Ok(1) } else { row.key.bind(&mut statement) };
+        let stored = first
+            .and_then(|first| bind(&mut statement, first, proposals.new_values(row)))
+            .and_then(|_| statement.raw_execute());
+        let stored = tolerating_search_index(stored, 1);
+        // A conflict clause or a trigger ignores the row.
+        planned.rows_matching -= u64::from(stored == Ok(0));
+        if let Err(error) = stored.doing(what) {
+            let failure = format!(
+                "row ({}): {}",
+                shown(conn, batched.driver(), &row.key)?,
+                row_error(error)?
+            );
+            planned.failure.get_or_insert(failure);
+        }
+        events.extend(capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.settle(conn))?);
+    }
+    let blocks = match (&feed, &mut capture) {
+        (Some(feed), _) => vec![feed.block(proposals, 0..proposals.rows.len(), true)?],
+        (None, capture) => {
+            capture.as_mut().map_or(Ok(Vec::new()), |capture| capture.blocks(conn, events, true))?
+        }
+    };
+    if !conn.is_autocommit() {
+        conn.execute_batch("COMMIT").doing(what)?;
+    }
+    capture::uninstall(conn)?;
+    Ok((began.elapsed().as_secs_f64(), blocks.iter().map(|block| block.len() as u64).sum()))
+}
+
+/// Takes `instead` for the error of a full-text index that is told to delete a row which it lacks: the index of the sample
+/// may be empty, although the real one is sound.
+fn tolerating_search_index<T>(result: rusqlite::Result<T>, instead: T) -> rusqlite::Result<T> {
+    match result {
+        Err(error)
+            if error.sqlite_extended_error_code() == Some(rusqlite::ffi::SQLITE_CORRUPT_VTAB) =>
+        {
+            Ok(instead)
+        }
+        result => result,
+    }
+}

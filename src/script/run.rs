@@ -1,0 +1,326 @@
+//! Runs the statements of a file in order, each verified before the next, and records the result.
+
+use rusqlite::Connection;
+
+use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
+use super::check::{check_intact, start};
+use super::conflicts::marks::{Marks, Pass, drain_all};
+use super::conflicts::watch;
+use super::end;
+use super::in_place::replicated::Route;
+use super::in_place::{batches, follow, plain, replicated};
+use super::ledger::Ledger;
+use super::undo::capture;
+use super::undo::schema_undo::Inverse;
+use crate::db::{self, DbError};
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::report::RunReport;
+use crate::job::report::{ScriptReport, StatementReport};
+use crate::job::session::Committed;
+use crate::job::state::proof::Proof;
+use crate::job::state::{self, ChangeKind, ChangeRow, MigrationRow, Phase};
+use crate::migration::Migration;
+
+/// How often a run looks at the schema again because the application has changed it.
+const RESTARTS: u32 = 1000;
+
+/// A job that works on a SQL file.
+pub(super) struct Runner<'r, 'a> {
+    pub job: &'r mut Job<'a>,
+    /// As it was last committed.
+    pub ledger: Ledger,
+    pub marks: Vec<Marks>,
+    /// Rows that this process has written.
+    pub rows_written: u64,
+    /// How the rows of the current statement are written.
+    pub route: Route,
+}
+
+impl<'r, 'a> Runner<'r, 'a> {
+    /// Sets the connection of `job` up for the file that `ledger` describes.
+    pub fn new(job: &'r mut Job<'a>, ledger: Ledger) -> Result<Self> {
+        let equipment = ledger.equipment(job.options);
+        let conn = job.session.conn_mut();
+        equipment.equip(conn)?;
+        watch::hide_own_writes(conn, &ledger)?;
+        // The application's triggers fire, and other migrations see these writes as the application's.
+        job.session.set_fire_triggers(false, false)?;
+        db::fire_triggers(job.conn(), true)?;
+        Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0, route: Route::Local })
+    }
+
+    /// Chooses how the rows of the next statement are written.
+    pub fn route(&mut self, is_replicated: bool) -> Result<()> {
+        if is_replicated == matches!(self.route, Route::Local) {
+            capture::drop_temporary(self.job.conn(), "_dotfill_journal_*")?;
+            self.route = if is_replicated { replicated::prepare(self.job)? } else { Route::Local };
+        }
+        Ok(())
+    }
+
+    /// Runs `body` in a transaction that also saves the ledger as `body` leaves it.
+    pub fn transact<T>(
+        &mut self,
+        body: impl FnOnce(&Connection, &mut Ledger) -> Result<T>,
+    ) -> Result<Committed<T>> {
+        let mut ledger = self.ledger.clone();
+        let mut marks = None;
+        let done = self.job.session.transact_interruptible(|conn| {
+            let value = body(conn, &mut ledger)?;
+            if ledger != self.ledger {
+                ledger.save(conn)?;
+                marks = Some(Marks::all(conn, &ledger)?);
+            }
+            Ok(value)
+        })?;
+        self.ledger = ledger;
+        self.marks = marks.unwrap_or_else(|| std::mem::take(&mut self.marks));
+        Ok(done)
+    }
+
+    /// As [`Self::transact`], once every note has become a mark. That may take transactions of its own.
+    pub fn transact_drained<T>(
+        &mut self,
+        pass: Option<&Pass>,
+        mut body: impl FnMut(&Connection, &mut Ledger) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let marks = self.marks.clone();
+            let done = self.transact(|conn, ledger| {
+                drain_all(conn, &marks, pass)?.then(|| body(conn, ledger)).transpose()
+            })?;
+            if let Some(value) = self.job.pace.after_share(done, 0) {
+                return Ok(value);
+            }
+            self.job.turn()?;
+        }
+    }
+
+    /// Runs `work`, and again after the application has changed the schema.
+    pub fn retry_on_schema_change<T>(
+        &mut self,
+        mut work: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        for _ in 0..RESTARTS {
+            match work(self) {
+                // A reader may meet the new schema before the writer does.
+                Err(error @ (RunError::Stopped(_) | RunError::Replaced)) => return Err(error),
+                Err(_) if self.job.session.schema_changed()? => {}
+                Err(error) => {
+                    return Err(self
+                        .job
+                        .pace
+                        .asked_to_stop()
+                        .filter(|_| is_interruption(&error))
+                        .map_or(error, RunError::Stopped));
+                }
+                done => return done,
+            }
+            self.job.monitor.note("the schema changed: reading it again");
+            self.job.session.accept_schema()?;
+            capture::uninstall(self.job.conn())?;
+        }
+        Err(RunError::SchemaChanged)
+    }
+
+    /// Runs the statements that are left, and records that the file is verified.
+    fn run_statements(&mut self) -> Result<()> {
+        let (migration, ledger) = (self.job.migration, &self.ledger);
+        let mut scratch = scratch(self.job.conn(), &ledger.equipment(self.job.options))?;
+        let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
+        check_intact(self.job.conn(), migration, ledger)?;
+        self.watch_and_count(&steps)?;
+        crate::script::copy::clean_up(self.job, false)?;
+        let mut rest = steps.as_slice();
+        while let Some(step) = rest.first() {
+            self.route(replicated::written(self.job.conn(), step)?.is_some())?;
+            let taken = match &step.how {
+                _ if let Some(part) = &step.rebuild => super::rebuild::run(self, rest, part),
+                How::Batched { batched, create } => {
+                    batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
+                }
+                How::Plain { .. } => plain::run_neighbours(self, rest),
+                How::CheckForeignKeys => plain::check_foreign_keys(self, step).map(|()| 1),
+            }?;
+            rest = &rest[taken..];
+        }
+        crate::script::copy::clean_up(self.job, true)?;
+        self.record_proof()
+    }
+
+    /// Watches the tables that `steps` need, and gives each statement that runs in batches its row of counters.
+    fn watch_and_count(&mut self, steps: &[Step]) -> Result<()> {
+        let (id, conn) = (self.job.id(), self.job.conn());
+        let begun = self.ledger.done.len() + usize::from(self.ledger.current.is_some());
+        let mut changes = Vec::new();
+        for step in steps.iter().filter(|step| step.position >= begun) {
+            let (table, verb, driver) = match (step.batched(), &step.rebuild) {
+                (_, Some(part)) if part.copies => (&part.table, "rebuild", Some(&part.table)),
+                (Some(batched), _) => (
+                    &batched.clauses.table,
+                    batched.verb.as_str(),
+                    batched.driver().map(|driver| &driver.name),
+                ),
+                (None, _) => continue,
+            };
+            let driver = driver.and_then(|name| db::Table::read_to_index(conn, name).ok());
+            let rows_total = driver.map_or(Ok(0), |driver| driver.count_rows(conn))?;
+            let change = ChangeRow::new(0, id, step.position, table, verb);
+            changes.push(ChangeRow { kind: ChangeKind::Statement, rows_total, ..change });
+        }
+        let mut wanted = watch::wanted(steps);
+        if self.ledger.follows {
+            wanted
+                .extend(follow::tables(self.job.migration).into_iter().map(|table| (table, true)));
+        }
+        self.job.turn()?;
+        self.transact(|conn, ledger| {
+            ledger.watch_all(conn, &wanted)?;
+            for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
+            {
+                unbegun.remove(conn)?;
+            }
+            for change in changes {
+                ChangeRow { n: state::next_change_number(conn)?, ..change }.insert(conn)?;
+            }
+            Ok(())
+        })?;
+        self.marks = Marks::all(self.job.conn(), &self.ledger)?;
+        Ok(())
+    }
+
+    /// Records that every statement is done and verified, and takes the triggers out of the application's way.
+    fn record_proof(&mut self) -> Result<()> {
+        let (id, token) = (self.job.id(), self.job.session.token());
+        let (digest, _) = self.ledger.summarise_log(self.job.conn())?;
+        let report = summarise(self.job.conn(), self.job.migration, &self.ledger)?;
+        let sum = |count: fn(&StatementReport) -> u64| report.statements.iter().map(count).sum();
+        let mut proof = Proof {
+            rows: sum(|one| one.rows_visited),
+            rows_skipped: sum(|one| one.rows_skipped),
+            rows_user_owned: report.rows_left,
+            digest,
+            token,
+            ..Proof::default()
+        };
+        let followed =
+            if self.ledger.follows { follow::tables(self.job.migration) } else { Vec::new() };
+        self.transact(|conn, ledger| {
+            let is_followed =
+                |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
+            let (kept, ended): (Vec<_>, Vec<_>) =
+                ledger.watches.drain(..).partition(|watch| is_followed(&watch.table));
+            ended.iter().try_for_each(|watch| watch.remove(conn))?;
+            ledger.watches = kept;
+            state::event(
+                conn,
+                id,
+                "verified",
+                &format!("{} statements done and verified", ledger.done.len()),
+            )?;
+            Ok(proof.save(conn, id, Phase::Following)?)
+        })?;
+        if self.ledger.keeps_undo { Ok(()) } else { end::purge_log(self) }
+    }
+}
+
+fn is_interruption(error: &RunError) -> bool {
+    match error {
+        RunError::Db(DbError::Sql { source, .. }) => {
+            source.sqlite_error_code() == Some(rusqlite::ErrorCode::OperationInterrupted)
+        }
+        _ => matches!(
+            error,
+            RunError::Interrupted { .. } | RunError::Db(DbError::Interrupted { .. })
+        ),
+    }
+}
+
+/// Runs a SQL file under its lease: then follows or closes it, where the options ask for that.
+pub(crate) fn run(job: &mut Job<'_>, rows_written: &mut u64) -> Result<()> {
+    if statements(job.migration).is_empty() {
+        job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
+    }
+    let Some(ledger) = start(job)? else { return Ok(()) };
+    let mut runner = Runner::new(job, ledger)?;
+    let done = runner.retry_on_schema_change(|runner| {
+        runner.run_statements()?;
+        follow::catch_up(runner, runner.job.options.follow)?;
+        if runner.job.options.close { end::close_verified(runner) } else { Ok(()) }
+    });
+    *rows_written = runner.rows_written;
+    if let Err(
+        error @ (RunError::Statement { .. }
+        | RunError::Blocked { .. }
+        | RunError::Unverified { .. }),
+    ) = &done
+    {
+        let (id, message) = (job.id(), error.to_string());
+        job.session.transact_again(|conn| {
+            state::event(conn, id, "failed", &message)?;
+            Ok(MigrationRow::set_phase(conn, id, Phase::Failed, None)?)
+        })?;
+    }
+    done
+}
+
+fn summarise(
+    conn: &Connection,
+    migration: &Migration,
+    ledger: &Ledger,
+) -> Result<ScriptReport, DbError> {
+    let changes = ChangeRow::of(conn, migration.id.as_str())?;
+    let mut report = ScriptReport {
+        can_roll_back: ledger.can_roll_back(),
+        dropped_at_line: ledger.dropped_at,
+        is_followed: ledger.follows,
+        ..ScriptReport::default()
+    };
+    for (position, statement) in statements(migration).iter().enumerate() {
+        let change = changes.iter().find(|change| change.position == position);
+        let counters = change.map(|change| change.counters).unwrap_or_default();
+        let (rows_left, rows_left_matching) =
+            if change.is_some() { ledger.count_left(conn, position)? } else { (0, 0) };
+        report.rows_left += rows_left;
+        report.rows_left_matching += rows_left_matching;
+        report.statements.push(StatementReport {
+            line: statement.line,
+            sql: statement.summary(),
+            verb: change.map(|change| change.column.clone()),
+            is_done: position < ledger.done.len(),
+            rows_total: change.map_or(0, |change| change.rows_total),
+            rows_visited: counters.rows_passed,
+            rows_written: counters.rows_written,
+            rows_skipped: counters.rows_skipped,
+            rows_left,
+            rows_left_matching,
+        });
+    }
+    Ok(report)
+}
+
+/// Adds to `report` what the database has recorded of a SQL file, over all runs.
+pub(crate) fn report(
+    conn: &Connection,
+    migration: &Migration,
+    report: &mut RunReport,
+) -> Result<(), DbError> {
+    let id = migration.id.as_str();
+    let Some(ledger) = Ledger::read(conn, id)? else { return Ok(()) };
+    let mut script = summarise(conn, migration, &ledger)?;
+    script.undo_bytes = ledger.summarise_log(conn)?.1;
+    report.phase = Phase::of(conn, id)?.map(|phase| phase.to_string()).unwrap_or_default();
+    script.can_roll_back &= report.phase != Phase::Closed.as_str();
+    if script.can_roll_back {
+        script.not_undone = Inverse::impossible(conn, &ledger)?;
+    }
+    report.rows_total = script.statements.iter().map(|one| one.rows_total).sum();
+    report.rows_skipped = script.statements.iter().map(|one| one.rows_skipped).sum();
+    report.rows_user_owned = script.rows_left;
+    report.change_records_written =
+        ChangeRow::of(conn, id)?.iter().map(|change| change.counters.change_records_written).sum();
+    report.digest = Some(Proof::read(conn, id)?.digest).filter(|digest| !digest.is_empty());
+    report.script = Some(script);
+    Ok(())
+}
