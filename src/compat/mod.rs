@@ -5,6 +5,7 @@
 //! |---|---|
 //! | 2026-11 | 3 |
 //! | 2026-12 | 6 |
+//! | 2026-12.2 | 7 |
 //!
 //! The guide's page `upgrading` describes the result for users.
 
@@ -21,7 +22,10 @@ pub(crate) mod marker;
 pub(crate) mod notes;
 pub(crate) mod options;
 pub(crate) mod paths;
+mod release;
 mod rows;
 pub(crate) mod self_view;
 pub(crate) mod state;
 pub(crate) mod triggers;
+
+pub(crate) use release::Release;

@@ -13,14 +13,11 @@ use std::sync::OnceLock;
 use clap::{Arg, ArgAction, Command, value_parser};
 use serde_json::{Value, json};
 
+use super::Release;
 use super::options::EarlierOptions;
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure};
 use crate::job::error::RunError;
-
-const VARIABLE: &str = "DOTFILL_COMPAT";
-/// The first is the only one whose answers differ from today's.
-const RELEASES: [&str; 2] = ["2026-11", "2026-12"];
 
 const JOBS: &[&str] = &["run", "close", "advance", "rollback", "apply"];
 
@@ -40,7 +37,7 @@ static VERB: OnceLock<String> = OnceLock::new();
 
 /// Whether the answers of 2026-11 were asked for.
 fn is_selected() -> bool {
-    std::env::var_os(VARIABLE).is_some_and(|release| release == RELEASES[0])
+    Release::First.is_selected()
 }
 
 /// Adds the hidden flags of a command. Manual pages and completions are made without them.
@@ -60,13 +57,7 @@ pub fn with_flags(command: Command) -> Command {
 /// Remembers the command, and refuses an unknown release in the environment.
 pub fn begin(verb: &str) -> Result<(), Failure> {
     VERB.get_or_init(|| verb.to_owned());
-    match std::env::var_os(VARIABLE) {
-        Some(given) if !given.is_empty() && !RELEASES.iter().any(|release| given == *release) => {
-            let (given, known) = (given.display(), RELEASES.join(" or "));
-            Err(Failure::refused(format!("{VARIABLE} is {given}; set it to {known}, or unset it")))
-        }
-        _ => Ok(()),
-    }
+    Release::selected().map(drop).map_err(Failure::refused)
 }
 
 /// Does what hidden flags ask for before a command; returns its outcome if that was all of it.
