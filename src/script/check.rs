@@ -5,7 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
-use super::conflicts::marks::Marks;
+use super::conflicts::rules::RowStates;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use crate::db::crdt::reader;
@@ -179,7 +179,7 @@ pub(crate) fn check_unedited(known: &MigrationRow, migration: &Migration) -> Res
 /// Refuses a file while another unfinished one writes its tables.
 fn check_is_free(conn: &Connection, migration: &Migration, steps: &[Step]) -> Result<()> {
     let mut used: Vec<String> =
-        super::conflicts::watch::wanted(steps).into_iter().map(|(table, _)| table).collect();
+        super::conflicts::write_log::wanted(steps).into_iter().map(|(table, _)| table).collect();
     for step in steps {
         used.extend(step.effects().into_iter().flat_map(|effects| effects.direct.keys().cloned()));
         used.extend(
@@ -247,7 +247,7 @@ pub(super) fn check_intact(
         }
     }
     let driver = ledger.current.as_ref().and_then(|current| current.driver.as_deref());
-    for marks in Marks::all(conn, ledger)? {
+    for marks in RowStates::all(conn, ledger)? {
         let is_used = driver == Some(&marks.table.name)
             || marks.watch.last_notes(conn)?.0 > 0
             || marks.any(conn, "1")?;

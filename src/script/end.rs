@@ -3,7 +3,7 @@
 use rusqlite::Connection;
 
 use super::check::{check_intact, check_unedited};
-use super::conflicts::marks::Marks;
+use super::conflicts::rules::RowStates;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::run::Runner;
@@ -59,7 +59,7 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
         Runner::new(job, ledger.ok_or_else(|| RunError::not_verified(id, row.phase))?)?;
     runner.retry_on_schema_change(|runner| {
         check_intact(runner.job.conn(), runner.job.migration, &runner.ledger)?;
-        runner.marks = Marks::all(runner.job.conn(), &runner.ledger)?;
+        runner.marks = RowStates::all(runner.job.conn(), &runner.ledger)?;
         close_verified(runner)
     })?;
     Ok(Proof::read(job.conn(), id)?.rows)

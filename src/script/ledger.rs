@@ -10,7 +10,7 @@
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`super::conflicts::left`]).
-//! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::conflicts::watch`]).
+//! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::conflicts::write_log`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: one row each, with rowid 2. Whatever renumbers the rows of a
 //!   table without an index (`VACUUM`) or with one (a dump that is restored) renumbers it too.
 
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::analyse::Verb;
 use super::analyse::connection::Equipment;
-use super::conflicts::watch::Watch;
+use super::conflicts::write_log::WriteLog;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::monitor::Bottleneck;
 use crate::job::options::RunOptions;
@@ -47,7 +47,7 @@ pub(super) struct Ledger {
     pub current: Option<Current>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
-    pub watches: Vec<Watch>,
+    pub watches: Vec<WriteLog>,
     /// The last block whose rows were read back.
     pub verified: i64,
     /// The tables that the file has created, by their latest names.
@@ -231,7 +231,7 @@ impl Ledger {
     }
 
     /// The watch on a table.
-    pub fn watch(&self, table: &str) -> Option<&Watch> {
+    pub fn watch(&self, table: &str) -> Option<&WriteLog> {
         self.watches.iter().find(|watch| watch.table.eq_ignore_ascii_case(table))
     }
 

@@ -11,8 +11,8 @@ use rusqlite::Connection;
 use super::analyse::Refusal;
 use super::analyse::connection::enforce_foreign_keys;
 use super::analyse::rehearse::{How, Step, place, refused, run_to_end, scratch};
-use super::conflicts::marks::{Marks, drain_all};
-use super::conflicts::watch;
+use super::conflicts::rules::{RowStates, drain_all};
+use super::conflicts::write_log;
 use super::in_place::plain::{check_no_write_is_lost, run_one};
 use super::ledger::Ledger;
 use super::plan::sample::indexed_table;
@@ -228,7 +228,7 @@ fn copy_and_swap(
     loop {
         runner.job.turn()?;
         shadow.catch_up(runner.job)?;
-        let marks: Vec<Marks> = runner.marks.clone();
+        let marks: Vec<RowStates> = runner.marks.clone();
         let done = runner.transact(|conn, ledger| {
             Ok(drain_all(conn, &marks, None)?
                 && shadow.swap(conn, &mut |conn| {
@@ -265,7 +265,7 @@ fn copy_and_swap(
                         ledger.dropped_at.or(dropping.map(|step| step.statement.line));
                     ledger.watches.extend(kept);
                     ledger.verified = ledger.last_record(conn)?;
-                    ledger.watch_all(conn, &watch::wanted(later))?;
+                    ledger.watch_all(conn, &write_log::wanted(later))?;
                     Ok(change.save(conn)?)
                 })?)
         });

@@ -4,8 +4,8 @@ use rusqlite::Connection;
 
 use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
 use super::check::{check_intact, start};
-use super::conflicts::marks::{Marks, Pass, drain_all};
-use super::conflicts::watch;
+use super::conflicts::rules::{Pass, RowStates, drain_all};
+use super::conflicts::write_log;
 use super::end;
 use super::in_place::replicated::Route;
 use super::in_place::{batches, follow, plain, replicated};
@@ -30,7 +30,7 @@ pub(super) struct Runner<'r, 'a> {
     pub job: &'r mut Job<'a>,
     /// As it was last committed.
     pub ledger: Ledger,
-    pub marks: Vec<Marks>,
+    pub marks: Vec<RowStates>,
     /// Rows that this process has written.
     pub rows_written: u64,
     /// How the rows of the current statement are written.
@@ -43,7 +43,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         let equipment = ledger.equipment(job.options);
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
-        watch::hide_own_writes(conn, &ledger)?;
+        write_log::hide_own_writes(conn, &ledger)?;
         // The application's triggers fire, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
         db::fire_triggers(job.conn(), true)?;
@@ -70,7 +70,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             let value = body(conn, &mut ledger)?;
             if ledger != self.ledger {
                 ledger.save(conn)?;
-                marks = Some(Marks::all(conn, &ledger)?);
+                marks = Some(RowStates::all(conn, &ledger)?);
             }
             Ok(value)
         })?;
@@ -169,7 +169,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             let change = ChangeRow::new(0, id, step.position, table, verb);
             changes.push(ChangeRow { kind: ChangeKind::Statement, rows_total, ..change });
         }
-        let mut wanted = watch::wanted(steps);
+        let mut wanted = write_log::wanted(steps);
         if self.ledger.follows {
             wanted
                 .extend(follow::tables(self.job.migration).into_iter().map(|table| (table, true)));
@@ -186,7 +186,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             }
             Ok(())
         })?;
-        self.marks = Marks::all(self.job.conn(), &self.ledger)?;
+        self.marks = RowStates::all(self.job.conn(), &self.ledger)?;
         Ok(())
     }
 

@@ -27,8 +27,8 @@ use crate::script::analyse::connection::{Equipment, enforce_foreign_keys};
 use crate::script::analyse::constants::constants;
 use crate::script::analyse::rehearse::{Step, refused, run_to_end, scratch};
 use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
-use crate::script::conflicts::marks::{Marks, Pass};
-use crate::script::conflicts::watch;
+use crate::script::conflicts::rules::{Pass, RowStates};
+use crate::script::conflicts::write_log;
 use crate::script::ledger::{Current, Ledger};
 use crate::script::run::Runner;
 use crate::script::undo::capture;
@@ -240,7 +240,7 @@ fn begin(
                 Some(&batched.clauses.table),
                 &|conn| run_to_end(conn, create),
             )?;
-            ledger.watch_all(conn, &watch::wanted(steps))?;
+            ledger.watch_all(conn, &write_log::wanted(steps))?;
         }
         super::plain::note_unrecorded(conn, ledger, step, &batched.clauses.table)?;
         ledger.note_reads(&others);
@@ -315,7 +315,8 @@ fn accept_correction(
     known: &Current,
 ) -> Result<()> {
     let position = known.failed_row.as_deref().and_then(Position::from_text);
-    let marks = known.driver.as_ref().and_then(|driver| Marks::of(&runner.marks, driver)).cloned();
+    let marks =
+        known.driver.as_ref().and_then(|driver| RowStates::of(&runner.marks, driver)).cloned();
     let (Some(position), Some(marks), false) =
         (position, marks, known.is_whole || known.verb == Verb::Delete)
     else {
@@ -332,7 +333,7 @@ fn accept_correction(
             marks.put(
                 conn,
                 &key,
-                &crate::script::conflicts::marks::Mark { is_held: false, ..mark },
+                &crate::script::conflicts::rules::RowState { is_held: false, ..mark },
             )?;
         }
         ledger.current.iter_mut().for_each(|current| current.failed_row = None);
@@ -344,7 +345,7 @@ fn accept_correction(
 struct Walk<'w> {
     batched: &'w Batched,
     pass: Pass,
-    marks: Vec<Marks>,
+    marks: Vec<RowStates>,
     feed: Option<super::feed::Feed>,
     skips_errors: bool,
     keeps_undo: bool,
@@ -364,7 +365,7 @@ impl Walk<'_> {
         let query = &self.batched.query;
         let mut evaluate = |conn: &Connection| {
             let began = Instant::now();
-            let driver = Marks::of_driver(&self.marks, self.batched);
+            let driver = RowStates::of_driver(&self.marks, self.batched);
             let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let skipped = skipped.transpose()?.unwrap_or_default();

@@ -23,7 +23,7 @@ use crate::script::analyse::constants::with_one_instant;
 use crate::script::analyse::rehearse::{How, Step, cut, place, refused, scratch, statements};
 use crate::script::analyse::{Refusal, analyse};
 use crate::script::conflicts::left::shown;
-use crate::script::conflicts::marks::Marks;
+use crate::script::conflicts::rules::RowStates;
 use crate::script::ledger::Ledger;
 use crate::script::run::Runner;
 
@@ -93,7 +93,7 @@ pub(crate) fn check_settled(
     let driver = batched
         .driver()
         .filter(|_| runner.ledger.follows && batched.verb == crate::script::analyse::Verb::Update);
-    let Some(marks) = driver.and_then(|driver| Marks::of(&runner.marks, &driver.name)) else {
+    let Some(marks) = driver.and_then(|driver| RowStates::of(&runner.marks, &driver.name)) else {
         return Ok(());
     };
     let (query, position) = (batched.query.keys_only(), writer.step.position);
@@ -104,7 +104,7 @@ pub(crate) fn check_settled(
             return Ok(true);
         }
         // The application may have written the old form again.
-        let is_ours = |mark: crate::script::conflicts::marks::Mark| {
+        let is_ours = |mark: crate::script::conflicts::rules::RowState| {
             !mark.is_held && mark.follow_from > position
         };
         Ok(marks.has_note(conn, key)? || !marks.get(conn, key)?.is_none_or(is_ours))
@@ -169,10 +169,10 @@ pub(crate) fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbEr
     let Some(ledger) = Ledger::read(conn, id)?.filter(|ledger| ledger.follows) else {
         return Ok(false);
     };
-    is_any_pending(conn, &Marks::all(conn, &ledger)?)
+    is_any_pending(conn, &RowStates::all(conn, &ledger)?)
 }
 
-fn is_any_pending(conn: &Connection, all: &[Marks]) -> Result<bool, DbError> {
+fn is_any_pending(conn: &Connection, all: &[RowStates]) -> Result<bool, DbError> {
     for marks in all {
         let (last, read) = marks.watch.last_notes(conn)?;
         if last > read || marks.any(conn, "1")? {
@@ -209,7 +209,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
     let mut is_behind = false;
     for (number, step) in steps.iter().enumerate() {
         let Some(batched) = step.batched() else { continue };
-        let Some(marks) = Marks::of(&runner.marks, &batched.clauses.table).cloned() else {
+        let Some(marks) = RowStates::of(&runner.marks, &batched.clauses.table).cloned() else {
             continue;
         };
         let is_same_table = |other: &&Step| {

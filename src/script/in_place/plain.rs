@@ -12,8 +12,8 @@ use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
 use crate::script::analyse::connection::enforce_foreign_keys;
 use crate::script::analyse::rehearse::{How, Step, cut, place, run_to_end, with_foreign_key_hint};
-use crate::script::conflicts::marks::{Mark, Marks};
-use crate::script::conflicts::watch::{self, label};
+use crate::script::conflicts::rules::{RowState, RowStates};
+use crate::script::conflicts::write_log::{self, label};
 use crate::script::ledger::Ledger;
 use crate::script::run::Runner;
 use crate::script::undo::capture::{self, Capture};
@@ -66,7 +66,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     let (migration, options) = (runner.job.migration, runner.job.options);
     let drops = group.iter().any(|step| step.dropped_table().is_some());
     let foreign_keys = group[0].statement.foreign_keys && !drops;
-    let wanted = watch::wanted(later);
+    let wanted = write_log::wanted(later);
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     enforce_foreign_keys(runner.job.conn(), foreign_keys)?;
@@ -113,7 +113,7 @@ fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         });
         if let Some(done) = done.map_err(|error| failure(runner.job.migration, step, error))? {
             runner.job.pace.after_share(done, 0);
-            runner.marks = Marks::all(runner.job.conn(), &ledger)?;
+            runner.marks = RowStates::all(runner.job.conn(), &ledger)?;
             runner.ledger = ledger;
             return Ok(());
         }
@@ -221,7 +221,7 @@ pub(crate) fn change_schema(
         Ddl::Drop { .. } => ledger.watches.remove(at).remove(conn)?,
         Ddl::RenameTable { to, .. } => ledger.watches[at].table.clone_from(to),
         Ddl::RenameColumn { from, to, .. } => {
-            Marks::rename_column(conn, &mut ledger.watches[at], from, to)?;
+            RowStates::rename_column(conn, &mut ledger.watches[at], from, to)?;
         }
         _ => {}
     }
@@ -236,8 +236,8 @@ pub(crate) fn check_no_write_is_lost(
     step: &Step,
     (table, column): (&str, Option<&String>),
 ) -> Result<()> {
-    let all = Marks::all(conn, ledger)?;
-    let Some(marks) = Marks::of(&all, table) else { return Ok(()) };
+    let all = RowStates::all(conn, ledger)?;
+    let Some(marks) = RowStates::of(&all, table) else { return Ok(()) };
     if !marks
         .watch
         .read
@@ -255,7 +255,7 @@ pub(crate) fn check_no_write_is_lost(
         )
     });
     for (key, mark) in marks.within(conn, &Range::beyond(None), usize::MAX)? {
-        let Mark { is_inserted, is_behind, is_gone, unread, .. } = mark;
+        let RowState { is_inserted, is_behind, is_gone, unread, .. } = mark;
         let is_lost = match column.zip(has_value.as_ref()) {
             None => is_behind || is_inserted,
             Some(_) if is_gone => false,

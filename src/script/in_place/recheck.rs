@@ -15,19 +15,22 @@ use crate::db::quote::all;
 use crate::db::{DbError, Pick, Range};
 use crate::script::analyse::query::{Query, Rows};
 use crate::script::analyse::{Batched, Verb};
-use crate::script::conflicts::marks::Marks;
+use crate::script::conflicts::rules::RowStates;
 
 const NO_LONGER: &str = "the application has written rows that decide whether it is deleted";
 
 /// The watched tables on whose other rows the condition of a `DELETE` depends.
-fn deciding<'m>(batched: &'m Batched, marks: &'m [Marks]) -> impl Iterator<Item = &'m Marks> {
+fn deciding<'m>(
+    batched: &'m Batched,
+    marks: &'m [RowStates],
+) -> impl Iterator<Item = &'m RowStates> {
     marks.iter().filter(|marks| {
         batched.verb == Verb::Delete && batched.other_reads.contains_key(&marks.table.name)
     })
 }
 
 /// Whether the writer may evaluate the condition again, with the answers that its functions have given.
-pub(crate) fn needs_answers(batched: &Batched, marks: &[Marks]) -> bool {
+pub(crate) fn needs_answers(batched: &Batched, marks: &[RowStates]) -> bool {
     deciding(batched, marks).next().is_some()
 }
 
@@ -35,7 +38,7 @@ pub(crate) fn needs_answers(batched: &Batched, marks: &[Marks]) -> bool {
 pub(crate) fn others_seen(
     conn: &Connection,
     batched: &Batched,
-    marks: &[Marks],
+    marks: &[RowStates],
 ) -> Result<i64, DbError> {
     deciding(batched, marks).map(|marks| Ok(marks.watch.last_notes(conn)?.0)).sum()
 }
@@ -44,7 +47,7 @@ pub(crate) fn others_seen(
 fn queries(
     conn: &Connection,
     batched: &Batched,
-    marks: &[Marks],
+    marks: &[RowStates],
     seen: i64,
 ) -> Result<Vec<Query>, DbError> {
     if batched.verb != Verb::Delete || !batched.is_repeatable || batched.query.is_ordered() {
@@ -54,7 +57,7 @@ fn queries(
         (others_seen(conn, batched, marks)? > seen).then(|| batched.query.keys_only()),
     );
     let mut hidden = Vec::new();
-    for marks @ Marks { watch, table, .. } in deciding(batched, marks) {
+    for marks @ RowStates { watch, table, .. } in deciding(batched, marks) {
         let is_driver = batched.driver().is_some_and(|driver| driver.name == table.name);
         if watch.read.is_some() && !is_driver && marks.any(conn, "is_behind")? {
             let same = all(table
@@ -100,7 +103,7 @@ pub(crate) fn matching(
 pub(crate) fn under_lock(
     conn: &Connection,
     batched: &Batched,
-    marks: &[Marks],
+    marks: &[RowStates],
     piece: &mut Piece,
     end: usize,
     time: Duration,
@@ -126,7 +129,7 @@ pub(crate) fn under_lock(
 pub(crate) fn before_lock(
     conn: &Connection,
     batched: &Batched,
-    marks: &[Marks],
+    marks: &[RowStates],
     piece: &mut Piece,
 ) -> Result<(), DbError> {
     let rows = &piece.proposals.rows[piece.next..];

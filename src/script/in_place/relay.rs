@@ -102,8 +102,11 @@ impl Relay {
             &format!("{is_ours} AND (SELECT coalesce(max(id), 0) FROM {log}) = {record}"),
         );
         // In the agent's connection the triggers of the watches fire for these writes too.
-        let notes: Vec<String> =
-            ledger.watches.iter().map(crate::script::conflicts::watch::Watch::notes).collect();
+        let notes: Vec<String> = ledger
+            .watches
+            .iter()
+            .map(crate::script::conflicts::write_log::WriteLog::notes)
+            .collect();
         let first = notes.iter().map(|notes| format!("INSERT INTO {notes} (verb) VALUES ('ours')"));
         let last = notes.iter().map(|notes| {
             format!("DELETE FROM {notes} WHERE id >= (SELECT id FROM {notes} WHERE verb = 'ours')")

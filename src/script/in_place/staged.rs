@@ -26,7 +26,7 @@ use crate::script::analyse::calls;
 use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::place;
 use crate::script::conflicts::left::{LeftRow, shown};
-use crate::script::conflicts::marks::{Mark, Marks};
+use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::run::Runner;
 use crate::script::undo::block::{compress, decompress};
 
@@ -167,7 +167,7 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
     writer.change.counters.rows_skipped = failures.len() as u64;
     writer.pass = Writer::pass(step, writer.batched, &writer.change, Some(seen));
     let driver_marks =
-        driver.and_then(|driver| Marks::of(&marks, &driver.name)).zip(writer.pass.as_ref());
+        driver.and_then(|driver| RowStates::of(&marks, &driver.name)).zip(writer.pass.as_ref());
     runner.transact(|conn, ledger| {
         for (key, reason) in failures {
             let table = driver.map(|driver| driver.name.clone()).unwrap_or_default();
@@ -180,7 +180,8 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
             };
             ledger.leave(conn, step.position, &row)?;
             if let Some((marks, pass)) = driver_marks {
-                let mut mark = Mark { is_held: true, ..marks.get(conn, &key)?.unwrap_or_default() };
+                let mut mark =
+                    RowState { is_held: true, ..marks.get(conn, &key)?.unwrap_or_default() };
                 pass.leave(&mut mark);
                 marks.put(conn, &key, &mark)?;
             }
@@ -222,12 +223,12 @@ fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64
 
 fn evaluate(
     conn: &Connection,
-    (writer, marks): (&Writer<'_>, &[Marks]),
+    (writer, marks): (&Writer<'_>, &[RowStates]),
     db: &Path,
     (skips_errors, at): (bool, String),
 ) -> Result<Evaluated> {
     let batched = writer.batched;
-    let driver = Marks::of_driver(marks, batched);
+    let driver = RowStates::of_driver(marks, batched);
     let seen = (
         driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.0,
         recheck::others_seen(conn, batched, marks)?,

@@ -18,8 +18,8 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
-use crate::script::conflicts::marks::{Frontier, Mark, Marks, Pass, drain_all};
-use crate::script::conflicts::watch::label;
+use crate::script::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
+use crate::script::conflicts::write_log::label;
 use crate::script::ledger::Ledger;
 use crate::script::undo::capture::{Capture, Event, take_events};
 
@@ -53,7 +53,7 @@ pub(crate) struct Batch<'b> {
     pub source: Source,
     pub pass: Option<&'b Pass>,
     pub ledger: &'b Ledger,
-    pub marks: &'b [Marks],
+    pub marks: &'b [RowStates],
     pub feed: Option<&'b Feed>,
     /// `None` if the feed stores the rows.
     pub capture: Option<&'b mut Capture>,
@@ -118,8 +118,8 @@ impl Batch<'_> {
         Ok(())
     }
 
-    fn driver(&self) -> Option<&Marks> {
-        Marks::of_driver(self.marks, self.batched)
+    fn driver(&self) -> Option<&RowStates> {
+        RowStates::of_driver(self.marks, self.batched)
     }
 
     fn record(&mut self, conn: &Connection, block: &[u8]) -> Result<(), DbError> {
@@ -159,7 +159,7 @@ impl Batch<'_> {
     fn judge_each(
         &self,
         conn: &Connection,
-        marks: &Marks,
+        marks: &RowStates,
         piece: &mut Piece,
         end: usize,
     ) -> Result<(), DbError> {
@@ -271,7 +271,7 @@ impl Batch<'_> {
     }
 
     /// The marks of the table that an event is about, if there are any.
-    fn marks_for<'m>(&self, marked: &[&'m Marks], event: &Event) -> Option<&'m Marks> {
+    fn marks_for<'m>(&self, marked: &[&'m RowStates], event: &Event) -> Option<&'m RowStates> {
         let shape = &self.capture.as_ref()?.shapes[event.shape];
         marked.iter().copied().find(|marks| marks.table.name == shape.table)
     }
@@ -281,7 +281,7 @@ impl Batch<'_> {
     fn touches_marked(
         &self,
         conn: &Connection,
-        marked: &[&Marks],
+        marked: &[&RowStates],
         key: &Key,
         events: &[Event],
     ) -> Result<bool, DbError> {
@@ -321,7 +321,7 @@ impl Batch<'_> {
     fn move_marks(
         &self,
         conn: &Connection,
-        marked: &[&Marks],
+        marked: &[&RowStates],
         events: &[Event],
     ) -> Result<(), DbError> {
         for event in events.iter().filter(|event| event.key != event.former_key) {
@@ -340,7 +340,7 @@ impl Batch<'_> {
 /// evaluated again when the walk has ended.
 fn defer_changed(
     conn: &Connection,
-    marks: &Marks,
+    marks: &RowStates,
     pass: &Pass,
     piece: &mut Piece,
 ) -> Result<(), DbError> {
@@ -348,7 +348,7 @@ fn defer_changed(
     for (key, mark) in marks.within(conn, range, usize::MAX)? {
         let is_changed = mark.note > piece.seen;
         if is_changed && !mark.is_gone && !pass.skips(&mark) {
-            marks.put(conn, &key, &Mark { todo_by: Some(pass.position), ..mark.clone() })?;
+            marks.put(conn, &key, &RowState { todo_by: Some(pass.position), ..mark.clone() })?;
         }
         if is_changed || pass.skips(&mark) {
             piece.verdicts.insert(key, Verdict::Skipped);

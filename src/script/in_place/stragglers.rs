@@ -14,7 +14,7 @@ use crate::db::{DbError, Pick, Range};
 use crate::job::error::Result;
 use crate::script::analyse::Batched;
 use crate::script::conflicts::left::{LeftRow, shown};
-use crate::script::conflicts::marks::Marks;
+use crate::script::conflicts::rules::RowStates;
 use crate::script::run::Runner;
 
 /// The rows that are picked at once.
@@ -63,7 +63,7 @@ pub(crate) fn store_picked(
     rounds_max: usize,
 ) -> Result<bool> {
     let (batched, all) = (writer.batched, runner.marks.clone());
-    let Some(marks) = Marks::of_driver(&all, batched) else {
+    let Some(marks) = RowStates::of_driver(&all, batched) else {
         return Ok(false);
     };
     let (mut stuck, mut before) = (0, None);
@@ -112,9 +112,9 @@ pub(crate) fn list_left(
     reading: &Reading,
 ) -> Result<()> {
     let (batched, step) = (writer.batched, writer.step);
-    let marks = Marks::of_driver(&runner.marks, batched).cloned();
+    let marks = RowStates::of_driver(&runner.marks, batched).cloned();
     let (Some(marks), Some(pass)) = (marks, &writer.pass) else { return Ok(()) };
-    let is_left = |mark: &crate::script::conflicts::marks::Mark| {
+    let is_left = |mark: &crate::script::conflicts::rules::RowState| {
         pass.why_left(mark).filter(|_| mark.done_by != Some(pass.position))
     };
     let Some(last) = marks.last_key(runner.job.conn())? else { return Ok(()) };

@@ -22,7 +22,7 @@ use crate::job::state::proof::Proof;
 use crate::migration::Migration;
 use crate::script::analyse::Verb;
 use crate::script::conflicts::left::shown;
-use crate::script::conflicts::marks::Marks;
+use crate::script::conflicts::rules::RowStates;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::run::Runner;
 use crate::script::undo::block::{Block, Entry, Tables};
@@ -55,7 +55,7 @@ fn block_of(record: Option<Record>) -> Option<Block> {
 struct Verifier<'v> {
     id: &'v str,
     ledger: Ledger,
-    marks: Vec<Marks>,
+    marks: Vec<RowStates>,
     revisits_rows: bool,
 }
 
@@ -78,7 +78,7 @@ impl Verifier<'_> {
             differing(conn, &block, tables)?.into_iter().filter(|_| !self.revisits_rows)
         {
             let name = &block.shapes[entry.shape].table;
-            let Some(marks) = Marks::of(&self.marks, name) else { continue };
+            let Some(marks) = RowStates::of(&self.marks, name) else { continue };
             if !marks.was_written(conn, &entry.key, is_missing)? {
                 return Err(unverified(
                     Some(format!("{name}: {}", shown(conn, Some(&marks.table), &entry.key)?)),

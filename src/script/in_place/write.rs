@@ -20,7 +20,7 @@ use crate::script::analyse::calls::Balance;
 use crate::script::analyse::explain::with_remedy;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::conflicts::left::shown;
-use crate::script::conflicts::marks::{Frontier, Pass};
+use crate::script::conflicts::rules::{Frontier, Pass};
 use crate::script::run::Runner;
 use crate::script::undo::block::dense;
 use crate::script::undo::capture::{self, Capture};

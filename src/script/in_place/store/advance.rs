@@ -9,7 +9,7 @@ use super::Batch;
 use crate::db::{DbError, Sql};
 use crate::job::state::ChangeRow;
 use crate::script::conflicts::left::{LeftRow, shown};
-use crate::script::conflicts::marks::Mark;
+use crate::script::conflicts::rules::RowState;
 use crate::script::in_place::proposal::{Piece, Verdict};
 use crate::script::in_place::write::Source;
 
@@ -91,7 +91,7 @@ impl Batch<'_> {
             }
             let is_picked = matches!(self.source, Source::Stragglers | Source::Followed);
             let Some(marks) = self.driver().filter(|_| is_left || is_picked) else { continue };
-            let mut mark: Mark = marks.get(conn, key)?.unwrap_or_default();
+            let mut mark: RowState = marks.get(conn, key)?.unwrap_or_default();
             match self.pass {
                 Some(pass) if is_left => {
                     // None of its cells has been read.

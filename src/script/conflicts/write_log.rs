@@ -3,7 +3,7 @@
 //! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one row for each write, with the row's key after and before
 //!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. A note that has
 //!   been read is deleted; the last one stays without its verb, so that `id` only grows.
-//! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::marks`]).
+//! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::rules`]).
 //!
 //! The triggers compare values and evaluate nothing, so they cannot make a write fail.
 
@@ -24,7 +24,7 @@ const EVENTS: [&str; 3] = ["insert", "update", "delete"];
 
 /// A table whose writes are recorded.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Watch {
+pub(crate) struct WriteLog {
     /// `<n>_<w>`, in the names of its tables and triggers.
     suffix: String,
     pub table: String,
@@ -110,7 +110,7 @@ impl Ledger {
                 let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
                 let mut free = suffixes
                     .filter(|suffix| self.watches.iter().all(|watch| watch.suffix != *suffix));
-                let watch = Watch {
+                let watch = WriteLog {
                     suffix: free.next().unwrap_or_default(),
                     table,
                     is_written: false,
@@ -141,7 +141,7 @@ impl Ledger {
     }
 }
 
-impl Watch {
+impl WriteLog {
     pub fn notes(&self) -> String {
         format!("_dotfill_notes_{}", self.suffix)
     }

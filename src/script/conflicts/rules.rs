@@ -15,7 +15,7 @@ use std::collections::{BTreeSet, HashSet};
 use rusqlite::{Connection, params_from_iter};
 use serde::{Deserialize, Serialize};
 
-use super::watch::{Watch, label};
+use super::write_log::{WriteLog, label};
 use crate::db::keys::parameters;
 use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
 use crate::script::analyse::{Batched, Verb};
@@ -29,7 +29,7 @@ pub(crate) const NOTES_PER_BATCH: usize = 128;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(crate) struct Mark {
+pub(crate) struct RowState {
     pub is_inserted: bool,
     /// No row has this key any more.
     pub is_gone: bool,
@@ -89,7 +89,7 @@ impl Pass {
     }
 
     /// Why the statement leaves a row alone, if it does.
-    pub fn why_left(&self, mark: &Mark) -> Option<&'static str> {
+    pub fn why_left(&self, mark: &RowState) -> Option<&'static str> {
         if mark.is_gone {
             None
         } else if mark.is_inserted {
@@ -104,12 +104,12 @@ impl Pass {
     }
 
     /// Whether the walk through the driver passes over a row.
-    pub fn skips(&self, mark: &Mark) -> bool {
+    pub fn skips(&self, mark: &RowState) -> bool {
         self.why_left(mark).is_some() || [mark.done_by, mark.todo_by].contains(&Some(self.position))
     }
 
     /// Records that the statement has left a row alone.
-    pub fn leave(&self, mark: &mut Mark) {
+    pub fn leave(&self, mark: &mut RowState) {
         let missed =
             self.reads.iter().filter(|column| mark.is_held || mark.changed.contains(*column));
         mark.unread.extend(missed.cloned().collect::<Vec<_>>());
@@ -120,16 +120,16 @@ impl Pass {
 
 /// The marks of one table.
 #[derive(Clone, Debug)]
-pub(crate) struct Marks {
-    pub watch: Watch,
+pub(crate) struct RowStates {
+    pub watch: WriteLog,
     pub table: Table,
     scan: ScanKey,
 }
 
-impl Marks {
+impl RowStates {
     /// The marks of every table that a file watches.
     pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<Self>, DbError> {
-        let open = |watch: &Watch| {
+        let open = |watch: &WriteLog| {
             let table = Table::read_to_index(conn, &watch.table)?;
             Ok(Self { watch: watch.clone(), scan: table.scan.over('k'), table })
         };
@@ -153,7 +153,7 @@ impl Marks {
         condition: &str,
         values: impl rusqlite::Params,
         limit: usize,
-    ) -> Result<Vec<(Key, Mark)>, DbError> {
+    ) -> Result<Vec<(Key, RowState)>, DbError> {
         let (keys, marks, order) = (self.scan.columns(), self.watch.marks(), self.scan.order());
         let limit = i64::try_from(limit).unwrap_or(-1);
         let sql = format!(
@@ -169,11 +169,11 @@ impl Marks {
         conn: &Connection,
         range: &Range,
         limit: usize,
-    ) -> Result<Vec<(Key, Mark)>, DbError> {
+    ) -> Result<Vec<(Key, RowState)>, DbError> {
         self.select(conn, &self.scan.within(range), params_from_iter(range.parameters()), limit)
     }
 
-    pub fn get(&self, conn: &Connection, key: &Key) -> Result<Option<Mark>, DbError> {
+    pub fn get(&self, conn: &Connection, key: &Key) -> Result<Option<RowState>, DbError> {
         Ok(self
             .select(conn, &self.scan.is_at(), params_from_iter(key.position().0), 1)?
             .pop()
@@ -205,7 +205,7 @@ impl Marks {
         Ok(marks.into_iter().filter(|(_, mark)| pass.skips(mark)).map(|(key, _)| key).collect())
     }
 
-    pub fn put(&self, conn: &Connection, key: &Key, mark: &Mark) -> Result<(), DbError> {
+    pub fn put(&self, conn: &Connection, key: &Key, mark: &RowState) -> Result<(), DbError> {
         let number = |n: usize| Datum::Integer(i64::try_from(n).unwrap_or(i64::MAX));
         let mut values = key.position().0;
         values.extend([
@@ -263,7 +263,7 @@ impl Marks {
     /// Has the marks follow a column that the file renames.
     pub fn rename_column(
         conn: &Connection,
-        watch: &mut Watch,
+        watch: &mut WriteLog,
         from: &str,
         to: &str,
     ) -> Result<(), DbError> {
@@ -286,7 +286,7 @@ impl Marks {
 /// Drains the notes of all tables; returns whether none is left.
 pub(crate) fn drain_all(
     conn: &Connection,
-    all: &[Marks],
+    all: &[RowStates],
     pass: Option<&Pass>,
 ) -> Result<bool, DbError> {
     all.iter().try_fold(true, |is_all, marks| Ok(marks.drain(conn, pass)? && is_all))

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::{Frontier, Mark, Marks, NOTES_PER_BATCH, Pass};
+use super::{Frontier, NOTES_PER_BATCH, Pass, RowState, RowStates};
 use crate::db::{DbError, Range, Sql};
 use crate::script::analyse::Verb;
 use crate::script::in_place::proposal::Key;
@@ -20,7 +20,7 @@ struct Note {
     is_passed: bool,
 }
 
-impl Marks {
+impl RowStates {
     /// Turns notes into marks, inside the caller's write transaction. Returns whether none is left.
     pub fn drain(&self, conn: &Connection, pass: Option<&Pass>) -> Result<bool, DbError> {
         let (what, notes) = ("read the application's writes", self.watch.notes());
@@ -77,11 +77,11 @@ impl Marks {
         });
         let is_behind = is_read || self.watch.read.is_some();
         // A row that the application has inserted and deleted again was never read.
-        let gone = Mark {
+        let gone = RowState {
             is_gone: true,
             is_behind: is_behind && !mark.is_inserted,
             note: note.id,
-            ..Mark::default()
+            ..RowState::default()
         };
         match note.verb {
             Verb::Delete => return self.put(conn, &note.key, &gone),
@@ -89,7 +89,7 @@ impl Marks {
                 return self.put(
                     conn,
                     &note.key,
-                    &Mark { is_inserted: true, note: note.id, ..Mark::default() },
+                    &RowState { is_inserted: true, note: note.id, ..RowState::default() },
                 );
             }
             Verb::Update => {}
@@ -120,7 +120,7 @@ impl Marks {
         mark.unread.extend(unread);
         mark.changed.extend(note.changed);
         if has_moved {
-            self.put(conn, &note.former_key, &Mark { has_moved, ..gone })?;
+            self.put(conn, &note.former_key, &RowState { has_moved, ..gone })?;
         }
         self.put(conn, &note.key, &mark)
     }
