@@ -12,14 +12,15 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::protocol::Answer;
 use crate::db::{Datum, DbError, Doing};
 
-/// The memory of all evaluations of this process.
+/// The memory of all evaluations of this process, and as much again for remembered answers.
 const MEMORY_BYTES_MAX: usize = 16 << 20;
 /// An evaluation takes its memory from the budget in steps of this size.
 const STEP_BYTES: usize = 64 << 10;
 /// What an entry needs besides its key and its answer.
 const ENTRY_BYTES: usize = 2 * (size_of::<Slot>() + size_of::<(u64, usize)>());
 
-static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
+/// The bytes taken by evaluations, and by remembered answers, which would otherwise leave them none.
+static MEMORY_BYTES: [AtomicUsize; 2] = [const { AtomicUsize::new(0) }; 2];
 
 /// One call. The entry of the first call with some arguments also counts the calls with them.
 #[derive(Clone, Debug, Default)]
@@ -81,10 +82,28 @@ pub(super) struct Answers {
     /// Bytes that are in use, and bytes that were taken from the budget.
     bytes: usize,
     reserved_bytes: usize,
+    /// An index into [`MEMORY_BYTES`].
+    budget: usize,
     disk: Option<Connection>,
 }
 
 impl Answers {
+    /// For answers that outlast an evaluation.
+    pub fn lasting() -> Self {
+        let mut answers = Self::default();
+        answers.budget = 1;
+        answers
+    }
+
+    /// The answer of `key`. Unlike [`Self::update`], this writes nothing.
+    pub fn get(&mut self, key: &[u8]) -> Result<Option<Answer>, DbError> {
+        if let Some(entry) = self.find(key).ok().and_then(|slot| self.slots[slot].entry.as_ref()) {
+            return Ok(entry.answer.clone());
+        }
+        let stored = self.disk.as_ref().map(|disk| read(disk, key)).transpose()?.flatten();
+        Ok(stored.and_then(|entry| entry.answer))
+    }
+
     /// Reads or changes the entry of `key`, which is created if it does not exist.
     pub fn update<T>(
         &mut self,
@@ -157,8 +176,9 @@ impl Answers {
         let missing = (self.bytes + bytes).saturating_sub(self.reserved_bytes);
         if missing > 0 {
             let step = missing.max(STEP_BYTES);
-            if MEMORY_BYTES.fetch_add(step, Ordering::Relaxed) + step > MEMORY_BYTES_MAX {
-                MEMORY_BYTES.fetch_sub(step, Ordering::Relaxed);
+            let taken = &MEMORY_BYTES[self.budget];
+            if taken.fetch_add(step, Ordering::Relaxed) + step > MEMORY_BYTES_MAX {
+                taken.fetch_sub(step, Ordering::Relaxed);
                 return false;
             }
             self.reserved_bytes += step;
@@ -187,7 +207,7 @@ impl Answers {
 
 impl Drop for Answers {
     fn drop(&mut self) {
-        MEMORY_BYTES.fetch_sub(self.reserved_bytes, Ordering::Relaxed);
+        MEMORY_BYTES[self.budget].fetch_sub(self.reserved_bytes, Ordering::Relaxed);
     }
 }
 

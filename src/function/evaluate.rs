@@ -46,7 +46,7 @@ thread_local! {
 
 /// The places where one statement calls the user's functions. The default has none.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Calls(Arc<Found>);
+pub(crate) struct Calls(pub(super) Arc<Found>);
 
 #[derive(Debug, Default)]
 pub(super) struct Found {
@@ -120,7 +120,7 @@ impl Calls {
 
 /// The answers for some rows, and the means to get those that are missing.
 #[derive(Default)]
-pub(crate) struct Resolver(Option<Box<State>>);
+pub(crate) struct Resolver(pub(super) Option<Box<State>>);
 
 impl Resolver {
     /// Repeats `pass` until all of its calls have had their answers, and returns its last result.

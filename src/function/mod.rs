@@ -28,6 +28,7 @@ mod pending;
 mod pool;
 mod process;
 mod protocol;
+mod remembered;
 mod sites;
 #[cfg(test)]
 mod tests;
@@ -46,6 +47,7 @@ pub(crate) use evaluate::{
     Calls, Resolver, begin_query, discard_query, discards_row, restart_without_failures,
 };
 pub(crate) use journal::Journal;
+pub(crate) use remembered::Remembered;
 pub(crate) use sites::restore_names;
 
 use crate::db::{DbError, Doing};
@@ -106,6 +108,11 @@ impl Functions {
     /// The names of the functions, without those of extensions.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.functions.iter().map(|function| function.signature.name.as_str())
+    }
+
+    /// For statements that run unchanged in private databases, possibly several times.
+    pub(crate) fn remembering(&self, options: AskOptions) -> Remembered {
+        Remembered::new(self.clone(), options)
     }
 
     /// How many calls of one function can run at once.

@@ -15,6 +15,7 @@ use super::evaluate::Found;
 use super::journal;
 use super::pending::Pending;
 use super::protocol::{Answer, write_arguments};
+use super::remembered::Memory;
 use super::sites::Site;
 use crate::db::{Datum, DbError};
 
@@ -25,7 +26,7 @@ const MESSAGE_BYTES_MAX: usize = 4000;
 const ARGUMENTS_BYTES_MAX: usize = 100;
 /// A key is the site's number, the number of equal calls before, and the arguments as JSON.
 const SITE: Range<usize> = 0..4;
-const ORDINAL: Range<usize> = 4..8;
+pub(super) const ORDINAL: Range<usize> = 4..8;
 
 /// For each site, its first and last instruction in a query: `SQLite` may copy an expression.
 pub(super) type Addresses = Arc<[(u32, u32)]>;
@@ -47,6 +48,12 @@ pub(super) struct State {
     made: Vec<u64>,
     /// Whether equal calls share the first answer, and a call without one fails.
     pub only_recalls: bool,
+    /// Whether every call is made as soon as it is met, without placeholders.
+    pub calls_directly: bool,
+    /// Answers that are shared with other evaluations, for sites whose arguments are not constant.
+    pub memory: Option<Arc<Memory>>,
+    /// Passes that have failed with placeholders.
+    failed_passes: u32,
     key: Vec<u8>,
     pass: Pass,
 }
@@ -91,6 +98,9 @@ impl State {
             placeholders: vec![Datum::Null; sites],
             made: vec![0; sites],
             only_recalls: false,
+            calls_directly: false,
+            memory: None,
+            failed_passes: 0,
             key: Vec::new(),
             pass: Pass::new(1, sites),
         }
@@ -160,7 +170,9 @@ impl State {
             return Ok(true);
         }
         self.rounds += usize::from(!self.pass.is_cut_short);
-        self.ask_pending((has_failed || self.pass.has_failed) && !self.pass.is_cut_short)?;
+        let has_failed = (has_failed || self.pass.has_failed) && !self.pass.is_cut_short;
+        self.failed_passes += u32::from(has_failed);
+        self.ask_pending(has_failed)?;
         self.pass = Pass::new(self.query() + 1, self.found.sites.len());
         Ok(false)
     }
@@ -192,6 +204,10 @@ impl State {
             Ok(None) => {
                 if !self.pass.missed.contains(&number) {
                     self.pass.missed.push(number);
+                }
+                // A statement that stores its placeholders may have failed for a unique key.
+                if self.memory.is_some() && self.failed_passes > 1 {
+                    return Ok(vary(&self.placeholders[number], self.pass.listed[number]));
                 }
                 Ok(self.placeholders[number].clone())
             }
@@ -229,7 +245,13 @@ impl State {
         self.key.extend(0_u32.to_le_bytes());
         let arguments = (0..context.len()).map(|at| context.get_raw(at));
         write_arguments(arguments, site.numbers, &mut self.key).map_err(io::Error::from)?;
-        let counts = !site.repeats && !self.only_recalls;
+        let (memory, function) = (self.memory.clone().filter(|_| !site.is_constant), site.function);
+        if let Some(memory) = &memory
+            && let Some(answer) = memory.get(function, &self.key[ORDINAL.end..])?
+        {
+            return Ok(Some(answer));
+        }
+        let counts = !site.repeats && !self.only_recalls && memory.is_none();
         let (answer, is_listed) = loop {
             match self.look_up(number, counts)? {
                 (Some(Answer(Err(_))), _) if counts && self.pass.omits_failures => {}
@@ -243,12 +265,16 @@ impl State {
         }
         self.pass.pending.push(&self.key)?;
         let sites = &self.found.sites;
-        if self.rounds < sites.len() + SPARE_PASSES && !sites.iter().any(|site| site.recursive) {
+        let is_direct = self.calls_directly || sites.iter().any(|site| site.recursive);
+        if self.rounds < sites.len() + SPARE_PASSES && !is_direct {
             self.pass.listed[number] += 1;
             return Ok(None);
         }
         self.ask_pending(false)?;
-        Ok(self.answers.update(&self.key, |entry| entry.answer.clone())?)
+        Ok(match memory {
+            Some(memory) => memory.get(function, &self.key[ORDINAL.end..])?,
+            None => self.answers.get(&self.key)?,
+        })
     }
 
     /// Completes `self.key` with the number of equal calls before it, if that `counts`. Returns
@@ -278,7 +304,8 @@ impl State {
             keys.sort_by_key(|key| site_of(key));
             for keys in keys.chunk_by(|a, b| a[SITE] == b[SITE]) {
                 let number = site_of(keys[0]);
-                let function = self.found.functions.get(self.found.sites[number].function);
+                let site = &self.found.sites[number];
+                let function = self.found.functions.get(site.function);
                 let calls: Vec<&[u8]> = keys.iter().map(|key| &key[ORDINAL.end..]).collect();
                 let mut store = |at: usize, answer: Answer| {
                     self.made[number] += 1;
@@ -288,7 +315,11 @@ impl State {
                     if let (Some(journal), Ok(value)) = (&self.options.journal, &answer.0) {
                         journal.add((&function.meter.name, keys[at], value), &self.options)?;
                     }
-                    Ok(self.answers.store(keys[at], answer)?)
+                    let stored = match self.memory.as_ref().filter(|_| !site.is_constant) {
+                        Some(memory) => memory.keep(site.function, calls[at], answer),
+                        None => self.answers.store(keys[at], answer),
+                    };
+                    Ok(stored?)
                 };
                 if !ask((&function.pool, &function.meter), &calls, &self.options, &mut store)? {
                     return Ok(());
@@ -301,6 +332,20 @@ impl State {
 /// Ends a query. Unlike other errors, this one is not taken for the failure of a row.
 fn abort() -> Error {
     Error::SqliteFailure(ffi::Error::new(ffi::SQLITE_INTERRUPT), None)
+}
+
+/// A value of the same type as `value`, which differs for each `number`.
+fn vary(value: &Datum, number: u64) -> Datum {
+    match value {
+        Datum::Null => Datum::Null,
+        Datum::Integer(_) => Datum::Integer((1 << 40) + number.cast_signed()),
+        Datum::Real(real) => Datum::Real(f64::from_bits(real.to_bits() ^ number)),
+        Datum::Text(text) => Datum::Text([text, number.to_string().as_bytes()].concat()),
+        Datum::Blob(blob) => {
+            let changes = number.to_le_bytes().into_iter().chain(std::iter::repeat(0));
+            Datum::Blob(blob.iter().zip(changes).map(|(byte, change)| byte ^ change).collect())
+        }
+    }
 }
 
 fn site_of(key: &[u8]) -> usize {

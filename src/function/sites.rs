@@ -7,7 +7,7 @@ use super::{FunctionError, Functions};
 use crate::db::sql_tokens::{Token, items, spelling, tokens};
 
 /// A site's name is this, its number, an underscore, and the function's name.
-const PREFIX: &str = "_dotfill_call_";
+pub(super) const PREFIX: &str = "_dotfill_call_";
 /// Built-in functions whose value differs each time that a query is evaluated.
 const VOLATILE: [&str; 2] = ["random", "randomblob"];
 /// Keywords that can stand before a parenthesis, and that a file may also use as a name.
@@ -33,6 +33,8 @@ pub(super) struct Site {
     /// In a join's or subquery's condition, `SQLite` repeats a row's call for each row of the other
     /// table. There, equal arguments get one answer.
     pub repeats: bool,
+    /// Whether its arguments are all constants, as in `new_id()`.
+    pub is_constant: bool,
     /// Under a LIMIT, the answers decide how many calls there are.
     pub limited: bool,
     /// In the recursive part of a common table expression, each call may depend on the one before.
@@ -120,6 +122,7 @@ pub(super) fn rewrite(
                 numbers: functions.get(function).pool.source().numbers(),
                 twin_of: twin.unwrap_or(number),
                 repeats: text.is_some() && matches!(scope.clause, "on" | "where") && scope.repeats,
+                is_constant: text.is_none() && !is_operator,
                 limited: false,
                 recursive: false,
             });

@@ -236,3 +236,27 @@ fn an_import_does_not_replace_a_built_in_function() {
     let (got, _) = evaluate(&functions.expect("started"), &database(), sql).expect("a row");
     assert_eq!(got, [[Text("\u{e4}c".into())]]);
 }
+
+#[test]
+fn remembered_statements_pay_once_for_each_distinct_call() {
+    let (functions, log) = logging();
+    let remembered = functions.remembering(AskOptions::default());
+    for begin in ["", "BEGIN"] {
+        let conn = database();
+        conn.execute_batch(begin).expect("begun");
+        for sql in [
+            "CREATE TABLE u (half NOT NULL UNIQUE, rest)",
+            "INSERT INTO u SELECT h(n), g(h(n)) FROM t WHERE n % 2 = 0",
+            "INSERT OR ROLLBACK INTO u SELECT 100 + h(n), 0 FROM t WHERE n = 9",
+            "CREATE TABLE c AS SELECT g(half) FROM u WHERE half < 100",
+        ] {
+            let run = |sql: &str| Ok::<_, Box<dyn std::error::Error>>(conn.execute(sql, [])?);
+            remembered.run(&conn, sql, run).expect(sql);
+        }
+        let sums = "SELECT sum(half), sum(rest), (SELECT sum(\"g(half)\") FROM c) FROM u";
+        assert_eq!(rows(&conn, sums).expect("sums"), [[569, 60, 60].map(Integer)]);
+        assert_eq!(log.lock().len(), 61);
+        assert_eq!(conn.is_autocommit(), begin.is_empty());
+    }
+    assert!(remembered.is_volatile("UPDATE t SET n = g(1)").expect("a call"));
+}

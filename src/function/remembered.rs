@@ -1,0 +1,173 @@
+//! Running a whole statement that calls the user's functions, in a database that nobody else uses.
+//!
+//! The passes of `evaluate.rs` run in a savepoint, which is rolled back after each pass that has used a placeholder.
+//! Answers are kept by function and arguments, so a statement that runs again, on the same rows or on other ones, pays
+//! only for new calls and stores the same values. A call whose arguments are all constants, such as `new_id()`, is not
+//! kept: like `random()`, it has a new value for each row each time.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::answers::Answers;
+use super::evaluate::{Calls, begin_query};
+use super::pass::ORDINAL;
+use super::protocol::Answer;
+use super::sites::{PREFIX, restore_names};
+use super::{AskOptions, FunctionError, Functions, journal};
+use crate::db::quote::ident;
+use crate::db::sql_tokens::tokens;
+use crate::db::{DbError, Doing};
+
+/// Answers by function and arguments. The first answer to a call is final, also if it is a failure.
+pub(super) struct Memory(Mutex<Answers>);
+
+impl Memory {
+    pub fn get(&self, function: usize, arguments: &[u8]) -> Result<Option<Answer>, DbError> {
+        self.0.lock().get(&key(function, arguments))
+    }
+
+    pub fn keep(&self, function: usize, arguments: &[u8], answer: Answer) -> Result<(), DbError> {
+        let (key, mut answers) = (key(function, arguments), self.0.lock());
+        if answers.get(&key)?.is_some() { Ok(()) } else { answers.store(&key, answer) }
+    }
+}
+
+fn key(function: usize, arguments: &[u8]) -> Vec<u8> {
+    [&function.to_ne_bytes(), arguments].concat()
+}
+
+/// Functions with the answers that they have given, for any number of threads and connections.
+pub(crate) struct Remembered {
+    functions: Functions,
+    options: AskOptions,
+    memory: Arc<Memory>,
+    /// Statements with their calls renamed, by their original text.
+    statements: Mutex<HashMap<String, (Arc<str>, Calls)>>,
+}
+
+impl Remembered {
+    pub(super) fn new(functions: Functions, options: AskOptions) -> Self {
+        let memory = Arc::new(Memory(Mutex::new(Answers::lasting())));
+        Self { functions, options, memory, statements: Mutex::default() }
+    }
+
+    /// Has `work` run one statement, `sql`, on `conn`. `work` gets the text to run, and is repeated until every call
+    /// has had its answer; only its last changes stay. Without calls it runs once, with `sql` itself.
+    ///
+    /// A function's failure is an error of the statement. `conn` must have a journal, so that it can roll back.
+    pub fn run<T, E: From<FunctionError>>(
+        &self,
+        conn: &Connection,
+        sql: &str,
+        mut work: impl FnMut(&str) -> Result<T, E>,
+    ) -> Result<T, E> {
+        let Some((sql, calls)) = self.find_calls(sql)? else { return work(sql) };
+        let execute = |sql| conn.execute_batch(sql).doing("repeat a statement with functions");
+        let mut resolver = calls.resolver(self.options.clone());
+        if let Some(state) = &mut resolver.0 {
+            state.memory = Some(Arc::clone(&self.memory));
+            state.calls_directly = may_end_transaction(conn, &sql).map_err(FunctionError::Db)?;
+        }
+        let mut has_savepoint = false;
+        let result = resolver.resolve(|| {
+            let begin = if has_savepoint { "ROLLBACK TO calls" } else { "SAVEPOINT calls" };
+            execute(begin).map_err(FunctionError::Db)?;
+            // A statement that does not compile fails again in `work`, with the caller's own error.
+            let _ = begin_query(conn, &sql);
+            let result = work(&sql);
+            has_savepoint = !conn.is_autocommit();
+            result
+        });
+        let result = result.and_then(|value| {
+            restore_column_names(conn, &sql).map_err(FunctionError::Db)?;
+            execute("RELEASE calls").map_err(FunctionError::Db)?;
+            Ok(value)
+        });
+        if result.is_err() && has_savepoint && !conn.is_autocommit() {
+            execute("ROLLBACK TO calls; RELEASE calls").map_err(FunctionError::Db)?;
+        }
+        result
+    }
+
+    /// Whether `sql` has a call that is not remembered, and so may store other values each time.
+    pub fn is_volatile(&self, sql: &str) -> Result<bool, FunctionError> {
+        let found = self.find_calls(sql)?;
+        Ok(found.is_some_and(|(_, calls)| calls.0.sites.iter().any(|site| site.is_constant)))
+    }
+
+    /// Adds the answers in a block of a [`super::Journal`].
+    pub fn restore(&self, block: &[u8]) -> Result<(), DbError> {
+        for (name, key, value) in journal::read(block) {
+            let function = self.functions.find(&name.to_ascii_lowercase());
+            if let Some(((function, _), arguments)) = function.zip(key.get(ORDINAL.end..)) {
+                self.memory.keep(function, arguments, Answer(Ok(value)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn find_calls(&self, sql: &str) -> Result<Option<(Arc<str>, Calls)>, FunctionError> {
+        if self.functions.names().next().is_none() {
+            return Ok(None);
+        }
+        let mut statements = self.statements.lock();
+        if !statements.contains_key(sql) {
+            let (renamed, calls) = if reads_rows(sql) {
+                Calls::find(&self.functions, sql)?
+            } else {
+                Default::default()
+            };
+            statements.insert(sql.to_owned(), (renamed.into(), calls));
+        }
+        Ok(statements.get(sql).filter(|(_, calls)| !calls.is_empty()).cloned())
+    }
+}
+
+/// Whether a statement evaluates its expressions now. Others store them in the schema, where no function is called.
+fn reads_rows(sql: &str) -> bool {
+    let tokens = tokens(sql);
+    let head: Vec<&str> =
+        tokens.iter().map(|(t, _)| t.as_str()).take_while(|t| *t != "(").collect();
+    match head[..] {
+        ["with" | "select" | "values" | "insert" | "replace" | "update" | "delete", ..] => true,
+        ["create", "table", ..] | ["create", "temp" | "temporary", "table", ..] => {
+            head.contains(&"as")
+        }
+        _ => false,
+    }
+}
+
+/// Whether a placeholder could roll back the caller's transaction, by `OR ROLLBACK` or `RAISE(ROLLBACK)`.
+fn may_end_transaction(conn: &Connection, sql: &str) -> Result<bool, DbError> {
+    let select = "SELECT 1 FROM (SELECT sql FROM sqlite_schema UNION ALL SELECT sql FROM sqlite_temp_schema \
+                  UNION ALL SELECT ?) WHERE instr(lower(sql), 'rollback')";
+    let found = conn.prepare_cached(select).and_then(|mut select| select.exists([sql]));
+    Ok(!conn.is_autocommit() && found.doing("read the schema")?)
+}
+
+/// `CREATE TABLE .. AS` names a column without an alias after the text of its expression.
+fn restore_column_names(conn: &Connection, sql: &str) -> Result<(), DbError> {
+    if tokens(sql).first().is_none_or(|(token, _)| token != "create") {
+        return Ok(());
+    }
+    let select = "SELECT t.schema, t.name, c.name FROM pragma_table_list AS t, pragma_table_info(t.name, t.schema) AS c \
+                  WHERE t.type = 'table' AND instr(c.name, ?)";
+    let rename = || {
+        let columns: Vec<(String, String, String)> = conn
+            .prepare(select)?
+            .query_map([PREFIX], |row| row.try_into())?
+            .collect::<Result<_, _>>()?;
+        columns.iter().try_for_each(|(schema, table, old)| {
+            let (table, new) = (format!("{}.{}", ident(schema), ident(table)), restore_names(old));
+            conn.execute_batch(&format!(
+                "ALTER TABLE {table} RENAME {} TO {}",
+                ident(old),
+                ident(&new)
+            ))
+        })
+    };
+    rename().doing("name the columns of a new table")
+}
