@@ -396,6 +396,7 @@ fn run() -> Command {
             arg!(--retry "Retry a migration that has failed permanently"),
         ])
         .args(sql_files().map(|arg| arg.help_heading("SQL files")))
+        .args(super::history::run_args())
         .args(functions::args())
         .args(looking_on.map(|arg| arg.help_heading("Monitoring")))
         .args(many.map(|arg| arg.help_heading("Several databases")))

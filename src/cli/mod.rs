@@ -13,6 +13,7 @@ mod files;
 mod fleet;
 mod functions;
 mod help;
+mod history;
 mod init;
 mod log;
 mod many;

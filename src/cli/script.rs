@@ -24,6 +24,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         run_again: is_set("run-again"),
         drop_anyway: is_set("drop-anyway"),
         online_indexes: is_set("online-indexes"),
+        history: super::history::row(context),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
     }

@@ -68,6 +68,8 @@ pub struct SqlOptions {
     pub drop_anyway: bool,
     /// Builds each index by a copy of its table, so that other writers do not wait for it. Also for TOML files.
     pub online_indexes: bool,
+    /// Records the file in the history table of the application's own migration tool.
+    pub history: Option<crate::migration::HistoryRow>,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
 }

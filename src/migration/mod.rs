@@ -21,6 +21,7 @@ mod term;
 #[cfg(test)]
 mod tests;
 mod text;
+pub(crate) mod tools;
 
 #[doc(hidden)]
 #[allow(deprecated, reason = "a former name")]
@@ -34,6 +35,7 @@ pub use script::Script;
 pub(crate) use term::Term;
 pub use text::{MigrationId, parse_bytes};
 pub(crate) use text::{nearest, one_spelling};
+pub use tools::HistoryRow;
 
 /// The size, in bytes, above which a migration file is refused: 1 MiB.
 const FILE_BYTES_MAX: usize = 1 << 20;

@@ -291,6 +291,7 @@ pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         ledger.keeps_undo &= !options.sql.no_undo || is_finished;
         ledger.follows |= options.follow || options.sql.tracks_writes;
         ledger.save(conn)?;
+        super::history::begin(conn, id, options)?;
         let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
         conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
         if !is_finished {

@@ -7,6 +7,7 @@
 //! | [`conflicts`] | records the application's writes meanwhile, and decides what they mean for each row |
 //! | [`undo`] | the undo log, and `rollback` |
 //! | [`copy`] | copies of tables that take the place of their originals |
+//! | [`history`] | the file's row in the history table of the application's own tool |
 //! | [`ledger`] | what the database keeps of a file |
 //!
 //! The lease, the pace, pauses and limits are those of [`crate::job::Job`].
@@ -16,6 +17,7 @@ mod check;
 mod conflicts;
 pub(crate) mod copy;
 mod end;
+pub(crate) mod history;
 mod in_place;
 mod ledger;
 mod plan;

@@ -206,7 +206,9 @@ impl<'r, 'a> Runner<'r, 'a> {
         };
         let followed =
             if self.ledger.follows { follow::tables(self.job.migration) } else { Vec::new() };
+        let (migration, options) = (self.job.migration, self.job.options);
         self.transact(|conn, ledger| {
+            super::history::complete(conn, migration, options)?;
             let is_followed =
                 |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
             let (kept, ended): (Vec<_>, Vec<_>) =

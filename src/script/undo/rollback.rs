@@ -97,6 +97,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     job.session.transact_again(|conn| {
         ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
         MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
+        crate::script::history::roll_back(conn, id)?;
         Ok(state::event(conn, id, "rolled-back", &detail)?)
     })?;
     Ok(())
