@@ -3,6 +3,7 @@
 
 pub(crate) mod alarm;
 pub(crate) mod ask;
+pub(crate) mod btree;
 pub(crate) mod cancellable;
 pub(crate) mod claim;
 pub(crate) mod error;

@@ -1,0 +1,73 @@
+//! The only place that edits `sqlite_schema`.
+//!
+//! `SQLite` reads the schema in the order of its rows, so an index or a trigger must come after its table. In a database with
+//! `auto_vacuum`, a `CREATE` or `DROP` moves root pages: read a row in the transaction that writes it back, with no such
+//! statement in between.
+
+use rusqlite::{Connection, Row};
+
+use crate::db::{DbError, Doing, Sql};
+
+const WHAT: &str = "edit the schema";
+const SELECT: &str = "SELECT rowid, type, name, tbl_name, rootpage, sql FROM main.sqlite_schema";
+
+/// A row of `sqlite_schema`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Object {
+    pub rowid: i64,
+    /// `table`, `index`, `view` or `trigger`.
+    pub kind: String,
+    pub name: String,
+    pub table: String,
+    pub root_page: i64,
+    /// An automatic index has none.
+    pub sql: Option<String>,
+}
+
+impl Object {
+    /// The table or index of that name, whatever its case.
+    pub fn named(conn: &Connection, name: &str) -> Result<Option<Self>, DbError> {
+        let sql = format!("{SELECT} WHERE type IN ('table', 'index') AND name = ?1 COLLATE NOCASE");
+        conn.first(WHAT, &sql, [name], Self::read)
+    }
+
+    /// A table and then its indexes.
+    pub fn of_table(conn: &Connection, table: &str) -> Result<Vec<Self>, DbError> {
+        let sql = format!(
+            "{SELECT} WHERE type IN ('table', 'index') AND tbl_name = ?1 COLLATE NOCASE ORDER BY rowid"
+        );
+        conn.all(WHAT, &sql, [table], Self::read)
+    }
+
+    fn read(row: &Row<'_>) -> rusqlite::Result<Self> {
+        let (rowid, kind, name, table, root_page, sql) = row.try_into()?;
+        Ok(Self { rowid, kind, name, table, root_page, sql })
+    }
+}
+
+/// Writes each of `objects` to the row that has its `rowid`, inside the caller's transaction.
+pub(crate) fn write(conn: &Connection, objects: &[Object]) -> Result<(), DbError> {
+    edit(conn, || {
+        objects.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {
+            let update = "UPDATE main.sqlite_schema SET type = ?2, name = ?3, tbl_name = ?4, rootpage = ?5, sql = ?6 \
+                          WHERE rowid = ?1";
+            conn.execute(update, (rowid, kind, name, table, root_page, sql)).map(drop)
+        })
+    })
+}
+
+/// Lets `statements` write `sqlite_schema` inside the caller's transaction, and makes every connection read it again.
+///
+/// # Errors
+/// If `SQLite` cannot read the edited schema. The caller must then roll back.
+pub(crate) fn edit(
+    conn: &Connection,
+    statements: impl FnOnce() -> rusqlite::Result<()>,
+) -> Result<(), DbError> {
+    let version: i32 = conn.setting("schema_version")?;
+    conn.execute_batch("PRAGMA writable_schema = ON").doing(WHAT)?;
+    let edited = statements()
+        .and_then(|()| conn.pragma_update(None, "schema_version", version.wrapping_add(1)));
+    conn.execute_batch("PRAGMA writable_schema = RESET").and(edited).doing(WHAT)?;
+    conn.prepare("SELECT 1 FROM main.sqlite_schema").map(drop).doing(WHAT)
+}
