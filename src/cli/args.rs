@@ -326,8 +326,9 @@ fn begin() -> Vec<Command> {
                 arg!(--exact "Count all rows instead of sampling them"),
                 user_triggers(),
             ])
+            .args(ways())
             .args(functions::args())
-.after_help(PLAN_HELP),
+            .after_help(PLAN_HELP),
         run(),
         Command::new("status")
             .about("Show the progress and speed of migrations, and why they are paused")
@@ -348,6 +349,22 @@ fn online_indexes() -> Arg {
 
 fn left() -> Arg {
     arg!(--left <FILE> "List the rows that a SQL file has left alone in this file, as JSON lines")
+}
+
+/// How a SQL file is read, and which way it runs.
+fn ways() -> [Arg; 6] {
+    [
+        arg!(--atomic "Make the whole file take effect at one moment, even if it could run in place"),
+        arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
+        arg!(--"in-place" "Run statement by statement; the application sees each batch")
+            .conflicts_with_all(["atomic", "prepare"]),
+        arg!(--"max-lock" <TIME> "Maximum time that a statement or a file blocks other writers (100ms)"),
+        arg!(--"foreign-keys" <"on|off"> "The setting with which a file begins (on)")
+            .value_parser(["on", "off"])
+            .hide_possible_values(true),
+        arg!(--"double-quoted-text" "Read \"word\" as a text if no column has that name"),
+    ]
+    .map(|arg| arg.help_heading("SQL files"))
 }
 
 fn sql_files() -> [Arg; 5] {
@@ -395,6 +412,7 @@ fn run() -> Command {
             online_indexes(),
             arg!(--retry "Retry a migration that has failed permanently"),
         ])
+        .args(ways())
         .args(sql_files().map(|arg| arg.help_heading("SQL files")))
         .args(super::history::run_args())
         .args(functions::args())

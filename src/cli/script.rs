@@ -25,6 +25,12 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         drop_anyway: is_set("drop-anyway"),
         online_indexes: is_set("online-indexes"),
         history: super::history::row(context),
+        atomic: is_set("atomic"),
+        prepare: is_set("prepare"),
+        in_place: is_set("in-place"),
+        max_lock: context.get("max-lock"),
+        foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
+        double_quoted_text: is_set("double-quoted-text"),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
     }

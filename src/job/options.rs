@@ -70,8 +70,34 @@ pub struct SqlOptions {
     pub online_indexes: bool,
     /// Records the file in the history table of the application's own migration tool.
     pub history: Option<crate::migration::HistoryRow>,
+    /// Makes the whole file take effect at one moment, even if it could run in place.
+    pub atomic: bool,
+    /// Does everything but the switch, and stops. Implies `atomic`.
+    pub prepare: bool,
+    /// Runs the statements one after another on the application's tables, so the application sees each batch.
+    /// Excludes `atomic` and `prepare`.
+    pub in_place: bool,
+    /// How long one statement or file may block other writers; `None` is 100 ms. Zero never falls back to the
+    /// locked way.
+    pub max_lock: Option<Duration>,
+    /// Whether foreign keys are enforced until the file says otherwise. `None` is what the file began with, or on.
+    pub foreign_keys: Option<bool>,
+    /// Reads a word in double quotes as a text if no column has that name, as most of `SQLite`'s drivers do.
+    pub double_quoted_text: bool,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
+}
+
+impl SqlOptions {
+    /// [`Self::max_lock`], or its default.
+    pub fn effective_max_lock(&self) -> Duration {
+        self.max_lock.unwrap_or(Duration::from_millis(100))
+    }
+
+    /// Whether a cut-over was asked for.
+    pub fn is_atomic(&self) -> bool {
+        self.atomic || self.prepare
+    }
 }
 
 impl Default for RunOptions {
@@ -103,6 +129,10 @@ const LEASE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hour
 impl RunOptions {
     pub(crate) fn check(&self) -> Result<()> {
         self.tuning.validate()?;
+        if self.sql.in_place && self.sql.is_atomic() {
+            let problem = "excludes --atomic and --prepare; choose one".to_owned();
+            return Err(TuningError::Flag { flag: "in-place", problem }.into());
+        }
         if !(LEASE.0..=LEASE.1).contains(&self.lease) {
             let problem = format!("is {} s; write 1 to 3600", self.lease.as_secs_f64());
             return Err(TuningError::Flag { flag: "lease-seconds", problem }.into());

@@ -101,6 +101,42 @@ impl Options {
         self
     }
 
+    /// Makes a SQL file take effect at one moment, even if it could run in place.
+    pub fn atomic(mut self, atomic: bool) -> Self {
+        self.run.sql.atomic = atomic;
+        self
+    }
+
+    /// Does all the work of a SQL file but the switch, which the next `run` makes. Implies [`Self::atomic`].
+    pub fn prepare(mut self, prepare: bool) -> Self {
+        self.run.sql.prepare = prepare;
+        self
+    }
+
+    /// Runs the statements of a SQL file one after another, so the application sees each batch.
+    pub fn in_place(mut self, in_place: bool) -> Self {
+        self.run.sql.in_place = in_place;
+        self
+    }
+
+    /// How long one statement or file may block other writers: 100 ms by default.
+    pub fn max_lock(mut self, time: Duration) -> Self {
+        self.run.sql.max_lock = Some(time);
+        self
+    }
+
+    /// Whether a SQL file begins with foreign keys enforced, as it does by default.
+    pub fn foreign_keys(mut self, on: bool) -> Self {
+        self.run.sql.foreign_keys = Some(on);
+        self
+    }
+
+    /// Reads a word in double quotes as a text if no column has that name.
+    pub fn double_quoted_text(mut self, double_quoted_text: bool) -> Self {
+        self.run.sql.double_quoted_text = double_quoted_text;
+        self
+    }
+
     /// Returns [`Error::Held`](crate::Error::Held) instead of waiting for another process that runs the migration.
     pub fn no_wait(mut self, no_wait: bool) -> Self {
         self.run.no_wait = no_wait;
