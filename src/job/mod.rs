@@ -17,6 +17,7 @@ pub(crate) mod pace;
 pub(crate) mod progress;
 pub(crate) mod readers;
 pub(crate) mod report;
+pub(crate) mod restart;
 pub(crate) mod session;
 pub(crate) mod settings;
 pub(crate) mod share;
@@ -25,6 +26,7 @@ pub(crate) mod space;
 pub mod state;
 #[doc(hidden)]
 pub mod throttle;
+pub(crate) mod track;
 pub(crate) mod triggers;
 pub(crate) mod wal;
 
@@ -217,12 +219,12 @@ impl<'a> Job<'a> {
         subject: &Subject,
         mut work: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        loop {
-            match work(self) {
-                Err(RunError::SchemaChanged) => self.look_again(subject)?,
-                other => return other,
-            };
-        }
+        restart::retry(self, |job, is_retry| {
+            if is_retry {
+                job.look_again(subject)?;
+            }
+            work(job)
+        })
     }
 
     /// Ends the job, whatever came of it.

@@ -17,13 +17,11 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::report::RunReport;
 use crate::job::report::{ScriptReport, StatementReport};
+use crate::job::restart;
 use crate::job::session::Committed;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeKind, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
-
-/// How often a run looks at the schema again because the application has changed it.
-const RESTARTS: u32 = 1000;
 
 /// A job that works on a SQL file.
 pub(super) struct Runner<'r, 'a> {
@@ -102,26 +100,13 @@ impl<'r, 'a> Runner<'r, 'a> {
         &mut self,
         mut work: impl FnMut(&mut Self) -> Result<T>,
     ) -> Result<T> {
-        for _ in 0..RESTARTS {
-            match work(self) {
-                // A reader may meet the new schema before the writer does.
-                Err(error @ (RunError::Stopped(_) | RunError::Replaced)) => return Err(error),
-                Err(_) if self.job.session.schema_changed()? => {}
-                Err(error) => {
-                    return Err(self
-                        .job
-                        .pace
-                        .asked_to_stop()
-                        .filter(|_| is_interruption(&error))
-                        .map_or(error, RunError::Stopped));
-                }
-                done => return done,
+        let done = restart::retry(self, |runner, is_retry| {
+            if is_retry {
+                capture::uninstall(runner.job.conn())?;
             }
-            self.job.monitor.note("the schema changed: reading it again");
-            self.job.session.accept_schema()?;
-            capture::uninstall(self.job.conn())?;
-        }
-        Err(RunError::SchemaChanged)
+            work(runner)
+        });
+        done.map_err(|error| self.job.explain_interruption(error))
     }
 
     /// Runs the statements that are left, and records that the file is verified.
@@ -227,15 +212,9 @@ impl<'r, 'a> Runner<'r, 'a> {
     }
 }
 
-fn is_interruption(error: &RunError) -> bool {
-    match error {
-        RunError::Db(DbError::Sql { source, .. }) => {
-            source.sqlite_error_code() == Some(rusqlite::ErrorCode::OperationInterrupted)
-        }
-        _ => matches!(
-            error,
-            RunError::Interrupted { .. } | RunError::Db(DbError::Interrupted { .. })
-        ),
+impl<'a> AsMut<Job<'a>> for Runner<'_, 'a> {
+    fn as_mut(&mut self) -> &mut Job<'a> {
+        self.job
     }
 }
 

@@ -31,6 +31,7 @@ use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, HandOut, ordered};
 use crate::job::readers::Readers;
 use crate::job::report::ChangeReport;
+use crate::job::restart;
 use crate::job::state::{ChangeRow, Strategy};
 use crate::job::wal::checkpointing;
 
@@ -44,8 +45,6 @@ const GRAINS_AHEAD: usize = 256;
 const READERS_FROM: Duration = Duration::from_nanos(500);
 /// The most verifiers. One verifies faster than the writer writes, unless it evaluates.
 const VERIFIERS_MAX: usize = 16;
-/// How often the fill begins again because the schema changed under it.
-const RESTARTS: u32 = 100;
 
 /// Fills a change from its checkpoint, and records how far it came. Returns the findings if the whole table was
 /// verified on the way.
@@ -127,7 +126,14 @@ fn fill_with_restarts(
     changes: &mut [ChangeRow],
     ahead: Option<&ReadAhead>,
 ) -> Result<(Option<Position>, Vec<Findings>)> {
-    for _ in 0..RESTARTS {
+    restart::retry(job, |job, is_retry| {
+        if is_retry {
+            for (subject, change) in subjects.iter().zip(&mut *changes) {
+                if job.look_again(subject)? {
+                    change.checkpoint = None;
+                }
+            }
+        }
         let start = start(job, &subjects[0], &changes[0]);
         for change in &mut *changes {
             if start.is_none() {
@@ -137,23 +143,9 @@ fn fill_with_restarts(
         }
         job.pace.stage(Stage::Filling, changes[0].counters.rows_passed, changes[0].rows_total);
         let (seen, schema) = (job.session.data_version()?, job.session.schema_version());
-        match run(job, subjects, changes, start.as_ref(), ahead) {
-            Ok(findings) => {
-                let stamp = |found| Findings { seen, schema, ..found };
-                return Ok((start, findings.into_iter().map(stamp).collect()));
-            }
-            Err(RunError::SchemaChanged) => {
-                job.monitor.note("the schema changed: reading it again");
-                for (subject, change) in subjects.iter().zip(&mut *changes) {
-                    if job.look_again(subject)? {
-                        change.checkpoint = None;
-                    }
-                }
-            }
-            Err(error) => return Err(error),
-        }
-    }
-    Err(RunError::SchemaChanged)
+        let findings = run(job, subjects, changes, start.as_ref(), ahead)?;
+        Ok((start, findings.into_iter().map(|found| Findings { seen, schema, ..found }).collect()))
+    })
 }
 
 /// Where to begin: the checkpoint, unless rows may have been renumbered since it was written.

@@ -16,15 +16,12 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::{
     ChangeKind, ChangeRow, IndexRow, MigrationRow, Phase, SetRow, Strategy, all_sides_drop, proof,
 };
+use crate::job::track;
 use crate::migration::Migration;
 
 /// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
 pub(crate) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
-    for name in standing::broken(conn)? {
-        let drop = format!("DROP TRIGGER IF EXISTS {}", ident(&name));
-        conn.execute_batch(&drop).doing("drop a trigger of dotfill's whose table is gone")?;
-    }
-    Ok(())
+    track::drop_named(conn, standing::broken(conn)?)
 }
 
 /// Names the way out where a migration that was begun here fits its database no longer.

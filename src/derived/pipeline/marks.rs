@@ -9,12 +9,13 @@ use rusqlite::Connection;
 use super::prepare::Prepared;
 use crate::compat::triggers;
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Sql, standing};
+use crate::db::{DbError, standing};
 use crate::derived::kind::Subject;
 use crate::derived::kind::set::view::ViewStage;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::state::{self, ChangeRow, Phase, is_followed, is_noted};
+use crate::job::track;
 use crate::migration::Migration;
 
 /// The kind of the event that says that triggers were put back.
@@ -51,9 +52,7 @@ fn follows_indexes(name: &str) -> bool {
 
 /// Makes the triggers that depend on unique indexes match `schema`.
 fn update_for_indexes(job: &mut Job<'_>, schema: &str, n: i64) -> Result<()> {
-    let sql = "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_' || ?1 || '_*'";
-    let mut stale: Vec<String> =
-        job.conn().all("list dotfill's triggers", sql, [n], |row| row.get(0))?;
+    let mut stale = track::names(job.conn(), &format!("_dotfill_{n}_"))?;
     // A set that is being rolled back wants no triggers, and keeps those that it has until the end.
     stale.retain(|name| {
         follows_indexes(name) && schema.contains("CREATE TRIGGER") && !schema.contains(&ident(name))
@@ -63,10 +62,7 @@ fn update_for_indexes(job: &mut Job<'_>, schema: &str, n: i64) -> Result<()> {
         return Ok(());
     }
     job.session.transact_again(|conn| {
-        for name in &stale {
-            let drop = format!("DROP TRIGGER IF EXISTS {}", ident(name));
-            conn.execute_batch(&drop).doing("drop a trigger of dotfill")?;
-        }
+        track::drop_named(conn, &stale)?;
         if standing::lost(conn, schema)?.iter().all(|(name, _)| follows_indexes(name)) {
             standing::put_back(conn, schema)?;
         }

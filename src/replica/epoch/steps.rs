@@ -20,7 +20,6 @@ use crate::db::crdt::crsqlite::CANNOT_PUBLISH;
 use crate::db::crdt::environment;
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::OldForm;
-use crate::derived::kind::set::epoch::triggers;
 use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::Purpose;
@@ -29,6 +28,7 @@ use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::Outcome;
 use crate::job::state::{ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
+use crate::job::track;
 use crate::job::{Job, Planned};
 use crate::migration::Migration;
 
@@ -168,7 +168,7 @@ fn walk(
         let mut stand = Vec::new();
         for set in &walk.sets {
             let prefix = format!("_dotfill_{}_", set.target.n);
-            stand.extend(triggers(walk.job.conn(), &prefix)?);
+            stand.extend(track::names(walk.job.conn(), &prefix)?);
         }
         let report = AdvanceReport {
             migration: migration.id.to_string(),

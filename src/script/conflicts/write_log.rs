@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::job::track::{self, Triggers};
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Reads, Verb};
@@ -170,7 +171,6 @@ impl WriteLog {
     }
 
     fn create_triggers(&self, conn: &Connection) -> Result<(), DbError> {
-        let what = "create dotfill's triggers";
         let table = Table::read_to_index(conn, &self.table)?;
         let differs = |name: &str| {
             format!(
@@ -204,22 +204,16 @@ impl WriteLog {
             ),
             format!("VALUES (NULL, 'delete', '', {old}, {old})"),
         ];
+        let mut triggers = Triggers::without_marker(self.trigger(""));
         for (event, row) in EVENTS.into_iter().zip(rows) {
-            let (name, notes) = (self.trigger(event), self.notes());
-            let sql = format!(
-                "CREATE TRIGGER {name} AFTER {event} ON {} BEGIN INSERT INTO {notes} {row}; END",
-                table.sql()
-            );
-            if db::definition(conn, "trigger", &name)?.as_ref() != Some(&sql) {
-                conn.execute_batch(&format!("DROP TRIGGER IF EXISTS {name}; {sql}")).doing(what)?;
-            }
+            let body = format!("INSERT INTO {} {row};", self.notes());
+            triggers.add(event, &format!("AFTER {event}"), &table.sql(), &[], &body);
         }
-        Ok(())
+        triggers.create(conn)
     }
 
     pub fn drop_triggers(&self, conn: &Connection) -> Result<(), DbError> {
-        let drops = EVENTS.map(|event| format!("DROP TRIGGER IF EXISTS {};", self.trigger(event)));
-        conn.execute_batch(&drops.concat()).doing("drop dotfill's triggers")
+        track::drop_named(conn, EVENTS.map(|event| self.trigger(event)))
     }
 
     /// Drops its triggers and its tables.

@@ -136,7 +136,7 @@ impl Ship for Target {
 
     fn start_deriving(&self, conn: &Connection, change: &mut ChangeRow) -> Result<()> {
         let schema = if is_noted(conn, self.n)? {
-            source_trigger(self)
+            source_trigger(self).sql()
         } else {
             change.seeded = false;
             note_schema(self) + &note_indexes(self)

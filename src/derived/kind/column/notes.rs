@@ -23,8 +23,9 @@ use crate::db::keys::{
 };
 use crate::db::quote::{all, ident, list, text};
 use crate::db::{KeyKind, Table};
-use crate::derived::kind::trigger::{Triggers, not_ours, of};
+use crate::derived::kind::trigger::{not_ours, of};
 use crate::job::state::Strategy;
+use crate::job::track::Triggers;
 
 /// Why a key was noted. The numbers are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,11 +118,11 @@ pub fn note_schema(target: &Target) -> String {
     ] {
         triggers.add(what, &format!("AFTER {event}"), &table.sql(), &[when], &body);
     }
-    triggers.sql += &source_trigger(target);
+    triggers.append(source_trigger(target));
     if let (Layout::CrSqlite(cr), Strategy::Derive) = (&target.layout, target.strategy) {
         move_trigger(&mut triggers, target, cr);
     }
-    sql + &triggers.sql
+    sql + &triggers.sql()
 }
 
 /// Returns the condition that the cell of `row` has the same type and bytes as that of `NEW`.
@@ -239,7 +240,7 @@ pub fn correct_notes(target: &Target) -> String {
 }
 
 /// The statement that creates the trigger that notes writes of source columns; none if all are in the key.
-pub fn source_trigger(target: &Target) -> String {
+pub(crate) fn source_trigger(target: &Target) -> Triggers {
     let is_key = |name: &&String| target.table.key.iter().any(|key| key.name == **name);
     let sources = list(target.sources.iter().filter(|name| !is_key(name)).map(|name| ident(name)));
     let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
@@ -250,7 +251,7 @@ pub fn source_trigger(target: &Target) -> String {
         );
         triggers.add("source", &event, &target.table.sql(), &["1"], &body);
     }
-    triggers.sql
+    triggers
 }
 
 /// Notes the row that was written; `kind` is SQL.

@@ -52,9 +52,10 @@ use crate::db::standing::put_back;
 use crate::db::{DbError, Doing, Sql};
 use crate::derived::kind::Kind;
 use crate::derived::kind::column::default_of;
-use crate::derived::kind::trigger::{Triggers, not_ours, of};
+use crate::derived::kind::trigger::{not_ours, of};
 use crate::job::error::Result;
 use crate::job::state::{self, ClosedObjects, ModeRow, side_table};
+use crate::job::track::{self, Triggers};
 use crate::migration::{OldWrites, SetFormat};
 
 /// The table of plain databases that tells merges from local writes.
@@ -161,9 +162,9 @@ impl EpochSet {
                 self.side("touched"),
                 self.side("disagree")
             ));
-            triggers.sql += &self.note_touched();
+            triggers.append(self.note_touched());
         }
-        tables.concat() + &triggers.sql
+        tables.concat() + &triggers.sql()
     }
 
     /// Makes what belongs to a mode stand, instead of what belongs to the one in which the set is.
@@ -386,12 +387,12 @@ impl EpochSet {
         };
         let mut triggers = Triggers::new(format!("{}{}_", kept(&self.migration), self.position));
         self.refuse_writes(&mut triggers, local, false);
-        triggers.sql
+        triggers.sql()
     }
 
     /// The triggers that note objects whenever others write one of their forms. What is written to the old
     /// one is noted already, to be derived or decided.
-    fn note_touched(&self) -> String {
+    fn note_touched(&self) -> Triggers {
         let (target, touched) = (&self.target, self.side("touched"));
         let noted = self.side(if target.is_followed() { "dirty" } else { "oldwrite" });
         let others = &*self.by(Others, target.is_replicated());
@@ -416,7 +417,7 @@ impl EpochSet {
             add("DELETE", &old);
             add("UPDATE", &(old + &new));
         }
-        triggers.sql
+        triggers
     }
 }
 
@@ -477,7 +478,7 @@ pub(crate) fn deleted_with_set(set: &EpochSet) -> String {
 
 /// Makes `schema` stand for change `n`, and no other trigger or side table of a mode.
 fn replace(conn: &Connection, n: i64, schema: &str) -> Result<(), DbError> {
-    let triggers = triggers(conn, &format!("_dotfill_{n}_"))?;
+    let triggers = track::names(conn, &format!("_dotfill_{n}_"))?;
     let triggers = triggers.into_iter().map(|name| ("TRIGGER", name));
     let tables = SIDE_TABLES.map(|what| ("TABLE", side_table(what, n)));
     for (kind, name) in triggers.chain(tables) {
@@ -499,13 +500,6 @@ pub(crate) fn forget(conn: &Connection, n: i64) -> Result<(), DbError> {
     Ok(())
 }
 
-/// Our triggers whose name begins with `prefix`, in order.
-pub(crate) fn triggers(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbError> {
-    let sql =
-        "SELECT name FROM sqlite_schema WHERE type = 'trigger' AND name GLOB ?1 || '*' ORDER BY 1";
-    conn.all("list dotfill's triggers", sql, [prefix], |row| row.get(0))
-}
-
 /// How the names of triggers begin that have stayed of a migration.
 fn kept(migration: &str) -> String {
     format!("_dotfill_kept_{migration}_")
@@ -513,14 +507,10 @@ fn kept(migration: &str) -> String {
 
 /// The triggers that refuse old writes here although the epoch of a migration has ended.
 pub(crate) fn standing(conn: &Connection, migration: &str) -> Result<Vec<String>, DbError> {
-    triggers(conn, &kept(migration))
+    track::names(conn, &kept(migration))
 }
 
 /// Has a replica accept old writes again that was fed, and is rolled back.
 pub(crate) fn accept_again(conn: &Connection, migration: &str) -> Result<(), DbError> {
-    for name in standing(conn, migration)? {
-        let drop = format!("DROP TRIGGER {}", ident(&name));
-        conn.execute_batch(&drop).doing("drop the triggers that refuse old writes")?;
-    }
-    Ok(())
+    track::drop_all(conn, &kept(migration))
 }

@@ -11,7 +11,8 @@ use super::{OldForm, SetTarget};
 use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{DbError, Table};
-use crate::derived::kind::trigger::{Triggers, of};
+use crate::derived::kind::trigger::of;
+use crate::job::track::Triggers;
 
 /// A table from which REPLACE can remove rows that no other trigger notes: the prefix of its triggers'
 /// names, the table, its unique constraints, and its columns that hold an object's key.
@@ -80,5 +81,5 @@ fn set_note_triggers(target: &SetTarget) -> String {
             triggers.add(&name, &trigger.event, &table.sql(), &["1"], &trigger.body);
         }
     }
-    triggers.sql
+    triggers.sql()
 }

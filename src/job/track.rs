@@ -1,0 +1,138 @@
+//! The triggers with which an engine tracks the application's writes: their text, and creating, checking and dropping
+//! them. What a trigger records is the engine's business.
+//!
+//! An application that rebuilds a table drops our triggers with it, and `SQLite` rewrites them when a table or a column
+//! is renamed. So a trigger counts as intact only if its stored text is the generated one. **That makes the text a stored
+//! format**: a change needs a new version in [`crate::compat::marker`].
+
+use rusqlite::Connection;
+
+use crate::compat::marker::{self, COMMENT};
+use crate::db::quote::{all, ident};
+use crate::db::replace::Collisions;
+use crate::db::{self, DbError, Doing, Sql, Table};
+
+/// A group of triggers whose names begin alike.
+#[derive(Clone, Debug)]
+pub(crate) struct Triggers {
+    prefix: String,
+    has_marker: bool,
+    /// The name and the `CREATE TRIGGER` statement of each.
+    list: Vec<(String, String)>,
+}
+
+impl Triggers {
+    /// An empty group, whose triggers carry the version marker.
+    pub fn new(prefix: String) -> Self {
+        Self { prefix, has_marker: true, list: Vec::new() }
+    }
+
+    /// An empty group in the form that SQL files have stored so far: one line, without a marker.
+    pub fn without_marker(prefix: String) -> Self {
+        Self { has_marker: false, ..Self::new(prefix) }
+    }
+
+    /// Adds a trigger that runs `body` if every condition of `when` holds. Empty conditions are ignored. `table` is
+    /// quoted, and every statement of `body` ends in a semicolon.
+    pub fn add(&mut self, suffix: &str, event: &str, table: &str, when: &[&str], body: &str) {
+        let when: Vec<&str> = when.iter().copied().filter(|part| !part.is_empty()).collect();
+        let when = if when.is_empty() {
+            String::new()
+        } else {
+            format!("WHEN {} ", when.join("\n  AND "))
+        };
+        let name = format!("{}{suffix}", self.prefix);
+        let sql = if self.has_marker {
+            let name = ident(&name);
+            format!("CREATE TRIGGER {name} {COMMENT} {event} ON {table} {when}BEGIN\n{body}END")
+        } else {
+            format!("CREATE TRIGGER {name} {event} ON {table} {when}BEGIN {body} END")
+        };
+        self.list.push((name, sql));
+    }
+
+    /// Adds the triggers that log the scan key of every row of `table` that is inserted, updated, deleted, or removed by
+    /// `REPLACE`. `insert` is `INSERT INTO log (one column for each term of the key)`.
+    pub fn add_key_log(
+        &mut self,
+        conn: &Connection,
+        table: &Table,
+        insert: &str,
+    ) -> Result<(), DbError> {
+        let (scan, on) = (&table.scan, table.sql());
+        let (new, old) = (scan.qualified("NEW").columns(), scan.qualified("OLD").columns());
+        let terms = scan.terms.iter();
+        let is_same_key =
+            all(terms.map(|term| format!("OLD.{0} IS NEW.{0}{1}", term.sql, term.collate)));
+        let log_new = format!("{insert} VALUES ({new});");
+        let log_both = format!("{insert} SELECT {old} WHERE NOT ({is_same_key}); {log_new}");
+        self.add("insert", "AFTER INSERT", &on, &[], &log_new);
+        self.add("update", "AFTER UPDATE", &on, &[], &log_both);
+        self.add("delete", "AFTER DELETE", &on, &[], &format!("{insert} VALUES ({old});"));
+        for trigger in Collisions::all(conn, table)?.triggers(table, insert, &scan.columns()) {
+            self.add(trigger.name, &trigger.event, &on, &[], &trigger.body);
+        }
+        Ok(())
+    }
+
+    /// Adds the triggers of another group.
+    pub fn append(&mut self, mut other: Self) {
+        self.list.append(&mut other.list);
+    }
+
+    /// The statements that create the triggers.
+    pub fn sql(&self) -> String {
+        self.list.iter().flat_map(|(_, sql)| [sql, ";\n"]).collect()
+    }
+
+    /// The names of the triggers that are missing or have another text. Refuses a trigger of a later release.
+    pub fn lost(&self, conn: &Connection) -> Result<Vec<&str>, DbError> {
+        let mut lost = Vec::new();
+        for (name, sql) in &self.list {
+            if !is_stored(conn, name, sql)? {
+                lost.push(name.as_str());
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Creates each trigger that is missing or has another text. The caller holds a write transaction.
+    pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
+        for (name, sql) in &self.list {
+            if !is_stored(conn, name, sql)? {
+                drop_named(conn, [name])?;
+                conn.execute_batch(sql).doing("create dotfill's triggers")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn is_stored(conn: &Connection, name: &str, sql: &str) -> Result<bool, DbError> {
+    let Some(stored) = db::definition(conn, "trigger", name)? else { return Ok(false) };
+    marker::check(conn, &format!("trigger {name}"), marker::of_trigger(&stored))?;
+    Ok(stored == sql)
+}
+
+/// The names of the stored triggers that begin with `prefix`, in order.
+pub(crate) fn names(conn: &Connection, prefix: &str) -> Result<Vec<String>, DbError> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'trigger' \
+               AND substr(name, 1, length(?1)) = ?1 ORDER BY 1";
+    conn.all("list dotfill's triggers", sql, [prefix], |row| row.get(0))
+}
+
+/// Drops the triggers whose names begin with `prefix`.
+pub(crate) fn drop_all(conn: &Connection, prefix: &str) -> Result<(), DbError> {
+    drop_named(conn, names(conn, prefix)?)
+}
+
+/// Drops those of the named triggers that exist.
+pub(crate) fn drop_named(
+    conn: &Connection,
+    names: impl IntoIterator<Item = impl AsRef<str>>,
+) -> Result<(), DbError> {
+    names.into_iter().try_for_each(|name| {
+        let drop = format!("DROP TRIGGER IF EXISTS {}", ident(name.as_ref()));
+        conn.execute_batch(&drop).doing("drop dotfill's triggers")
+    })
+}
