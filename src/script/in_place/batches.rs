@@ -400,11 +400,8 @@ impl Walk<'_> {
                 .clamp(1, 8 * rows),
             Ordering::Relaxed,
         );
-        if let Some(feed) = self.feed.as_ref().filter(|_| {
-            !piece.proposals.is_inexact && piece.verdicts.is_empty() && piece.waiting() > 0
-        }) {
-            piece.block =
-                Some(feed.block(&piece.proposals, 0..piece.waiting(), self.keeps_undo)?);
+        if let Some(feed) = &self.feed {
+            feed.prepare(&mut piece, self.keeps_undo)?;
         }
         Ok(piece)
     }

@@ -1,163 +1,121 @@
-//! Stores the proposals of a plain `UPDATE` with one statement over a range of rowids, whose values come from a
-//! function. That takes half the time of one statement for each row, and the block is known before the write.
+//! Stores many proposals with one statement, where nothing but the write itself can happen to their rows: no trigger of
+//! the application, no foreign key action and no conflict clause. The undo log then needs no temporary triggers.
+//!
+//! A feed does not find out which row has failed. The transaction is rolled back, and its rows are stored one by one.
 
-use std::cell::RefCell;
+mod delete;
+mod insert;
+mod update;
+
 use std::ops::Range;
-use std::sync::Arc;
+use std::time::Instant;
 
-use rusqlite::functions::{Context, FunctionFlags};
-use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Error};
+use rusqlite::Connection;
 
-use super::proposal::{Key, Piece, Proposals, take};
-use crate::db::feed::Fed;
-use crate::db::quote::{ident, list};
-use crate::db::{DbError, KeyKind, Sql};
+use self::delete::Delete;
+use self::insert::Insert;
+pub(crate) use self::update::{Update, register};
+use super::proposal::Piece;
+use super::write::Source;
+use crate::db::DbError;
 use crate::script::analyse::{Batched, Verb};
-use crate::script::undo::block::{Block, Shape, fingerprint};
+use crate::script::undo::block::dense;
 
-/// The proposals that the statement of this thread stores.
-#[derive(Default)]
-struct Source {
-    /// See [`Proposals::bytes`].
-    bytes: Arc<Vec<u8>>,
-    /// The rowid of each proposal and its [`Proposal::bounds`](super::proposal::Proposal::bounds), by rowid.
-    rows: Vec<(i64, [usize; 4])>,
-    /// The element of `rows` that was found last.
-    at: usize,
-}
+/// The most columns of a statement that is fed: `SQLite` limits arguments and parameters.
+const COLUMNS_MAX: usize = 99;
 
-thread_local! {
-    static SOURCE: RefCell<Source> = RefCell::default();
-}
-
-impl Source {
-    #[inline]
-    fn find(&mut self, rowid: ValueRef<'_>) -> Option<[usize; 4]> {
-        let ValueRef::Integer(rowid) = rowid else { return None };
-        let is_at = |at: &usize| self.rows.get(*at).is_some_and(|row| row.0 == rowid);
-        self.at = match [self.at, self.at + 1].into_iter().find(is_at) {
-            Some(at) => at,
-            None => self.rows.binary_search_by_key(&rowid, |row| row.0).ok()?,
-        };
-        Some(self.rows[self.at].1)
-    }
-
-    /// Whether the row with the first argument as its rowid has a proposal, whose old values are the other arguments.
-    #[inline]
-    fn is_proposed(&mut self, call: &Context<'_>) -> bool {
-        let found = if call.is_empty() { None } else { self.find(call.get_raw(0)) };
-        let Some([start, end, ..]) = found else { return false };
-        let mut old = &self.bytes[start..end];
-        (1..call.len()).all(|at| take(&mut old) == Some(call.get_raw(at))) && old.is_empty()
-    }
-
-    /// The new value of a row's column, by its number among those that are set.
-    #[inline]
-    fn proposed(&mut self, rowid: ValueRef<'_>, column: ValueRef<'_>) -> Option<Fed> {
-        let ([_, _, start, end], ValueRef::Integer(column)) = (self.find(rowid)?, column) else {
-            return None;
-        };
-        let mut new = &self.bytes[start..end];
-        (0..column).try_for_each(|_| take(&mut new).map(drop))?;
-        (!new.is_empty()).then(|| Fed(Arc::clone(&self.bytes), end - new.len()))
-    }
-}
-
-pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
-    let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
-    conn.create_scalar_function("_dotfill_is_proposed", -1, flags, |call| {
-        Ok(SOURCE.with_borrow_mut(|source| source.is_proposed(call)))
-    })?;
-    conn.create_scalar_function("_dotfill_proposed", 2, flags, |call| {
-        let value = SOURCE.with_borrow_mut(|it| it.proposed(call.get_raw(0), call.get_raw(1)));
-        value.ok_or(Error::InvalidQuery)
-    })
-}
-
-/// The statement that stores many proposals at once.
+/// The way to store many proposals of one statement at once.
 #[derive(Clone, Debug)]
-pub(crate) struct Feed {
-    sql: String,
-    shape: Shape,
+pub(crate) enum Feed {
+    Update(Update),
+    Insert(Insert),
+    Delete(Delete),
+}
+
+/// What a feed has stored.
+#[derive(Debug, Default)]
+pub(crate) struct Written {
+    pub rows: u64,
+    /// The blocks that record these rows.
+    pub blocks: Vec<Vec<u8>>,
+    /// The first proposal for which no time was left.
+    pub stopped_at: Option<usize>,
 }
 
 impl Feed {
-    /// The feed of a statement that does nothing but store the values that it proposes.
+    /// The feed of a statement that does nothing but store what it proposes.
     pub fn of(batched: &Batched) -> Option<Self> {
-        let (table, query) = (batched.target.as_ref()?, &batched.query);
-        let is_plain = batched.verb == Verb::Update
-            && table.key_kind != KeyKind::WithoutRowid
-            && batched.clauses.conflict.is_none()
+        let is_plain = batched.clauses.conflict.is_none()
             && batched.effects.triggers.is_empty()
-            && !batched.revisits_rows()
-            && query.widths.iter().all(|width| *width == 1)
-            && query.sets.len() < 100;
-        let rowid = &table.scan.terms[0].sql;
-        let assign = |(at, name): (usize, &String)| {
-            format!("{} = _dotfill_proposed({rowid}, {at})", ident(name))
-        };
-        let sql = format!(
-            "UPDATE main.{} NOT INDEXED SET {} WHERE {rowid} BETWEEN ?1 AND ?2 AND _dotfill_is_proposed({rowid}, {})",
-            table.sql(),
-            list(query.sets.iter().enumerate().map(assign)),
-            list(query.sets.iter().map(|name| ident(name))),
-        );
-        let (columns, guards) = (query.sets.clone(), query.guards.clone());
-        is_plain.then(|| Self {
-            sql,
-            shape: Shape { table: table.name.clone(), verb: Verb::Update, columns, guards },
-        })
-    }
-
-    /// The block that records storing these proposals.
-    pub fn block(
-        &self,
-        proposals: &Proposals,
-        rows: impl Iterator<Item = usize>,
-        keeps_undo: bool,
-    ) -> Result<Vec<u8>, DbError> {
-        let mut block = Block { shapes: vec![self.shape.clone()], ..Block::default() };
-        block.entries.reserve(rows.size_hint().0);
-        for row in rows.map(|at| &proposals.rows[at]) {
-            let old = if keeps_undo { proposals.old(row) } else { &[] };
-            block.push(0, (row.key.clone(), None), old, fingerprint(proposals.written(row)));
+            && !batched.revisits_rows();
+        let table = batched.target.as_ref().filter(|_| is_plain)?;
+        let writes_no_other_table = batched.effects.direct.keys().all(|name| *name == table.name);
+        match batched.verb {
+            Verb::Update => Update::of(table, &batched.query).map(Self::Update),
+            _ if !writes_no_other_table => None,
+            Verb::Insert => Insert::of(table, batched).map(Self::Insert),
+            // A table that refers to itself may cascade into its own rows.
+            Verb::Delete if batched.defers_foreign_keys => None,
+            Verb::Delete => Some(Self::Delete(Delete::of(table))),
         }
-        block.encode(keeps_undo)
     }
 
-    /// Stores the proposals `rows` of a piece that have no verdict. Returns how many these are and their block, or
-    /// `None` if one of them no longer fits its row: the transaction must then be rolled back.
+    /// Whether it can store this piece. An update goes through every row between the first and the last key.
+    pub fn accepts(&self, source: Source, piece: &Piece) -> bool {
+        let keys = piece.proposals.rows.iter().map(|row| &row.key);
+        !piece.proposals.is_inexact
+            && (!matches!(self, Self::Update(_))
+                || source == Source::Ranges
+                || dense(keys, 16).is_some())
+    }
+
+    /// Does outside the write lock what does not need it: gives a new piece its block, if that is known before the write.
+    pub fn prepare(&self, piece: &mut Piece, keeps_undo: bool) -> Result<(), DbError> {
+        if piece.proposals.is_inexact || !piece.verdicts.is_empty() || piece.waiting() == 0 {
+            return Ok(());
+        }
+        let all = 0..piece.waiting();
+        match self {
+            Self::Update(update) => {
+                piece.block = Some(update.block(&piece.proposals, all, keeps_undo)?);
+            }
+            Self::Insert(insert) => insert.prepare(piece, keeps_undo)?,
+            Self::Delete(_) => {}
+        }
+        Ok(())
+    }
+
+    /// Stores the proposals `rows` of a piece that have no verdict. Returns `None` if one of them has failed, or no longer
+    /// fits its row: the transaction must then be rolled back.
     pub fn store(
         &self,
         conn: &Connection,
         piece: &mut Piece,
         rows: Range<usize>,
-        keeps_undo: bool,
-    ) -> Result<Option<(u64, Vec<u8>)>, DbError> {
-        let wanted = rows.filter_map(|at| match &piece.proposals.rows[at].key {
-            key if !piece.verdicts.is_empty() && piece.verdicts.contains_key(key) => None,
-            Key::Integer(rowid) => Some((*rowid, at)),
-            Key::Encoded(_) => None,
-        });
-        let wanted: Vec<(i64, usize)> = wanted.collect();
-        let (Some(first), Some(last)) = (wanted.first(), wanted.last()) else {
-            return Ok(Some((0, Vec::new())));
+        (keeps_undo, deadline): (bool, Instant),
+    ) -> Result<Option<Written>, DbError> {
+        let has_verdict = |at: &usize| piece.verdicts.contains_key(&piece.proposals.rows[*at].key);
+        let wanted: Vec<usize> =
+            rows.filter(|at| piece.verdicts.is_empty() || !has_verdict(at)).collect();
+        if wanted.is_empty() {
+            return Ok(Some(Written::default()));
+        }
+        let block = piece.block.take().filter(|_| wanted.len() == piece.proposals.rows.len());
+        let proposals = &mut piece.proposals;
+        let stored = match self {
+            Self::Update(update) => update.store(conn, proposals, &wanted, block, keeps_undo),
+            Self::Insert(insert) => insert.store(conn, proposals, &wanted, block, keeps_undo),
+            Self::Delete(delete) => delete.store(conn, proposals, &wanted, deadline, keeps_undo),
         };
-        let (bounds, count) = ((first.0, last.0), wanted.len() as u64);
-        let block = match piece.block.take().filter(|_| wanted.len() == piece.proposals.rows.len())
-        {
-            Some(block) => block,
-            None => self.block(&piece.proposals, wanted.iter().map(|row| row.1), keeps_undo)?,
-        };
-        let Proposals { rows, bytes, .. } = &mut piece.proposals;
-        let rows = wanted.into_iter().map(|(rowid, at)| (rowid, rows[at].bounds)).collect();
-        SOURCE.set(Source { bytes: Arc::new(std::mem::take(bytes)), rows, at: 0 });
-        let stored = conn.run("store rows", &self.sql, bounds);
-        *bytes = Arc::unwrap_or_clone(SOURCE.take().bytes);
         match stored {
             Err(error) if error.is_row_error() => Ok(None),
-            stored => Ok((stored? == count).then_some((count, block))),
+            stored => stored,
         }
+    }
+}
+
+impl Written {
+    fn in_one_block(rows: usize, block: Vec<u8>) -> Self {
+        Self { rows: rows as u64, blocks: vec![block], stopped_at: None }
     }
 }

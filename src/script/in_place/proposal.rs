@@ -123,7 +123,8 @@ pub(crate) struct Proposal {
 pub(crate) struct Proposals {
     pub rows: Vec<Proposal>,
     pub bytes: Vec<u8>,
-    /// Whether `SQLite` may store another value than the one proposed, because of the column's affinity.
+    /// Whether they must be stored one by one: `SQLite` may store another value than the one proposed, because of the
+    /// column's affinity, or storing them together has failed.
     pub is_inexact: bool,
 }
 

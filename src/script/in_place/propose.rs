@@ -237,7 +237,7 @@ fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlit
     clippy::cast_possible_truncation,
     reason = "within 2^47, both are exact"
 )]
-fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mut Vec<u8>) -> bool {
+pub(super) fn encode_as_stored(value: ValueRef<'_>, affinity: Affinity, out: &mut Vec<u8>) -> bool {
     use Affinity::{Blob, Integer, Numeric, Real, Text};
     const EXACT: u64 = 1 << 47;
     let mut digits = [0; 20];

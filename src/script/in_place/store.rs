@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::feed::Feed;
+use super::feed::{Feed, Written};
 use super::proposal::{Key, Piece, Verdict, bind};
 use super::propose::row_error;
-use super::write::{Source, Writer};
+use super::write::Source;
 use super::{recheck, stragglers};
 use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
@@ -60,7 +60,7 @@ pub(crate) struct Batch<'b> {
     pub skips_errors: bool,
     pub evaluates_in_lock: bool,
     pub gives_up: bool,
-    /// How long it may store rows one by one.
+    /// After how long it begins no further rows.
     pub time: Duration,
     pub stored: Stored,
 }
@@ -85,12 +85,9 @@ impl Batch<'_> {
         take_events();
         let (mut room, mut events) = (usize::try_from(rows).unwrap_or(usize::MAX), Vec::new());
         for (number, piece) in queue.iter_mut().enumerate() {
-            let fits = self.capture.is_some() || Writer::can_feed(self.source, piece);
-            if number > 0
-                && (piece.waiting() > room
-                    || !fits
-                    || self.capture.is_some() && Instant::now() > deadline)
-            {
+            let fits = self.capture.is_some()
+                || self.feed.is_some_and(|feed| feed.accepts(self.source, piece));
+            if number > 0 && (piece.waiting() > room || !fits || Instant::now() > deadline) {
                 break;
             }
             let mut end = piece.next + piece.waiting().min(room);
@@ -102,7 +99,7 @@ impl Batch<'_> {
                 Some(_) => {
                     self.store_rows(conn, (number, piece), end, deadline, (&mut events, change))?
                 }
-                None => self.feed_rows(conn, (number, piece), end, change)?,
+                None => self.feed_rows(conn, (number, piece), end, deadline, change)?,
             };
             self.advance(conn, piece, end, change)?;
             room = room.saturating_sub(end - piece.next);
@@ -188,19 +185,18 @@ impl Batch<'_> {
         conn: &Connection,
         (number, piece): (usize, &mut Piece),
         end: usize,
+        deadline: Instant,
         change: &mut ChangeRow,
     ) -> Result<usize> {
         let Some(feed) = self.feed.filter(|_| end > piece.next) else { return Ok(end) };
         self.stored.last = Some((number, piece.proposals.rows[piece.next].key.clone()));
-        let (rows, block) = feed
-            .store(conn, piece, piece.next..end, self.ledger.keeps_undo)?
+        let Written { rows, blocks, stopped_at } = feed
+            .store(conn, piece, piece.next..end, (self.ledger.keeps_undo, deadline))?
             .ok_or(RunError::TooMuch)?;
-        if rows > 0 {
-            self.record(conn, &block)?;
-        }
+        blocks.iter().try_for_each(|block| self.record(conn, block))?;
         self.stored.attempted += rows;
         change.counters.rows_written += rows;
-        Ok(end)
+        Ok(stopped_at.unwrap_or(end))
     }
 
     /// Stores proposals one by one, until `end` or the deadline; returns where it has stopped.

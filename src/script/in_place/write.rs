@@ -22,7 +22,6 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::{Frontier, Pass};
 use crate::script::run::Runner;
-use crate::script::undo::block::dense;
 use crate::script::undo::capture::{self, Capture};
 
 /// How long the writer waits for further proposals while it has some.
@@ -194,18 +193,11 @@ impl<'w> Writer<'w> {
             && sum(|piece| piece.proposals.size() as u64) < GATHER_BYTES as u64
     }
 
-    /// Whether the feed can store a piece. Its statement goes through every row between the first and the last key.
-    pub fn can_feed(source: Source, piece: &Piece) -> bool {
-        !piece.proposals.is_inexact
-            && (source == Source::Ranges
-                || dense(piece.proposals.rows.iter().map(|row| &row.key), 16).is_some())
-    }
-
     /// Has the temporary triggers in place, or out of the way, as the first piece needs them.
     fn choose_method(&mut self, runner: &Runner<'_, '_>) -> Result<()> {
         let conn = runner.job.conn();
-        let feeds = self.feed.is_some()
-            && self.queue.front().is_some_and(|piece| Self::can_feed(self.source, piece));
+        let next = self.feed.as_ref().zip(self.queue.front());
+        let feeds = next.is_some_and(|(feed, piece)| feed.accepts(self.source, piece));
         if feeds && self.capture.take().is_some() {
             capture::uninstall(conn)?;
         } else if !feeds && self.capture.is_none() {

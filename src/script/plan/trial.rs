@@ -217,7 +217,10 @@ fn try_storing(
     planned: &mut StatementPlan,
 ) -> Result<(f64, u64), DbError> {
     let what = "try a statement";
-    let feed = Feed::of(batched).filter(|_| !proposals.is_inexact);
+    let feed = match Feed::of(batched) {
+        Some(Feed::Update(feed)) if !proposals.is_inexact => Some(feed),
+        _ => None,
+    };
     let colliding = batched.may_replace().then_some(batched.clauses.table.as_str());
     let mut capture = feed
         .is_none()

@@ -28,6 +28,10 @@ use crate::script::in_place::proposal::{Key, take};
 
 const VERSION: u8 = 1;
 
+/// A block ends after so many entries, or so many bytes of old values.
+const BLOCK_ENTRIES: usize = 4096;
+const BLOCK_BYTES: usize = 1 << 20;
+
 /// Tells whether a row still holds what was written.
 pub(crate) type Fingerprint = [u8; 5];
 
@@ -72,6 +76,10 @@ pub(crate) struct Block {
 }
 
 impl Block {
+    pub fn is_full(&self) -> bool {
+        self.entries.len() >= BLOCK_ENTRIES || self.old.len() >= BLOCK_BYTES
+    }
+
     pub fn push(
         &mut self,
         shape: usize,

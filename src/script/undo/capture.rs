@@ -19,10 +19,6 @@ use crate::script::analyse::connection::packed;
 use crate::script::analyse::query::{declared, guards};
 use crate::script::in_place::proposal::{Key, values};
 
-/// A block ends after so many entries, or so many bytes of old values.
-const BLOCK_ENTRIES: usize = 4096;
-const BLOCK_BYTES: usize = 1 << 20;
-
 /// What happened to one row.
 #[derive(Clone, Debug)]
 pub(crate) struct Event {
@@ -221,8 +217,7 @@ impl Capture {
         let mut blocks = Vec::new();
         while events.peek().is_some() {
             let mut block = Block { shapes: self.shapes.clone(), ..Block::default() };
-            while block.entries.len() < BLOCK_ENTRIES
-                && block.old.len() < BLOCK_BYTES
+            while !block.is_full()
                 && let Some(Event { shape, key, former_key, old, .. }) = events.next()
             {
                 let former_key = Some(former_key).filter(|former| *former != key);
