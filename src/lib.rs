@@ -103,6 +103,8 @@ pub mod types {
     #[doc(inline)]
     pub use crate::db::DbError;
     #[doc(inline)]
+    pub use crate::db::written::WriteMeter;
+    #[doc(inline)]
     pub use crate::derived::plan::{ChangePlan, Cost, IndexPlan, SetPlan};
     #[doc(inline)]
     pub use crate::exchange::segment::DeltaError;

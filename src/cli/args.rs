@@ -267,6 +267,8 @@ fn tuning() -> impl Iterator<Item = Arg> {
     let more = [
         arg!(--stage <PERCENT> "Stop after this percentage of the rows")
             .value_parser(value_parser!(f64)),
+        arg!(--"bytes-written-max" <SIZE>
+            "Exit with 7 after writing this much to the database, its WAL and temporary files"),
         arg!(--"nodes-percent" <N> "Do nothing unless this replica is in the first N percent")
             .value_parser(percent),
         arg!(--"lease-seconds" <SECONDS> "Take over after this long without a heartbeat")

@@ -1,5 +1,6 @@
 //! `run`: the backfill itself, and what it did.
 
+use serde::Serialize;
 use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
@@ -7,6 +8,7 @@ use super::{Context, Failure, deltas, output, units, watch};
 use crate::api::watch::doctor::shell::ship;
 use crate::api::{engine, fleet};
 use crate::db::quote::ident;
+use crate::db::written::WriteMeter;
 use crate::job::report::{ChangeReport, RunReport};
 use crate::job::state::Mode;
 
@@ -26,6 +28,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     options.retry = context.flag("retry");
     options.estimate = watch::estimate(&migration, context);
     let deltas = context.get::<String>("deltas");
+    let meter = WriteMeter::start();
     let report = watch::beside(id, context, |show| match &deltas {
         None => engine::run(db, &migration, &options, show),
         Some(to) => {
@@ -33,21 +36,41 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         }
     })?;
     super::script::list_left(context, &report.migration)?;
-    tell(&report, context)
+    tell(&report, &meter, context)
+}
+
+/// The JSON of a migration that is no SQL file, whose report has no room for the bytes.
+#[derive(Serialize)]
+struct Metered<'r> {
+    #[serde(flatten)]
+    report: &'r RunReport,
+    bytes_written: u64,
+}
+
+/// The line of a result that gives the bytes written.
+pub(super) fn written(bytes: u64) -> (&'static str, String) {
+    ("written", format!("{} to the database, its WAL and temporary files", units::bytes(bytes)))
 }
 
 /// Tells what a run did.
-pub(super) fn tell(report: &RunReport, context: &Context) -> Result<Outcome, Failure> {
+pub(super) fn tell(
+    report: &RunReport,
+    meter: &WriteMeter,
+    context: &Context,
+) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     match &report.script {
         Some(script) => {
             context.tell(&ending, report, || super::script::ran(report, script, context))
         }
-        None => context.tell(&ending, report, || render(report, context)),
+        None => {
+            let metered = Metered { report, bytes_written: meter.bytes() };
+            context.tell(&ending, &metered, || render(&metered, context))
+        }
     }
 }
 
-fn render(report: &RunReport, context: &Context) -> String {
+fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -> String {
     let deltas = context.get::<String>("deltas");
     let (outcome, count) = (Outcome::from(report.outcome), units::count);
     let indexes: Vec<_> = report.changes.iter().filter_map(index).collect();
@@ -79,6 +102,9 @@ fn render(report: &RunReport, context: &Context) -> String {
             "time",
             units::throttled_work_time(report.seconds, rate, paused, report.throttled_seconds),
         ));
+    }
+    if !report.attached && (report.rows_written > 0 || indexes_only) {
+        lines.push(written(bytes_written));
     }
     if let Some(digest) = report.digest.as_ref().filter(|_| !indexes_only) {
         lines.push(("digest", digest.chars().take(16).collect()));
@@ -172,7 +198,7 @@ fn what_next(report: &RunReport, indexes_only: bool, context: &Context) -> (Stri
             command("close"),
             "run this once all writers set the column; you cannot roll back afterwards",
         ),
-        Outcome::OverBudget => {
+        Outcome::OverBudget if context.get::<u64>("bytes-written-max").is_none() => {
             (command("run"), "continues after you raise the budget in the migration file")
         }
         _ => (command("run"), "continues"),

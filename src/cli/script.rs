@@ -31,6 +31,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         max_lock: context.get("max-lock"),
         foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
         double_quoted_text: is_set("double-quoted-text"),
+        bytes_written_max: context.get("bytes-written-max"),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
     }
@@ -66,6 +67,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             "time",
             units::work_time(report.seconds, report.rows_per_second, report.paused_seconds),
         ));
+        lines.push(super::run::written(script.bytes_written));
     }
     match script.dropped_at_line {
         _ if script.can_roll_back => lines.push(("undo", context.command("rollback"))),

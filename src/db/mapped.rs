@@ -22,6 +22,7 @@ impl SpillWriter {
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
+        super::written::add_temporary(bytes.len());
         self.0.write_all(bytes)
     }
 

@@ -35,6 +35,7 @@ mod table;
 pub(crate) mod threads;
 pub(crate) mod unlocked;
 mod vfs;
+pub(crate) mod written;
 
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
 pub use datum::{Datum, encode, from_json};
@@ -51,7 +52,9 @@ pub(crate) use memory::PagesWritten;
 pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
-pub(crate) use open::{begins_as_database, fire_triggers, is_database, is_in_wal_mode};
+pub(crate) use open::{
+    begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
+};
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};
 pub(crate) use sql::{Sql, cells, each_row, json_column};

@@ -84,16 +84,25 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
         Access::Read | Access::Write => OpenFlags::SQLITE_OPEN_READ_WRITE,
     };
     let flags = flags | OpenFlags::SQLITE_OPEN_NO_MUTEX;
-    let conn = match vfs::name() {
-        Some(ours) => Connection::open_with_flags_and_vfs(path, flags, ours),
-        None => Connection::open_with_flags(path, flags),
-    }
-    .doing(opening(path))?;
+    let conn = open_with_our_vfs(path, flags).doing(opening(path))?;
     names::check_pinned(path)?;
     if tidies {
         conn.execute_batch("PRAGMA query_only = ON").doing("configure the connection")?;
     }
     configure(conn, path, access)
+}
+
+/// Opens or creates a database that only dotfill uses: a temporary one for an empty path, or `:memory:`. What it writes
+/// is counted, see [`super::written`].
+pub(crate) fn open_private(path: impl AsRef<Path>) -> rusqlite::Result<Connection> {
+    open_with_our_vfs(path.as_ref(), OpenFlags::default())
+}
+
+fn open_with_our_vfs(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+    match vfs::name() {
+        Some(ours) => Connection::open_with_flags_and_vfs(path, flags, ours),
+        None => Connection::open_with_flags(path, flags),
+    }
 }
 
 /// Whether the journal of a transaction lies beside the file: of one that is under way, or of one

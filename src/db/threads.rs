@@ -6,6 +6,7 @@ use std::thread::{Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use crate::db::DbError;
+use crate::db::written::inheriting;
 
 /// Starts a thread of `scope`.
 ///
@@ -16,7 +17,7 @@ pub(crate) fn spawn<'scope, T: Send + 'scope>(
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, DbError> {
     // Boxed, so that starting a thread is not compiled anew for each caller.
-    let work: Box<dyn FnOnce() -> T + Send + 'scope> = Box::new(work);
+    let work: Box<dyn FnOnce() -> T + Send + 'scope> = Box::new(inheriting(work));
     Builder::new().spawn_scoped(scope, work).map_err(|source| DbError::Thread { source })
 }
 
@@ -27,7 +28,7 @@ pub(crate) fn spawn<'scope, T: Send + 'scope>(
 pub(crate) fn detached<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<JoinHandle<T>, DbError> {
-    let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
+    let work: Box<dyn FnOnce() -> T + Send> = Box::new(inheriting(work));
     Builder::new().spawn(work).map_err(|source| DbError::Thread { source })
 }
 

@@ -213,7 +213,7 @@ impl Drop for Answers {
 
 /// A database without a name is a temporary file, which is deleted as soon as it is opened.
 fn open() -> rusqlite::Result<Connection> {
-    let disk = Connection::open("")?;
+    let disk = crate::db::open_private("")?;
     disk.execute_batch(
         "PRAGMA journal_mode = OFF; PRAGMA cache_size = -1024; BEGIN;
          CREATE TABLE calls (key UNIQUE, failed, value, listed_in, counted_in, used, made, sites)",

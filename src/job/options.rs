@@ -84,6 +84,9 @@ pub struct SqlOptions {
     pub foreign_keys: Option<bool>,
     /// Reads a word in double quotes as a text if no column has that name, as most of `SQLite`'s drivers do.
     pub double_quoted_text: bool,
+    /// Stops a run once it has written this many bytes to the database, its WAL and temporary files. The next run
+    /// continues, and counts from 0. Also for TOML files.
+    pub bytes_written_max: Option<u64>,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
 }

@@ -16,6 +16,7 @@ use super::wal::Wal;
 use crate::db::PinnedFile;
 use crate::db::crdt::environment;
 use crate::db::locks::LockWatch;
+use crate::db::written::WriteMeter;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
 use crate::job::readers::Readers;
@@ -66,6 +67,9 @@ pub(crate) struct Pace<'a> {
     /// The WAL, for its checkpointer.
     pub(crate) wal: Wal,
     work: Work,
+    meter: WriteMeter,
+    /// `--bytes-written-max`.
+    budget_bytes: Option<u64>,
     /// When the gap that others are owed ends, by the monotonic clock.
     gap_ends: Duration,
     /// What a row weighs that is written, in bytes.
@@ -118,6 +122,8 @@ impl<'a> Pace<'a> {
             file: PinnedFile::at(db),
             wal,
             work: Work::default(),
+            meter: WriteMeter::start(),
+            budget_bytes: options.sql.bytes_written_max,
             gap_ends: Duration::ZERO,
             row_bytes: ROW_BYTES_FIRST,
             listens: options.lease / 4,
@@ -162,6 +168,12 @@ impl<'a> Pace<'a> {
     /// Batches so far.
     pub(crate) fn batches(&self) -> u64 {
         self.batches
+    }
+
+    /// What the job has written to the database, its WAL and temporary files.
+    pub(crate) fn bytes_written(&self) -> u64 {
+        // The meter counts nothing under a foreign VFS.
+        self.meter.bytes().max(self.work.bytes)
     }
 
     /// Begins a phase of `total` rows of which `done` are behind us.
@@ -220,9 +232,12 @@ impl<'a> Pace<'a> {
         self.progress.paused = None;
         let (foreign, busy) = (false, false);
         let now = self.clock.now().monotonic;
-        self.politeness.observe(now, self.locks.neighbour().is_some(), foreign, busy);
+        let has_neighbour = self.has_neighbour();
+        self.politeness.observe(now, has_neighbour, foreign, busy);
         let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
-        let light = self.wal.next_batch_bytes() / self.row_bytes.max(1);
+        // The last batch may exceed a budget, and is written twice.
+        let of_budget = self.budget_bytes.map_or(u64::MAX, |budget| budget / 16);
+        let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
         Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
     }
 
@@ -230,6 +245,11 @@ impl<'a> Pace<'a> {
     pub(crate) fn asked_to_stop(&mut self) -> Option<Stop> {
         if self.cancel.load(Ordering::Relaxed) {
             self.stop(Stop::Interrupted);
+        }
+        let written = self.bytes_written();
+        if let Some(budget) = self.budget_bytes.filter(|budget| written >= *budget) {
+            let why = format!("{written} bytes are written, and --bytes-written-max is {budget}");
+            self.stop(Stop::Budget(why));
         }
         self.stop.clone()
     }

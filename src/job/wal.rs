@@ -116,10 +116,16 @@ impl Wal {
     }
 
     /// What the next transaction should write. The last ones before a restart are small, because the writer waits
-    /// while they are copied.
-    pub(crate) fn next_batch_bytes(&self) -> u64 {
+    /// while they are copied. Beside a neighbour it ends before the size at which that would copy the WAL itself.
+    pub(crate) fn next_batch_bytes(&self, has_neighbour: bool) -> u64 {
         let before_restart = self.restart_bytes().saturating_sub(self.used_bytes());
-        self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES))
+        let bytes = self.batch_bytes().min((before_restart / 2).max(LAST_BATCH_BYTES));
+        let (early, late) = NEIGHBOUR_PAGES;
+        // While a reader keeps the WAL from restarting, small batches spare the neighbour nothing.
+        if !has_neighbour || self.is_held && wal_pages() >= late {
+            return bytes;
+        }
+        bytes.min(self.bytes(late.saturating_sub(wal_pages()).max(late - early)))
     }
 
     fn room_bytes(&self) -> u64 {
@@ -236,31 +242,35 @@ impl Wal {
 /// hold the checkpoint back, and one that begins after the checkpoint does not use the WAL.
 fn prepare_restart(conn: &Connection, readers: &Readers) -> Result<bool, DbError> {
     const TRIES: u32 = 400;
+    /// A commit of the application during a checkpoint prevents the restart. Each further round is shorter.
+    const ROUNDS: u32 = 4;
     readers.wait();
+    let (mut copied, mut rounds) = (None, 0);
     for _ in 0..TRIES {
         match try_checkpoint(conn, "PASSIVE")? {
-            Some(true) => {
+            Some((pages, true)) if copied == Some(pages) || rounds == ROUNDS => return Ok(true),
+            Some((pages, true)) => {
                 readers.wait();
-                return Ok(true);
+                (copied, rounds) = (Some(pages), rounds + 1);
             }
-            Some(false) => break,
+            Some((_, false)) => break,
             // Usually our own checkpointer, which is doing this work.
             None => std::thread::sleep(Duration::from_micros(250)),
         }
     }
-    Ok(false)
+    Ok(copied.is_some())
 }
 
 /// Whether the whole WAL is in the database now.
 fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
-    Ok(try_checkpoint(conn, mode)? == Some(true))
+    Ok(matches!(try_checkpoint(conn, mode)?, Some((_, true))))
 }
 
-/// As [`checkpoint`]; `None` if another connection holds a lock that the checkpoint needs.
-fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<bool>, DbError> {
+/// As [`checkpoint`], with the pages of the WAL; `None` if another connection holds a lock that the checkpoint needs.
+fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(i64, bool)>, DbError> {
     let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
         let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok((busy == 0).then_some(log == done))
+        Ok((busy == 0).then_some((log, log == done)))
     });
     match result {
         Err(error) if db::is_busy(&error) => Ok(None),

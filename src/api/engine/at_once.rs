@@ -122,7 +122,8 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
         || bytes_per_second.is_some()
         || pause_when.is_some()
         || window.is_some()
-        || stage_percent.is_some();
+        || stage_percent.is_some()
+        || options.sql.bytes_written_max.is_some();
     let is_small = std::fs::metadata(db).is_ok_and(|meta| may_run_at_once(meta.len()));
     is_small
         && !is_limited

@@ -27,6 +27,7 @@ pub(super) fn run_job(mut job: Job<'_>) -> Result<RunReport> {
         Some(_) => Outcome::Interrupted,
     };
     report.reason = stop.as_ref().map(Stop::reason);
+    report.script.iter_mut().for_each(|script| script.bytes_written = job.pace.bytes_written());
     report.batches = job.pace.batches();
     report.paused_seconds = job.pace.paused().as_secs_f64();
     report.wal_bytes_max = job.pace.wal.peak_bytes();

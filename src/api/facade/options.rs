@@ -161,6 +161,13 @@ impl Options {
         self
     }
 
+    /// Stops `run` with [`Stop::Budget`](crate::Stop::Budget) once it has written this many bytes to the database, its WAL
+    /// and temporary files. The next call continues, and counts from 0.
+    pub fn bytes_written_max(mut self, bytes: u64) -> Self {
+        self.run.sql.bytes_written_max = Some(bytes);
+        self
+    }
+
     /// The maximum number of rows in one transaction.
     pub fn batch_rows_max(mut self, rows: u64) -> Self {
         self.run.tuning.batch_rows_max = rows;

@@ -408,8 +408,9 @@ fn run_at_once(migration: &Migration, context: &Context) -> Result<(), Failure> 
         return Ok(());
     }
     let options = RunOptions { close: context.flag("close"), ..context.options()? };
+    let meter = crate::db::written::WriteMeter::start();
     match engine::run_at_once(&context.db, migration, &options, &Quiet) {
-        Ok(Some(report)) => run::tell(&report, context).map(drop),
+        Ok(Some(report)) => run::tell(&report, &meter, context).map(drop),
         Ok(None) => Ok(()),
         Err(RunError::Db(error)) if error.is_busy() => Ok(()),
         Err(error) => Err(error.into()),

@@ -28,6 +28,7 @@ pub fn read(
     db: &Path,
     id: Option<&str>,
     jobs: &BTreeMap<String, Progress>,
+    bytes_written: u64,
 ) -> Result<String, Failure> {
     let stories = page::read(db, id)?;
     let of = |id: &str| vec![("migration", id.to_owned())];
@@ -116,6 +117,10 @@ pub fn read(
         }
         registry.register_with_unit(name, help, Unit::Seconds, family);
     }
+    let written = Family::<_, Counter>::default();
+    written.get_or_create(&id.map(of).unwrap_or_default()).inc_by(bytes_written);
+    let help = "What this process has written to the database, its WAL and temporary files";
+    registry.register_with_unit("written", help, Unit::Bytes, written);
     let mut text = String::new();
     encode(&mut text, &registry).map_err(|error| Failure::failed(error.to_string()))?;
     Ok(text)

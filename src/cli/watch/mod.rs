@@ -20,6 +20,7 @@ use super::outcome::{Ending, Outcome};
 use super::progress::Show;
 use super::{Context, Failure};
 use crate::api::watch::status::StatusReader;
+use crate::db::written::{Count, WriteMeter};
 use crate::derived::plan;
 use crate::derived::plan::PlanOptions;
 use crate::job::error::Result;
@@ -56,8 +57,9 @@ pub fn beside<T>(
     let db = &context.db;
     context.watch(|show| {
         let jobs = Arc::default();
-        let server =
-            context.get("listen").map(|address| serve(address, db, id, &jobs)).transpose()?;
+        let meter = WriteMeter::start();
+        let serve = |address| serve(address, db, id, &jobs, meter.count());
+        let server = context.get("listen").map(serve).transpose()?;
         let program = context.get::<PathBuf>("on-event");
         let events = program.map(|program| Events::begin(&program, db, id));
         let watcher = Watcher { show, jobs, events: events.transpose()? };
@@ -73,7 +75,13 @@ pub fn beside<T>(
 /// The latest progress of each job, by migration id.
 type Jobs = Arc<Mutex<BTreeMap<String, Progress>>>;
 
-fn serve(address: SocketAddr, db: &Path, id: Option<&str>, jobs: &Jobs) -> Result<Server, Failure> {
+fn serve(
+    address: SocketAddr,
+    db: &Path,
+    id: Option<&str>,
+    jobs: &Jobs,
+    written: Count,
+) -> Result<Server, Failure> {
     let (db, id, jobs) = (db.to_owned(), id.map(str::to_owned), Arc::clone(jobs));
     let routes = move |path: &str| {
         Ok(match path {
@@ -83,7 +91,10 @@ fn serve(address: SocketAddr, db: &Path, id: Option<&str>, jobs: &Jobs) -> Resul
             }
             "/metrics" => {
                 let jobs = jobs.lock().clone();
-                Some((metrics::read(&db, id.as_deref(), &jobs)?, metrics::CONTENT_TYPE))
+                Some((
+                    metrics::read(&db, id.as_deref(), &jobs, written.bytes())?,
+                    metrics::CONTENT_TYPE,
+                ))
             }
             _ => None,
         })

@@ -1,8 +1,9 @@
 //! A VFS that saves system calls. `SQLite` reads each page with one, and writes each frame of the WAL with two. Those
 //! writes cost a bulk update about a quarter of its time.
 //!
-//! It is `SQLite`'s Unix VFS, with some methods of the database file, its WAL and its statement journals replaced. Every
-//! other file, and all locking, is unchanged. [`gather`] decides which writes may wait, and [`ahead`] what is read early.
+//! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged.
+//! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
+//! [`written`].
 //!
 //! # Invariants
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.
@@ -26,6 +27,7 @@ use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use self::ahead::Ahead;
 use self::gather::{Gather, WRITE_BYTES_MAX};
+use super::written;
 
 const NAME: &CStr = c"dotfill";
 const UNIX: &CStr = c"unix";
@@ -131,11 +133,9 @@ unsafe extern "C" fn open(
             buffers.gather.borrow_mut().discard();
             buffers.forget_reads();
             buffers
-        } else if flags & ffi::SQLITE_OPEN_SUBJOURNAL != 0 {
+        } else {
             ours.xWrite = Some(write_in_parts);
             Rc::default()
-        } else {
-            return code;
         };
         (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers })).cast();
         code
@@ -191,6 +191,7 @@ unsafe extern "C" fn write_db(
     unsafe {
         // A checkpoint continues to read the WAL, so only the database's buffer is dropped.
         methods(db).buffers.db_ahead.borrow_mut().forget();
+        written::add(usize::try_from(n).unwrap_or(0));
         real!(xWrite(db, from, n, at))
     }
 }
@@ -251,13 +252,15 @@ unsafe extern "C" fn write(
     unsafe {
         let data = std::slice::from_raw_parts(from.cast(), usize::try_from(n).unwrap_or(0));
         methods(wal).buffers.wal_ahead.borrow_mut().forget();
+        written::add(data.len());
         let mut gather = methods(wal).buffers.gather.borrow_mut();
         let written = gather.write(data, at, &mut |data, at| write_through(wal, data, at));
         written.err().unwrap_or(ffi::SQLITE_OK)
     }
 }
 
-/// Writes to a statement journal, which `SQLite` spills in one piece: see [`super::with_large_statement_journals`].
+/// Writes to a journal or a temporary file. `SQLite` spills a statement journal in one piece: see
+/// [`super::with_large_statement_journals`].
 unsafe extern "C" fn write_in_parts(
     journal: *mut sqlite3_file,
     from: *const c_void,
@@ -267,6 +270,7 @@ unsafe extern "C" fn write_in_parts(
     // SAFETY: see `methods`; SQLite passes `n` readable bytes.
     unsafe {
         let data = std::slice::from_raw_parts(from.cast::<u8>(), usize::try_from(n).unwrap_or(0));
+        written::add_temporary(data.len());
         let mut parts = data.chunks(WRITE_BYTES_MAX).zip((at..).step_by(WRITE_BYTES_MAX));
         let written = parts.try_for_each(|(part, at)| write_through(journal, part, at));
         written.err().unwrap_or(ffi::SQLITE_OK)

@@ -14,6 +14,8 @@ pub struct ScriptReport {
     pub rows_left_matching: u64,
     /// The size of the undo log.
     pub undo_bytes: u64,
+    /// What this run alone has written to the database, its WAL and temporary files.
+    pub bytes_written: u64,
     /// Whether `rollback` is possible.
     pub can_roll_back: bool,
     /// What `rollback` will not undo, one sentence each.

@@ -130,7 +130,7 @@ impl Unmatched {
 
 /// A database in a temporary file, which nobody else can open and no crash need leave whole.
 fn temporary() -> rusqlite::Result<Connection> {
-    let conn = Connection::open("")?;
+    let conn = crate::db::open_private("")?;
     conn.execute_batch(
         "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -8192;
          CREATE TABLE r (key BLOB, side INTEGER, sources BLOB, vals BLOB); BEGIN;",

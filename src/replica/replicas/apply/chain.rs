@@ -124,7 +124,7 @@ impl AgainKeys {
     fn add(&mut self, segment: &Segment, header: &ChainHeader) -> Result<()> {
         let what = "remember the rows that come again";
         if self.0.is_none() {
-            let conn = Connection::open("").doing(what)?;
+            let conn = crate::db::open_private("").doing(what)?;
             let schema = "PRAGMA journal_mode = OFF; \
                           CREATE TABLE again (change INTEGER, key BLOB, at INTEGER, \
                           PRIMARY KEY (change, key)) WITHOUT ROWID; BEGIN;";

@@ -29,7 +29,8 @@ pub(crate) struct Delete {
 impl Delete {
     pub(super) fn of(table: &Table) -> Self {
         let columns = table.stored_columns().map(|column| column.name.clone()).collect();
-        let (delete, rowid) = (format!("DELETE FROM main.{}", table.sql()), &table.scan.terms[0].sql);
+        let (delete, rowid) =
+            (format!("DELETE FROM main.{}", table.sql()), &table.scan.terms[0].sql);
         Self {
             shape: Shape {
                 table: table.name.clone(),
