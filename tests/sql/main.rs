@@ -14,6 +14,7 @@ mod bad_files_are_refused;
 mod every_command_takes_a_sql_file;
 mod no_write_is_lost;
 mod older;
+mod plain_rows_are_stored_by_sets;
 mod random_files_end_as_in_one_go;
 mod random_writes_reach_a_rebuilt_table;
 mod scene;
