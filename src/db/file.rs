@@ -52,8 +52,10 @@ static HELD: Mutex<Held> = Mutex::new(Held::new());
 /// The file at `path`, which is opened once, for reading. That is enough to ask who has locks on
 /// it.
 pub(super) fn open(path: &Path) -> io::Result<Arc<File>> {
-    let meta = std::fs::metadata(path)?;
+    // The lock comes first. Otherwise another thread may open a file that replaces this one, and the
+    // descriptor that we insert for the same file would close the first.
     let mut held = HELD.lock();
+    let meta = std::fs::metadata(path)?;
     if let Some((file, _)) = held.get(&(meta.dev(), meta.ino())) {
         return Ok(Arc::clone(file));
     }
