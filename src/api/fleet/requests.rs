@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use super::hints::Hints;
 use super::orders::{End, Order, REMOVED, Wanted, new_id, not_started};
 use super::view::{Fleet, Standing};
+use crate::compat::Release;
 use crate::db::cluster::{Cluster, Report};
 use crate::job::error::{Result, RunError};
 use crate::job::state::{ClosedObjects, MigrationRow, Mode, ModeRow, Phase};
@@ -336,7 +337,9 @@ impl Judge<'_> {
 
     fn remove(&self) -> Result<Wanted> {
         let before = self.wanted();
-        if let Some(node) = self.closed_node().filter(|_| before.end != Some(End::Remove)) {
+        // Release 2026-12 accepted the order, and its nodes forgot a closed migration.
+        let is_accepted = before.end == Some(End::Remove) || Release::Second.is_selected();
+        if let Some(node) = self.closed_node().filter(|_| !is_accepted) {
             return self.refuse(
                 format!("node {node} has closed it, or is about to, and closed values cannot be rolled back"),
                 format!("`{}` closes it on every node; then change the values with a new migration", self.hints.command("close", &[])),

@@ -12,6 +12,7 @@ use super::plan::{Step, next_step};
 use crate::api::engine::{self, AdvanceOptions, Condition, LookOptions, Outcome, RunOptions};
 use crate::api::fleet::orders::End;
 use crate::api::watch::doctor::shell::word;
+use crate::compat::Release;
 use crate::db::threads;
 use crate::db::{Datum, DbError};
 use crate::job::error::{Result, RunError, Stop};
@@ -233,6 +234,9 @@ impl Node<'_> {
     fn remove(&self, job: &Job, migration: &Migration, local: &Local) -> Result<Blocked> {
         let id = &job.id;
         if local.row.phase == Phase::Closed {
+            if Release::Second.is_selected() {
+                return engine::forget_with(self.db, id, &self.run_options(job)).map(|_| None);
+            }
             let remedy = format!(
                 "`dotfill forget {id} --db FILE` on this node keeps them and removes dotfill's state"
             );
