@@ -16,7 +16,6 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 #[derive(Clone, Debug)]
 pub(crate) struct Triggers {
     prefix: String,
-    has_marker: bool,
     /// The name and the `CREATE TRIGGER` statement of each.
     list: Vec<(String, String)>,
 }
@@ -24,12 +23,7 @@ pub(crate) struct Triggers {
 impl Triggers {
     /// An empty group, whose triggers carry the version marker.
     pub fn new(prefix: String) -> Self {
-        Self { prefix, has_marker: true, list: Vec::new() }
-    }
-
-    /// An empty group in the form that SQL files have stored so far: one line, without a marker.
-    pub fn without_marker(prefix: String) -> Self {
-        Self { has_marker: false, ..Self::new(prefix) }
+        Self { prefix, list: Vec::new() }
     }
 
     /// Adds a trigger that runs `body` if every condition of `when` holds. Empty conditions are ignored. `table` is
@@ -42,12 +36,10 @@ impl Triggers {
             format!("WHEN {} ", when.join("\n  AND "))
         };
         let name = format!("{}{suffix}", self.prefix);
-        let sql = if self.has_marker {
-            let name = ident(&name);
-            format!("CREATE TRIGGER {name} {COMMENT} {event} ON {table} {when}BEGIN\n{body}END")
-        } else {
-            format!("CREATE TRIGGER {name} {event} ON {table} {when}BEGIN {body} END")
-        };
+        let sql = format!(
+            "CREATE TRIGGER {} {COMMENT} {event} ON {table} {when}BEGIN\n{body}END",
+            ident(&name)
+        );
         self.list.push((name, sql));
     }
 

@@ -6,8 +6,9 @@
 //! # Format
 //! The folder `.dotfill-runs`, in the deepest writable folder that contains the databases, holds:
 //! - `*.run`, one per process, locked with `flock` while the process lives. The first line lists
-//!   its migration ids. Each further line is a request: `stop`, or `tune` and a JSON object of
-//!   limits, which `reset` clears.
+//!   its migration ids and `version=1`; a file without that word has version 1 too. Each further
+//!   line is a request: `stop`, or `tune` and a JSON object of limits, which `reset` clears. A run
+//!   with a later version gets no request.
 //! - `ID.paused`, which exists from `pause` until `resume`, also while no run exists.
 //!
 //! The folder is removed with its last file. A command looks for it in every folder above any of
@@ -27,6 +28,8 @@ use crate::migration::input;
 
 /// The name of the folder.
 pub(super) const FOLDER: &str = ".dotfill-runs";
+/// The version of the files in it.
+const VERSION: u32 = 1;
 /// The size limit of a run's file.
 const BYTES_MAX: u64 = 1 << 20;
 
@@ -83,7 +86,7 @@ impl Control {
             // The file gets its name only once it is locked, or it would count as abandoned.
             let mut file = tempfile::Builder::new().tempfile_in(&self.own)?;
             file.as_file().lock()?;
-            writeln!(file, "{}", self.ids.join(" "))?;
+            writeln!(file, "{} version={VERSION}", self.ids.join(" "))?;
             file.as_file().set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644))?;
             let name =
                 file.path().file_name().unwrap_or_default().to_string_lossy().replace('.', "");
@@ -111,8 +114,11 @@ impl Control {
 
     /// Pauses current and future runs.
     pub fn pause(&self) -> Result<(), DbError> {
-        let mut folders: BTreeSet<PathBuf> =
-            self.runs().iter().filter_map(|run| run.parent().map(Path::to_owned)).collect();
+        let mut folders: BTreeSet<PathBuf> = self
+            .steerable_runs()?
+            .iter()
+            .filter_map(|run| run.parent().map(Path::to_owned))
+            .collect();
         if folders.is_empty() {
             self.create_folder().map_err(DbError::io(&self.own, "create it"))?;
             folders.insert(self.own.clone());
@@ -164,7 +170,7 @@ impl Control {
     fn send(&self, request: &str) -> Result<(), DbError> {
         let flags =
             (rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK).bits().cast_signed();
-        for run in self.runs() {
+        for run in self.steerable_runs()? {
             let file = OpenOptions::new().append(true).custom_flags(flags).open(&run);
             match file.and_then(|mut file| file.write_all(format!("{request}\n").as_bytes())) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -174,6 +180,24 @@ impl Control {
             }
         }
         Ok(())
+    }
+
+    /// As [`Self::runs`]; refuses a run of a later release, which may read requests in another way.
+    fn steerable_runs(&self) -> Result<Vec<PathBuf>, DbError> {
+        let version = |run: &PathBuf| {
+            let text = read(&input::open(run).ok()?)?;
+            let mut words = text.lines().next()?.split(' ');
+            words.find_map(|word| word.strip_prefix("version=")?.parse::<u32>().ok())
+        };
+        let runs = self.runs();
+        match runs.iter().find(|run| version(run) > Some(VERSION)) {
+            Some(run) => Err(DbError::unusable(
+                run,
+                "a later release of dotfill is running this migration",
+                "repeat the command with that release",
+            )),
+            None => Ok(runs),
+        }
     }
 
     /// The files of the live runs of these migrations.

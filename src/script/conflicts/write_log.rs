@@ -204,7 +204,7 @@ impl WriteLog {
             ),
             format!("VALUES (NULL, 'delete', '', {old}, {old})"),
         ];
-        let mut triggers = Triggers::without_marker(self.trigger(""));
+        let mut triggers = Triggers::new(self.trigger(""));
         for (event, row) in EVENTS.into_iter().zip(rows) {
             let body = format!("INSERT INTO {} {row};", self.notes());
             triggers.add(event, &format!("AFTER {event}"), &table.sql(), &[], &body);
