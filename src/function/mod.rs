@@ -149,6 +149,11 @@ impl Functions {
     }
 }
 
+// A closure's panic is caught and becomes the error of its row, and the workers are only reached
+// through locks and channels. `RunOptions` had these traits before it held functions.
+impl std::panic::UnwindSafe for Functions {}
+impl std::panic::RefUnwindSafe for Functions {}
+
 impl fmt::Debug for Functions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.names()).entries(&self.0.extensions).finish()
