@@ -101,9 +101,9 @@ pub mod types {
         RunOptions, SetReport, Verdict,
     };
     #[doc(inline)]
-    pub use crate::db::DbError;
-    #[doc(inline)]
     pub use crate::db::written::WriteMeter;
+    #[doc(inline)]
+    pub use crate::db::{DbError, SqliteVersion};
     #[doc(inline)]
     pub use crate::derived::plan::{ChangePlan, Cost, IndexPlan, SetPlan};
     #[doc(inline)]

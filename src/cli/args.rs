@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser, ValueParser};
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, arg, value_parser};
@@ -139,7 +139,7 @@ fn program() -> Command {
             .conflicts_with("quiet"),
     ];
     Command::new("dotfill")
-        .version(env!("CARGO_PKG_VERSION"))
+        .version(version())
         .max_term_width(100)
         .about("Backfills live SQLite databases without blocking the application")
         .after_help(EXIT_CODES)
@@ -148,6 +148,15 @@ fn program() -> Command {
         .arg_required_else_help(true)
         // After those of the command.
         .args(voice.map(|arg| arg.global(true).display_order(990)))
+}
+
+/// `0.1.0 (release 2026-12, SQLite 3.54.1)`.
+fn version() -> &'static str {
+    static VERSION: LazyLock<String> = LazyLock::new(|| {
+        let (release, sqlite) = (crate::compat::Release::Current.name(), rusqlite::version());
+        format!("{} (release {release}, SQLite {sqlite})", env!("CARGO_PKG_VERSION"))
+    });
+    &VERSION
 }
 
 const EXIT_CODES: &str = "\
@@ -246,6 +255,17 @@ fn user_triggers() -> Arg {
     .hide_possible_values(true)
 }
 
+fn application_sqlite() -> [Arg; 2] {
+    let args = [
+        arg!(--"sqlite-version" <VERSION>
+            "The application's SQLite, such as 3.40.1; by default read from the database's header")
+        .value_parser(str::parse::<crate::db::SqliteVersion>),
+        arg!(--"ignore-sqlite-version"
+            "Only warn of syntax that it cannot read, or an index that it computes differently"),
+    ];
+    args.map(|arg| arg.help_heading("The application's SQLite"))
+}
+
 /// What may change while a job runs; each has the name of its field in [`crate::job::throttle::Tuning`].
 fn limits() -> [Arg; 8] {
     [
@@ -330,6 +350,7 @@ fn begin() -> Vec<Command> {
             ])
             .args(ways())
             .args(functions::args())
+            .args(application_sqlite())
             .after_help(PLAN_HELP),
         run(),
         Command::new("status")
@@ -418,6 +439,7 @@ fn run() -> Command {
         .args(sql_files().map(|arg| arg.help_heading("SQL files")))
         .args(super::history::run_args())
         .args(functions::args())
+        .args(application_sqlite())
         .args(looking_on.map(|arg| arg.help_heading("Monitoring")))
         .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
@@ -519,6 +541,7 @@ fn replicas() -> Vec<Command> {
                 db(),
                 arg!(--follow "Keep applying new files in the folder, until stopped"),
             ])
+            .args(application_sqlite())
             .args(tuning()),
         Command::new("inspect")
             .about("Show the content of exported files, and check that they are complete")

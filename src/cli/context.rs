@@ -12,7 +12,9 @@ use serde_json::{Map, Value, json};
 use super::Failure;
 use super::args::Cli;
 use super::part::Part;
+use crate::api::engine::{SqlOptions, check_options};
 use crate::api::watch::doctor::shell::{dotfill, word};
+use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::function::Functions;
 use crate::job::error::RunError;
@@ -99,7 +101,33 @@ impl Context {
         if migration.script().is_some() && is_for_replicas {
             return Err(RunError::not_for_sql(migration.id.as_str()).into());
         }
+        let lists_left = self.get::<PathBuf>("left").is_some() && self.part.name.is_none();
+        if migration.script().is_none() && lists_left && !Release::Third.is_selected() {
+            let problem = "--left is for SQL files, and this is a TOML file";
+            let remedy = "leave the flag out; `dotfill verify` counts the rows that were kept";
+            return Err(RunError::refused(migration.id.as_str(), problem, remedy).into());
+        }
         Ok(migration)
+    }
+
+    /// `options` for one migration. Among several files, the flags for SQL files apply to those alone.
+    pub(super) fn narrowed(&self, migration: &Migration, options: RunOptions) -> RunOptions {
+        if migration.script().is_some() || self.part.name.is_none() {
+            return options;
+        }
+        RunOptions { sql: options.sql.for_toml_files(), ..options }
+    }
+
+    /// Refuses flags for SQL files if none of several files is one.
+    pub(super) fn check_flags_apply(&self) -> Result<(), RunError> {
+        let files = self.part.sequence.iter().flat_map(|sequence| &sequence.migrations);
+        match files.clone().next() {
+            Some(first) if files.clone().all(|one| one.script().is_none()) => {
+                let sql = SqlOptions { run_again: false, ..super::script::options(self) };
+                check_options(first, &RunOptions { sql, ..RunOptions::default() })
+            }
+            _ => Ok(()),
+        }
     }
 
     fn load_migration(&self) -> Result<Migration, Failure> {

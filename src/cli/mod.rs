@@ -92,6 +92,7 @@ pub fn run(cli: &Cli) -> u8 {
             Context { cli: cli.clone(), db, bars, cancel, terminate, functions, part };
         let files = many::files(&context)?;
         context.part.sequence = sequence::Sequence::named_by(&context, files.as_ref())?;
+        context.check_flags_apply()?;
         if let Some(files) = files {
             return many::run(&files, &context);
         }

@@ -23,11 +23,16 @@ const WIDTH: usize = 100;
 /// Runs `plan`.
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
-    let run = run_options(context, migration.id.as_str())?;
+    let run = context.narrowed(&migration, run_options(context, migration.id.as_str())?);
     if migration.script().is_some() {
+        if context.get::<String>("deltas").is_some() {
+            return Err(engine::RunError::not_for_sql(migration.id.as_str()).into());
+        }
         return super::script::plan(context, &migration, &run);
     }
-    engine::check_runnable(&context.db, &migration, &run)?;
+    for warning in engine::check_runnable(&context.db, &migration, &run)? {
+        log::warn!("{warning}");
+    }
     let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
     let mut plan = plan::plan(&context.db, &migration, &options)?;

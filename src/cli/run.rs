@@ -23,6 +23,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     }
     let migration = context.migration()?;
     let id = Some(migration.id.as_str());
+    options = context.narrowed(&migration, options);
     options.follow = context.flag("follow");
     options.close = context.flag("close");
     options.retry = context.flag("retry");

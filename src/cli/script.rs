@@ -32,6 +32,8 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
         double_quoted_text: is_set("double-quoted-text"),
         bytes_written_max: context.get("bytes-written-max"),
+        sqlite_version: context.get("sqlite-version"),
+        ignore_sqlite_version: is_set("ignore-sqlite-version"),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
     }
@@ -65,7 +67,12 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     if report.rows_written > 0 {
         lines.push((
             "time",
-            units::work_time(report.seconds, report.rows_per_second, report.paused_seconds),
+            units::throttled_work_time(
+                report.seconds,
+                report.rows_per_second,
+                report.paused_seconds,
+                report.throttled_seconds,
+            ),
         ));
         lines.push(super::run::written(script.bytes_written));
     }

@@ -42,12 +42,22 @@ pub fn check_proof(conn: &Connection, json: Option<&str>) -> Result<(), DbError>
 
 /// Refuses `what` if its version is later than ours.
 pub fn check(conn: &Connection, what: &str, version: Option<u32>) -> Result<(), DbError> {
+    check_up_to(conn, what, version, VERSION)
+}
+
+/// As [`check`], for a format that has versions of its own, of which `newest` is ours.
+pub fn check_up_to(
+    conn: &Connection,
+    what: &str,
+    version: Option<u32>,
+    newest: u32,
+) -> Result<(), DbError> {
     match version {
-        Some(version) if version > VERSION => Err(DbError::unusable(
+        Some(version) if version > newest => Err(DbError::unusable(
             conn.path().unwrap_or_default(),
             format!(
                 "a later release of dotfill wrote {what} (version {version}; this release reads up \
-                 to {VERSION})"
+                 to {newest})"
             ),
             "upgrade dotfill",
         )),

@@ -7,6 +7,7 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::types::Null;
 
 use super::expr::plain;
+use super::quote::ident;
 
 /// Functions that one statement may lack at most.
 const ABSENT_MAX: usize = 100;
@@ -60,6 +61,28 @@ pub fn imitate_collations(conn: &Connection) -> rusqlite::Result<()> {
 pub fn imitate(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
     imitate_collations(conn)?;
     with_stand_ins(conn, || conn.execute_batch(sql), |_| Ok(Null))
+}
+
+/// Removes what [`imitate`] has added to `copy`, so that a statement which needs one of those
+/// functions or collations fails to compile there, as it would on `real`.
+pub fn remove_stand_ins(copy: &Connection, real: &Connection) -> rusqlite::Result<()> {
+    let names = |conn: &Connection, sql: &str| -> rusqlite::Result<Vec<String>> {
+        conn.prepare(sql)?.query_map([], |row| row.get(0))?.collect()
+    };
+    let functions = "SELECT name FROM pragma_function_list WHERE narg = -1 AND NOT builtin";
+    let present = names(real, functions)?;
+    for name in names(copy, functions)? {
+        if !present.contains(&name) && !name.starts_with("crsql_") {
+            copy.remove_function(name.as_str(), -1)?;
+        }
+    }
+    copy.collation_needed(|_, _| Ok(()))?;
+    for name in names(copy, "SELECT name FROM pragma_collation_list")? {
+        if real.prepare(&format!("SELECT '' < '' COLLATE {}", ident(&name))).is_err() {
+            copy.remove_collation(name.as_str())?;
+        }
+    }
+    Ok(())
 }
 
 /// Does `prepare`, which compiles triggers of the application: a function that is missing fails

@@ -131,7 +131,7 @@ pub fn named(conn: &Connection, name: &str) -> Result<Named, DbError> {
 }
 
 /// A term without direction and collation, which are told elsewhere, and without outer parentheses.
-pub(super) fn bare(mut term: &[Token]) -> &[Token] {
+pub(crate) fn bare(mut term: &[Token]) -> &[Token] {
     if let [rest @ .., (last, _)] = term
         && matches!(last.as_str(), "asc" | "desc")
     {

@@ -1,14 +1,22 @@
 //! The functions that the `sqlite3` shell has and the bundled `SQLite` lacks: the math functions,
 //! and `REGEXP`. They are for the connections of `.sql` files, which must also run in that shell.
 
-use std::f64::consts::PI;
+use std::f64::consts::{LN_2, LN_10, PI};
 
 use regex::Regex;
 use rusqlite::Connection;
 use rusqlite::functions::{Context, FunctionFlags, SqlFnOutput};
 use rusqlite::types::{Value, ValueRef};
 
-use super::{DbError, Doing};
+use super::{DbError, Doing, SqliteVersion};
+
+// Rust has formulas of its own for these three, whose last bits differ from those of the C library.
+#[expect(unsafe_code, reason = "pure functions of the C library, which SQLite calls too")]
+unsafe extern "C" {
+    safe fn asinh(x: f64) -> f64;
+    safe fn acosh(x: f64) -> f64;
+    safe fn atanh(x: f64) -> f64;
+}
 
 type Unary = fn(f64) -> f64;
 type Binary = fn(f64, f64) -> f64;
@@ -34,9 +42,9 @@ const UNARY: [(&str, Unary); 20] = [
     ("sinh", f64::sinh),
     ("cosh", f64::cosh),
     ("tanh", f64::tanh),
-    ("asinh", f64::asinh),
-    ("acosh", f64::acosh),
-    ("atanh", f64::atanh),
+    ("asinh", |x| asinh(x)),
+    ("acosh", |x| acosh(x)),
+    ("atanh", |x| atanh(x)),
     ("radians", |x| x * (PI / 180.0)),
     ("degrees", |x| x * (180.0 / PI)),
 ];
@@ -48,6 +56,29 @@ const BINARY: [(&str, Binary); 5] = [
     ("mod", |x, y| x % y),
     ("atan2", f64::atan2),
 ];
+
+/// Before 3.41, `SQLite` computed these from the natural logarithm.
+const OLD_LOGARITHMS: [(&str, Unary); 3] = [
+    ("log", |x| positive(x).ln() / LN_10),
+    ("log10", |x| positive(x).ln() / LN_10),
+    ("log2", |x| positive(x).ln() / LN_2),
+];
+
+/// The names of the math functions.
+pub(crate) fn names() -> impl Iterator<Item = &'static str> {
+    let unary = ROUNDING.iter().chain(&UNARY).map(|(name, _)| *name);
+    unary.chain(BINARY.map(|(name, _)| name)).chain(["pi"])
+}
+
+/// Replaces the registered functions that `version` computes differently.
+pub(crate) fn imitate(conn: &Connection, version: SqliteVersion) -> Result<(), DbError> {
+    for (name, function) in
+        OLD_LOGARITHMS.into_iter().filter(|_| version < SqliteVersion::minor(41))
+    {
+        add(conn, name, 1, move |call| Ok(real(call, 0).map(function)))?;
+    }
+    Ok(())
+}
 
 /// Registers the functions on `conn`. Indexes, constraints and triggers may use them too.
 pub(crate) fn register(conn: &Connection) -> Result<(), DbError> {

@@ -3,6 +3,7 @@
 
 pub(crate) mod absent;
 mod affinity;
+pub(crate) mod application;
 mod begin;
 pub(crate) mod clock;
 pub(crate) mod cluster;
@@ -37,6 +38,7 @@ pub(crate) mod unlocked;
 mod vfs;
 pub(crate) mod written;
 
+pub use application::SqliteVersion;
 pub(crate) use begin::{begin, begin_unless, end_waits_with, until_free};
 pub use datum::{Datum, encode, from_json};
 pub(crate) use datum::{decode, encoded, hex, order, to_json};

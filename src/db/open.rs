@@ -10,7 +10,10 @@ use std::time::Instant;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, ErrorCode, OpenFlags};
 
-use super::{DbError, Doing, absent, begin, beside, clock, file, names, unlocked, vfs};
+use super::application::settings::Choice;
+use super::{
+    DbError, Doing, absent, application, begin, beside, clock, file, names, unlocked, vfs,
+};
 
 /// The first bytes of every database.
 const MAGIC: &[u8] = b"SQLite format 3\0";
@@ -30,7 +33,7 @@ pub enum Access {
 /// The connection waits for whoever has the file locked, at most 30 s, and less once the process is
 /// told to end; undoes what a program that died has left half written, as any program does that
 /// opens the file; keeps at most 8 MiB of pages; treats a name in double quotes that is not a
-/// column as the error that it is; and calls no function named by the schema that is not innocuous.
+/// column as an error, except in a definition; and calls no function named by the schema that is not innocuous.
 pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
     check_file(path, access)?;
     let began = Instant::now();
@@ -117,9 +120,13 @@ pub(super) fn is_cut_short(path: &Path) -> bool {
 }
 
 /// Whether triggers fire. Those of the application may have text in double quotes, which no statement of ours has.
+/// A [`Choice`] that was made for the connection takes precedence.
 pub fn fire_triggers(conn: &Connection, fire: bool) -> Result<(), DbError> {
-    for config in [DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, DbConfig::SQLITE_DBCONFIG_DQS_DML] {
-        conn.set_db_config(config, fire).doing("configure triggers")?;
+    for (config, is_on) in [
+        (DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, fire && !Choice::SkipTriggers.is_made(conn)),
+        (DbConfig::SQLITE_DBCONFIG_DQS_DML, fire || Choice::ReadQuotedText.is_made(conn)),
+    ] {
+        conn.set_db_config(config, is_on).doing("configure triggers")?;
     }
     Ok(())
 }
@@ -131,7 +138,8 @@ fn opening(path: &Path) -> String {
 fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connection, DbError> {
     let set_up = |conn: &mut Connection| {
         conn.busy_handler(Some(begin::wait_for_lock))?;
-        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, false)?;
+        // `ALTER TABLE` and copies of a table compile the application's definitions again.
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DDL, true)?;
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         // Or a statement whose plan may depend on a parameter is compiled again for each row.
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
@@ -149,6 +157,7 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
     }
     conn.set_prepared_statement_cache_capacity(64);
     absent::name_collations(&conn).doing(format!("read the schema of {}", path.display()))?;
+    application::configure(&conn)?;
     Ok(conn)
 }
 
@@ -214,7 +223,7 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
     Ok(())
 }
 
-fn head(path: &Path) -> io::Result<Vec<u8>> {
+pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {
     read_head(&*file::open(path)?)
 }
 

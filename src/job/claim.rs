@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 
 use super::options::RunOptions;
-use crate::db::DbError;
+use crate::db::{DbError, SqliteVersion, application};
 use crate::derived::pipeline::check::check_same;
 use crate::job::error::{Result, RunError};
 use crate::job::state::lease::{Attempt, Claim, Holder, Lease, acquire, take};
@@ -23,10 +23,11 @@ pub(crate) enum Claiming {
 }
 
 /// Takes the lease for a job that begins a new migration in phase `begins`, or finds out who has it.
+/// Records `sqlite` as the application's version.
 pub(crate) fn lease(
     conn: &mut Connection,
     migration: &Migration,
-    (begins, claiming): (Phase, Claiming),
+    (begins, claiming, sqlite): (Phase, Claiming, Option<SqliteVersion>),
     options: &RunOptions,
     clock: &dyn Clock,
 ) -> Result<Lease> {
@@ -35,6 +36,7 @@ pub(crate) fn lease(
     let begin = |conn: &Connection| {
         let sets = migration.has_sets().then_some(Part::Sets);
         state::create_parts(conn, &[&[Part::Job, Part::Deltas], sets.as_slice()].concat())?;
+        application::record(conn, sqlite)?;
         match MigrationRow::read(conn, id)? {
             Some(known) => check_same(&known, migration),
             None => Ok(MigrationRow::insert(conn, id, &migration.digest, &migration.text, begins)?),

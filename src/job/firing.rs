@@ -15,6 +15,8 @@ pub enum Fire {
     None,
     /// dotfill's own, so that other changes notice the writes, and not the application's.
     Own,
+    /// Those of derived changes, and of SQL files other than the one with this number.
+    OtherMigrations(i64),
     /// All.
     All,
 }
@@ -55,6 +57,10 @@ impl Firing {
         }
         self.schema_version = None;
         db::fire_triggers(conn, self.fire == Fire::All)
+    }
+
+    pub(crate) fn fire_only_other_migrations(&mut self, file: i64) {
+        *self = Self { fire: Fire::OtherMigrations(file), known: None, schema_version: None };
     }
 
     /// Prepares for a transaction on this version of the schema. Called outside the transaction.
@@ -100,12 +106,17 @@ impl Firing {
             conn.execute_batch(&format!("DROP TRIGGER IF EXISTS temp.{}", ident(&name)))
                 .doing(what)?;
         }
-        if self.fire != Fire::Own {
-            return Ok(());
-        }
+        let copied = match self.fire {
+            Fire::None | Fire::All => return Ok(()),
+            Fire::Own => "name GLOB '_dotfill_*'".to_owned(),
+            Fire::OtherMigrations(file) => format!(
+                "name GLOB '_dotfill_[0-9]*' OR name GLOB '_dotfill_kept_*' \
+                 OR name GLOB '_dotfill_watch_*' AND name NOT GLOB '_dotfill_watch_{file}_*'"
+            ),
+        };
         let own =
-            "SELECT sql FROM main.sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_*'";
-        for sql in texts(own)? {
+            format!("SELECT sql FROM main.sqlite_schema WHERE type = 'trigger' AND ({copied})");
+        for sql in texts(&own)? {
             let copy = sql.replacen("CREATE ", "CREATE TEMP ", 1);
             conn.execute_batch(&copy.replacen("_dotfill_", "_dotfill_copy_", 1)).doing(what)?;
         }
@@ -123,7 +134,7 @@ impl Firing {
         let sql = "INSERT INTO _dotfill_migrations (id, digest, text, phase, sqlite_version, dotfill_version) \
                    SELECT '', x'', ',' || coalesce(group_concat(n), '') || ',', '', '', '' \
                    FROM _dotfill_changes WHERE migration = ?1 AND n = coalesce(?2, n)";
-        if self.fire != Fire::None {
+        if matches!(self.fire, Fire::Own | Fire::All) {
             conn.run("mark our transaction", sql, (migration, only))?;
         }
         Ok(())
@@ -131,7 +142,7 @@ impl Firing {
 
     /// Deletes the row of [`Self::mark`].
     pub(crate) fn unmark(&self, conn: &Connection) -> Result<(), DbError> {
-        if self.fire != Fire::None {
+        if matches!(self.fire, Fire::Own | Fire::All) {
             conn.run(
                 "unmark our transaction",
                 "DELETE FROM _dotfill_migrations WHERE id = ''",

@@ -2,6 +2,7 @@
 //! the pace.
 
 pub(crate) mod alarm;
+pub(crate) mod application;
 pub(crate) mod ask;
 pub(crate) mod btree;
 pub(crate) mod cancellable;
@@ -97,6 +98,7 @@ pub(crate) struct Planned<'a> {
     order: Order,
     /// The phase of a migration that it begins.
     begins: Phase,
+    warnings: Vec<String>,
     started: Instant,
 }
 
@@ -127,7 +129,13 @@ impl<'a> Planned<'a> {
         let mut conn = session::equip(conn, options.crsqlite.as_deref())?;
         let (resolved, order) = check(&mut conn, db, migration, purpose, options)?;
         let begins = if let Purpose::Apply(_) = purpose { Phase::Applying } else { Phase::Filling };
-        Ok(Self { conn, resolved, db, migration, options, order, begins, started })
+        let warnings = match purpose {
+            Purpose::Derive | Purpose::Apply(_) => {
+                crate::derived::pipeline::application::check(&conn, migration, &resolved, options)?
+            }
+            Purpose::Tend | Purpose::TakeBack => Vec::new(),
+        };
+        Ok(Self { conn, resolved, db, migration, options, order, begins, warnings, started })
     }
 
     /// Takes the lease, unless its holder is at work.
@@ -138,7 +146,10 @@ impl<'a> Planned<'a> {
 
     /// Takes the lease in a certain way.
     pub fn claim(self, claiming: Claiming, monitor: &'a dyn Monitor) -> Result<Job<'a>> {
-        let Self { mut conn, db, migration, options, resolved, order, begins, started } = self;
+        let Self { mut conn, db, migration, options, resolved, order, begins, warnings, started } =
+            self;
+        // Changing the journal mode is a write, which replaces the version in the header.
+        let sqlite = application::sqlite_version(&conn, options)?;
         let mut pace = Pace::new((db, &conn), options, monitor, &migration.id)?;
         let journal = Journal::use_wal(&conn, db, &options.cancel, monitor)?;
         let goes_on = || {
@@ -154,8 +165,14 @@ impl<'a> Planned<'a> {
         let agent_start = AgentStart::watch(db, &conn)?;
         agent_start.wait();
         pace.wal.begin(&conn)?;
-        let lease =
-            claim::lease(&mut conn, migration, (begins, claiming), options, &SystemClock::new())?;
+        let lease = claim::lease(
+            &mut conn,
+            migration,
+            (begins, claiming, sqlite),
+            options,
+            &SystemClock::new(),
+        )?;
+        warnings.iter().for_each(|warning| monitor.warn(warning));
         // In WAL mode for sure by now: there are locks to be seen.
         pace.locks = LockWatch::new(db);
         pace.begin(settings::begin(&mut conn, db, migration, options, monitor)?);

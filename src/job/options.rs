@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use crate::db::SqliteVersion;
 use crate::derived::kind::May;
 use crate::exchange::segment::SegmentSize;
 use crate::function::Functions;
@@ -87,6 +88,11 @@ pub struct SqlOptions {
     /// Stops a run once it has written this many bytes to the database, its WAL and temporary files. The next run
     /// continues, and counts from 0. Also for TOML files.
     pub bytes_written_max: Option<u64>,
+    /// The version of the application's `SQLite`; by default the one that last wrote the database's
+    /// header. Also for TOML files.
+    pub sqlite_version: Option<SqliteVersion>,
+    /// Only warns of a definition or an index that this version cannot use. Also for TOML files.
+    pub ignore_sqlite_version: bool,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
 }
@@ -95,6 +101,18 @@ impl SqlOptions {
     /// [`Self::max_lock`], or its default.
     pub fn effective_max_lock(&self) -> Duration {
         self.max_lock.unwrap_or(Duration::from_millis(100))
+    }
+
+    /// Only the choices that a TOML file has too.
+    pub(crate) fn for_toml_files(&self) -> Self {
+        Self {
+            online_indexes: self.online_indexes,
+            max_lock: self.max_lock,
+            bytes_written_max: self.bytes_written_max,
+            sqlite_version: self.sqlite_version,
+            ignore_sqlite_version: self.ignore_sqlite_version,
+            ..Self::default()
+        }
     }
 
     /// Whether a cut-over was asked for.

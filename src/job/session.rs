@@ -210,6 +210,11 @@ impl<'a> Session<'a> {
         self.firing.set(&self.conn, needed, skipped)
     }
 
+    /// On a connection that skips triggers, fires those of all migrations but SQL file number `file`.
+    pub fn fire_only_other_migrations(&mut self, file: i64) {
+        self.firing.fire_only_other_migrations(file);
+    }
+
     /// The connection, for reading.
     pub fn conn(&self) -> &Connection {
         &self.conn

@@ -4,10 +4,12 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use super::analyse::connection::Equipment;
 use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
 use super::conflicts::rules::RowStates;
 use super::in_place::follow;
 use super::ledger::Ledger;
+use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
@@ -19,10 +21,12 @@ use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
-pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
+/// Returns the warnings about it.
+pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
     let conn = reader(db)?;
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    judge(&snapshot, &mut None, migration, options).map(drop)
+    let (_, steps) = judge(&snapshot, &mut None, migration, options)?;
+    Ok(super::application::warnings(migration, &steps))
 }
 
 /// Where a file stands, and the statements that are left. `schema` is an empty database with the schema that earlier files
@@ -34,9 +38,16 @@ pub(super) fn judge(
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>)> {
     let ledger = continued(conn, migration, options)?;
-    let ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
-    let before = schema.take().map_or_else(|| scratch(conn, &ledger.equipment(options)), Ok)?;
-    let steps = rehearse(schema.insert(before), migration, &ledger, options)?;
+    let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
+    ledger.adopt(conn, migration.id.as_str(), options)?;
+    let equipment = ledger.equipment(options);
+    let schema = match schema {
+        Some(schema) => schema,
+        None => schema.insert(exact_scratch(conn, &equipment)?),
+    };
+    let before = Definition::all(schema)?;
+    let mut steps = rehearse(schema, migration, &ledger, options)?;
+    super::application::check(conn, (&before, schema), migration, &mut steps, options)?;
     check_is_free(conn, migration, &steps)?;
     for step in &steps {
         super::rebuild::check(conn, migration, &ledger, step)?;
@@ -47,6 +58,15 @@ pub(super) fn judge(
         follow::check(migration)?;
     }
     Ok((ledger, steps))
+}
+
+/// A copy of the schema on which a statement that needs a function or collation of the application
+/// fails to compile, as it would in the run.
+fn exact_scratch(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
+    let copy = scratch(conn, equipment)?;
+    equipment.equip(conn)?;
+    crate::db::absent::remove_stand_ins(&copy, conn).doing("copy the schema")?;
+    Ok(copy)
 }
 
 /// The ledger from which the file continues; `None` if it begins, also after a rollback.
@@ -277,6 +297,7 @@ pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
             Ledger::read(conn, id)?.map_or(Ok(()), |rolled_back| rolled_back.remove(conn))?;
             ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
             let mut ledger = Ledger::new(conn)?;
+            ledger.adopt(conn, id, options)?;
             ledger.create(conn, id)?;
             state::event(
                 conn,
@@ -289,6 +310,7 @@ pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         let is_finished = ledger.done.len() == statements(migration).len();
         // A file that is finished keeps its undo log.
         ledger.keeps_undo &= !options.sql.no_undo || is_finished;
+        ledger.adopt(conn, id, options)?;
         ledger.follows |= options.follow || options.sql.tracks_writes;
         ledger.save(conn)?;
         super::history::begin(conn, id, options)?;

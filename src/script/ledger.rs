@@ -20,9 +20,11 @@ use serde::{Deserialize, Serialize};
 use super::analyse::Verb;
 use super::analyse::connection::Equipment;
 use super::conflicts::write_log::WriteLog;
-use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
+use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
+use crate::job::application::sqlite_version;
 use crate::job::monitor::Bottleneck;
 use crate::job::options::RunOptions;
+use crate::job::triggers;
 use crate::migration::script::Ddl;
 
 const VERSION: u32 = 1;
@@ -53,6 +55,12 @@ pub(super) struct Ledger {
     /// The tables that the file has created, by their latest names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created: Vec<Created>,
+    /// The version of `SQLite` whose results its statements give, if that is not our own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sqlite: Option<SqliteVersion>,
+    /// Whether the application's triggers are kept from firing, unless the options say otherwise.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    skips_triggers: bool,
 }
 
 /// A table that the file has created. Dropping it destroys nothing that a rollback would restore.
@@ -226,8 +234,31 @@ impl Ledger {
         Ok(None)
     }
 
+    /// Takes over the choices that later commands must keep. The version of `SQLite` is fixed when the
+    /// ledger is created, so that all rows get the same results.
+    pub fn adopt(
+        &mut self,
+        conn: &Connection,
+        id: &str,
+        options: &RunOptions,
+    ) -> Result<(), DbError> {
+        if self.n == 0 {
+            let version = db::application::imitated(sqlite_version(conn, options)?);
+            self.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
+            self.skips_triggers = triggers::are_skipped(conn, id, options)?;
+        }
+        self.skips_triggers = self.equipment(options).skips_triggers;
+        Ok(())
+    }
+
     pub fn equipment(&self, options: &RunOptions) -> Equipment {
-        Equipment { now: self.now.clone(), functions: options.functions.clone() }
+        Equipment {
+            now: self.now.clone(),
+            functions: options.functions.clone(),
+            sqlite: self.sqlite,
+            skips_triggers: options.user_triggers_skipped
+                || self.skips_triggers && !options.user_triggers_allowed,
+        }
     }
 
     /// The watch on a table.

@@ -13,6 +13,7 @@
 //! The lease, the pace, pauses and limits are those of [`crate::job::Job`].
 
 mod analyse;
+mod application;
 mod check;
 mod conflicts;
 pub(crate) mod copy;

@@ -42,8 +42,11 @@ impl<'r, 'a> Runner<'r, 'a> {
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
         write_log::hide_own_writes(conn, &ledger)?;
-        // The application's triggers fire, and other migrations see these writes as the application's.
+        // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
+        if equipment.skips_triggers {
+            job.session.fire_only_other_migrations(ledger.n);
+        }
         db::fire_triggers(job.conn(), true)?;
         Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0, route: Route::Local })
     }

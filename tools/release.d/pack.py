@@ -170,7 +170,7 @@ def main() -> None:
     arguments = parser.parse_args()
     try:
         path = (arguments.binary or build()).resolve()
-        version = output_of(path, "--version").decode().split()[-1]
+        version = output_of(path, "--version").decode().split()[1]
         binary, shared = path.read_bytes(), shared_files(path)
         os.makedirs(arguments.out, exist_ok=True)
         files = [

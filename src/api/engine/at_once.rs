@@ -17,8 +17,8 @@ use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::{DrainedKeys, Input};
-use crate::derived::pipeline::marks;
 use crate::derived::pipeline::verify::range::{RangeProof, Verifier};
+use crate::derived::pipeline::{application, marks};
 use crate::derived::plan::SMALL_BYTES_MAX;
 use crate::exchange::digest::RangeDigest;
 use crate::job::alarm::watch;
@@ -55,6 +55,9 @@ pub(crate) fn run(
     if fit.subjects.iter().any(|subject| subject.is_replicated()) {
         return Ok(None);
     }
+    if !application::check(&conn, migration, &fit.resolved, options)?.is_empty() {
+        return Ok(None);
+    }
     let rows_max = options.tuning.batch_rows_max;
     let share = Share { rows: u64::MAX, time: HOLD / 4, pages: u64::MAX };
     if found.is_known {
@@ -79,7 +82,7 @@ pub(crate) fn run(
         if tx.setting::<i64>("schema_version")? != found.schema_version {
             return Ok(None);
         }
-        let done = fill(&tx, migration, &fit, rows_max)?;
+        let done = fill(&tx, migration, &fit, options)?;
         let Some((mut report, digest)) = done else { return Ok(None) };
         record(&tx, options.close, &mut report, digest)?;
         if db::absent::has_compared() || tx.is_autocommit() {
@@ -135,16 +138,19 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
         && !LockWatch::new(db).is_in_use()
 }
 
-/// Fills and verifies every change inside the caller's transaction; `None` if a table has more than `rows_max` rows,
+/// Fills and verifies every change inside the caller's transaction; `None` if a table has more rows than a batch,
 /// or if a row does not hold what it should, which the long way looks into.
 fn fill(
     conn: &Connection,
     migration: &Migration,
     fit: &Fit,
-    rows_max: u64,
+    options: &RunOptions,
 ) -> Result<Option<(RunReport, RangeDigest)>> {
-    let id = migration.id.as_str();
+    let (id, rows_max) = (migration.id.as_str(), options.tuning.batch_rows_max);
     state::create_parts(conn, &[])?;
+    if let stated @ Some(_) = options.sql.sqlite_version {
+        db::application::record(conn, stated)?;
+    }
     MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
     let mut sum = Sum::new(id);
     for &index in &fit.order.changes {

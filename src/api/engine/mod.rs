@@ -31,7 +31,7 @@ pub(crate) use at_once::{may_run_at_once, run as run_at_once};
 pub use attest::{Attested, attest};
 pub use close::{CloseReport, close};
 pub use forget::{ForgetReport, forget, forget_with};
-pub(crate) use preflight::check_runnable;
+pub(crate) use preflight::{check_options, check_runnable};
 pub use revert::failure;
 pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::{run, run_with_deltas};

@@ -5,8 +5,10 @@ use std::path::Path;
 
 use rusqlite::{Connection, TransactionBehavior};
 
+use crate::compat::Release;
 use crate::db::crdt::reader;
 use crate::db::{self, DbError, Doing, Sql};
+use crate::derived::pipeline::application;
 use crate::derived::pipeline::check::{Purpose, check, check_may_run};
 use crate::job::claim::held_by;
 use crate::job::error::{Result, RunError};
@@ -15,23 +17,58 @@ use crate::job::session::connect;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 
-/// Returns the refusal that `run` would give with these options. Writes nothing.
-pub(crate) fn check_runnable(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
+/// Refuses an option that this kind of migration lacks.
+pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> {
+    let sql = &options.sql;
+    let for_sql_files = [
+        (sql.skip_errors, "--skip-errors", ", and write on_error = \"skip\" in the change"),
+        (sql.no_undo, "--no-undo", ": derived values need no undo log"),
+        (sql.run_again, "--run-again", ": running a TOML file again changes nothing"),
+        (sql.drop_anyway, "--drop-anyway", ": a TOML file drops nothing"),
+        (sql.history.is_some(), "--record", ""),
+        (sql.atomic, "--atomic", ""),
+        (sql.prepare, "--prepare", ""),
+        (sql.foreign_keys.is_some(), "--foreign-keys", ""),
+        (sql.double_quoted_text, "--double-quoted-text", ", and write text in single quotes"),
+    ];
+    // Release 2026-12.2 ignored them.
+    let refuses = migration.script().is_none() && !Release::Third.is_selected();
+    match for_sql_files.into_iter().find(|(is_given, ..)| refuses && *is_given) {
+        Some((_, flag, more)) => Err(RunError::refused(
+            migration.id.as_str(),
+            format!("{flag} is for SQL files, and this is a TOML file"),
+            format!("leave the flag out{more}"),
+        )),
+        None => Ok(()),
+    }
+}
+
+/// Returns the refusal that `run` would give with these options, or else its warnings. Writes nothing.
+pub(crate) fn check_runnable(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Vec<String>> {
+    check_options(migration, options)?;
     if migration.script().is_some() {
         return crate::script::check(db, migration, options);
     }
     let (mut conn, id) = (reader(db)?, migration.id.as_str());
     let phase = Phase::of(&conn, id)?;
     // In these two cases a run replaces the stored file.
-    if phase == Some(Phase::RolledBack) || is_correction(&conn, migration)? {
-        return Ok(());
-    }
-    match check(&mut conn, db, migration, Purpose::Derive, options) {
+    let is_replaced = phase == Some(Phase::RolledBack) && !Release::Second.is_selected()
+        || is_correction(&conn, migration)?;
+    let resolved = match check(&mut conn, db, migration, Purpose::Derive, options) {
+        Ok((resolved, _)) => resolved,
         // A run first repairs what is left of a dropped table, which a reader cannot do.
-        Ok(_) | Err(RunError::Db(DbError::Sql { .. })) => {}
+        Err(RunError::Db(DbError::Sql { .. })) => Vec::new(),
+        Err(_) if is_replaced => Vec::new(),
         Err(error) => return Err(error),
+    };
+    if !is_replaced {
+        check_may_run(id, phase, options.close)?;
     }
-    check_may_run(id, phase, options.close)
+    application::check(&conn, migration, &resolved, options)
 }
 
 /// With `retry`, replaces the stored file of a failed migration by its corrected version.

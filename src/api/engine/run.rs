@@ -13,10 +13,11 @@ use rusqlite::Connection;
 use super::attach::{Ended, Waiting, looking, stopped, told};
 use super::revert::{failed, outstanding};
 use super::{at_once, attest, close, revert};
+use crate::compat::Release;
 use crate::db::{self, Access, DbError, Doing};
 use crate::derived::kind::column::Target;
 use crate::derived::pipeline::change::{Ready, Verified};
-use crate::derived::pipeline::check::{Purpose, check_may_run, check_same};
+use crate::derived::pipeline::check::{Purpose, check_may_run, check_same, rolled_back};
 use crate::derived::pipeline::fill::fill;
 use crate::derived::pipeline::together::{SharedPass, fill_together};
 use crate::derived::pipeline::verify::Findings;
@@ -58,10 +59,11 @@ pub fn run(
 ) -> Result<RunReport> {
     let clock = SystemClock::new();
     let began = Instant::now();
+    super::preflight::check_options(migration, options)?;
     super::preflight::accept_correction(db, migration, options)?;
     let options = &begin_again_after_rollback(db, migration, options)?;
     if migration.script().is_some() {
-        crate::script::check(db, migration, options)?;
+        crate::script::check(db, migration, options)?.iter().for_each(|one| monitor.warn(one));
     } else if let Some(report) = at_once::run(db, migration, options, monitor)? {
         return Ok(report);
     }
@@ -119,7 +121,8 @@ pub fn run(
 }
 
 /// Forgets the migration if it was rolled back completely, so that it can run again, also from an edited
-/// file. Returns the options for that run, which keeps the earlier choice about triggers.
+/// file. Returns the options for that run, which keeps the earlier choice about triggers, and the
+/// application's version of `SQLite`.
 fn begin_again_after_rollback(
     db: &Path,
     migration: &Migration,
@@ -135,7 +138,11 @@ fn begin_again_after_rollback(
     if Phase::of(&conn, id)? != Some(Phase::RolledBack) {
         return Ok(options);
     }
+    if Release::Second.is_selected() && migration.script().is_none() {
+        return Err(rolled_back(id));
+    }
     options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;
+    options.sql.sqlite_version = crate::job::application::sqlite_version(&conn, &options)?;
     match super::forget_with(db, id, &options) {
         Err(error) if Phase::of(&conn, id)? == Some(Phase::RolledBack) => Err(error),
         // Another process may have been first.
@@ -190,6 +197,7 @@ pub fn run_with_deltas(
     if migration.script().is_some() {
         return Err(RunError::not_for_sql(migration.id.as_str()));
     }
+    super::preflight::check_options(migration, options)?;
     let options = &begin_again_after_rollback(db, migration, options)?;
     let planned = Planned::new(Purpose::Derive, db, migration, options)?;
     let ship = ship::open(&planned, destination, monitor)?;

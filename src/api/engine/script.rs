@@ -30,6 +30,7 @@ pub(super) fn run_job(mut job: Job<'_>) -> Result<RunReport> {
     report.script.iter_mut().for_each(|script| script.bytes_written = job.pace.bytes_written());
     report.batches = job.pace.batches();
     report.paused_seconds = job.pace.paused().as_secs_f64();
+    report.throttled_seconds = job.pace.throttled().as_secs_f64();
     report.wal_bytes_max = job.pace.wal.peak_bytes();
     Ok(report.timed(job.started))
 }

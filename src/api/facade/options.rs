@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::api::engine::{LookOptions, RunOptions};
+use crate::db::SqliteVersion;
 use crate::derived::plan::PlanOptions;
 use crate::function::Functions;
 use crate::job::monitor::{Monitor, Quiet};
@@ -232,6 +233,20 @@ impl Options {
     /// Does not fire the application's triggers for dotfill's writes (`--user-triggers skip`).
     pub fn skip_user_triggers(mut self, skip_user_triggers: bool) -> Self {
         self.run.user_triggers_skipped = skip_user_triggers;
+        self
+    }
+
+    /// States the version of the application's `SQLite`, such as `"3.40.1".parse()?`. By default it is read
+    /// from the database's header.
+    pub fn sqlite_version(mut self, version: SqliteVersion) -> Self {
+        self.run.sql.sqlite_version = Some(version);
+        self
+    }
+
+    /// Only warns of a definition that the application's `SQLite` cannot read, or of an index that it
+    /// computes differently.
+    pub fn ignore_sqlite_version(mut self, ignore: bool) -> Self {
+        self.run.sql.ignore_sqlite_version = ignore;
         self
     }
 

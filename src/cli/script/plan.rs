@@ -4,8 +4,9 @@ use super::{rows, with_functions};
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Context, Failure, output, units};
-use crate::db::Datum;
 use crate::db::quote::shown;
+use crate::db::{self, Datum};
+use crate::job::application::litestream_warning;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 
@@ -21,6 +22,9 @@ pub(in crate::cli) fn plan_in_order(
     let is_exact = context.get::<bool>("exact").unwrap_or(false);
     let options = &RunOptions { functions: context.functions.clone(), ..options.clone() };
     let plans = crate::script::plan_in_order(&context.db, migrations, options, is_exact)?;
+    if let Some(warning) = litestream_warning(&db::open(&context.db, db::Access::Read)?)? {
+        log::warn!("{warning}");
+    }
     Ok(plans.into_iter().map(|plan| Ok(plan?)).collect())
 }
 

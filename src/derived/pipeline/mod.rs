@@ -6,6 +6,7 @@
 //!                        one transaction: rows + checkpoint + fencing token
 //! ```
 
+pub(crate) mod application;
 pub(crate) mod change;
 pub(crate) mod check;
 pub(crate) mod drain;

@@ -250,6 +250,7 @@ pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
             compat::state::upgrade(conn, earlier, &schemas)?;
         }
     }
+    crate::db::application::record(conn, None)?;
     if parts.is_empty() {
         return Ok(());
     }

@@ -1,10 +1,13 @@
 //! What every connection that works on a SQL file needs: readers, the writer and the copy of the schema.
 
+use rusqlite::config::DbConfig;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error};
 
-use crate::db::{self, Datum, DbError, Doing};
+use crate::db::application::quoted_text;
+use crate::db::application::settings::{Choice, set_real_digits};
+use crate::db::{self, Datum, DbError, Doing, SqliteVersion};
 use crate::function::Functions;
 use crate::script::in_place::{feed, propose};
 use crate::script::undo::capture;
@@ -16,17 +19,30 @@ pub(crate) struct Equipment {
     pub now: String,
     /// The user's own functions and extensions.
     pub functions: Functions,
+    /// The version of `SQLite` to compute like; `None` for our own.
+    pub sqlite: Option<SqliteVersion>,
+    /// Whether the triggers of the main schema never fire.
+    pub skips_triggers: bool,
 }
 
 impl Equipment {
-    /// Registers the functions, unless this connection has them.
+    /// Registers the functions and makes the connection behave like the application's, unless that is done.
     pub fn equip(&self, conn: &Connection) -> Result<(), DbError> {
         if conn.prepare_cached("SELECT _dotfill_pack()").is_ok() {
             return Ok(());
         }
+        let sqlite = self.sqlite.unwrap_or_else(SqliteVersion::own);
         db::math::register(conn)?;
+        db::math::imitate(conn, sqlite)?;
+        set_real_digits(conn, sqlite.real_digits())?;
+        if self.skips_triggers {
+            Choice::SkipTriggers.make(conn)?;
+            conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+                .doing("configure triggers")?;
+        }
         self.functions.load_extensions(conn)?;
-        self.register(conn).doing("register dotfill's functions")
+        self.register(conn).doing("register dotfill's functions")?;
+        quoted_text::accept_for_views(conn)
     }
 
     /// Registers the functions, in place of those for another instant.

@@ -55,6 +55,13 @@ pub(crate) fn explained(
             };
             return Refusal(format!("{message}; {remedy}"));
         }
+        Some(("unknown function", name)) => {
+            return Refusal(format!(
+                "an index, a constraint or a generated column calls {name}, a function that only the \
+                 application has; load it as an extension with --load-extension PATH, or drop that \
+                 definition first"
+            ));
+        }
         _ => return Refusal(problem),
     };
     let names: Vec<String> =

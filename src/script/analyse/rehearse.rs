@@ -8,6 +8,7 @@ use super::connection::{Equipment, enforce_foreign_keys};
 use super::constants::with_one_instant;
 use super::explain::{explained, faulty_line};
 use super::{Batched, Reads, Refusal, analyse, reads};
+use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
 use crate::db::quote::ident;
@@ -34,6 +35,8 @@ pub(crate) struct Step {
     pub is_effective: bool,
     /// Its part in an online rebuild.
     pub rebuild: Option<crate::script::rebuild::Part>,
+    /// What the user should know before it runs.
+    pub warnings: Vec<String>,
 }
 
 /// How a statement runs.
@@ -124,6 +127,7 @@ pub(crate) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connec
     }
     // A misspelt name in double quotes must not pass for a text.
     scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(what)?;
+    quoted_text::accept_for_views(&scratch)?;
     Ok(scratch)
 }
 
@@ -181,15 +185,25 @@ fn rehearse_one(
             db::fire_triggers(scratch, true)?;
             let done = run_to_end(scratch, &sql);
             db::fire_triggers(scratch, false)?;
+            quoted_text::accept_for_views(scratch)?;
             done.map(|()| plain())?
         }
         Action::Rows => {
-            sql = with_one_instant(&sql);
-            rehearse_rows(scratch, functions, &statement.text, &sql, has_begun)?
+            let written = quoted_text::with_strict_names(scratch, &sql);
+            sql = with_one_instant(&written);
+            rehearse_rows(scratch, functions, &written, &sql, has_begun)?
         }
     };
     let is_effective = scratch.setting::<i64>("schema_version")? != version;
-    Ok(Step { position, statement: statement.clone(), sql, how, is_effective, rebuild: None })
+    Ok(Step {
+        position,
+        statement: statement.clone(),
+        sql,
+        how,
+        is_effective,
+        rebuild: None,
+        warnings: Vec::new(),
+    })
 }
 
 /// Runs a statement, whether or not it returns rows.

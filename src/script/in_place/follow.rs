@@ -11,6 +11,7 @@ use super::recheck::matching;
 use super::stragglers::store_picked;
 use super::verify::verifying;
 use super::write::{Source, Writer};
+use crate::db::application::quoted_text::with_strict_names;
 use crate::db::{self, DbError, Pick, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -147,7 +148,7 @@ fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
     let mut steps = Vec::new();
     for (position, statement, _) in updates(migration) {
         enforce_foreign_keys(&scratch, statement.foreign_keys)?;
-        let sql = with_one_instant(&statement.text);
+        let sql = with_one_instant(&with_strict_names(&scratch, &statement.text));
         let batched = analyse(&mut scratch, &runner.job.options.functions, &sql)
             .map_err(|refusal| refused(migration, statement, refusal))?;
         let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
@@ -158,6 +159,7 @@ fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
             how,
             is_effective: true,
             rebuild: None,
+            warnings: Vec::new(),
         }));
     }
     Ok(steps)

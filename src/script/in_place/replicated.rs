@@ -48,6 +48,11 @@ pub(crate) fn check(conn: &Connection, step: &Step, options: &RunOptions) -> Res
         )));
     }
     match written(conn, step)? {
+        Some(table) if options.user_triggers_skipped => Err(Refusal(format!(
+            "table {} is replicated, and its change records come from triggers; leave out \
+             --user-triggers skip",
+            ident(table)
+        ))),
         Some(table) => way(conn, options).map(drop).map_err(|Refusal(problem)| {
             Refusal(format!("table {} is replicated: {problem}", ident(table)))
         }),

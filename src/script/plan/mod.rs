@@ -209,6 +209,7 @@ fn describe(step: &Step) -> StatementPlan {
         line: step.statement.line,
         sql: step.statement.summary(),
         is_exact: true,
+        warnings: step.warnings.clone(),
         ..StatementPlan::default()
     };
     let Some(effects) = step.effects() else { return planned };

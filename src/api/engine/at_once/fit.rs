@@ -43,6 +43,7 @@ impl Found {
 
 /// The changes of a migration as they fit a schema.
 pub(super) struct Fit {
+    pub resolved: Vec<ResolvedChange>,
     pub subjects: Vec<Subject>,
     pub order: Order,
     /// For each change: how it began in the first database, and the statements that changed the schema there.
@@ -62,7 +63,7 @@ impl Fit {
             let (resolved, order) = check(conn, db, migration, Purpose::Derive, options)?;
             let subjects = resolved.iter().filter_map(ResolvedChange::values).cloned().collect();
             let begun = resolved.iter().map(|_| OnceLock::new()).collect();
-            Ok(Arc::new(Self { subjects, order, begun }))
+            Ok(Arc::new(Self { resolved, subjects, order, begun }))
         };
         let Some(schema) = &found.schema else { return look(conn) };
         let mut hasher = blake3::Hasher::new();

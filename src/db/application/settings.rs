@@ -1,0 +1,55 @@
+//! Settings of a connection that `rusqlite` does not offer.
+#![expect(unsafe_code, reason = "calls of SQLite's C interface on an open connection")]
+
+use std::ffi::{CStr, c_int, c_void};
+use std::ptr;
+
+use rusqlite::{Connection, ffi};
+
+use crate::db::{DbError, Doing};
+
+/// A choice that lasts for the life of a connection. [`crate::db::fire_triggers`] respects it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Choice {
+    /// The triggers of the main schema never fire.
+    SkipTriggers,
+    /// A double-quoted word that is no column is text, also while triggers are off.
+    ReadQuotedText,
+}
+
+impl Choice {
+    const fn name(self) -> &'static CStr {
+        match self {
+            Self::SkipTriggers => c"dotfill.skip_triggers",
+            Self::ReadQuotedText => c"dotfill.read_quoted_text",
+        }
+    }
+
+    pub(crate) fn make(self, conn: &Connection) -> Result<(), DbError> {
+        // SAFETY: the handle is open, and SQLite neither follows nor frees the pointer.
+        let code = unsafe {
+            let present = ptr::dangling_mut::<c_void>();
+            ffi::sqlite3_set_clientdata(conn.handle(), self.name().as_ptr(), present, None)
+        };
+        checked(code)
+    }
+
+    pub(crate) fn is_made(self, conn: &Connection) -> bool {
+        // SAFETY: the handle is open.
+        !unsafe { ffi::sqlite3_get_clientdata(conn.handle(), self.name().as_ptr()) }.is_null()
+    }
+}
+
+/// Sets the significant digits of a REAL that becomes text.
+pub(crate) fn set_real_digits(conn: &Connection, digits: u8) -> Result<(), DbError> {
+    let (digits, result) = (c_int::from(digits), ptr::null_mut::<c_int>());
+    // SAFETY: the handle is open, and this option takes an int and a pointer that may be null.
+    checked(unsafe {
+        ffi::sqlite3_db_config(conn.handle(), ffi::SQLITE_DBCONFIG_FP_DIGITS, digits, result)
+    })
+}
+
+fn checked(code: c_int) -> Result<(), DbError> {
+    let failure = || Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
+    if code == ffi::SQLITE_OK { Ok(()) } else { failure().doing("configure the connection") }
+}

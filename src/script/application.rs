@@ -1,0 +1,164 @@
+//! Judges a SQL file against the application's `SQLite`, by its statements and by the schema before
+//! and after it. The result does not depend on the way in which the file runs.
+
+use rusqlite::Connection;
+
+use super::analyse::Refusal;
+use super::analyse::rehearse::{Step, place, refused};
+use crate::db::application::Definition;
+use crate::db::application::entries::Written;
+use crate::db::effects::TableWrites;
+use crate::db::sql_tokens::{items, tokens};
+use crate::db::{DbError, Sql};
+use crate::job::application::{Application, Mismatch};
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl};
+
+/// Refuses what the application could not use, or adds warnings to the steps if the options allow
+/// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
+pub(super) fn check(
+    live: &Connection,
+    (before, scratch): (&[Definition], &Connection),
+    migration: &Migration,
+    steps: &mut [Step],
+    options: &RunOptions,
+) -> Result<()> {
+    let after = Definition::all(scratch)?;
+    for step in steps.iter() {
+        if let Some(refusal) = misspelt_index_column(scratch, &after, step)? {
+            return Err(refused(migration, &step.statement, refusal));
+        }
+    }
+    let Some(application) = Application::of(live, options)? else { return Ok(()) };
+    let mut found: Vec<(usize, Mismatch)> = Vec::new();
+    for (definition, mismatch) in application.unreadable(before, &after)? {
+        found.push((author(steps, definition), mismatch));
+    }
+    for at in 0..steps.len() {
+        for written in written_by(&steps[at], &after) {
+            let written = steps[at + 1..].iter().filter_map(Step::ddl).fold(written, renamed);
+            for mismatch in application.unsound_indexes(&after, &written)? {
+                if found.iter().all(|(_, known)| *known != mismatch) {
+                    found.push((at, mismatch));
+                }
+            }
+        }
+    }
+    for (at, mismatch) in found {
+        let Some(step) = steps.get_mut(at) else { continue };
+        if mismatch.is_refused {
+            return Err(refused(migration, &step.statement, Refusal(mismatch.message())));
+        }
+        step.warnings.push(mismatch.message());
+    }
+    Ok(())
+}
+
+/// The warnings of all steps, each with its place in the file.
+pub(super) fn warnings(migration: &Migration, steps: &[Step]) -> Vec<String> {
+    let placed = |step: &Step| {
+        let place = place(migration, &step.statement);
+        step.warnings.iter().map(|warning| format!("{place}: {warning}")).collect::<Vec<_>>()
+    };
+    steps.iter().flat_map(placed).collect()
+}
+
+/// The position of the last step that has created or changed `definition`.
+fn author(steps: &[Step], definition: &Definition) -> usize {
+    let defines = |step: &Step| {
+        let name = match step.ddl() {
+            Some(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => Some(&**name),
+            other => other.and_then(Ddl::changed_table),
+        };
+        name.is_some_and(|name| name.eq_ignore_ascii_case(&definition.name))
+    };
+    steps.iter().rposition(defines).unwrap_or_default()
+}
+
+/// The tables whose index entries `step` writes, by the names that they have then.
+fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
+    let built = |index: &Definition| Written {
+        table: index.table.clone(),
+        index: Some(index.name.clone()),
+        ..Written::default()
+    };
+    let indexes = schema.iter().filter(|one| one.kind == "index");
+    match &step.statement.action {
+        Action::Schema(Ddl::Create { kind, name }) if step.is_effective => {
+            indexes.filter(|index| index.is(kind, name)).map(built).collect()
+        }
+        // A large table loses a column by being copied.
+        Action::Schema(Ddl::DropColumn { table, .. }) => {
+            let rows = TableWrites { inserts: true, ..TableWrites::default() };
+            vec![Written { table: table.clone(), rows, index: None }]
+        }
+        Action::Other => {
+            let words = tokens(&step.statement.text);
+            let is_named = |name: &String| {
+                let name = tokens(&crate::db::quote::ident(name));
+                words.iter().any(|(word, _)| name.iter().any(|(name, _)| name == word))
+            };
+            let is_reindex = words.first().is_some_and(|(word, _)| word == "reindex");
+            let is_all = words.iter().filter(|(word, _)| word != ";").count() == 1
+                || !schema.iter().any(|one| is_named(&one.name));
+            let is_rebuilt = |index: &&Definition| {
+                is_reindex && (is_all || is_named(&index.name) || is_named(&index.table))
+            };
+            indexes.filter(is_rebuilt).map(built).collect()
+        }
+        _ => {
+            let all = step.effects().into_iter();
+            let all = all.flat_map(|effects| effects.triggers.values().chain([&effects.direct]));
+            let written = |(table, rows): (&String, &TableWrites)| Written {
+                table: table.clone(),
+                rows: rows.clone(),
+                index: None,
+            };
+            all.flatten().map(written).collect()
+        }
+    }
+}
+
+/// `written` with the names that hold after `ddl`.
+fn renamed(mut written: Written, ddl: &Ddl) -> Written {
+    // An index was looked up in the final schema.
+    let is_about =
+        |table: &str| written.index.is_none() && written.table.eq_ignore_ascii_case(table);
+    match ddl {
+        Ddl::RenameTable { from, to } if is_about(from) => written.table.clone_from(to),
+        Ddl::RenameColumn { table, from, to } if is_about(table) => {
+            if written.rows.updates.iter().any(|column| column.eq_ignore_ascii_case(from)) {
+                written.rows.updates.insert(to.clone());
+            }
+        }
+        Ddl::Drop { kind, name } if kind == "table" && is_about(name) => written.table.clear(),
+        _ => {}
+    }
+    written
+}
+
+/// Refuses a new index on a double-quoted word that is no column: `SQLite` would index that text.
+fn misspelt_index_column(
+    scratch: &Connection,
+    schema: &[Definition],
+    step: &Step,
+) -> Result<Option<Refusal>, DbError> {
+    let Some(Ddl::Create { kind, name }) = step.ddl().filter(|_| step.is_effective) else {
+        return Ok(None);
+    };
+    let index = schema.iter().find(|one| kind == "index" && one.is(kind, name));
+    let Some(Definition { sql, .. }) = index else { return Ok(None) };
+    let (words, what) = (tokens(sql), "read the columns of an index");
+    let terms = items(&words).0;
+    let expressions = "SELECT seqno FROM pragma_index_xinfo(?1) WHERE cid = -2";
+    for at in scratch.all(what, expressions, [name], |row| row.get::<_, usize>(0))? {
+        if let Some([(_, place)]) = terms.get(at).map(|term| crate::db::index::bare(term))
+            && sql[place.clone()].starts_with('"')
+        {
+            return Ok(Some(Refusal(format!("no such column: {}", &sql[place.clone()]))));
+        }
+    }
+    Ok(None)
+}
