@@ -17,16 +17,16 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK: Duration = Duration::from_millis(1);
 
 /// Work that the job does between two polls.
-type Meanwhile<'m> = &'m mut dyn FnMut(&mut Job<'_>) -> Result<()>;
+type Meanwhile<'m, E> = &'m mut dyn FnMut(&mut E) -> Result<()>;
 
 /// Runs `work` on another thread. If the job must stop, sets `leave`, which ends the work early.
-pub(crate) fn run_cancellable<T: Send>(
-    job: &mut Job<'_>,
+pub(crate) fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
+    job: &mut E,
     leave: &Arc<AtomicBool>,
-    meanwhile: Meanwhile<'_>,
+    meanwhile: Meanwhile<'_, E>,
     work: impl FnOnce(&Watch<'_>) -> Result<T> + Send,
 ) -> Result<T> {
-    if let Some(stop) = job.pace.asked_to_stop() {
+    if let Some(stop) = job.as_mut().pace.asked_to_stop() {
         return Err(RunError::Stopped(stop));
     }
     let watch = Watch::new(Stage::Verifying, "verifying", leave, &Quiet);
@@ -45,21 +45,21 @@ pub(crate) fn run_cancellable<T: Send>(
 }
 
 /// Reports progress until the worker drops its end of the channel.
-fn poll_until_done(
-    job: &mut Job<'_>,
+fn poll_until_done<'a, E: AsMut<Job<'a>>>(
+    job: &mut E,
     watch: &Watch<'_>,
     ended: &Receiver<()>,
-    meanwhile: Meanwhile<'_>,
+    meanwhile: Meanwhile<'_, E>,
 ) -> Result<()> {
     let mut shown = 0;
     loop {
         let is_over = ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Disconnected);
         let rows = watch.rows();
-        job.pace.passed(rows - std::mem::replace(&mut shown, rows));
+        job.as_mut().pace.passed(rows - std::mem::replace(&mut shown, rows));
         if is_over {
             return Ok(());
         }
         meanwhile(job)?;
-        job.pace.idle(&mut job.session, LOOK)?;
+        job.as_mut().idle(LOOK)?;
     }
 }

@@ -5,8 +5,8 @@ use rusqlite::Connection;
 
 use super::options::RunOptions;
 use crate::db::{DbError, SqliteVersion, application};
-use crate::derived::pipeline::check::check_same;
 use crate::job::error::{Result, RunError};
+use crate::job::known::check_same;
 use crate::job::state::lease::{Attempt, Claim, Holder, Lease, acquire, take};
 use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase, percent};
 use crate::job::throttle::Clock;
@@ -20,6 +20,13 @@ pub(crate) enum Claiming {
     /// It takes a lease that is free, or whose holder was seen to stand still: with this token, at
     /// this heartbeat.
     Now(Option<(i64, i64)>),
+}
+
+impl Claiming {
+    /// Waits to see whether the holder is running, unless the options forbid waiting.
+    pub fn of(options: &RunOptions) -> Self {
+        if options.no_wait { Self::Now(None) } else { Self::Watch }
+    }
 }
 
 /// Takes the lease for a job that begins a new migration in phase `begins`, or finds out who has it.

@@ -13,11 +13,13 @@ use rusqlite::Connection;
 use super::session::without_waiting;
 use crate::db::locks::LockWatch;
 use crate::db::{self, DbError, Doing};
-use crate::derived::plan::SMALL_BYTES_MAX;
 use crate::job::monitor::Monitor;
 
 const STAYS_IN_WAL_MODE: &str = "the database was switched to WAL mode and stays so; `PRAGMA \
     journal_mode = DELETE` switches it back while no other program has it open";
+
+/// The size up to which a database that no other program has open keeps its journal mode.
+pub(crate) const SMALL_BYTES_MAX: u64 = 8 << 20;
 
 /// What to do with the journal mode when the job ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,7 +6,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use crate::db::SqliteVersion;
-use crate::derived::kind::May;
 use crate::exchange::segment::SegmentSize;
 use crate::function::Functions;
 use crate::job::error::Result;
@@ -159,12 +158,5 @@ impl RunOptions {
             return Err(TuningError::Flag { flag: "lease-seconds", problem }.into());
         }
         Ok(())
-    }
-
-    pub(crate) fn may(&self) -> May {
-        May {
-            use_extension: self.crsqlite.is_some(),
-            fire_replicating_triggers: self.user_triggers_allowed,
-        }
     }
 }

@@ -5,15 +5,9 @@ mod script;
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use rusqlite::Connection;
 use serde::{Serialize, Serializer};
 
 pub use self::script::{ScriptReport, StatementReport};
-use crate::db::{DbError, Position};
-use crate::derived::kind::Subject;
-use crate::derived::kind::rows::Flaws;
-use crate::derived::kind::set::elements::Flaw;
-use crate::derived::pipeline::verify::range::RangeProof;
 use crate::job::state::{Mode, Phase};
 
 /// How a job ended.
@@ -157,18 +151,6 @@ pub struct SetReport {
     pub malformed_examples: Vec<String>,
 }
 
-impl SetReport {
-    pub(crate) fn new(found: &Flaws) -> Self {
-        let named = |(flaw, count): (&Flaw, &u64)| (flaw.to_string(), *count);
-        let example = |(key, flaw): &(Position, Flaw)| format!("{key}: {}", flaw.reason());
-        Self {
-            adds: found.adds,
-            malformed: found.flaws.iter().map(named).collect(),
-            malformed_examples: found.flawed.iter().map(example).collect(),
-        }
-    }
-}
-
 impl RunReport {
     /// The report of a run that has done nothing yet.
     pub(crate) fn new(migration: &str) -> Self {
@@ -201,20 +183,13 @@ impl RunReport {
         let seconds = began.elapsed().as_secs_f64();
         Self { seconds, rows_per_second: rows as f64 / seconds.max(1e-9), ..self }
     }
+}
 
-    /// Adds what verifying a change has found.
-    pub(crate) fn add(
-        &mut self,
-        conn: &Connection,
-        subject: &Subject,
-        proof: &RangeProof,
-    ) -> Result<(), DbError> {
-        let (users, overwritable) = match subject.as_column() {
-            Some(column) => column.user_owned(conn, proof.differing)?,
-            None => (0, 0),
-        };
-        self.rows_user_owned += users;
-        self.rows_overwritable += overwritable;
-        Ok(())
-    }
+/// What a rollback has done so far.
+#[derive(Debug, Default)]
+pub(crate) struct Cleared {
+    /// Cells that were emptied, adds that were deleted, or rows that were restored.
+    pub removed: u64,
+    /// What was kept, and why.
+    pub kept: Vec<String>,
 }

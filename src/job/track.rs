@@ -128,3 +128,8 @@ pub(crate) fn drop_named(
         conn.execute_batch(&drop).doing("drop dotfill's triggers")
     })
 }
+
+/// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
+pub(crate) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
+    drop_named(conn, db::standing::broken(conn)?)
+}

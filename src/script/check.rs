@@ -13,9 +13,9 @@ use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
-use crate::derived::pipeline::check::rolled_back;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::known::rolled_back;
 use crate::job::options::RunOptions;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
@@ -78,7 +78,7 @@ fn continued(
     let id = migration.id.as_str();
     let known = MigrationRow::read(conn, id)?;
     if let Some(known) = &known {
-        crate::derived::pipeline::check::check_same(known, migration)?;
+        crate::job::known::check_same(known, migration)?;
     }
     let phase = known.map(|row| row.phase);
     if phase == Some(Phase::RollingBack) {

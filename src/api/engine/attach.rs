@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::revert::{failed, outstanding};
+use super::derived::revert::{failed, outstanding};
 use super::{Attested, attest};
 use crate::db::{self, Access, DbError, Doing, NamedFile};
-use crate::derived::pipeline::check::{check_same, rolled_back};
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;

@@ -14,14 +14,15 @@ use std::path::Path;
 
 use serde::Serialize;
 
+use super::choice::engine_of;
 use crate::db::crdt::reader;
 use crate::db::make_durable;
-use crate::derived::pipeline::check::check_same;
 use crate::derived::pipeline::marks;
 use crate::job::error::{Result, RunError};
+use crate::job::known::check_same;
 use crate::job::monitor::Monitor;
 use crate::job::progress::LookOptions;
-use crate::job::state::proof::{Proof, is_unchanged, recorded};
+use crate::job::state::proof::{Proof, recorded};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 use crate::replica::compare::verify::{Verdict, VerifyReport};
@@ -74,26 +75,16 @@ pub fn attest(
         return Err(RunError::never_run(id, db));
     };
     check_same(&row, migration)?;
-    let is_sql = migration.script().is_some();
-    if is_sql {
-        crate::script::check_unedited(&row, migration)?;
-    }
+    let holds = engine_of(migration).proof_holds(&conn, &row, migration)?;
     let (proof, phase) = match (recorded(&row), row.phase) {
         (Some(proof), phase @ (Phase::Following | Phase::Closed | Phase::Applied)) => {
             (proof, phase)
         }
-        (_, Phase::Failed) => return Err(crate::api::engine::revert::failed(&conn, id)?),
+        (_, Phase::Failed) => return Err(crate::api::engine::derived::revert::failed(&conn, id)?),
         (_, phase) => return Err(RunError::not_verified(id, phase)),
     };
     let pending = (rows_waiting(&conn, id)?, crate::replica::epoch::undecided(&conn, id)?);
-    let stands = match phase {
-        // Nobody promised that rows stay as they were when it was closed.
-        Phase::Applied | Phase::Closed => true,
-        // Nor that they stay as a SQL file has left them.
-        _ if is_sql => true,
-        _ => is_unchanged(&conn, id, &proof)?,
-    };
-    if stands && !crate::compat::options::given().recheck {
+    if holds && !crate::compat::options::given().recheck {
         make_durable(db)?;
         return Ok(Attested::recorded(id, phase, proof, pending));
     }

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use rusqlite::{Connection, TransactionBehavior};
 use serde::Serialize;
 
+use super::choice::engine_of;
 use crate::db::cluster::wake_agent;
 use crate::db::{self, Doing};
 use crate::derived::kind::set::epoch::standing;
@@ -20,6 +21,7 @@ use crate::job::state::{
     ShippedRow,
 };
 use crate::job::throttle::SystemClock;
+use crate::job::track;
 use crate::migration::Migration;
 use crate::replica::epoch;
 
@@ -61,13 +63,14 @@ pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetRe
     }
     let goes_on = || !options.cancel.load(Ordering::Relaxed);
     wake_agent(&conn, db, options.agent.as_deref(), &goes_on)?;
-    gone::drop_broken(&conn)?;
+    track::drop_broken(&conn)?;
     let mut unfit = None;
     if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
         let text = MigrationRow::read(&conn, id)?.map(|row| row.text).unwrap_or_default();
         unfit = match Migration::parse(&text, Path::new(id)) {
-            Ok(file) if file.script().is_some() => crate::script::why_only_forget(&conn, &file)?,
-            _ => gone::unfit(&mut conn, id)?,
+            Ok(file) => engine_of(&file).why_only_forget(&mut conn, &file)?,
+            // Another release has stored it.
+            Err(_) => None,
         };
     }
     let unfit = unfit.as_deref();

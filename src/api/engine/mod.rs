@@ -1,13 +1,12 @@
-//! The jobs that applications call. `run`, `close`, `rollback` and `forget` are put together here, from the
-//! pipeline, epochs and deltas; the others are only named.
+//! The commands that applications call. `run`, `verify`, `close` and `rollback` go to the migration's engine
+//! ([`choice`]); the other commands are only named here.
 
-mod at_once;
 mod attach;
 mod attest;
+mod choice;
 mod close;
+mod derived;
 mod forget;
-mod preflight;
-mod revert;
 mod rollback;
 mod run;
 mod script;
@@ -27,15 +26,16 @@ pub use crate::job::state::percent;
 pub use crate::replica::replicas::export::{Destination, ExportOptions, ExportReport, export};
 pub use crate::replica::replicas::snapshot::Counts as SnapshotCounts;
 pub use crate::replica::replicas::snapshot::{SnapshotReport, SnapshotTo, snapshot};
-pub(crate) use at_once::{may_run_at_once, run as run_at_once};
 pub use attest::{Attested, attest};
+pub use choice::verify;
+pub(crate) use choice::{check_options, check_runnable, plan};
 pub use close::{CloseReport, close};
+pub(crate) use derived::at_once::{may_run_at_once, run as run_at_once};
+pub use derived::revert::failure;
+pub use derived::run::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
-pub(crate) use preflight::{check_options, check_runnable};
-pub use revert::failure;
 pub use rollback::{KeptColumn, RollbackReport, rollback};
-pub use run::{run, run_with_deltas};
-pub use script::verify;
+pub use run::run;
 
 pub use crate::job::error::{RunError, Stop};
 pub use crate::replica::epoch::Compaction;

@@ -1,25 +1,21 @@
-//! `rollback`: what dotfill derived is taken back, and its traces with it.
+//! `rollback`: undoes a migration. Its engine does the work; the report is the same for all.
 
 use std::path::Path;
 
 use rusqlite::Connection;
 use serde::Serialize;
 
+use super::choice::{Call, engine_of};
 use crate::db::Sql;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
-use crate::derived::kind::resolve::ResolvedChange;
-use crate::derived::pipeline::check::Purpose;
-use crate::derived::pipeline::gone;
-use crate::derived::pipeline::rollback::{Cleared, take_back};
-use crate::job::error::{Result, RunError, Stop, apart};
+use crate::job::Job;
+use crate::job::error::{Result, Stop, apart};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
-use crate::job::report::Outcome;
-use crate::job::state::{self, AppliedRow, ChangeRow, MigrationRow, Phase, ShippedRow};
-use crate::job::{Job, Planned};
+use crate::job::report::{Cleared, Outcome};
+use crate::job::state::ChangeRow;
 use crate::migration::Migration;
-use crate::replica::epoch;
 
 /// What rolling back did.
 #[derive(Clone, Debug, Serialize)]
@@ -84,13 +80,20 @@ pub fn rollback(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RollbackReport> {
-    let mut job = Planned::new(Purpose::TakeBack, db, migration, options)?.begin(monitor)?;
-    let mut cleared = Cleared::default();
-    let result = apart(roll_back(&mut job, &mut cleared));
+    engine_of(migration).roll_back(Call { db, migration, options, monitor })
+}
+
+/// Ends `job`, which has rolled back what `cleared` says, with this `result`.
+pub(super) fn end(
+    job: &mut Job<'_>,
+    result: Result<()>,
+    cleared: Cleared,
+) -> Result<RollbackReport> {
+    let result = apart(result);
     let columns_kept = kept_columns(job.conn(), job.id());
     let stop = job.end(result)?.err();
     Ok(RollbackReport {
-        migration: migration.id.to_string(),
+        migration: job.id().to_owned(),
         outcome: if stop.is_some() { Outcome::Interrupted } else { Outcome::Complete },
         reason: stop.as_ref().map(Stop::reason),
         rows_cleared: cleared.removed,
@@ -98,70 +101,4 @@ pub fn rollback(
         columns_kept: columns_kept?,
         seconds: job.started.elapsed().as_secs_f64(),
     })
-}
-
-fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
-    if job.migration.script().is_some() {
-        return crate::script::rollback(job, cleared);
-    }
-    let id = job.id();
-    match job.phase()? {
-        Some(Phase::RolledBack) => return Ok(()),
-        Some(Phase::Closed)
-            if job.resolved.iter().all(|change| matches!(change, ResolvedChange::Index(_))) =>
-        {
-            return Err(RunError::refused(
-                id,
-                "it is closed, and its indexes stay",
-                "remove unneeded ones with `DROP INDEX`",
-            ));
-        }
-        Some(Phase::Closed) => {
-            return Err(RunError::refused(
-                id,
-                "it is closed, and a closed migration cannot be rolled back",
-                "restore the old values with UPDATE, or restore a backup",
-            ));
-        }
-        _ => {}
-    }
-    epoch::check_may_end(job, epoch::Ending::RollBack)?;
-    let known = ChangeRow::of(job.conn(), id)?;
-    if let Some(change) = known.iter().find(|c| c.counters.change_records_written > 0) {
-        return Err(RunError::refused(
-            id,
-            format!(
-                "{} change records were published, and the replicas that have merged them keep \
-                 them",
-                change.counters.change_records_written
-            ),
-            "restore the old values with UPDATE",
-        ));
-    }
-    job.session
-        .transact_again(|conn| Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?))?;
-    crate::script::copy::clean_up(job, true)?;
-    for change in known.iter().rev().filter(|change| change.phase != Phase::RolledBack) {
-        match job.resolved[change.position] {
-            ResolvedChange::Gone => cleared.kept.push(gone::give_up(job, change)?),
-            _ => take_back(job, change.position, cleared)?,
-        }
-    }
-    finish_rollback(job, cleared)
-}
-
-/// Records that a migration was rolled back, and what became of it.
-fn finish_rollback(job: &mut Job<'_>, cleared: &Cleared) -> Result<()> {
-    let id = job.id();
-    let sets = job.migration.has_sets();
-    let what = if sets { "cells emptied, or adds deleted" } else { "cells emptied" };
-    let what = [format!("{} {what}", cleared.removed)].into_iter().chain(cleared.kept.clone());
-    let what = what.collect::<Vec<_>>().join("; ");
-    job.session.transact_again(|conn| {
-        MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
-        AppliedRow::remove(conn, id)?;
-        ShippedRow::remove(conn, id)?;
-        Ok(state::event(conn, id, "rolled-back", &what)?)
-    })?;
-    Ok(())
 }

@@ -1,69 +1,114 @@
-//! `run` and `verify` of a SQL file, with the reports that all migrations have.
+//! The engine for SQL files, put together from [`crate::script`].
 
 use std::path::Path;
 use std::time::Instant;
 
+use rusqlite::Connection;
+
+use super::choice::{Call, Engine};
+use super::{CloseReport, RollbackReport, close, rollback};
 use crate::db::make_durable;
-use crate::job::Job;
-use crate::job::error::{Result, Stop, apart};
+use crate::derived::plan::{self, Plan, PlanOptions};
+use crate::job::claim::Claiming;
+use crate::job::error::{Result, apart};
 use crate::job::monitor::Monitor;
+use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
-use crate::job::report::{Outcome, RunReport};
+use crate::job::report::{Cleared, RunReport};
+use crate::job::state::MigrationRow;
+use crate::job::{Job, Start, Unclaimed};
 use crate::migration::Migration;
 use crate::replica::compare::verify::{Verdict, VerifyReport};
 use crate::script;
 
-/// Runs a SQL file as the process that has its lease.
-pub(super) fn run_job(mut job: Job<'_>) -> Result<RunReport> {
-    let mut report = RunReport::new(job.id());
-    let result = apart(script::run(&mut job, &mut report.rows_written)).and_then(|done| {
-        script::report(job.conn(), job.migration, &mut report)?;
-        Ok(done.err())
-    });
-    let stop = job.end(result)?;
-    report.outcome = match stop {
-        None => Outcome::Complete,
-        Some(Stop::Budget(_)) => Outcome::Budget,
-        Some(_) => Outcome::Interrupted,
-    };
-    report.reason = stop.as_ref().map(Stop::reason);
-    report.script.iter_mut().for_each(|script| script.bytes_written = job.pace.bytes_written());
-    report.batches = job.pace.batches();
-    report.paused_seconds = job.pace.paused().as_secs_f64();
-    report.throttled_seconds = job.pace.throttled().as_secs_f64();
-    report.wal_bytes_max = job.pace.wal.peak_bytes();
-    Ok(report.timed(job.started))
+/// Runs the statements of a SQL file.
+pub(super) struct ScriptEngine;
+
+impl Engine for ScriptEngine {
+    fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
+        script::check(db, migration, options)
+    }
+
+    fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan> {
+        let script = script::plan(call.db, call.migration, call.options, options.exact)?;
+        Ok(Plan { script: Some(script), ..plan::plan(call.db, call.migration, options)? })
+    }
+
+    fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>> {
+        for warning in script::check(call.db, call.migration, call.options)? {
+            call.monitor.warn(&warning);
+        }
+        Ok(None)
+    }
+
+    fn run<'a>(
+        &self,
+        job: Unclaimed<'a>,
+        claiming: Claiming,
+        monitor: &'a dyn Monitor,
+    ) -> Result<RunReport> {
+        let mut job = job.claim(claiming, Start::default(), monitor)?;
+        let mut report = RunReport::new(job.id());
+        let result = apart(script::run(&mut job, &mut report.rows_written)).and_then(|done| {
+            script::report(job.conn(), job.migration, &mut report)?;
+            Ok((report, done.err()))
+        });
+        job.end_run(result)
+    }
+
+    fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport> {
+        let Call { db, migration, options, .. } = call;
+        let began = Instant::now();
+        let checked = script::verify_record(db, migration, options)?;
+        make_durable(db)?;
+        Ok(VerifyReport {
+            migration: migration.id.to_string(),
+            verdict: if checked.damage.is_some() { Verdict::Diverged } else { Verdict::Equal },
+            reason: checked.damage,
+            rows_compared: checked.rows,
+            rows_skipped: checked.proof.rows_skipped,
+            rows_dirty: checked.rows_changed,
+            digest: checked.proof.digest,
+            sqlite_version: checked.proof.sqlite_version,
+            seconds: began.elapsed().as_secs_f64(),
+            ..VerifyReport::default()
+        })
+    }
+
+    fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
+        let (mut job, mut cleared) = (claim_known(&call)?, Cleared::default());
+        let result = script::rollback(&mut job, &mut cleared);
+        rollback::end(&mut job, result, cleared)
+    }
+
+    fn close(&self, call: Call<'_>) -> Result<CloseReport> {
+        let (mut job, mut rows) = (claim_known(&call)?, 0);
+        let result = script::close(&mut job).map(|verified| rows = verified);
+        close::end(&mut job, result, rows)
+    }
+
+    fn proof_holds(
+        &self,
+        _: &Connection,
+        row: &MigrationRow,
+        migration: &Migration,
+    ) -> Result<bool> {
+        script::check_unedited(row, migration)?;
+        // Nothing promises that rows stay as the file has left them.
+        Ok(true)
+    }
+
+    fn why_only_forget(
+        &self,
+        conn: &mut Connection,
+        migration: &Migration,
+    ) -> Result<Option<String>> {
+        Ok(script::why_only_forget(conn, migration)?)
+    }
 }
 
-/// Compares every row with what it should hold. Writes nothing; a run may continue at the same time.
-///
-/// Of a SQL file, checks the record of its verification, and counts the rows that have changed since.
-///
-/// # Errors
-/// [`super::RunError::Refused`] if the migration is not finished; [`super::RunError::Interrupted`]; otherwise if rows
-/// cannot be read.
-pub fn verify(
-    db: &Path,
-    migration: &Migration,
-    options: &LookOptions,
-    monitor: &dyn Monitor,
-) -> Result<VerifyReport> {
-    if migration.script().is_none() {
-        return crate::replica::compare::verify::verify(db, migration, options, monitor);
-    }
-    let began = Instant::now();
-    let checked = script::verify_record(db, migration, options)?;
-    make_durable(db)?;
-    Ok(VerifyReport {
-        migration: migration.id.to_string(),
-        verdict: if checked.damage.is_some() { Verdict::Diverged } else { Verdict::Equal },
-        reason: checked.damage,
-        rows_compared: checked.rows,
-        rows_skipped: checked.proof.rows_skipped,
-        rows_dirty: checked.rows_changed,
-        digest: checked.proof.digest,
-        sqlite_version: checked.proof.sqlite_version,
-        seconds: began.elapsed().as_secs_f64(),
-        ..VerifyReport::default()
-    })
+/// Takes the lease of a file that the database has run.
+fn claim_known<'a>(call: &Call<'a>) -> Result<Job<'a>> {
+    let job = Unclaimed::open_known(call.db, call.migration, call.options)?;
+    job.claim(Claiming::of(call.options), Start::default(), call.monitor)
 }

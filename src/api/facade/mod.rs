@@ -21,15 +21,7 @@ use crate::migration::Migration;
 /// # Errors
 /// Fails if the migration does not fit the database, or the database cannot be read.
 pub fn plan(db: impl AsRef<Path>, migration: &Migration, options: &Options) -> Result<Plan> {
-    let db = db.as_ref();
-    engine::check_options(migration, &options.run)?;
-    let script = migration
-        .script()
-        .map(|_| engine::plan_script(db, migration, &options.run, options.plan.exact));
-    Ok(Plan {
-        script: script.transpose()?,
-        ..crate::derived::plan::plan(db, migration, &options.plan)?
-    })
+    engine::plan(db.as_ref(), migration, &options.run, &options.plan)
 }
 
 /// Runs a migration, and returns `Ok` only when every row is verified.

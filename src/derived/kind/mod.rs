@@ -40,6 +40,7 @@ use self::rows::{Derived, Drained, DrainedKeys, Flaws, Input, ScanOptions, Then,
 use self::set::SetTarget;
 use crate::db::{Datum, DbError, Pick, Position, Range, Table};
 use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
 use crate::job::state::{ChangeKind, ChangeRow, Counters, Dependency, Phase, Strategy};
 use crate::migration::Migration;
 
@@ -158,6 +159,16 @@ pub struct May {
     pub use_extension: bool,
     /// Triggers of the application may write replicated tables.
     pub fire_replicating_triggers: bool,
+}
+
+impl May {
+    /// What `options` permit.
+    pub(crate) fn of(options: &RunOptions) -> Self {
+        Self {
+            use_extension: options.crsqlite.is_some(),
+            fire_replicating_triggers: options.user_triggers_allowed,
+        }
+    }
 }
 
 /// Reading rows: the values that they derive, and the values that they hold.

@@ -12,8 +12,8 @@ use crate::derived::kind::Subject;
 use crate::derived::kind::index::resolve::Found;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::derived::kind::rows::{Drained, Then};
+use crate::derived::pipeline::DerivedJob;
 use crate::exchange::digest::RangeDigest;
-use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::state::{ChangeRow, any_dirty, is_followed, rows_dirty};
 use crate::migration::Migration;
@@ -53,9 +53,10 @@ impl Verified {
 
 impl Ready {
     /// Makes change number `index` ready.
-    pub(crate) fn prepare(job: &mut Job<'_>, index: usize) -> Result<Self> {
+    pub(crate) fn prepare(job: &mut DerivedJob<'_>, index: usize) -> Result<Self> {
         if let ResolvedChange::Index(resolved) = &job.resolved[index] {
-            return index::prepare(job, resolved.target.clone(), index).map(Self::Index);
+            let target = resolved.target.clone();
+            return index::prepare(job, target, index).map(Self::Index);
         }
         let mut ready = prepare(job, index, true)?;
         if is_followed(job.conn(), &ready.change)? {
@@ -106,7 +107,7 @@ impl Ready {
     }
 
     /// Drains what is noted; returns what is left.
-    pub(crate) fn drain_all(&mut self, job: &mut Job<'_>) -> Result<u64> {
+    pub(crate) fn drain_all(&mut self, job: &mut DerivedJob<'_>) -> Result<u64> {
         match self {
             Self::Values(ready) if ready.subject.is_followed() => {
                 // Triggers that were put back do not tell whose the cells are.
@@ -118,11 +119,11 @@ impl Ready {
     }
 
     /// Drains one batch.
-    pub(crate) fn drain_batch(&mut self, job: &mut Job<'_>) -> Result<Drained> {
+    pub(crate) fn drain_batch(&mut self, job: &mut DerivedJob<'_>) -> Result<Drained> {
         match self {
-            Self::Values(Prepared { subject, change }) => {
-                job.steadily(subject, |job| drain(job, subject, change, Then::Derive, u64::MAX))
-            }
+            Self::Values(Prepared { subject, change }) => job.with_schema_retry(subject, |job| {
+                drain(job, subject, change, Then::Derive, u64::MAX)
+            }),
             Self::Index(_) => Ok(Drained::default()),
         }
     }
@@ -130,7 +131,7 @@ impl Ready {
     /// Drains what is noted, verifies the whole change and derives what is missing; `known` is what was verified before.
     pub(crate) fn verify(
         &mut self,
-        job: &mut Job<'_>,
+        job: &mut DerivedJob<'_>,
         known: Option<Findings>,
     ) -> Result<Verified> {
         if known.is_none() {

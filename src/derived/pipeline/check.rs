@@ -4,11 +4,13 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::gone;
 use super::order::Order;
+use super::{gone, space, user_triggers};
 use crate::db::quote::ident;
+use crate::derived::kind::May;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::job::error::{Result, RunError};
+use crate::job::known::{another_file, check_same, rolled_back};
 use crate::job::options::RunOptions;
 use crate::job::state::{AppliedRow, ChangeRow, IndexRow, MigrationRow, Phase};
 use crate::job::triggers;
@@ -46,11 +48,6 @@ pub(crate) fn check(
     purpose: Purpose<'_>,
     options: &RunOptions,
 ) -> Result<(Vec<ResolvedChange>, Order)> {
-    gone::drop_broken(conn)?;
-    if migration.script().is_some() {
-        // Its statements are judged by `crate::script`.
-        return Ok((Vec::new(), Order::of_file(0)));
-    }
     let mut resolved = resolve_all(conn, migration, purpose)
         .map_err(|error| gone::or_forget(conn, migration, error))?;
     if let Some(known) = MigrationRow::read(conn, migration.id.as_str())? {
@@ -60,14 +57,14 @@ pub(crate) fn check(
         gone::check(conn, migration).map_err(|error| gone::or_forget(conn, migration, error))?;
     }
     if triggers::are_skipped(conn, migration.id.as_str(), options)? {
-        triggers::skip(&mut resolved);
+        user_triggers::skip(&mut resolved);
     }
-    triggers::check(migration, &resolved)?;
+    user_triggers::check(migration, &resolved)?;
     let begins = !matches!(purpose, Purpose::Tend | Purpose::TakeBack);
     for (index, change) in resolved.iter().enumerate() {
         match change {
             ResolvedChange::Values(subject) => {
-                subject.check(conn, migration, index, options.may())?;
+                subject.check(conn, migration, index, May::of(options))?;
             }
             ResolvedChange::Index(change) if begins => change.check(At(migration, index))?,
             ResolvedChange::Index(_) | ResolvedChange::Gone => {}
@@ -86,42 +83,9 @@ pub(crate) fn check(
         other => other?,
     };
     if purpose == Purpose::Derive {
-        crate::job::space::check(db, migration, &resolved, &options.tuning)?;
+        space::check(db, migration, &resolved, &options.tuning)?;
     }
     Ok((resolved, order))
-}
-
-/// Refuses a file that is not the one that `known` was begun with, naming what differs.
-pub(crate) fn check_same(known: &MigrationRow, migration: &Migration) -> Result<()> {
-    // Some statements of a SQL file may be edited; `crate::script` knows which.
-    let both_are_sql =
-        migration.script().is_some() && crate::migration::script::is_stored_sql(&known.text);
-    if known.digest == migration.digest || both_are_sql {
-        return Ok(());
-    }
-
-    let id = &known.id;
-    let forget = format!("`dotfill forget {id} --db FILE`, then run this one");
-    Err(RunError::refused(
-        id,
-        format!("this database {}", another_file(known, migration)),
-        match known.phase {
-            Phase::Failed => format!(
-                "that one has failed. If you edited only the change that failed, repeat the \
-                 command with --retry; otherwise, or if that is refused too, run `dotfill rollback \
-                 {id} --db FILE`, {forget}"
-            ),
-            Phase::RolledBack => format!("that one was rolled back: {forget}"),
-            Phase::Closed => format!(
-                "use the file that was run, and a new id for other columns; or {forget}, with \
-                 overwrite = true if a plain table is to get other values"
-            ),
-            _ => format!(
-                "use the file that was run, and a new id for other columns; or roll it back: \
-                 `dotfill rollback {id} --db FILE`, {forget}"
-            ),
-        },
-    ))
 }
 
 /// Refuses what another migration has made here: each would take the other's work for its own.
@@ -180,12 +144,6 @@ fn resolve_all(
     (0..migration.changes.len()).map(resolve).collect()
 }
 
-/// Refuses a migration that this database has never run; writes nothing.
-pub fn check_known(conn: &Connection, db: &Path, migration: &Migration) -> Result<()> {
-    let id = migration.id.as_str();
-    Phase::of(conn, id)?.map(drop).ok_or_else(|| RunError::never_run(id, db))
-}
-
 /// Refuses deltas for a replica whose own work on the migration they could spoil, and some rows for
 /// one that would take them for all.
 fn check_may_apply(conn: &Connection, migration: &Migration, partial: bool) -> Result<()> {
@@ -224,15 +182,6 @@ fn check_may_apply(conn: &Connection, migration: &Migration, partial: bool) -> R
     Err(RunError::refused(id, problem, remedy))
 }
 
-/// Says that a migration was rolled back.
-pub fn rolled_back(id: &str) -> RunError {
-    RunError::refused(
-        id,
-        "it was rolled back here",
-        format!("`dotfill forget {id} --db FILE` removes its record, then run it again"),
-    )
-}
-
 /// Refuses what cannot be run from this phase. One that is closed can where a chain of deltas is
 /// still to be completed (`feeds`).
 pub fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> {
@@ -260,12 +209,15 @@ pub fn check_may_run(id: &str, phase: Option<Phase>, feeds: bool) -> Result<()> 
     }
 }
 
+/// Refuses a SQL file, for the commands that work only on derived values.
+pub(crate) fn check_has_changes(migration: &Migration) -> Result<()> {
+    migration.script().map_or(Ok(()), |_| Err(RunError::not_for_sql(migration.id.as_str())))
+}
+
 /// The row of a migration whose rows were verified here; refuses any other.
 pub fn check_verified(conn: &Connection, db: &Path, migration: &Migration) -> Result<MigrationRow> {
     let id = migration.id.as_str();
-    if migration.script().is_some() {
-        return Err(RunError::not_for_sql(id));
-    }
+    check_has_changes(migration)?;
     let row = MigrationRow::read(conn, id)?.ok_or_else(|| RunError::never_run(id, db))?;
     if row.digest != migration.digest {
         let problem = format!("{} {}", db.display(), another_file(&row, migration));
@@ -278,12 +230,4 @@ pub fn check_verified(conn: &Connection, db: &Path, migration: &Migration) -> Re
         Phase::Following | Phase::Closed | Phase::Applied => Ok(row),
         phase => Err(RunError::not_verified(id, phase)),
     }
-}
-
-fn another_file(known: &MigrationRow, migration: &Migration) -> String {
-    // A text that does not parse was written by another release.
-    let before = Migration::parse(&known.text, Path::new("the file that was run")).ok();
-    let differs =
-        before.and_then(|before| before.difference(migration)).map(|it| format!(": {it}"));
-    format!("has run another file under that id{}", differs.unwrap_or_default())
 }

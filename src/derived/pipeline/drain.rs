@@ -5,7 +5,7 @@
 
 use crate::derived::kind::rows::{Drained, Then};
 use crate::derived::kind::{Drain, Subject};
-use crate::job::Job;
+use crate::derived::pipeline::DerivedJob;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::session::{Committed, Session};
@@ -19,7 +19,7 @@ pub(crate) const ENOUGH: u64 = 500;
 /// Drains what is noted now, up to the last of these notes, and again while that leaves fewer; ends after ten rounds,
 /// because others may note for ever. Returns what is left.
 pub(crate) fn drain_all(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     subject: &Subject,
     change: &mut ChangeRow,
 ) -> Result<u64> {
@@ -43,14 +43,14 @@ pub(crate) fn drain_all(
 
 /// Takes so many notes, in batches.
 pub fn drain_many(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     subject: &Subject,
     change: &mut ChangeRow,
     then: Then,
     mut left: u64,
 ) -> Result<()> {
     while left > 0 {
-        match job.steadily(subject, |job| drain(job, subject, change, then, left))?.notes {
+        match job.with_schema_retry(subject, |job| drain(job, subject, change, then, left))?.notes {
             0 => break,
             notes => left = left.saturating_sub(notes),
         }
@@ -61,7 +61,7 @@ pub fn drain_many(
 /// Takes one batch of at most `most` notes, at the job's pace. A change of the schema is left to the
 /// caller, who may hold positions that it makes void.
 pub fn drain(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     subject: &Subject,
     change: &mut ChangeRow,
     then: Then,

@@ -25,6 +25,7 @@ use crate::derived::kind::column::Target;
 use crate::derived::kind::column::cost::Cost;
 use crate::derived::kind::rows::Input;
 use crate::derived::kind::set::view::ViewStage;
+use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -49,7 +50,7 @@ const VERIFIERS_MAX: usize = 16;
 /// Fills a change from its checkpoint, and records how far it came. Returns the findings if the whole table was
 /// verified on the way.
 pub(crate) fn fill(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     ready: &mut Prepared,
     report: &mut ChangeReport,
 ) -> Result<Option<Findings>> {
@@ -78,7 +79,7 @@ pub(super) fn is_for_readers(job: &Job<'_>, column: &Target, cost: Cost) -> bool
 /// Fills changes of one table that have the same checkpoint. With `ahead`, readers derive the values of the one
 /// change. Returns the findings of each, or none if the table has to be verified again.
 pub(super) fn fill_all(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     group: &mut [Prepared],
     ahead: Option<&ReadAhead>,
 ) -> Result<Vec<Findings>> {
@@ -121,7 +122,7 @@ fn save(job: &mut Job<'_>, group: &mut [Prepared], filled: bool) -> Result<()> {
 
 /// Returns the position after which the last attempt began, and the findings from there on.
 fn fill_with_restarts(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     subjects: &[Subject],
     changes: &mut [ChangeRow],
     ahead: Option<&ReadAhead>,
@@ -129,7 +130,7 @@ fn fill_with_restarts(
     restart::retry(job, |job, is_retry| {
         if is_retry {
             for (subject, change) in subjects.iter().zip(&mut *changes) {
-                if job.look_again(subject)? {
+                if job.reload_schema(subject)? {
                     change.checkpoint = None;
                 }
             }
@@ -158,7 +159,7 @@ fn start(job: &Job<'_>, subject: &Subject, change: &ChangeRow) -> Option<Positio
 
 /// Fills and verifies the rows after `start`. Every thread has ended on return.
 fn run(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     subjects: &[Subject],
     changes: &mut [ChangeRow],
     start: Option<&Position>,

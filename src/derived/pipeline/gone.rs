@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::marks;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Table, standing};
+use crate::db::{DbError, Doing, Table};
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::derived::kind::set::view::leave_view;
 use crate::job::Job;
@@ -16,13 +16,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::state::{
     ChangeKind, ChangeRow, IndexRow, MigrationRow, Phase, SetRow, Strategy, all_sides_drop, proof,
 };
-use crate::job::track;
 use crate::migration::Migration;
-
-/// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
-pub(crate) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
-    track::drop_named(conn, standing::broken(conn)?)
-}
 
 /// Names the way out where a migration that was begun here fits its database no longer.
 pub(crate) fn or_forget(conn: &Connection, migration: &Migration, error: RunError) -> RunError {

@@ -13,12 +13,18 @@ pub(crate) mod drain;
 pub(crate) mod fill;
 pub(crate) mod gone;
 pub(crate) mod index;
+mod job;
 pub(crate) mod marks;
 pub(crate) mod order;
 pub(crate) mod prepare;
 pub(crate) mod read_ahead;
+mod report;
 pub(crate) mod rollback;
 pub(crate) mod seed;
+mod space;
 pub(crate) mod together;
+pub(crate) mod user_triggers;
 pub(crate) mod verify;
 pub(crate) mod writer;
+
+pub(crate) use job::{DerivedJob, Planned};

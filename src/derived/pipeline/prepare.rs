@@ -7,6 +7,7 @@ use crate::db::quote::ident;
 use crate::db::standing;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::At;
+use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::state::{self, ChangeRow};
@@ -19,7 +20,7 @@ pub struct Prepared {
 }
 
 /// Makes change number `position` ready, or finds it as an earlier job left it.
-pub fn prepare(job: &mut Job<'_>, position: usize, derives: bool) -> Result<Prepared> {
+pub fn prepare(job: &mut DerivedJob<'_>, position: usize, derives: bool) -> Result<Prepared> {
     let (id, resolved) = (job.id(), At(job.migration, position).values(&job.resolved[position])?);
     let change = known_or(job, position, &|conn| {
         let mut subject = resolved.clone();

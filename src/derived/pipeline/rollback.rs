@@ -6,13 +6,15 @@ use super::prepare::Prepared;
 use super::seed::seed;
 use super::{index, marks};
 use crate::db::{Splitter, Table};
-use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::Then;
 use crate::derived::kind::set::view::ViewStage;
+use crate::derived::kind::{May, Subject};
+use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::report::Cleared;
 use crate::job::state::{ChangeRow, Phase, any_dirty, is_noted};
 
 /// Notes that one transaction takes.
@@ -21,17 +23,8 @@ const LAST_NOTES: u64 = 500;
 /// Rows, or adds, that one transaction clears at most.
 const RANGE_ROWS: u64 = 1000;
 
-/// What was taken back.
-#[derive(Debug, Default)]
-pub(crate) struct Cleared {
-    /// Cells that were emptied, and adds that were deleted.
-    pub removed: u64,
-    /// What was kept, and why.
-    pub kept: Vec<String>,
-}
-
 /// Takes change number `index` back.
-pub fn take_back(job: &mut Job<'_>, index: usize, cleared: &mut Cleared) -> Result<()> {
+pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) -> Result<()> {
     let mut ready = match Ready::prepare(job, index)? {
         Ready::Values(ready) => ready,
         Ready::Index(ready) => {
@@ -55,7 +48,7 @@ pub fn take_back(job: &mut Job<'_>, index: usize, cleared: &mut Cleared) -> Resu
                 subject.as_set().map_or(Ok(()), |set| set.update_view(conn, ViewStage::Filling))
             })?;
         }
-        job.steadily(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
+        job.with_schema_retry(subject, |job| clear(job, subject, change, &mut cleared.removed))?;
     }
     cleared.kept.extend(remove(job, ready)?);
     Ok(())
@@ -63,7 +56,7 @@ pub fn take_back(job: &mut Job<'_>, index: usize, cleared: &mut Cleared) -> Resu
 
 /// Clears what is managed, from the first row on.
 fn clear(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     subject: &Subject,
     change: &mut ChangeRow,
     removed: &mut u64,
@@ -83,7 +76,8 @@ fn clear(
         let (range, rest) =
             if whole.rows > rows { whole.cut(job.conn(), &table, rows)? } else { (whole, None) };
         if range.rows > 1 {
-            job.session.within(job.pace.share());
+            let share = job.pace.share();
+            job.session.within(share);
         }
         match job.session.transact(|conn| subject.clear(conn, &range)) {
             Err(RunError::TooMuch) => job.pace.was_too_much(range.rows),
@@ -100,7 +94,7 @@ fn clear(
 /// Drops what was made; says what is kept. Rows that are dirty still were passed over, and are cleared
 /// first: the last of them in the transaction that drops the triggers.
 fn remove(job: &mut Job<'_>, Prepared { subject, mut change }: Prepared) -> Result<Vec<String>> {
-    let (drainer, may) = (subject.drainer(job.id(), Then::Clear), job.options.may());
+    let (drainer, may) = (subject.drainer(job.id(), Then::Clear), May::of(job.options));
     change.phase = Phase::RolledBack;
     loop {
         job.turn()?;

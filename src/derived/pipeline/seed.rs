@@ -6,6 +6,7 @@ use super::prepare::Prepared;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::{Splitter, Table};
 use crate::derived::kind::column::seed::Seeder;
+use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
@@ -19,11 +20,11 @@ const RANGE_ROWS: u64 = 2000;
 
 /// Seeds the users' keys of a column, unless that has been done. Begins again after a stop, which does no harm: a key is
 /// noted once. A set needs none: whose an add is can be told from the add.
-pub(crate) fn seed(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
+pub(crate) fn seed(job: &mut DerivedJob<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
     let Some(column) = subject.as_column().filter(|_| !change.seeded) else { return Ok(()) };
     let seeder = column.ownership_scan(change);
-    job.steadily(subject, |job| match seeder.clocks() {
+    job.with_schema_retry(subject, |job| match seeder.clocks() {
         Some(cr) => seed_clock(job, &seeder, cr, change),
         None => seed_rows(job, subject.table(), &seeder, change),
     })?;

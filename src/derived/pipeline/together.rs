@@ -11,7 +11,7 @@ use super::seed::seed;
 use super::verify::Findings;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::cost::Cost;
-use crate::job::Job;
+use crate::derived::pipeline::DerivedJob;
 use crate::job::error::{Result, RunError};
 use crate::job::state::{ChangeRow, Counters};
 
@@ -33,7 +33,7 @@ pub(crate) struct SharedPass {
 
 /// Fills the first of the `next` changes together with those after it, as far as they can share a pass. Does nothing,
 /// and returns nothing, if it has to be filled alone.
-pub(crate) fn fill_together(job: &mut Job<'_>, next: &[usize]) -> Result<Vec<SharedPass>> {
+pub(crate) fn fill_together(job: &mut DerivedJob<'_>, next: &[usize]) -> Result<Vec<SharedPass>> {
     let costs = members(job, next)?;
     if costs.len() < 2 {
         return Ok(Vec::new());
@@ -64,7 +64,7 @@ pub(crate) fn fill_together(job: &mut Job<'_>, next: &[usize]) -> Result<Vec<Sha
     Ok(passes.collect())
 }
 
-fn fill_group(job: &mut Job<'_>, group: &mut [Prepared]) -> Result<Vec<Findings>> {
+fn fill_group(job: &mut DerivedJob<'_>, group: &mut [Prepared]) -> Result<Vec<Findings>> {
     for ready in &mut *group {
         // Later members have added their columns since.
         ready.subject.refresh(job.conn(), job.id())?;
@@ -74,7 +74,7 @@ fn fill_group(job: &mut Job<'_>, group: &mut [Prepared]) -> Result<Vec<Findings>
 }
 
 /// The costs of the first changes that can share a pass.
-fn members(job: &Job<'_>, next: &[usize]) -> Result<Vec<Cost>> {
+fn members(job: &DerivedJob<'_>, next: &[usize]) -> Result<Vec<Cost>> {
     let known = ChangeRow::of(job.conn(), job.id())?;
     let state = |position| known.iter().find(|change| change.position == position);
     let checkpoint = |position| {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::DerivedJob;
 use super::drain::drain;
 use super::fill::count_rows;
 use super::read_ahead::RANGES_MAX;
@@ -81,9 +82,9 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes until the input ends; returns what was verified of each change.
-    pub fn run(mut self, job: &mut Job<'_>) -> Result<Vec<Findings>> {
+    pub fn run(mut self, job: &mut DerivedJob<'_>) -> Result<Vec<Findings>> {
         loop {
-            let rows = job.pace.before_batch(&mut job.session)?.min(records_max(job, self.subject));
+            let rows = job.turn_without_gap()?.min(records_max(job, self.subject));
             // A share of the rows needs their number. A stage from a limits file is known only after the first turn.
             if job.pace.tuning().stage_percent.is_some() {
                 count_rows(&job.pace.readers, self.subject.table(), &self.shared.rows_total)?;
@@ -135,7 +136,7 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes the batch, or as much of it as one transaction may have: the rest waits.
-    fn write(&mut self, job: &mut Job<'_>, input: Input, rows: u64) -> Result<()> {
+    fn write(&mut self, job: &mut DerivedJob<'_>, input: Input, rows: u64) -> Result<()> {
         let limit = if self.subject.strategy() == Strategy::Replicate {
             rows
         } else {
@@ -155,7 +156,8 @@ impl<'w> Writer<'w> {
             job.pace.finish_gap();
         }
         if input.is_divisible() {
-            job.session.within(job.pace.share());
+            let share = job.pace.share();
+            job.session.within(share);
         }
         let done = match self.commit(&mut job.session, &input) {
             Err(RunError::TooMuch) => {
@@ -281,7 +283,7 @@ impl<'w> Writer<'w> {
     }
 
     /// Derives some of the rows of change number `index` that others have made dirty meanwhile.
-    fn drain(&mut self, job: &mut Job<'_>, index: usize) -> Result<()> {
+    fn drain(&mut self, job: &mut DerivedJob<'_>, index: usize) -> Result<()> {
         let (subject, change) = (&self.subjects[index], &mut self.changes[index]);
         if !any_dirty(job.conn(), change.n)? {
             return Ok(());

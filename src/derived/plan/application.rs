@@ -3,9 +3,7 @@
 use std::path::Path;
 
 use crate::db::is_in_wal_mode;
-
-/// The size up to which a database that no other program has open keeps its journal mode.
-pub(crate) const SMALL_BYTES_MAX: u64 = 8 << 20;
+use crate::job::journal::SMALL_BYTES_MAX;
 
 /// Lists it for the database at `path`, one sentence each.
 pub(super) fn needs(path: &Path, adds_columns: bool) -> Vec<String> {

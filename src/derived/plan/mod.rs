@@ -18,7 +18,6 @@ mod set;
 #[allow(deprecated, reason = "a former name")]
 pub use crate::compat::library::PlanError;
 pub use crate::derived::kind::column::triggers::UserTrigger;
-pub(crate) use application::SMALL_BYTES_MAX;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
 pub use estimate::{ChangePlan, Plan, PlanOptions, plan, predicted_growth};

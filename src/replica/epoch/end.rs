@@ -18,6 +18,7 @@ use crate::db::quote::ident;
 use crate::db::standing::put_back;
 use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::ResolvedChange;
+use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::state::{Mode, ModeRow};
@@ -32,7 +33,7 @@ pub(crate) enum Ending {
 }
 
 /// Refuses to end a migration in a mode in which it may not.
-pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
+pub(crate) fn check_may_end(job: &DerivedJob<'_>, ending: Ending) -> Result<()> {
     let id = job.id();
     let mode = ModeRow::read(job.conn(), id)?.mode;
     let back = if job.resolved.iter().any(|change| matches!(change, ResolvedChange::Gone)) {
@@ -72,7 +73,7 @@ pub(crate) fn check_may_end(job: &Job<'_>, ending: Ending) -> Result<()> {
 
 /// Does what has to be done before closed epochs end, and refuses what nobody could do afterwards.
 /// Nothing if none is closed.
-pub(crate) fn end_epochs(job: &mut Job<'_>) -> Result<()> {
+pub(crate) fn end_epochs(job: &mut DerivedJob<'_>) -> Result<()> {
     let id = job.id();
     if ModeRow::read(job.conn(), id)?.mode != Mode::CompactOld {
         return Ok(());

@@ -21,15 +21,17 @@ use crate::db::crdt::environment;
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::OldForm;
 use crate::derived::kind::set::mode::EpochSet;
+use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::Purpose;
+use crate::job::Job;
 use crate::job::error::{Result, RunError, apart};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::Outcome;
 use crate::job::state::{ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
 use crate::job::track;
-use crate::job::{Job, Planned};
 use crate::migration::Migration;
 
 /// The time that other writers get between two transactions that catch up with them.
@@ -223,13 +225,13 @@ fn others(job: &Job<'_>, asked: &AdvanceOptions) -> Result<Others> {
 }
 
 /// Makes the sets of a job ready, which puts back the triggers that they have lost.
-fn prepare(job: &mut Job<'_>) -> Result<Vec<Ready>> {
+fn prepare(job: &mut DerivedJob<'_>) -> Result<Vec<Ready>> {
     job.migration.sets().map(|(index, _)| Ready::prepare(job, index)).collect()
 }
 
 /// A migration on its way from one mode to another.
 struct Walk<'r, 'a> {
-    job: &'r mut Job<'a>,
+    job: &'r mut DerivedJob<'a>,
     sets: Vec<EpochSet>,
     row: ModeRow,
     /// Whether the migration was closed here: its old form is no longer followed.
@@ -244,7 +246,7 @@ struct Walk<'r, 'a> {
 }
 
 impl<'r, 'a> Walk<'r, 'a> {
-    fn new(job: &'r mut Job<'a>) -> Result<Self> {
+    fn new(job: &'r mut DerivedJob<'a>) -> Result<Self> {
         let sets = sets_in(job.conn(), job.migration)?;
         // Puts back the triggers of a table that was rebuilt.
         prepare(job)?;
@@ -480,7 +482,7 @@ impl<'r, 'a> Walk<'r, 'a> {
                 ready.drain_all(self.job)?;
             }
             self.settle(is_back)?;
-            let Job { db, migration, options, session, .. } = &*self.job;
+            let Job { db, migration, options, session, .. } = &**self.job;
             let (conn, cancel) = (session.conn(), &options.cancel);
             let facts = Facts::read(conn, db, migration, &self.sets, is_back, cancel)?;
             self.gate = gate(self.job, &facts)?;
@@ -536,7 +538,7 @@ impl<'r, 'a> Walk<'r, 'a> {
                 Caught::OldWrites if old_values_of(self.job.conn(), &sets)? > 0 => break,
                 Caught::OldWrites => self.settle(is_back)?,
                 Caught::Nothing | Caught::All | Caught::Some => {
-                    self.job.pace.idle(&mut self.job.session, BETWEEN_BATCHES)?;
+                    self.job.idle(BETWEEN_BATCHES)?;
                 }
             }
         }

@@ -27,6 +27,8 @@ use crate::db::{Datum, Doing};
 use crate::derived::kind::deltas::{AppliedCount, Overwrite, key, refused_value};
 use crate::derived::kind::orphans::orphan_schema;
 use crate::derived::kind::resolve::{At, Origin};
+use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::{Applying, Purpose};
 use crate::derived::pipeline::prepare::{Prepared, prepare};
@@ -40,7 +42,6 @@ use crate::job::state::{
     self, AppliedRow, MigrationRow, Phase, any_dirty, is_noted, note_schema_drop, orphans,
 };
 use crate::job::wal::checkpointing;
-use crate::job::{Job, Planned};
 use crate::replica::epoch::chain::ChainEpoch;
 
 pub use report::ApplyReport;
@@ -115,7 +116,7 @@ struct Change {
 
 /// One apply, as it goes.
 struct Apply<'r, 'a> {
-    job: &'r mut Job<'a>,
+    job: &'r mut DerivedJob<'a>,
     /// By change.
     changes: Vec<Change>,
     replica: Replica,
@@ -134,7 +135,7 @@ struct Apply<'r, 'a> {
 impl<'r, 'a> Apply<'r, 'a> {
     /// Makes every change ready: column, side tables, and whose cells are users' already.
     fn begin(
-        job: &'r mut Job<'a>,
+        job: &'r mut DerivedJob<'a>,
         header: &ChainHeader,
         known: ChainStats,
         place: String,
@@ -254,7 +255,7 @@ impl<'r, 'a> Apply<'r, 'a> {
                     self.batch(batch)?;
                 }
                 Fed::Waiting => {
-                    self.job.pace.idle(&mut self.job.session, REST)?;
+                    self.job.idle(REST)?;
                 }
                 Fed::Idle(end) => {
                     self.verify_last()?;
@@ -338,7 +339,7 @@ impl<'r, 'a> Apply<'r, 'a> {
                     // Others have noted more than one transaction settles.
                     self.job.turn()?;
                 }
-                Err(RunError::SchemaChanged) => _ = self.job.look_again(&ready.subject)?,
+                Err(RunError::SchemaChanged) => _ = self.job.reload_schema(&ready.subject)?,
                 Err(RunError::TakenBack { message }) if range.len() == 1 => {
                     return Err(refused_value(ready.subject.table(), rows, range.start, message));
                 }
@@ -447,7 +448,7 @@ impl<'r, 'a> Apply<'r, 'a> {
                     .transact(|conn| applier.clear_adds(conn, &ready.change, &keys))
                 {
                     Err(RunError::SchemaChanged) => {
-                        self.job.look_again(&ready.subject)?;
+                        self.job.reload_schema(&ready.subject)?;
                         continue;
                     }
                     done => self.job.pace.after_batch(done?, keys.len() as u64, 0),
@@ -471,7 +472,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         if self.has_arrived()? {
             return self.fill_orphans();
         }
-        self.job.pace.idle(&mut self.job.session, REST)?;
+        self.job.idle(REST)?;
         Ok(())
     }
 

@@ -5,6 +5,7 @@ use rusqlite::Connection;
 
 use crate::db::Doing;
 use crate::derived::kind::rows::Then;
+use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::drain::drain_many;
 use crate::derived::pipeline::prepare::Prepared;
 use crate::job::Job;
@@ -19,14 +20,14 @@ use crate::replica::compare::verify::verify_fed;
 use crate::replica::epoch::chain::ChainEpoch;
 
 /// A replica that was fed derives for itself from now on: every row is looked at again.
-pub(crate) fn adopt(job: &mut Job<'_>) -> Result<()> {
+pub(crate) fn adopt(job: &mut DerivedJob<'_>) -> Result<()> {
     let id = job.id();
     let phase = job.phase()?;
     if !matches!(phase, Some(Phase::Applying | Phase::Applied)) {
         return Ok(());
     }
     refuse_closed(job)?;
-    let resolved = &job.resolved;
+    let resolved = job.resolved.clone();
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             let Some(mut subject) = resolved[change.position].values().cloned() else { continue };
@@ -61,14 +62,14 @@ pub(crate) fn drop_orphans(conn: &Connection, n: i64) -> Result<()> {
 
 /// Has a replica take its sets from deltas from now on, if it derives them still from an old form that is gone
 /// on the replicas that the deltas come from.
-pub(crate) fn stop_deriving(job: &mut Job<'_>) -> Result<()> {
+pub(crate) fn stop_deriving(job: &mut DerivedJob<'_>) -> Result<()> {
     let (id, conn) = (job.id(), job.conn());
     let phase = Phase::of(conn, id)?;
     let is_open = ModeRow::read(conn, id)?.closed() != ClosedObjects::All;
     if phase != Some(Phase::Following) || !is_open {
         return Ok(());
     }
-    let resolved = &job.resolved;
+    let resolved = job.resolved.clone();
     job.session.transact_again(|conn| {
         for mut change in ChangeRow::of(conn, id)? {
             if let Some(mut subject) = resolved[change.position].values().cloned() {
@@ -164,7 +165,7 @@ fn verify(job: &Job<'_>) -> Result<u64> {
 }
 
 /// Settles what others have noted of a column until now: whose each cell is.
-pub(crate) fn settle(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
+pub(crate) fn settle(job: &mut DerivedJob<'_>, ready: &mut Prepared) -> Result<()> {
     let notes = rows_dirty(job.conn(), ready.change.n)?;
     drain_many(job, &ready.subject, &mut ready.change, Then::Leave, notes)
 }

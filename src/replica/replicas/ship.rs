@@ -18,16 +18,19 @@ use crate::db::threads;
 use crate::db::{DbError, Doing, hex};
 use crate::derived::kind::reship::{Reship, reship_schema};
 use crate::derived::kind::resolve::At;
+use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::check_may_run;
 use crate::exchange::segment::{ChainHeader, ChainWriter, DeltaError, Scope};
+use crate::job::Job;
+use crate::job::Unclaimed;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError, Stop, apart};
 use crate::job::monitor::{Monitor, Quiet, Stage};
 use crate::job::progress::Watch;
 use crate::job::report::RunReport;
 use crate::job::state::{self, ChangeRow, Phase, ShippedRow, Strategy, side_drop};
-use crate::job::{Job, Planned};
 use crate::replica::epoch::{chain, rows_waiting};
 
 /// Keys that are exported again in one go.
@@ -55,10 +58,13 @@ pub(crate) struct Ship<'s> {
 
 /// Opens the chain for a run, and checks everything about it. Only reads the database.
 pub(crate) fn open<'s>(
-    &Planned { db, ref conn, migration, ref resolved, options, .. }: &Planned<'_>,
+    planned: &Planned<'_>,
     destination: Destination,
     monitor: &'s dyn Monitor,
 ) -> Result<Ship<'s>> {
+    let (Unclaimed { db, conn, migration, options, .. }, resolved) =
+        (&planned.job, &planned.resolved);
+    let (db, migration, options) = (*db, *migration, *options);
     let id = migration.id.as_str();
 
     let known = ChangeRow::of(conn, id)?;
@@ -155,7 +161,7 @@ fn check_chain(
 impl Ship<'_> {
     /// Exports every row that the chain lacks, then what is derived again meanwhile; drains what others note
     /// of the changes that are `followed`.
-    pub(crate) fn all(&mut self, job: &mut Job<'_>, followed: &mut [Ready]) -> Result<()> {
+    pub(crate) fn all(&mut self, job: &mut DerivedJob<'_>, followed: &mut [Ready]) -> Result<()> {
         if !self.is_ending {
             let phase = job.phase()?;
             let phase = phase.unwrap_or(Phase::Following);
@@ -222,7 +228,7 @@ impl Ship<'_> {
     }
 
     /// Exports the present values of what was derived again, and forgets it.
-    pub(crate) fn again(&mut self, job: &mut Job<'_>) -> Result<()> {
+    pub(crate) fn again(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         for change in 0..self.sources.len() {
             let source = &self.sources[change];
             if source.ownership.is_none() {
@@ -252,7 +258,7 @@ impl Ship<'_> {
     }
 
     /// Ends the chain, which the database forgets then.
-    pub(crate) fn finish(&mut self, job: &mut Job<'_>) -> Result<()> {
+    pub(crate) fn finish(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         self.write_manifest(job)?;
         let (id, place) = (job.id(), self.place.clone());
 
@@ -263,7 +269,7 @@ impl Ship<'_> {
         Ok(())
     }
 
-    fn write_manifest(&mut self, job: &mut Job<'_>) -> Result<()> {
+    fn write_manifest(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         let conn = job.conn();
         let mut facts = vec![("rows_dirty", rows_waiting(conn, job.id())?.to_string())];
         facts.extend(chain::fact(conn, job.migration)?);
@@ -274,7 +280,7 @@ impl Ship<'_> {
 
     /// A run that follows was stopped: its chain is made whole, if that takes a short while only. The
     /// database goes on remembering, so that the next run continues it.
-    pub(crate) fn end_followed(&mut self, job: &mut Job<'_>) -> Result<()> {
+    pub(crate) fn end_followed(&mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         self.is_ending = true;
         self.leave.store(false, Ordering::Relaxed);
         let leave = Arc::clone(&self.leave);
@@ -290,13 +296,13 @@ impl Ship<'_> {
     /// are `followed`.
     fn beside<T: Send>(
         &mut self,
-        job: &mut Job<'_>,
+        job: &mut DerivedJob<'_>,
         followed: &mut [Ready],
         work: impl FnOnce(&mut Chain<'_>, &[Source], &Watch<'_>) -> Result<T> + Send,
     ) -> Result<T> {
         let Self { chain, sources, leave, .. } = self;
         if !self.is_ending {
-            let mut drain = |job: &mut Job<'_>| {
+            let mut drain = |job: &mut DerivedJob<'_>| {
                 let mut followed = followed.iter_mut().filter(|ready| ready.is_followed());
                 followed.try_for_each(|ready| ready.drain_batch(job).map(drop))
             };

@@ -1,5 +1,5 @@
 //! The application's triggers that fire when the target column is written, and what they write.
-//! [`crate::job::triggers`] decides whether they may fire.
+//! [`crate::derived::pipeline::user_triggers`] decides whether they may fire.
 
 use rusqlite::{Connection, OptionalExtension};
 use serde::Serialize;

@@ -9,8 +9,8 @@ use super::range::RangeProof;
 use super::{Expected, Findings, verify_cancellable, verify_table};
 use crate::db::{Datum, DbError, Position, Range, Sql};
 use crate::derived::kind::Subject;
+use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::prepare::Prepared;
-use crate::job::Job;
 use crate::job::error::Result;
 
 /// Rows of one table that were derived again since they were verified.
@@ -85,7 +85,7 @@ impl Findings {
 /// counted, which finds what a connection without triggers has inserted or deleted; if nobody has written at all,
 /// nothing is done.
 pub(crate) fn verify_rest(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     ready: &Prepared,
     found: Findings,
 ) -> Result<Findings> {
@@ -95,7 +95,7 @@ pub(crate) fn verify_rest(
     if found.proof.unverified == 0 && touched.is_empty() && found.seen == seen {
         return Ok(found);
     }
-    let moved = |job: &Job<'_>| -> Result<bool, DbError> {
+    let moved = |job: &DerivedJob<'_>| -> Result<bool, DbError> {
         let same = !job.session.schema_changed()? && job.session.schema_version() == found.schema;
         Ok(!subject.table().scan.stable && !same)
     };

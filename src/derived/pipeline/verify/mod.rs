@@ -38,6 +38,7 @@ use super::prepare::Prepared;
 use crate::db::{Position, Range, Splitter};
 use crate::derived::kind::Subject;
 use crate::derived::kind::rows::Checked;
+use crate::derived::pipeline::DerivedJob;
 use crate::exchange::digest::tree::RowFacts;
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
@@ -167,7 +168,7 @@ impl Look<'_> {
 
 /// Verifies every row of a table, with as many threads as the job may use; again if its rows may have been renumbered
 /// meanwhile. Ends early if the operator says so.
-pub(crate) fn verify_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findings> {
+pub(crate) fn verify_table(job: &mut DerivedJob<'_>, ready: &Prepared) -> Result<Findings> {
     let subject = &ready.subject;
     for _ in 0..ROUNDS {
         // Whoever is touched from now on is looked at again.
@@ -178,7 +179,7 @@ pub(crate) fn verify_table(job: &mut Job<'_>, ready: &Prepared) -> Result<Findin
         if subject.table().scan.stable || !job.session.schema_changed()? {
             return Ok(Findings { seen, schema, ..found });
         }
-        job.look_again(subject)?;
+        job.reload_schema(subject)?;
     }
     Err(RunError::SchemaChanged)
 }
@@ -199,7 +200,7 @@ pub(crate) fn verify_cancellable(
 /// Derives what others have noted and what a proof found missing, and verifies what that leaves open, until every row that is
 /// there holds what it must. Returns the proof as it is then.
 pub(crate) fn complete(
-    job: &mut Job<'_>,
+    job: &mut DerivedJob<'_>,
     ready: &mut Prepared,
     mut findings: Findings,
 ) -> Result<Findings> {
@@ -210,7 +211,7 @@ pub(crate) fn complete(
                 match job.session.transact(|conn| Ok(ready.subject.note(conn, range)?)) {
                     // The ranges may hold other rows now: the next round finds what is missing.
                     Err(RunError::SchemaChanged) => {
-                        job.look_again(&ready.subject)?;
+                        job.reload_schema(&ready.subject)?;
                         break;
                     }
                     done => _ = job.pace.after_batch(done?, 0, 0),

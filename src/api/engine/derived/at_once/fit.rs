@@ -16,6 +16,7 @@ use crate::derived::pipeline::prepare::{Prepared, create};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::state::{self, ChangeRow, MigrationRow};
+use crate::job::track;
 use crate::migration::Migration;
 
 /// What a database holds before the migration.
@@ -60,6 +61,7 @@ impl Fit {
     ) -> Result<Arc<Self>> {
         static LAST: Mutex<Option<(blake3::Hash, Arc<Fit>)>> = Mutex::new(None);
         let look = |conn: &mut Connection| -> Result<Arc<Self>> {
+            track::drop_broken(conn)?;
             let (resolved, order) = check(conn, db, migration, Purpose::Derive, options)?;
             let subjects = resolved.iter().filter_map(ResolvedChange::values).cloned().collect();
             let begun = resolved.iter().map(|_| OnceLock::new()).collect();

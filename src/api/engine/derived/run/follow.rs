@@ -61,7 +61,7 @@ impl Run<'_, '_> {
             notes += self.settle(follower)?;
             some = notes > 0;
             if notes == 0 {
-                self.job.pace.idle(&mut self.job.session, FOLLOW_IDLE)?;
+                self.job.idle(FOLLOW_IDLE)?;
             }
         }
     }

@@ -19,10 +19,10 @@ use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::{DrainedKeys, Input};
 use crate::derived::pipeline::verify::range::{RangeProof, Verifier};
 use crate::derived::pipeline::{application, marks};
-use crate::derived::plan::SMALL_BYTES_MAX;
 use crate::exchange::digest::RangeDigest;
 use crate::job::alarm::watch;
 use crate::job::error::{Result, RunError};
+use crate::job::journal::SMALL_BYTES_MAX;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::{ChangeReport, Outcome, RunReport};
@@ -107,9 +107,6 @@ pub(crate) fn may_run_at_once(bytes: u64) -> bool {
 
 /// Whether the file and what is asked for are of the kind that the short way is for.
 fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
-    if migration.script().is_some() {
-        return false;
-    }
     let is_column = |change: &Change| matches!(change, Change::Column(_));
     let Tuning {
         hold_ms,

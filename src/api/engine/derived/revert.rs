@@ -20,9 +20,10 @@
 use rusqlite::Connection;
 
 use crate::db::DbError;
-use crate::derived::pipeline::rollback::{Cleared, take_back};
-use crate::job::Job;
+use crate::derived::pipeline::DerivedJob;
+use crate::derived::pipeline::rollback::take_back;
 use crate::job::error::{Result, RunError, apart};
+use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, IndexRow, MigrationRow, Phase, ShippedRow};
 use crate::migration::{Migration, OnFailure};
 
@@ -31,7 +32,7 @@ const FAILED: &str = "failed";
 const REVERTED: &str = "reverted";
 
 /// The failure of a migration, the same for everybody: what failed, and what became of the change.
-pub(super) fn failed(conn: &Connection, id: &str) -> Result<RunError, DbError> {
+pub(crate) fn failed(conn: &Connection, id: &str) -> Result<RunError, DbError> {
     Ok(RunError::Failed {
         migration: id.to_owned(),
         message: failure(conn, id)?
@@ -53,7 +54,7 @@ pub fn failure(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
 }
 
 /// Records the failure, takes back what it leaves behind, and returns what everybody is told.
-pub(super) fn fail(job: &mut Job<'_>, error: &RunError) -> Result<RunError> {
+pub(super) fn fail(job: &mut DerivedJob<'_>, error: &RunError) -> Result<RunError> {
     let (id, message) = (job.id(), error.to_string());
     job.session.transact_again(|conn| {
         state::event(conn, id, FAILED, &message)?;
@@ -65,7 +66,7 @@ pub(super) fn fail(job: &mut Job<'_>, error: &RunError) -> Result<RunError> {
 }
 
 /// The changes that a failed migration still has to take back.
-pub(super) fn outstanding(
+pub(crate) fn outstanding(
     conn: &Connection,
     migration: &Migration,
 ) -> Result<Vec<ChangeRow>, DbError> {
@@ -91,7 +92,7 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
 }
 
 /// Takes back what a failed migration leaves behind, as far as it may; again after a stop.
-pub(super) fn revert(job: &mut Job<'_>) -> Result<()> {
+pub(super) fn revert(job: &mut DerivedJob<'_>) -> Result<()> {
     for change in outstanding(job.conn(), job.migration)?.into_iter().rev() {
         crate::script::copy::clean_up(job, true)?;
         let mut cleared = Cleared::default();

@@ -15,10 +15,11 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::session::connect;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::job::track;
 use crate::migration::Migration;
 
-/// Refuses an option that this kind of migration lacks.
-pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> {
+/// Refuses an option that only SQL files have.
+pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> {
     let sql = &options.sql;
     let for_sql_files = [
         (sql.skip_errors, "--skip-errors", ", and write on_error = \"skip\" in the change"),
@@ -32,7 +33,7 @@ pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
         (sql.double_quoted_text, "--double-quoted-text", ", and write text in single quotes"),
     ];
     // Release 2026-12.2 ignored them.
-    let refuses = migration.script().is_none() && !Release::Third.is_selected();
+    let refuses = !Release::Third.is_selected();
     match for_sql_files.into_iter().find(|(is_given, ..)| refuses && *is_given) {
         Some((_, flag, more)) => Err(RunError::refused(
             migration.id.as_str(),
@@ -44,27 +45,26 @@ pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
 }
 
 /// Returns the refusal that `run` would give with these options, or else its warnings. Writes nothing.
-pub(crate) fn check_runnable(
+pub(super) fn check_runnable(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
 ) -> Result<Vec<String>> {
     check_options(migration, options)?;
-    if migration.script().is_some() {
-        return crate::script::check(db, migration, options);
-    }
     let (mut conn, id) = (reader(db)?, migration.id.as_str());
     let phase = Phase::of(&conn, id)?;
     // In these two cases a run replaces the stored file.
     let is_replaced = phase == Some(Phase::RolledBack) && !Release::Second.is_selected()
         || is_correction(&conn, migration)?;
-    let resolved = match check(&mut conn, db, migration, Purpose::Derive, options) {
-        Ok((resolved, _)) => resolved,
-        // A run first repairs what is left of a dropped table, which a reader cannot do.
-        Err(RunError::Db(DbError::Sql { .. })) => Vec::new(),
-        Err(_) if is_replaced => Vec::new(),
-        Err(error) => return Err(error),
-    };
+    let dropped = track::drop_broken(&conn).map_err(RunError::from);
+    let resolved =
+        match dropped.and_then(|()| check(&mut conn, db, migration, Purpose::Derive, options)) {
+            Ok((resolved, _)) => resolved,
+            // A run first repairs what is left of a dropped table, which a reader cannot do.
+            Err(RunError::Db(DbError::Sql { .. })) => Vec::new(),
+            Err(_) if is_replaced => Vec::new(),
+            Err(error) => return Err(error),
+        };
     if !is_replaced {
         check_may_run(id, phase, options.close)?;
     }
@@ -96,11 +96,7 @@ pub(super) fn accept_correction(
 fn is_correction(conn: &Connection, migration: &Migration) -> Result<bool, DbError> {
     let id = migration.id.as_str();
     let Some(row) = MigrationRow::read(conn, id)? else { return Ok(false) };
-    if migration.script().is_some()
-        || row.phase != Phase::Failed
-        || row.proof.is_some()
-        || row.digest == migration.digest
-    {
+    if row.phase != Phase::Failed || row.proof.is_some() || row.digest == migration.digest {
         return Ok(false);
     }
     let Ok(before) = Migration::parse(&row.text, &migration.path) else { return Ok(false) };

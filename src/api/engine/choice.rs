@@ -1,0 +1,126 @@
+//! Chooses the engine of a migration. The rest of the library calls it through [`Engine`].
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::derived::DerivedEngine;
+use super::script::ScriptEngine;
+use super::{CloseReport, RollbackReport, VerifyReport};
+use crate::derived::plan::{Plan, PlanOptions};
+use crate::job::Unclaimed;
+use crate::job::claim::Claiming;
+use crate::job::error::Result;
+use crate::job::monitor::{Monitor, Quiet};
+use crate::job::options::RunOptions;
+use crate::job::progress::LookOptions;
+use crate::job::report::RunReport;
+use crate::job::state::MigrationRow;
+use crate::migration::Migration;
+
+/// The arguments of a command.
+pub(super) struct Call<'a, Options = RunOptions> {
+    pub db: &'a Path,
+    pub migration: &'a Migration,
+    pub options: &'a Options,
+    pub monitor: &'a dyn Monitor,
+}
+
+/// What the commands need of an engine.
+pub(super) trait Engine {
+    /// Refuses an option that this engine lacks.
+    fn check_options(&self, _: &Migration, _: &RunOptions) -> Result<()> {
+        Ok(())
+    }
+
+    /// Returns the refusal that a run would give, or else its warnings. Writes nothing.
+    fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>>;
+
+    /// Estimates the cost. Writes nothing.
+    fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan>;
+
+    /// The first step of a run: refuses it, or completes it where that needs no lease. `None` leads to [`Self::run`].
+    fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>>;
+
+    /// Claims the lease, and runs the migration until it is verified.
+    fn run<'a>(
+        &self,
+        job: Unclaimed<'a>,
+        claiming: Claiming,
+        monitor: &'a dyn Monitor,
+    ) -> Result<RunReport>;
+
+    /// Verifies a finished migration again. Writes nothing.
+    fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport>;
+
+    /// Undoes a migration that is not closed.
+    fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport>;
+
+    /// Makes a migration permanent, and removes what was kept for it.
+    fn close(&self, call: Call<'_>) -> Result<CloseReport>;
+
+    /// Returns the recorded failure of a failed migration if only `--retry` continues it.
+    fn check_may_resume(&self, _: &Connection, _: &MigrationRow, _: &Migration) -> Result<()> {
+        Ok(())
+    }
+
+    /// Whether the recorded verification can be trusted without reading the rows again.
+    fn proof_holds(
+        &self,
+        conn: &Connection,
+        row: &MigrationRow,
+        migration: &Migration,
+    ) -> Result<bool>;
+
+    /// Why an open migration can be neither closed nor rolled back, if that is so.
+    fn why_only_forget(
+        &self,
+        conn: &mut Connection,
+        migration: &Migration,
+    ) -> Result<Option<String>>;
+}
+
+pub(super) fn engine_of(migration: &Migration) -> &'static dyn Engine {
+    if migration.script().is_some() { &ScriptEngine } else { &DerivedEngine }
+}
+
+/// Refuses an option that this kind of migration lacks.
+pub(crate) fn check_options(migration: &Migration, options: &RunOptions) -> Result<()> {
+    engine_of(migration).check_options(migration, options)
+}
+
+/// Returns the refusal that `run` would give with these options, or else its warnings. Writes nothing.
+pub(crate) fn check_runnable(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Vec<String>> {
+    engine_of(migration).check(db, migration, options)
+}
+
+/// Estimates what a run with `options` will cost. Writes nothing.
+pub(crate) fn plan(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    plan: &PlanOptions,
+) -> Result<Plan> {
+    check_options(migration, options)?;
+    engine_of(migration).plan(Call { db, migration, options, monitor: &Quiet }, plan)
+}
+
+/// Compares every row with what it should hold. Writes nothing; a run may continue at the same time.
+///
+/// Of a SQL file, checks the record of its verification, and counts the rows that have changed since.
+///
+/// # Errors
+/// [`super::RunError::Refused`] if the migration is not finished; [`super::RunError::Interrupted`]; otherwise if rows
+/// cannot be read.
+pub fn verify(
+    db: &Path,
+    migration: &Migration,
+    options: &LookOptions,
+    monitor: &dyn Monitor,
+) -> Result<VerifyReport> {
+    engine_of(migration).verify(Call { db, migration, options, monitor })
+}

@@ -1,0 +1,107 @@
+//! The engine for TOML files, put together from [`crate::derived`] and [`crate::replica`].
+
+pub(super) mod at_once;
+mod close;
+mod preflight;
+pub(super) mod revert;
+mod rollback;
+pub(super) mod run;
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::choice::{Call, Engine};
+use super::{CloseReport, RollbackReport};
+use crate::derived::pipeline::check::Purpose;
+use crate::derived::pipeline::{Planned, gone};
+use crate::derived::plan::{self, Plan, PlanOptions};
+use crate::job::Unclaimed;
+use crate::job::claim::Claiming;
+use crate::job::error::Result;
+use crate::job::monitor::Monitor;
+use crate::job::options::RunOptions;
+use crate::job::progress::LookOptions;
+use crate::job::report::{Cleared, RunReport};
+use crate::job::state::proof::{is_unchanged, recorded};
+use crate::job::state::{MigrationRow, Phase};
+use crate::migration::Migration;
+use crate::replica::compare::verify::{VerifyReport, verify};
+
+/// Derives columns and sets, and builds indexes.
+pub(super) struct DerivedEngine;
+
+impl Engine for DerivedEngine {
+    fn check_options(&self, migration: &Migration, options: &RunOptions) -> Result<()> {
+        preflight::check_options(migration, options)
+    }
+
+    fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
+        preflight::check_runnable(db, migration, options)
+    }
+
+    fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan> {
+        Ok(plan::plan(call.db, call.migration, options)?)
+    }
+
+    fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>> {
+        preflight::accept_correction(call.db, call.migration, call.options)?;
+        at_once::run(call.db, call.migration, call.options, call.monitor)
+    }
+
+    fn run<'a>(
+        &self,
+        job: Unclaimed<'a>,
+        claiming: Claiming,
+        monitor: &'a dyn Monitor,
+    ) -> Result<RunReport> {
+        run::run_job(Planned::check(job, Purpose::Derive)?.claim(claiming, monitor)?, None)
+    }
+
+    fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport> {
+        verify(call.db, call.migration, call.options, call.monitor)
+    }
+
+    fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
+        let planned = Planned::new(Purpose::TakeBack, call.db, call.migration, call.options)?;
+        let (mut job, mut cleared) = (planned.begin(call.monitor)?, Cleared::default());
+        let result =
+            rollback::roll_back(&mut job, &mut cleared).map_err(|error| job.blame_triggers(error));
+        super::rollback::end(&mut job, result, cleared)
+    }
+
+    fn close(&self, call: Call<'_>) -> Result<CloseReport> {
+        let planned = Planned::new(Purpose::Tend, call.db, call.migration, call.options)?;
+        let (mut job, mut rows) = (planned.begin(call.monitor)?, 0);
+        let result = close::close(&mut job, &mut rows).map_err(|error| job.blame_triggers(error));
+        super::close::end(&mut job, result, rows)
+    }
+
+    fn check_may_resume(
+        &self,
+        conn: &Connection,
+        row: &MigrationRow,
+        migration: &Migration,
+    ) -> Result<()> {
+        if row.proof.is_none() && revert::outstanding(conn, migration)?.is_empty() {
+            return Err(revert::failed(conn, &row.id)?);
+        }
+        Ok(())
+    }
+
+    fn proof_holds(&self, conn: &Connection, row: &MigrationRow, _: &Migration) -> Result<bool> {
+        match (recorded(row), row.phase) {
+            (Some(proof), Phase::Following) => Ok(is_unchanged(conn, &row.id, &proof)?),
+            // Nothing promises that rows stay as they were when the migration was closed.
+            _ => Ok(true),
+        }
+    }
+
+    fn why_only_forget(
+        &self,
+        conn: &mut Connection,
+        migration: &Migration,
+    ) -> Result<Option<String>> {
+        gone::unfit(conn, migration.id.as_str())
+    }
+}
