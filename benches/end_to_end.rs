@@ -1,6 +1,9 @@
 //! A run, and a second run that verifies again, with a dear expression that parallel readers derive.
 
 mod common;
+#[path = "../tools/compare.d/indexed/jobs.rs"]
+#[allow(dead_code, reason = "the targets and the writer are those of tools/compare")]
+mod jobs;
 
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use dotfill::engine::{RunOptions, run};
@@ -84,5 +87,34 @@ fn sql_files(c: &mut Criterion) {
     }
 }
 
-criterion_group!(benches, end_to_end, sql_files);
+/// Everyday migrations of a table with indexes, each beside `SQLite` running the same file in one transaction.
+fn indexed_table(c: &mut Criterion) {
+    let folder = tempfile::tempdir().expect("a temporary folder");
+    let fixture = common::Fixture { db: folder.path().join("events.db"), folder };
+    let open = |db: &std::path::Path| rusqlite::Connection::open(db).expect("a database");
+    jobs::create(&open(&fixture.db), common::ROWS).expect("rows");
+    for job in jobs::JOBS {
+        let sql = job.sql();
+        let migration = dotfill::Migration::parse(&sql, "m.sql".as_ref()).expect("a file");
+        let plain =
+            format!("PRAGMA synchronous = NORMAL; PRAGMA cache_size = -65536; BEGIN; {sql} COMMIT");
+        let mut options = RunOptions::default();
+        options.sql.atomic = job.flag == Some("--atomic");
+        options.sql.online_indexes = job.flag == Some("--online-indexes");
+        let mut group = c.benchmark_group(format!("indexed table, {}", job.id));
+        group.sample_size(10).throughput(Throughput::Elements(common::ROWS));
+        group.bench_function("in one go", |b| {
+            let in_one_go = |db: std::path::PathBuf| open(&db).execute_batch(&plain).expect(job.id);
+            b.iter_batched(|| common::copy(&fixture), in_one_go, BatchSize::PerIteration);
+        });
+        group.bench_function("dotfill", |b| {
+            let online =
+                |db: std::path::PathBuf| run(&db, &migration, &options, &Quiet).expect(job.id);
+            b.iter_batched(|| common::copy(&fixture), online, BatchSize::PerIteration);
+        });
+        group.finish();
+    }
+}
+
+criterion_group!(benches, end_to_end, sql_files, indexed_table);
 criterion_main!(benches);

@@ -67,14 +67,18 @@ impl Random {
 /// The database of this layout and size, made if it is not there.
 pub fn fixture(layout: Layout, options: &Options) -> Outcome<PathBuf> {
     let name = format!("{}-{}-{}-{FORMAT}.db", layout.name(), options.rows, options.page_size);
-    let path = options.work.join(name);
+    kept(options.work.join(name), |path| make(layout, path, options))
+}
+
+/// The database at `path`, which `make` makes unless an earlier call has.
+pub fn kept(path: PathBuf, make: impl FnOnce(&Path) -> Outcome<()>) -> Outcome<PathBuf> {
     if path.exists() {
         return Ok(path);
     }
     let unfinished = sqlite::beside(&path, ".new");
     sqlite::remove(&unfinished)?;
     eprintln!("making {}", path.display());
-    make(layout, &unfinished, options)?;
+    make(&unfinished)?;
     std::fs::rename(&unfinished, &path)?;
     Ok(path)
 }

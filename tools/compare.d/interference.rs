@@ -2,6 +2,7 @@
 //! against the same database, on fresh copies, again and again until there are enough samples.
 //! Only transactions that were due while the job ran count.
 
+use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read};
 use std::ops::Range;
 use std::path::Path;
@@ -65,14 +66,7 @@ pub struct Felt {
 impl Felt {
     /// The latency that this share of the transactions did not exceed, in milliseconds.
     pub fn percentile_ms(&self, share: f64) -> Option<f64> {
-        let last = self.latencies_us.len().checked_sub(1)?;
-        #[expect(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "a share of a length is a length"
-        )]
-        let rank = (share * self.latencies_us.len() as f64).ceil() as usize;
-        Some(self.latencies_us[rank.saturating_sub(1).min(last)] as f64 / 1000.0)
+        percentile_ms(&self.latencies_us, share)
     }
 
     /// Rows of the job per second meanwhile, by a clock of the runs.
@@ -80,6 +74,18 @@ impl Felt {
         let seconds: f64 = self.runs.iter().map(clock).sum();
         (!self.runs.is_empty()).then(|| rows as f64 * self.runs.len() as f64 / seconds)
     }
+}
+
+/// The one of some ascending latencies that this share does not exceed, in milliseconds.
+pub fn percentile_ms(latencies_us: &[u64], share: f64) -> Option<f64> {
+    let last = latencies_us.len().checked_sub(1)?;
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a share of a length is a length"
+    )]
+    let rank = (share * latencies_us.len() as f64).ceil() as usize;
+    Some(latencies_us[rank.saturating_sub(1).min(last)] as f64 / 1000.0)
 }
 
 const fn scene(id: &'static str, name: &'static str, layout: Layout, job: Option<Job>) -> Scene {
@@ -244,10 +250,20 @@ pub struct Other {
 impl Other {
     /// Starts it and lets it write for a moment.
     pub fn start(layout: Layout, db: &Path, rows: u64, options: &Options) -> Outcome<Self> {
+        let extension = layout.extension(options)?;
+        Self::spawn(db, rows, extension.map(|path| ("--crsqlite", path.as_os_str())))
+    }
+
+    /// The same as the application of the table with indexes.
+    pub fn beside_job(job: &crate::indexed::jobs::Job, db: &Path, rows: u64) -> Outcome<Self> {
+        Self::spawn(db, rows, Some(("--job", job.id.as_ref())))
+    }
+
+    fn spawn(db: &Path, rows: u64, option: Option<(&str, &OsStr)>) -> Outcome<Self> {
         let mut command = Command::new(std::env::current_exe()?);
         command.arg("foreground").arg("--db").arg(db).args(["--rows", &rows.to_string()]);
-        if let Some(extension) = layout.extension(options)? {
-            command.arg("--crsqlite").arg(extension);
+        if let Some((name, value)) = option {
+            command.arg(name).arg(value);
         }
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
         let input = child.stdin.take();

@@ -13,6 +13,7 @@ mod failed;
 mod files;
 mod fixture;
 mod functions;
+mod indexed;
 mod interference;
 mod load;
 mod machine;
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         Some(Child::Foreground(writer)) => {
             writer::write_until_told(writer).map(|()| ExitCode::SUCCESS)
         }
+        Some(Child::Plain(plain)) => indexed::run_plainly(plain).map(|()| ExitCode::SUCCESS),
         None => compare(&cli.options),
     };
     ended.unwrap_or_else(|Failed(why)| {
@@ -94,6 +96,7 @@ fn measure(options: &Options) -> Outcome<Results> {
         turns,
         foreground,
         foreground_others,
+        indexed: options.wants(Part::Indexed).then(|| indexed::indexed(options)).transpose()?,
         files: options.wants(Part::Files).then(|| files::files(options)).transpose()?,
         functions: (options.wants(Part::Functions).then(|| functions::functions(options)))
             .transpose()?,

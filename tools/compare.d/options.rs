@@ -33,11 +33,14 @@ pub struct Options {
     /// Seconds of foreground samples to collect per contestant
     #[arg(long, default_value_t = 30)]
     pub foreground_seconds: u64,
+    /// Seconds after which a run on the table with indexes counts as failed
+    #[arg(long, default_value_t = 1800)]
+    pub seconds_max: u64,
     /// Run only this part (may be repeated)
     #[arg(long, value_enum)]
     pub only: Vec<Part>,
     /// Run only the contestant or scene with this id of the JSON, and its base line (may be repeated)
-    #[arg(long)]
+    #[arg(long, value_delimiter = ',')]
     pub id: Vec<String>,
     /// Write everything that was measured to this file, as JSON
     #[arg(long, value_name = "FILE")]
@@ -45,7 +48,7 @@ pub struct Options {
     /// Where the databases are made (the made ones are kept for the next call)
     #[arg(long, value_name = "DIR", default_value = "target/compare")]
     pub work: PathBuf,
-    /// The dotfill program
+    /// The dotfill program; without this option, an optimised one is built
     #[arg(long, value_name = "FILE", default_value = "target/release/dotfill")]
     pub dotfill: PathBuf,
     /// cr-sqlite's loadable extension
@@ -95,6 +98,9 @@ pub enum Part {
     Races,
     /// What other writers feel meanwhile
     Foreground,
+    /// Everyday migrations of a table with indexes, alone and beside a writer, as one Markdown table. Its ids: column,
+    /// append, expire, indexed-column, purge, copy, rebuild, index, drop-column, add-fill-drop, counter, fts5, two-tables
+    Indexed,
     /// Two hundred small files
     Files,
     /// Python functions called from SQL
@@ -109,6 +115,18 @@ pub enum Child {
     /// Writes one row at a time until its standard input ends
     #[command(hide = true)]
     Foreground(Writer),
+    /// Runs a SQL file in one transaction
+    #[command(hide = true)]
+    Plain(Plain),
+}
+
+/// The arguments of the rival that runs a file in one transaction.
+#[derive(Args, Debug)]
+pub struct Plain {
+    #[arg(long)]
+    pub db: PathBuf,
+    #[arg(long)]
+    pub file: PathBuf,
 }
 
 /// The arguments of the foreground writer.
@@ -120,4 +138,7 @@ pub struct Writer {
     pub rows: u64,
     #[arg(long)]
     pub crsqlite: Option<PathBuf>,
+    /// The job on the table with indexes beside which it writes
+    #[arg(long)]
+    pub job: Option<String>,
 }

@@ -24,6 +24,10 @@ pub fn print(results: &Results, targets: &[Target]) {
         heading("One-row transactions of another process, 100/s", results.foreground_others);
         print!("{}", felt_table(felt, results.rows).render());
     }
+    if let Some(indexed) = &results.indexed {
+        heading("A table with a random text key and three more indexes", indexed.others);
+        print!("{}", indexed.markdown());
+    }
     if let Some(files) = &results.files {
         heading("Many files", files.others);
         print!("{}", files.table().render());

@@ -3,6 +3,7 @@
 use crate::deltas::Deltas;
 use crate::files::Files;
 use crate::functions::Functions;
+use crate::indexed::Indexed;
 use crate::interference::Felt;
 use crate::machine::Machine;
 use crate::rounds::{Fate, Standing};
@@ -22,6 +23,8 @@ pub struct Results {
     pub foreground: Option<Vec<Felt>>,
     /// The share of the machine that others kept busy during the foreground part.
     pub foreground_others: f64,
+    /// The part about a table with indexes.
+    pub indexed: Option<Indexed>,
     /// The part about many files.
     pub files: Option<Files>,
     /// The part about the user's own functions.
@@ -58,6 +61,7 @@ impl Results {
         let turns = self.turns.iter().flat_map(|turns| &turns.standings).map(|s| &s.fate);
         let felt = self.foreground.iter().flatten().map(|felt| &felt.fate);
         turns.chain(felt).any(|fate| matches!(fate, Fate::Wrong(_)))
+            || self.indexed.as_ref().is_some_and(Indexed::anyone_wrong)
             || self.deltas.as_ref().is_some_and(Deltas::anyone_wrong)
     }
 }

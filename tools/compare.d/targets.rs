@@ -81,6 +81,10 @@ pub fn targets(results: &Results) -> Vec<Target> {
     ]);
     targets.push(quiet(results));
     targets.push(memory(results));
+    match &results.indexed {
+        Some(indexed) => targets.extend(indexed.targets()),
+        None => targets.push(not_run("a table with indexes: speed, bytes, waits, memory")),
+    }
     match &results.files {
         Some(files) => targets.extend(files.targets()),
         None => targets.push(not_run("many files: speed, syncs, growth")),

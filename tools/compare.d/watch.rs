@@ -18,6 +18,8 @@ pub struct Peaks {
     pub file_bytes: u64,
     /// Anonymous resident memory of the process.
     pub anonymous_bytes: u64,
+    /// All its resident memory.
+    pub resident_bytes: u64,
 }
 
 /// A watch under way.
@@ -39,7 +41,9 @@ impl Watch {
     pub fn memory(process: u32) -> Self {
         let status = PathBuf::from(format!("/proc/{process}/status"));
         Self::start(move |peaks| {
-            peaks.anonymous_bytes = peaks.anonymous_bytes.max(anonymous_bytes(&status));
+            let (anonymous, resident) = memory_bytes(&status);
+            peaks.anonymous_bytes = peaks.anonymous_bytes.max(anonymous);
+            peaks.resident_bytes = peaks.resident_bytes.max(resident);
         })
     }
 
@@ -64,12 +68,13 @@ impl Watch {
     }
 }
 
-/// `RssAnon`, or where the kernel does not tell, the peak of all resident memory.
-fn anonymous_bytes(status: &Path) -> u64 {
+/// The anonymous memory, and the peak of all resident memory. That stands for both where the kernel tells no more.
+fn memory_bytes(status: &Path) -> (u64, u64) {
     let text = std::fs::read_to_string(status).unwrap_or_default();
     let field = |name: &str| {
         let line = text.lines().find(|line| line.starts_with(name))?;
         line.split_whitespace().nth(1)?.parse::<u64>().ok()
     };
-    field("RssAnon:").or_else(|| field("VmHWM:")).unwrap_or(0) * 1024
+    let resident = field("VmHWM:").unwrap_or(0);
+    (field("RssAnon:").unwrap_or(resident) * 1024, resident * 1024)
 }

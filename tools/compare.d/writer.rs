@@ -1,4 +1,4 @@
-//! The foreground: a process that changes one row per transaction, a hundred times a second, and
+//! The foreground: a process that changes one row per transaction, at a fixed rate, and
 //! notes how long after the moment that the schedule gave each was done. A transaction that
 //! could not start on time counts its wait: nothing is left out because the database was busy.
 
@@ -11,10 +11,12 @@ use rusqlite::{Connection, params};
 
 use crate::failed::Outcome;
 use crate::fixture::Random;
+use crate::indexed::application;
+use crate::indexed::jobs::JOBS;
 use crate::options::Writer;
 use crate::sqlite;
 
-/// The time between two transactions.
+/// The time between two transactions, unless a job has its own.
 pub const PERIOD: Duration = Duration::from_millis(10);
 /// What the writer says once its first transaction is done.
 pub const READY: &str = "ready";
@@ -47,11 +49,17 @@ impl Note {
 /// Writes until the standard input ends, then prints what was noted.
 pub fn write_until_told(writer: &Writer) -> Outcome<()> {
     let connection = sqlite::connect(&writer.db, writer.crsqlite.as_deref())?;
-    let mut random = Random(7);
-    change_one_row(&connection, &mut random, writer.rows)?;
+    let job = JOBS.iter().find(|job| Some(job.id) == writer.job.as_deref());
+    let period = job.map_or(PERIOD, |job| Duration::from_secs(1) / job.writes_per_second());
+    let (mut random, mut numbers) = (Random(7), 0..);
+    let write = &mut || match job.zip(numbers.next()) {
+        Some((job, n)) => application::write(&connection, job, writer.rows, n),
+        None => change_one_row(&connection, &mut random, writer.rows),
+    };
+    write()?;
     println!("{READY}");
     std::io::stdout().flush()?;
-    let notes = write_on_schedule(&connection, &mut random, writer.rows, &end_of_input())?;
+    let notes = write_on_schedule(write, period, &end_of_input())?;
     sqlite::close(connection, writer.crsqlite.as_deref())?;
     let mut out = std::io::stdout().lock();
     notes.iter().try_for_each(|note| writeln!(out, "{}", note.line()))?;
@@ -71,9 +79,8 @@ fn end_of_input() -> Arc<AtomicBool> {
 
 /// Every transaction that is due when the end is told is still done.
 fn write_on_schedule(
-    connection: &Connection,
-    random: &mut Random,
-    rows: u64,
+    write: &mut dyn FnMut() -> rusqlite::Result<()>,
+    period: Duration,
     ended: &AtomicBool,
 ) -> Outcome<Vec<Note>> {
     let mut notes = Vec::new();
@@ -86,7 +93,7 @@ fn write_on_schedule(
             }
             std::thread::sleep(early);
         }
-        let done = match change_one_row(connection, random, rows) {
+        let done = match write() {
             Ok(()) => true,
             Err(error) if is_busy(&error) => false,
             Err(error) => return Err(error.into()),
@@ -94,7 +101,7 @@ fn write_on_schedule(
         let latency_us = u64::try_from((start.elapsed().saturating_sub(due)).as_micros())?;
         let due_us = start_us + u64::try_from(due.as_micros())?;
         notes.push(Note { due_us, latency_us, done });
-        due += PERIOD;
+        due += period;
     }
 }
 

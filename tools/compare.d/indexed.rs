@@ -1,0 +1,168 @@
+//! The part about a table with indexes. Each job runs three times on a fresh copy: in one transaction by this program's
+//! `SQLite`, which is the version that dotfill bundles; by dotfill alone; and by dotfill beside a writer.
+
+pub mod application;
+pub mod jobs;
+mod process;
+mod report;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use serde::Serialize;
+
+use self::jobs::{Goal, JOBS, Job};
+use self::process::{Cost, Running, measure};
+use crate::failed::{Failed, Outcome};
+use crate::interference::Other;
+use crate::load::Moment;
+use crate::options::{Options, Plain};
+use crate::rounds::Fate;
+use crate::writer::now_us;
+use crate::{fixture, sqlite};
+
+/// How long `--prepare --follow` runs before the final `run`.
+const FOLLOW_TIME: Duration = Duration::from_secs(2);
+/// The exit code of a run that has prepared a cut-over.
+const PREPARED: i32 = 4;
+
+/// All jobs that were asked for.
+#[derive(Debug)]
+pub struct Indexed {
+    database_bytes: u64,
+    standings: Vec<Standing>,
+    pub others: f64,
+}
+
+#[derive(Debug)]
+struct Standing {
+    job: Job,
+    rounds: Vec<Round>,
+    fate: Fate,
+}
+
+/// The three runs of one job.
+#[derive(Debug, Serialize)]
+struct Round {
+    plain: Cost,
+    alone: Cost,
+    live: Cost,
+    /// From the start of the run after `--prepare --follow` until the application sees the new schema.
+    switch_seconds: Option<f64>,
+    /// Of the writes that were due while dotfill ran.
+    #[serde(skip)]
+    waits_us: Vec<u64>,
+}
+
+/// One job on its way through a round.
+struct Trial<'t> {
+    job: &'t Job,
+    options: &'t Options,
+    fixture: &'t Path,
+    file: PathBuf,
+    plain: PathBuf,
+    ours: PathBuf,
+}
+
+/// Measures it.
+pub fn indexed(options: &Options) -> Outcome<Indexed> {
+    let name = format!("events-{}-{}.db", options.rows, options.page_size);
+    let fixture = fixture::kept(options.work.join(name), |path| {
+        let conn = sqlite::connect(path, None)?;
+        conn.pragma_update(None, "page_size", options.page_size)?;
+        Ok(jobs::create(&conn, options.rows)?)
+    })?;
+    let began = Moment::now()?;
+    let chosen = JOBS.into_iter().filter(|job| options.includes(job.id));
+    let mut standings: Vec<_> =
+        chosen.map(|job| Standing { job, rounds: Vec::new(), fate: Fate::Right }).collect();
+    for round in 1..=options.repeat {
+        for standing in standings.iter_mut().filter(|one| matches!(one.fate, Fate::Right)) {
+            eprintln!("round {round}: {}", standing.job.id);
+            let [file, plain, ours] =
+                ["job.sql", "plain.db", "run.db"].map(|name| options.work.join(name));
+            let trial = Trial { job: &standing.job, options, fixture: &fixture, file, plain, ours };
+            standing.fate =
+                trial.play(&mut standing.rounds).unwrap_or_else(|Failed(why)| Fate::Failed(why));
+            sqlite::remove(&trial.plain)?;
+            sqlite::remove(&trial.ours)?;
+        }
+    }
+    let database_bytes = std::fs::metadata(&fixture)?.len();
+    Ok(Indexed { database_bytes, standings, others: began.others_since()? })
+}
+
+/// Runs a file as a migration tool would: in one transaction, here with a cache of 64 MiB.
+pub fn run_plainly(plain: &Plain) -> Outcome<()> {
+    let (conn, sql) = (sqlite::connect(&plain.db, None)?, std::fs::read_to_string(&plain.file)?);
+    conn.execute_batch(&format!("PRAGMA cache_size = -65536; BEGIN IMMEDIATE; {sql} COMMIT"))?;
+    sqlite::close(conn, None)
+}
+
+impl Trial<'_> {
+    /// Adds a round, unless a result is wrong.
+    fn play(&self, rounds: &mut Vec<Round>) -> Outcome<Fate> {
+        std::fs::write(&self.file, self.job.sql())?;
+        fixture::copy(self.fixture, &self.plain)?;
+        let mut rival = Command::new(std::env::current_exe()?);
+        rival.arg("plain").arg("--db").arg(&self.plain).arg("--file").arg(&self.file);
+        let plain = self.measure(rival, 0)?;
+
+        fixture::copy(self.fixture, &self.ours)?;
+        let alone = self.measure(self.dotfill(&[]), 0)?;
+        if let Some(what) = application::difference(&self.ours, &self.plain)? {
+            return Ok(Fate::Wrong(what));
+        }
+
+        fixture::copy(self.fixture, &self.ours)?;
+        let writer = Other::beside_job(self.job, &self.ours, self.options.rows)?;
+        let began = now_us()?;
+        let (live, switch_seconds) = match self.job.goal {
+            Goal::Cost { .. } => (self.measure(self.dotfill(&[]), 0)?, None),
+            Goal::Switch => self.prepare_and_switch()?,
+        };
+        let (during, notes) = (began..now_us()?, writer.finish()?);
+        application::replay(&self.plain, self.job, self.options.rows, &notes)?;
+        let damage = application::check_indexes(&self.ours).err().map(|Failed(why)| why);
+        if let Some(what) = application::difference(&self.ours, &self.plain)?.or(damage) {
+            return Ok(Fate::Wrong(format!("beside the writer, {what}")));
+        }
+        let due = notes.iter().filter(|note| during.contains(&note.due_us));
+        let waits_us = due.map(|note| note.latency_us).collect();
+        rounds.push(Round { plain, alone, live, switch_seconds, waits_us });
+        Ok(Fate::Right)
+    }
+
+    /// Deploys in steps. Returns the cost without the time of following, and the seconds of the last run up to the switch.
+    fn prepare_and_switch(&self) -> Outcome<(Cost, Option<f64>)> {
+        let conn = sqlite::connect(&self.ours, None)?;
+        let before = application::schema(&conn, "main")?;
+        let preparing = self.measure(self.dotfill(&["--prepare"]), PREPARED)?;
+        let _following = Running::start(self.dotfill(&["--prepare", "--follow"]))?;
+        std::thread::sleep(FOLLOW_TIME);
+        let mut switched = None;
+        let last = measure(self.dotfill(&[]), (0, self.limit()), &mut |seconds| {
+            if switched.is_none() && application::schema(&conn, "main")? != before {
+                switched = Some(seconds);
+            }
+            Ok(())
+        })?;
+        Ok((preparing.then(last), switched))
+    }
+
+    fn dotfill(&self, flags: &[&str]) -> Command {
+        let mut command = Command::new(&self.options.dotfill);
+        command.args(["run", "--quiet"]).arg(&self.file).arg("--db").arg(&self.ours);
+        command.args(self.job.flag).args(flags);
+        command
+    }
+
+    fn limit(&self) -> Duration {
+        Duration::from_secs(self.options.seconds_max)
+    }
+
+    fn measure(&self, command: Command, code: i32) -> Outcome<Cost> {
+        measure(command, (code, self.limit()), &mut |_| Ok(()))
+    }
+}

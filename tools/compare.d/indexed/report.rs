@@ -1,0 +1,162 @@
+//! The figures of the table with indexes: as one Markdown table, as JSON, and against their targets.
+
+use serde_json::{Value, json};
+
+use super::jobs::Goal;
+use super::{Indexed, Round, Standing};
+use crate::interference::percentile_ms;
+use crate::report::trouble;
+use crate::rounds::{Fate, median};
+use crate::targets::{Target, target};
+
+const MIB: f64 = 1024.0 * 1024.0;
+const P99_MS_MAX: f64 = 5.0;
+const WAIT_MS_MAX: f64 = 100.0;
+const MEMORY_MIB_MAX: f64 = 128.0;
+
+const HEADING: &str = "\
+| job | plain SQL | speed alone | speed beside a writer | its writes a second | its p99 | its longest wait \
+| written | written by plain SQL | memory | writer thread | last run to the switch |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+";
+
+/// Medians of the rounds; waits and memory are of all rounds together.
+#[derive(Debug, serde::Serialize)]
+struct Figures {
+    plain_seconds: f64,
+    speed: f64,
+    live_speed: f64,
+    p99_ms: f64,
+    wait_ms_max: f64,
+    /// As multiples of the database.
+    written: f64,
+    live_written: f64,
+    plain_written: f64,
+    memory_mib: f64,
+    writer_share: f64,
+    switch_seconds: Option<f64>,
+}
+
+impl Standing {
+    fn figures(&self, database_bytes: u64) -> Option<Figures> {
+        let rounds = matches!(self.fate, Fate::Right).then_some(&self.rounds)?;
+        let middle = |value: fn(&Round) -> f64| median(rounds.iter().map(value).collect());
+        let multiple = |bytes| middle(bytes).map(|bytes| bytes / database_bytes as f64);
+        let mut waits: Vec<u64> = rounds.iter().flat_map(|it| it.waits_us.clone()).collect();
+        waits.sort_unstable();
+        let memory = rounds.iter().map(|it| it.alone.then(it.live).resident_bytes_max).max()?;
+        Some(Figures {
+            plain_seconds: middle(|it| it.plain.seconds)?,
+            speed: middle(|it| it.plain.seconds / it.alone.seconds)?,
+            live_speed: middle(|it| it.plain.seconds / it.live.seconds)?,
+            p99_ms: percentile_ms(&waits, 0.99)?,
+            wait_ms_max: percentile_ms(&waits, 1.0)?,
+            written: multiple(|it| it.alone.bytes_written as f64)?,
+            live_written: multiple(|it| it.live.bytes_written as f64)?,
+            plain_written: multiple(|it| it.plain.bytes_written as f64)?,
+            memory_mib: memory as f64 / MIB,
+            writer_share: middle(|it| {
+                it.alone.writer_processor_seconds / it.alone.processor_seconds.max(0.01)
+            })?,
+            switch_seconds: median(rounds.iter().filter_map(|it| it.switch_seconds).collect()),
+        })
+    }
+
+    fn problem(&self) -> String {
+        trouble(&self.fate).unwrap_or_else(|| "too short for a write beside it".to_owned())
+    }
+}
+
+impl Indexed {
+    fn all(&self) -> impl Iterator<Item = (&Standing, Option<Figures>)> {
+        self.standings.iter().map(|standing| (standing, standing.figures(self.database_bytes)))
+    }
+
+    pub fn anyone_wrong(&self) -> bool {
+        self.standings.iter().any(|standing| matches!(standing.fate, Fate::Wrong(_)))
+    }
+
+    /// The table, and what its columns mean.
+    pub fn markdown(&self) -> String {
+        let lines: String = self.all().map(|(standing, it)| line(standing, it.as_ref())).collect();
+        format!(
+            "{HEADING}{lines}\n\
+             Speed is the time of the plain SQL, alone and in one transaction, over dotfill's. Written is all that the\n\
+             process writes alone, as a multiple of the database's {:.0} MiB. Writer thread is that thread's share of\n\
+             dotfill's processor time. The last run is the one after `--prepare --follow`.\n",
+            self.database_bytes as f64 / MIB
+        )
+    }
+
+    pub fn record(&self) -> Value {
+        let job = |(standing, figures): (&Standing, Option<Figures>)| {
+            json!({
+                "id": standing.job.id,
+                "trouble": trouble(&standing.fate),
+                "figures": figures,
+                "rounds": standing.rounds,
+            })
+        };
+        let jobs: Vec<Value> = self.all().map(job).collect();
+        json!({ "database_bytes": self.database_bytes, "others": self.others, "jobs": jobs })
+    }
+
+    pub fn targets(&self) -> Vec<Target> {
+        let of_job = |(standing, figures): (&Standing, Option<Figures>)| match figures {
+            Some(figures) => judge(standing, &figures).into(),
+            None => vec![target(standing.job.id, standing.problem(), false)],
+        };
+        self.all().flat_map(of_job).collect()
+    }
+}
+
+fn line(standing: &Standing, figures: Option<&Figures>) -> String {
+    let job = &standing.job;
+    let name = job.flag.map_or(job.name.to_owned(), |flag| format!("{} (`{flag}`)", job.name));
+    let Some(it) = figures else { return format!("| {name} | {} |\n", standing.problem()) };
+    format!(
+        "| {name} | {:.2} s | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {:.0} % | {} |\n",
+        it.plain_seconds,
+        it.speed,
+        it.live_speed,
+        job.writes_per_second(),
+        it.p99_ms,
+        it.wait_ms_max,
+        it.written,
+        it.plain_written,
+        it.memory_mib,
+        100.0 * it.writer_share,
+        it.switch_seconds.map(|seconds| format!("{seconds:.2} s")).unwrap_or_default(),
+    )
+}
+
+fn judge(standing: &Standing, it: &Figures) -> [Target; 2] {
+    let id = standing.job.id;
+    let limits = target(
+        format!("{id}: p99 {P99_MS_MAX} ms, longest wait {WAIT_MS_MAX} ms, {MEMORY_MIB_MAX} MiB"),
+        format!("{:.1} ms, {:.0} ms, {:.0} MiB", it.p99_ms, it.wait_ms_max, it.memory_mib),
+        it.p99_ms <= P99_MS_MAX && it.wait_ms_max <= WAIT_MS_MAX && it.memory_mib <= MEMORY_MIB_MAX,
+    );
+    let goal = match standing.job.goal {
+        Goal::Cost { speed, live_speed, written } => target(
+            format!(
+                "{id}: speed {speed}x, live {live_speed}x; written {written}x, live {}x",
+                1.5 * written
+            ),
+            format!(
+                "{:.2}x, {:.2}x; {:.1}x, {:.1}x",
+                it.speed, it.live_speed, it.written, it.live_written
+            ),
+            it.speed >= speed
+                && it.live_speed >= live_speed
+                && it.written <= written
+                && it.live_written <= 1.5 * written,
+        ),
+        Goal::Switch => target(
+            format!("{id}: the last run switches within 1 s"),
+            it.switch_seconds.map_or("no switch was seen".to_owned(), |s| format!("{s:.2} s")),
+            it.switch_seconds.is_some_and(|seconds| seconds < 1.0),
+        ),
+    };
+    [goal, limits]
+}
