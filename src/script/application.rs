@@ -14,7 +14,7 @@ use crate::job::application::{Application, Mismatch};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::{Action, Ddl};
+use crate::migration::script::{Action, Ddl, Upkeep};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
@@ -94,18 +94,16 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
             let rows = TableWrites { inserts: true, ..TableWrites::default() };
             vec![Written { table: table.clone(), rows, index: None }]
         }
-        Action::Other => {
+        Action::Afterwards(Upkeep::Reindex) => {
             let words = tokens(&step.statement.text);
             let is_named = |name: &String| {
                 let name = tokens(&crate::db::quote::ident(name));
                 words.iter().any(|(word, _)| name.iter().any(|(name, _)| name == word))
             };
-            let is_reindex = words.first().is_some_and(|(word, _)| word == "reindex");
             let is_all = words.iter().filter(|(word, _)| word != ";").count() == 1
                 || !schema.iter().any(|one| is_named(&one.name));
-            let is_rebuilt = |index: &&Definition| {
-                is_reindex && (is_all || is_named(&index.name) || is_named(&index.table))
-            };
+            let is_rebuilt =
+                |index: &&Definition| is_all || is_named(&index.name) || is_named(&index.table);
             indexes.filter(is_rebuilt).map(built).collect()
         }
         _ => {

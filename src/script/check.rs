@@ -5,6 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::analyse::connection::Equipment;
+use super::analyse::references::check_dangling;
 use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
 use super::conflicts::rules::RowStates;
 use super::in_place::follow;
@@ -49,6 +50,7 @@ pub(super) fn judge(
     let mut steps = rehearse(schema, migration, &ledger, options)?;
     super::application::check(conn, (&before, schema), migration, &mut steps, options)?;
     check_is_free(conn, migration, &steps)?;
+    check_statements(conn, migration, &steps, options)?;
     for step in &steps {
         super::rebuild::check(conn, migration, &ledger, step)?;
         super::in_place::replicated::check(conn, step, options)
@@ -67,6 +69,24 @@ fn exact_scratch(conn: &Connection, equipment: &Equipment) -> Result<Connection>
     equipment.equip(conn)?;
     crate::db::absent::remove_stand_ins(&copy, conn).doing("copy the schema")?;
     Ok(copy)
+}
+
+/// Refuses statements for what the database holds, or for the way that was asked for.
+fn check_statements(
+    conn: &Connection,
+    migration: &Migration,
+    steps: &[Step],
+    options: &RunOptions,
+) -> Result<()> {
+    for (at, step) in steps.iter().enumerate() {
+        let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
+        let refusal = check_dangling(conn, step, is_untouched)?;
+        let not_in_place = step.not_in_place.clone().filter(|_| options.sql.in_place);
+        if let Some(refusal) = refusal.or(not_in_place) {
+            return Err(refused(migration, &step.statement, refusal));
+        }
+    }
+    super::afterwards::check(conn, migration, steps, options)
 }
 
 /// The ledger from which the file continues; `None` if it begins, also after a rollback.

@@ -52,6 +52,11 @@ pub(super) struct Ledger {
     pub watches: Vec<WriteLog>,
     /// The last block whose rows were read back.
     pub verified: i64,
+    /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub foreign_keys: Option<bool>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub double_quoted_text: bool,
     /// The tables that the file has created, by their latest names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created: Vec<Created>,
@@ -247,6 +252,8 @@ impl Ledger {
             self.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
             self.skips_triggers = triggers::are_skipped(conn, id, options)?;
         }
+        self.foreign_keys = options.sql.foreign_keys.or(self.foreign_keys);
+        self.double_quoted_text |= options.sql.double_quoted_text;
         self.skips_triggers = self.equipment(options).skips_triggers;
         Ok(())
     }

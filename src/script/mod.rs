@@ -4,6 +4,8 @@
 //! |---|---|
 //! | [`analyse`] | runs the file on an empty copy of the schema, and finds out what each statement reads and writes |
 //! | [`in_place`] | runs a statement on the application's tables, in batches |
+//! | [`locked`] | runs statements as written, in one transaction |
+//! | [`afterwards`] | runs checks and maintenance once the file has taken effect |
 //! | [`conflicts`] | records the application's writes meanwhile, and decides what they mean for each row |
 //! | [`undo`] | the undo log, and `rollback` |
 //! | [`copy`] | copies of tables that take the place of their originals |
@@ -12,6 +14,7 @@
 //!
 //! The lease, the pace, pauses and limits are those of [`crate::job::Job`].
 
+mod afterwards;
 mod analyse;
 mod application;
 mod check;
@@ -21,6 +24,7 @@ mod end;
 pub(crate) mod history;
 mod in_place;
 mod ledger;
+mod locked;
 mod plan;
 mod rebuild;
 mod run;

@@ -42,6 +42,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
         write_log::hide_own_writes(conn, &ledger)?;
+        super::analyse::settings::delete_securely(conn, job.migration)?;
         // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
         job.session.set_fire_triggers(false, false)?;
         if equipment.skips_triggers {
@@ -118,6 +119,13 @@ impl<'r, 'a> Runner<'r, 'a> {
         let mut scratch = scratch(self.job.conn(), &ledger.equipment(self.job.options))?;
         let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
+        if steps.iter().any(|step| step.not_in_place.is_some() || step.prefers_one_transaction)
+            && !self.job.options.sql.in_place
+            && super::locked::can_run(self.job.conn(), &self.ledger, &steps)?
+        {
+            let _ = super::locked::run(self, &steps, None)?;
+            return self.record_proof();
+        }
         self.watch_and_count(&steps)?;
         crate::script::copy::clean_up(self.job, false)?;
         let mut rest = steps.as_slice();
@@ -129,7 +137,7 @@ impl<'r, 'a> Runner<'r, 'a> {
                     batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
                 }
                 How::Plain { .. } => plain::run_neighbours(self, rest),
-                How::CheckForeignKeys => plain::check_foreign_keys(self, step).map(|()| 1),
+                How::Afterwards => super::afterwards::run(self, &rest[..1]).map(|()| 1),
             }?;
             rest = &rest[taken..];
         }

@@ -6,6 +6,12 @@ use dotfill::monitor::Quiet;
 
 use crate::scene::{HUNDRED, Scene};
 
+fn in_place(schema: &str, sql: &str) -> Scene {
+    let mut scene = Scene::new(schema, sql);
+    scene.options.sql.in_place = true;
+    scene
+}
+
 #[test]
 fn a_bad_second_statement_keeps_the_first_from_running() {
     for (sql, words) in [
@@ -14,20 +20,22 @@ fn a_bad_second_statement_keeps_the_first_from_running() {
         ("UPDAT t SET n = 1", "syntax error"),
         ("UPDATE t SET n = 1 DELETE FROM t", "syntax error"),
         ("UPDATE t SET n = nite", "did you mean \"note\""),
-        ("UPDATE t SET n = \"nothing\"", "no such column"),
+        ("UPDATE t SET n = \"nothing\"", "--double-quoted-text"),
         ("DELETE FROM missing", "no such table: missing"),
         ("UPDATE t SET n = fold(n)", "--functions"),
         ("UPDATE t SET n = (SELECT sum(n) FROM t AS o WHERE o.id <= t.id)", "depends on the order"),
         ("INSERT INTO t (n) VALUES (last_insert_rowid())", "last_insert_rowid()"),
         ("DROP TABLE t", "never cascades"),
         ("DELETE FROM _dotfill_changes", "dotfill's own"),
+        ("CREATE TEMP TABLE x (a)", "cannot run in place"),
         ("ATTACH 'b.db' AS b", "cannot run online"),
         ("CREATE TABLE t (a)", "already exists"),
     ] {
-        let scene = Scene::new(
-            &format!("{HUNDRED} CREATE TABLE c (t REFERENCES t)"),
+        let mut scene = Scene::new(
+            &format!("{HUNDRED} CREATE TABLE c (t REFERENCES t); INSERT INTO c VALUES (10)"),
             &format!("UPDATE t SET n = 0;\n{sql}"),
         );
+        scene.options.sql.in_place = true;
         let before = std::fs::read(&scene.db).expect("the file");
         scene.fails(&["m.sql:2", words]);
         assert!(std::fs::read(&scene.db).expect("the file") == before, "{sql} has written");
@@ -42,7 +50,7 @@ fn a_value_may_not_read_what_a_trigger_writes_for_another_row() {
              INSERT INTO t (code, b) VALUES (1, 0), (2, 0), (3, 0);
              CREATE TRIGGER g AFTER UPDATE OF c ON t BEGIN UPDATE t SET b = b + 10 {condition}; END;"
         );
-        Scene::new(&schema, sql)
+        in_place(&schema, sql)
     };
     for other in ["WHERE id = new.id + 1", "WHERE b = new.b", "WHERE id = new.id OR id = 3", ""] {
         scene(other, "UPDATE t SET c = b").fails(&[
@@ -74,7 +82,7 @@ fn a_value_may_not_read_what_a_trigger_writes_for_another_row() {
 fn a_value_may_not_read_what_a_foreign_key_writes_for_another_row() {
     let schema = "CREATE TABLE t (code UNIQUE, parent REFERENCES t (code) ON UPDATE CASCADE, path);
                   INSERT INTO t VALUES ('A', NULL, NULL), ('B', 'A', NULL)";
-    Scene::new(schema, "UPDATE t SET code = lower(code), path = parent")
+    in_place(schema, "UPDATE t SET code = lower(code), path = parent")
         .fails(&["a foreign key", "depends on the order"]);
 }
 

@@ -12,6 +12,7 @@ mod a_rollback_keeps_later_writes;
 mod a_table_is_rebuilt_online;
 mod bad_files_are_refused;
 mod every_command_takes_a_sql_file;
+mod files_run_as_in_sqlite;
 mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;

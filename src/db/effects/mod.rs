@@ -43,7 +43,10 @@ impl Effects {
     /// Fails with `SQLite`'s error if the statement or one of its triggers does not compile.
     pub(crate) fn of(conn: &mut Connection, sql: &str) -> Result<Self, DbError> {
         let what = "list the triggers that a statement fires";
-        let names: Vec<_> = application_triggers(conn)?.into_iter().map(|one| one.name).collect();
+        let names = "SELECT name FROM sqlite_schema WHERE type = 'trigger' \
+                     UNION ALL SELECT name FROM sqlite_temp_schema WHERE type = 'trigger'";
+        let mut names: Vec<String> = conn.all(what, names, [], |row| row.get(0))?;
+        names.retain(|name| is_application_trigger(name));
         let were_enabled = conn.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).doing(what)?;
         let (sender, accesses) = mpsc::channel();
         conn.authorizer(Some(move |context: AuthContext<'_>| {

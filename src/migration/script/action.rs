@@ -1,5 +1,6 @@
 //! What a statement of a SQL file does, told from its first words; and which statements are refused.
 
+use super::pragma::Pragmas;
 use super::tokens::{Span, Tokens};
 
 /// What a statement does.
@@ -9,10 +10,32 @@ pub(crate) enum Action {
     Rows,
     /// Changes the schema.
     Schema(Ddl),
-    /// `PRAGMA foreign_key_check`.
-    CheckForeignKeys,
-    /// `SELECT`, `ANALYZE` or `REINDEX`, which leave nothing to roll back.
+    /// A pragma that sets this field of the database's header, inside the file's transaction.
+    Header(&'static str),
+    /// Checks or maintains the database, and can wait until the file has taken effect.
+    Afterwards(Upkeep),
+    /// `SELECT`, or an `ANALYZE` whose tables a later statement uses. These leave nothing to roll back.
     Other,
+}
+
+/// A statement that changes neither the schema nor a row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Upkeep {
+    CheckForeignKeys,
+    /// `PRAGMA integrity_check` or `quick_check`.
+    CheckIntegrity,
+    Optimize,
+    Analyze,
+    Reindex,
+    /// `PRAGMA incremental_vacuum`, of so many pages or of all.
+    FreePages(Option<u64>),
+    Checkpoint,
+    AutoVacuum(u8),
+    Vacuum,
+    /// A pragma and its value, which cannot change while other connections are open.
+    Keeps(&'static str, String),
+    /// A pragma that `SQLite` does not have, and ignores.
+    Unknown(String),
 }
 
 /// A change of the schema.
@@ -71,20 +94,6 @@ impl Ddl {
     }
 }
 
-/// What earlier statements of the file have set.
-#[derive(Debug)]
-pub(super) struct Pragmas {
-    pub foreign_keys: bool,
-    pub legacy_alter_table: bool,
-    in_transaction: bool,
-}
-
-impl Default for Pragmas {
-    fn default() -> Self {
-        Self { foreign_keys: true, legacy_alter_table: false, in_transaction: false }
-    }
-}
-
 /// What becomes of a statement.
 pub(super) enum Meaning {
     Does(Action),
@@ -93,9 +102,6 @@ pub(super) enum Meaning {
     /// The problem and its remedy.
     Refused(String),
 }
-
-const TEMPORARY: &str = "a temporary table, view or trigger would not survive a restart; use a \
-                         WITH clause, or an ordinary table that the file drops at its end";
 
 /// Reads the statement `span`.
 pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Meaning {
@@ -109,7 +115,13 @@ pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Me
     let verb = tokens.word(at).to_ascii_lowercase();
     match verb.as_str() {
         "update" | "delete" | "insert" | "replace" => Meaning::Does(Action::Rows),
-        "select" | "values" | "analyze" | "reindex" => Meaning::Does(Action::Other),
+        "select" | "values" => Meaning::Does(Action::Other),
+        "analyze" => Meaning::Does(Action::Afterwards(Upkeep::Analyze)),
+        "reindex" => Meaning::Does(Action::Afterwards(Upkeep::Reindex)),
+        "vacuum" if tokens.find(span.clone(), "into").is_none() => {
+            Meaning::Does(Action::Afterwards(Upkeep::Vacuum))
+        }
+        "explain" => Meaning::Does(Action::Other),
         "create" => create(tokens, at + 1),
         "drop" => {
             let kind = tokens.word(at + 1).to_ascii_lowercase();
@@ -118,19 +130,19 @@ pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Me
         }
         "alter" => Meaning::Does(Action::Schema(alter(tokens, at + 2))),
         "begin" | "commit" | "end" if span.len() <= 4 && !has_verb(tokens, span.clone()) => {
-            pragmas.in_transaction = verb == "begin";
+            pragmas.set_in_transaction(verb == "begin");
             Meaning::Setting
         }
         "savepoint" | "release" if span.len() <= 3 => Meaning::Setting,
-        "pragma" => pragma(tokens, at + 1..span.end, pragmas),
+        "pragma" => pragmas.read(tokens, at + 1..span.end),
         "rollback" => Meaning::Refused(
             "ROLLBACK cannot undo batches that are committed; remove it, and preview the file \
              with `dotfill plan`"
                 .to_owned(),
         ),
-        "attach" | "detach" | "vacuum" | "explain" => Meaning::Refused(format!(
-            "{} cannot run online; remove it from the file, and run it separately if you need it",
-            verb.to_ascii_uppercase()
+        "attach" | "detach" | "vacuum" => Meaning::Refused(format!(
+            "{} cannot run online, because it uses another database file; remove it, and run it separately if you need it",
+            if verb == "vacuum" { "VACUUM INTO".to_owned() } else { verb.to_ascii_uppercase() }
         )),
         "." => {
             Meaning::Refused("commands of the sqlite3 shell are not SQL; remove the line".into())
@@ -150,19 +162,12 @@ fn has_verb(tokens: &Tokens<'_>, span: Span) -> bool {
 /// Why the token at `at` has no place in a migration.
 fn unsupported(tokens: &Tokens<'_>, at: usize) -> Option<String> {
     let word = tokens.word(at);
-    if word.starts_with(['?', ':', '@', '$']) {
-        return Some(format!("nothing gives the parameter {word} a value; write the value itself"));
-    }
-    (tokens.is(at, "temp")
-        && tokens.is(at + 1, ".")
-        && tokens.is_any(at.wrapping_sub(1), "table exists view"))
-    .then(|| TEMPORARY.to_owned())
+    word.starts_with(['?', ':', '@', '$'])
+        .then(|| format!("nothing gives the parameter {word} a value; write the value itself"))
 }
 
 fn create(tokens: &Tokens<'_>, at: usize) -> Meaning {
-    if tokens.is_any(at, "temp temporary") {
-        return Meaning::Refused(TEMPORARY.to_owned());
-    }
+    let at = tokens.skip(tokens.skip(at, "temp"), "temporary");
     let at = tokens.skip(tokens.skip(at, "unique"), "virtual");
     let kind = tokens.word(at).to_ascii_lowercase();
     let (name, next) = tokens.qualified_name(tokens.skip(at + 1, "if not exists"));
@@ -184,35 +189,4 @@ fn alter(tokens: &Tokens<'_>, at: usize) -> Ddl {
         "rename" => Ddl::RenameColumn { table, from: column, to: tokens.name(named + 2) },
         _ => Ddl::Alter { table },
     }
-}
-
-fn pragma(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Meaning {
-    let (name, next) = tokens.qualified_name(span.start);
-    if span.end > next + 3 {
-        return Meaning::Refused("syntax error in a PRAGMA; end it with a semicolon".to_owned());
-    }
-    let value = (next < span.end).then(|| tokens.name(next + 1).to_ascii_lowercase());
-    let is_on = value.map(|value| {
-        ["on", "yes", "true"].contains(&value.as_str()) || value.parse().is_ok_and(|n: u64| n > 0)
-    });
-    match name.to_ascii_lowercase().as_str() {
-        "foreign_key_check" => return Meaning::Does(Action::CheckForeignKeys),
-        // SQLite ignores this pragma inside a transaction.
-        "foreign_keys" if !pragmas.in_transaction => {
-            pragmas.foreign_keys = is_on.unwrap_or(pragmas.foreign_keys);
-        }
-        "legacy_alter_table" => {
-            pragmas.legacy_alter_table = is_on.unwrap_or(pragmas.legacy_alter_table);
-        }
-        "foreign_keys" | "defer_foreign_keys" => {}
-        _ => {
-            return Meaning::Refused(format!(
-                "PRAGMA {} is not supported; remove it, and run it separately if you need it \
-                 (foreign_keys, defer_foreign_keys, legacy_alter_table and foreign_key_check are \
-                 understood)",
-                name.escape_debug()
-            ));
-        }
-    }
-    Meaning::Setting
 }

@@ -102,6 +102,9 @@ impl Clauses {
             clauses.conflict = Some(tokens.word(at + 1).to_ascii_uppercase());
             at += 2;
         }
+        if tokens.is(verb, "create") && tokens.is_any(at, "temp temporary") {
+            at += 1;
+        }
         for words in ["into", "from", "table", "if not exists"] {
             at = tokens.skip(at, words);
         }

@@ -4,14 +4,19 @@
 
 mod action;
 pub(crate) mod clauses;
+mod pragma;
+mod temporary;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tokens;
 
 use std::path::Path;
 
-pub(crate) use self::action::{Action, Ddl};
-use self::action::{Meaning, Pragmas};
+use self::action::Meaning;
+pub(crate) use self::action::{Action, Ddl, Upkeep};
+use self::pragma::{Pragmas, Settings};
+use self::temporary::Temporaries;
+pub(crate) use self::temporary::Temporary;
 use self::tokens::{Span, Tokens};
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
 
@@ -35,8 +40,11 @@ pub(crate) struct Statement {
     /// The line on which it begins, from 1.
     pub line: usize,
     pub action: Action,
+    /// Unless the file has set it, the rehearsal replaces this by the run's option.
     pub foreign_keys: bool,
     pub legacy_alter_table: bool,
+    pub settings: Settings,
+    pub temporary: Temporary,
     /// A hash of its tokens: comments, white space and the case of words do not change it.
     pub digest: String,
 }
@@ -84,18 +92,29 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         refused(Some(line_of(&up, error.offset)), problem)
     })?;
     let (mut statements, mut pragmas) = (Vec::new(), Pragmas::default());
-    let (mut line, mut counted) = (1, 0);
+    let (mut line, mut counted, mut temporaries) = (1, 0, Temporaries::default());
+    let is_statistics =
+        |at: &usize| tokens.name(*at).to_ascii_lowercase().starts_with("sqlite_stat");
+    let statistics = tokens.all().rev().find(is_statistics);
     for span in split(&tokens) {
         let start = tokens.bytes(&span).start;
         line += up[counted..start].matches('\n').count();
         counted = start;
-        match action::read(&tokens, span.clone(), &mut pragmas) {
+        let meaning = match action::read(&tokens, span.clone(), &mut pragmas) {
+            Meaning::Does(Action::Afterwards(Upkeep::Analyze)) if statistics >= Some(span.end) => {
+                Meaning::Does(Action::Other)
+            }
+            meaning => meaning,
+        };
+        match meaning {
             Meaning::Refused(problem) => return Err(refused(Some(line), problem)),
             Meaning::Setting => {}
             Meaning::Does(action) => statements.push(Statement {
                 text: tokens.text(span.clone()).to_owned(),
                 line,
+                temporary: temporaries.follow(&tokens, span.clone(), &action),
                 action,
+                settings: pragmas.settings.clone(),
                 foreign_keys: pragmas.foreign_keys,
                 legacy_alter_table: pragmas.legacy_alter_table,
                 digest: digest(&tokens, span),

@@ -46,9 +46,8 @@ fn the_stored_text_reads_as_the_file() {
 #[test]
 fn what_cannot_run_online_is_refused_with_its_line() {
     for statement in [
-        "VACUUM",
-        "PRAGMA journal_mode = off",
-        "CREATE TEMP TABLE x(a)",
+        "VACUUM INTO 'copy.db'",
+        "PRAGMA user_version = 1 DROP TABLE t",
         "UPDATE t SET a = ?",
         "SELECT 'x",
     ] {

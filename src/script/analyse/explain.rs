@@ -35,6 +35,13 @@ pub(crate) fn explained(
     let problem = restore_names(&problem);
     let (message, _) = problem.split_once(';').unwrap_or((&problem, ""));
     let (names, missing) = match message.split_once(": ") {
+        Some(("no such column", name))
+            if let Some(name) = name.strip_suffix(super::quotes::HINT) =>
+        {
+            return Refusal(format!(
+                "no such column: {name}; correct the name, write a text in single quotes, or pass --double-quoted-text"
+            ));
+        }
         Some(("no such table", name)) => {
             ("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')", name)
         }

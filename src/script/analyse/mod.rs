@@ -7,7 +7,12 @@ pub(crate) mod constants;
 pub(crate) mod explain;
 pub(crate) mod order;
 pub(crate) mod query;
+mod quotes;
+pub(crate) mod references;
 pub(crate) mod rehearse;
+pub(crate) mod schema_edits;
+pub(crate) mod settings;
+mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
@@ -31,6 +36,7 @@ use crate::script::copy::Selection;
 pub(crate) type Reads = BTreeMap<String, BTreeSet<String>>;
 
 /// Why a statement is refused, with the remedy.
+#[derive(Clone, Debug)]
 pub(crate) struct Refusal(pub String);
 
 /// Stands in for the driver, so that reads of a row's own cells can be told from reads of other rows.
@@ -156,6 +162,7 @@ fn analyse_clauses(
         effects,
     };
     batched.separate_own_reads(scratch)?;
+    batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
     batched.selection = super::selection::of(scratch, &batched);
     Ok(Some(batched))
 }
@@ -318,6 +325,11 @@ impl Batched {
         let Some(driver) = self.driver().filter(|_| !self.query.is_ordered()) else {
             return Ok(Some("it sorts, limits or combines rows"));
         };
+        if self.query.follows_plan {
+            return Ok(Some(
+                "SQLite reads its rows in another order than they are stored, and the order matters",
+            ));
+        }
         let by_triggers =
             self.effects.triggers.values().filter_map(|writes| writes.get(&driver.name));
         let direct = self

@@ -1,4 +1,4 @@
-//! Refuses an `UPDATE` whose result depends on the order in which `SQLite` visits its rows.
+//! Finds statements whose result depends on the order in which `SQLite` visits their rows.
 //!
 //! Without a `FROM` clause, `SQLite` evaluates `SET` for a row after it has written the rows before it, and fired their
 //! triggers. dotfill evaluates ahead of its writes, so nothing that `SET` reads may be written for another row.
@@ -9,11 +9,12 @@ use std::ops::Range;
 use rusqlite::Connection;
 
 use super::constants::uncorrelated;
+use super::query::{Rows, declared};
 use super::{Batched, Refusal, TWIN, reads};
 use crate::db::effects::{Trigger, application_triggers};
 use crate::db::quote::ident;
 use crate::db::replace::unique_keys;
-use crate::db::{DbError, Table};
+use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::migration::script::clauses::Body;
 use crate::migration::script::tokens::Tokens;
 
@@ -57,6 +58,60 @@ pub(crate) fn check(
         }
     }
     Ok(())
+}
+
+/// Whether `batched` is an `INSERT` whose order of rows decides new ids or conflicts, and `SQLite` would not read them in
+/// the order in which the driver stores them.
+pub(crate) fn differs_from_plan(batched: &Batched, scratch: &Connection) -> Result<bool, DbError> {
+    let Body::Insert { columns, select, upsert, .. } = &batched.clauses.body else {
+        return Ok(false);
+    };
+    let (Some(driver), Some(target)) = (&batched.query.driver, &batched.target) else {
+        return Ok(false);
+    };
+    let has_conflicts =
+        batched.clauses.conflict.is_some() || !upsert.is_empty() || target.resolves_conflicts;
+    if !has_conflicts && !assigns_ids(target, columns, select) {
+        return Ok(false);
+    }
+    let mut own_order = batched.query.clone();
+    own_order.follows_plan = true;
+    let sql = format!("EXPLAIN QUERY PLAN {}", own_order.sql(Rows::All, false));
+    let plan: Vec<(i64, String)> =
+        scratch.all("plan a statement", &sql, [], |row| Ok((row.get(1)?, row.get(3)?)))?;
+    let is_loop =
+        |step: &str| ["SCAN ", "SEARCH ", "MULTI-INDEX"].iter().any(|word| step.starts_with(word));
+    let Some((_, outermost)) = plan.iter().find(|(parent, step)| *parent == 0 && is_loop(step))
+    else {
+        return Ok(false);
+    };
+    let (table, how) = outermost.split_once(" USING ").unwrap_or((outermost, "PRIMARY KEY"));
+    let is_driver = table.split_once(' ').is_some_and(|(_, name)| driver.is_called(name));
+    Ok(!is_driver || !how.contains("PRIMARY KEY"))
+}
+
+/// Whether an `INSERT` of `select` into `columns` leaves the `INTEGER PRIMARY KEY` of `target` to `SQLite`.
+fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
+    let (KeyKind::Integer, Ok(named), Ok(select)) =
+        (target.key_kind, Tokens::new(columns), Tokens::new(select))
+    else {
+        return false;
+    };
+    let names: Vec<String> = if columns.is_empty() {
+        target.stored_columns().map(|column| column.name.clone()).collect()
+    } else {
+        named
+            .items(named.inside(0))
+            .iter()
+            .map(|item| declared(target, &named.name(item.start)))
+            .collect()
+    };
+    let Some(at) = names.iter().position(|name| *name == target.key[0].name) else { return true };
+    let first = select.find(select.all(), "select").map_or(0, |keyword| keyword + 1);
+    select
+        .items(first..select.all().end)
+        .get(at)
+        .is_some_and(|value| select.is(value.start, "null"))
 }
 
 /// The columns that storing one row may update in other rows of `table`, each with what updates it. Key columns are

@@ -43,6 +43,8 @@ pub(crate) struct Query {
     pub widths: Vec<usize>,
     /// Whether a row may be proposed several times, of which the last counts.
     pub keeps_last: bool,
+    /// Whether all rows come in the order of `SQLite`'s own plan, which is not that of the driver.
+    pub follows_plan: bool,
     /// Where it calls the user's functions.
     pub calls: Calls,
 }
@@ -61,6 +63,11 @@ impl Driver {
         let alias = ident(alias);
         let scan = table.scan.qualified(&alias);
         Self { table, alias, scan }
+    }
+
+    /// Whether the query calls it `name`.
+    pub fn is_called(&self, name: &str) -> bool {
+        self.alias.eq_ignore_ascii_case(&ident(name))
     }
 }
 
@@ -231,7 +238,8 @@ impl Query {
             }
             order.clear();
         }
-        if !order.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("order")) {
+        let is_unordered = self.follows_plan && matches!(rows, Rows::All);
+        if !is_unordered && !order.get(..5).is_some_and(|word| word.eq_ignore_ascii_case("order")) {
             order = format!("ORDER BY {} {order}", scan.order());
         }
         conditions.extend(skips.then(|| format!("NOT _dotfill_skips({key})")));

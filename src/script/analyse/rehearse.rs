@@ -4,10 +4,12 @@
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::connection::{Equipment, enforce_foreign_keys};
+use super::connection::Equipment;
 use super::constants::with_one_instant;
 use super::explain::{explained, faulty_line};
-use super::{Batched, Reads, Refusal, analyse, reads};
+use super::schema_edits::SchemaEdits;
+pub(crate) use super::step::{How, Step};
+use super::{Refusal, analyse, calls, quotes, reads, references, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
@@ -18,64 +20,10 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Statement};
+use crate::migration::script::{Action, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::script::ledger::Ledger;
-
-/// One statement, as it will run.
-#[derive(Clone, Debug)]
-pub(crate) struct Step {
-    /// Its position in the file, from 0.
-    pub position: usize,
-    pub statement: Statement,
-    /// Its text, with one instant in place of the clock.
-    pub sql: String,
-    pub how: How,
-    /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
-    pub is_effective: bool,
-    /// Its part in an online rebuild.
-    pub rebuild: Option<crate::script::rebuild::Part>,
-    /// What the user should know before it runs.
-    pub warnings: Vec<String>,
-}
-
-/// How a statement runs.
-#[derive(Clone, Debug)]
-pub(crate) enum How {
-    /// In batches, after `create` has made its table.
-    Batched { batched: Box<Batched>, create: Option<String> },
-    /// As written, in one transaction.
-    Plain { effects: Effects, reads: Reads },
-    /// `PRAGMA foreign_key_check`, without the write lock.
-    CheckForeignKeys,
-}
-
-impl Step {
-    pub fn batched(&self) -> Option<&Batched> {
-        if let How::Batched { batched, .. } = &self.how { Some(batched) } else { None }
-    }
-
-    pub fn ddl(&self) -> Option<&Ddl> {
-        if let Action::Schema(ddl) = &self.statement.action { Some(ddl) } else { None }
-    }
-
-    /// The table that it drops.
-    pub fn dropped_table(&self) -> Option<&str> {
-        match self.ddl()? {
-            Ddl::Drop { kind, name } if kind == "table" => Some(name),
-            _ => None,
-        }
-    }
-
-    /// What it writes.
-    pub fn effects(&self) -> Option<&Effects> {
-        match &self.how {
-            How::Batched { batched, .. } => Some(&batched.effects),
-            How::Plain { effects, .. } => Some(effects),
-            How::CheckForeignKeys => None,
-        }
-    }
-}
+use crate::script::locked::counts;
 
 /// The statements of a SQL file; none of another migration.
 pub(crate) fn statements(migration: &Migration) -> &[Statement] {
@@ -102,7 +50,7 @@ pub(crate) fn with_foreign_key_hint(message: &str) -> String {
         return message.to_owned();
     }
     format!(
-        "{message} (foreign keys must hold after each batch, unless the file begins with PRAGMA foreign_keys = OFF)"
+        "{message} (foreign keys are on, unless --foreign-keys=off is given or the file begins with PRAGMA foreign_keys = OFF)"
     )
 }
 
@@ -125,10 +73,29 @@ pub(crate) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connec
         let counted = "CREATE TABLE _dotfill_counted (n INTEGER PRIMARY KEY AUTOINCREMENT)";
         scratch.execute_batch(counted).doing(what)?;
     }
+    copy_statistics(conn, &scratch)?;
     // A misspelt name in double quotes must not pass for a text.
     scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(what)?;
     quoted_text::accept_for_views(&scratch)?;
     Ok(scratch)
+}
+
+/// Gives `scratch` the statistics by which `SQLite` chooses its plans on `conn`.
+fn copy_statistics(conn: &Connection, scratch: &Connection) -> Result<(), DbError> {
+    let what = "copy the statistics";
+    if !db::has_table(conn, "sqlite_stat1")? {
+        return Ok(());
+    }
+    let load = || scratch.execute_batch("ANALYZE sqlite_schema").doing(what);
+    load()?;
+    for row in conn.all(what, "SELECT tbl, idx, stat FROM sqlite_stat1", [], db::cells)? {
+        scratch.run(
+            what,
+            "INSERT INTO sqlite_stat1 VALUES (?, ?, ?)",
+            rusqlite::params_from_iter(row),
+        )?;
+    }
+    load()
 }
 
 /// Rehearses the statements that are not done on `scratch`, which then has the schema that they leave.
@@ -138,29 +105,64 @@ pub(crate) fn rehearse(
     ledger: &Ledger,
     options: &RunOptions,
 ) -> Result<Vec<Step>> {
-    let (first, has_begun, equipment) =
-        (ledger.done.len(), ledger.current.is_some(), &ledger.equipment(options));
-    let mut steps = Vec::new();
-    for (position, statement) in statements(migration).iter().enumerate().skip(first) {
-        let step = rehearse_one(
-            scratch,
-            &equipment.functions,
-            position,
-            statement,
-            has_begun && position == first,
-        );
-        steps.push(step.map_err(|refusal| {
-            let line = faulty_line(scratch, &equipment.functions, statement, &refusal);
+    let (first, has_begun, all) =
+        (ledger.done.len(), ledger.current.is_some(), statements(migration));
+    let functions = &options.functions;
+    let (mut steps, mut edits, mut deferred) = (Vec::new(), SchemaEdits::default(), Vec::new());
+    let unreadable = |steps: &[Step], error: DbError| {
+        let last = steps.iter().rfind(|step| step.is_locked_only());
+        match last {
+            Some(step) => refused(migration, &step.statement, error.into()),
+            None => error.into(),
+        }
+    };
+    for position in first..all.len() {
+        let statement = prepared(scratch, (all, position), ledger, options)?;
+        if !statement.settings.writable_schema {
+            edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
+        }
+        let step =
+            rehearse_one(scratch, functions, position, &statement, has_begun && position == first);
+        let mut step = step.map_err(|refusal| {
+            let line = faulty_line(scratch, functions, &statement, &refusal);
             let statement = Statement { line: line.unwrap_or(statement.line), ..statement.clone() };
-            refused(migration, &statement, explained(scratch, &equipment.functions, refusal))
-        })?);
+            refused(migration, &statement, explained(scratch, functions, refusal))
+        })?;
+        step.not_in_place = step.not_in_place.take().or_else(|| why_not_in_place(&step, all));
+        step.prefers_one_transaction = references::may_repair(&step, &deferred);
+        deferred.extend(references::deferred_keys(scratch, &step)?);
+        edits.note(&step);
+        steps.push(step);
     }
-    for step in &steps {
-        check_children(scratch, step)
-            .map_err(|refusal| refused(migration, &step.statement, refusal))?;
-    }
+    steps.last().map_or(Ok(()), |last| settings::restore(scratch, &last.statement))?;
+    edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
+    settings::drop_temporary_objects(scratch)?;
+    references::mark_dangling(scratch, &mut steps)?;
     crate::script::rebuild::mark(&mut steps, has_begun, options.sql.online_indexes);
     Ok(steps)
+}
+
+/// The statement at `position` of `all` with the settings of this run, which `scratch` gets too.
+pub(crate) fn prepared(
+    scratch: &Connection,
+    (all, position): (&[Statement], usize),
+    ledger: &Ledger,
+    options: &RunOptions,
+) -> Result<Statement, DbError> {
+    let mut statement = settings::resolve(&all[position], ledger, options);
+    statement.foreign_keys &= !references::is_renamed_away(&all[position..]);
+    settings::set_up(scratch, &statement)?;
+    db::fire_triggers(scratch, false)?;
+    if (options.sql.double_quoted_text || ledger.double_quoted_text)
+        && matches!(statement.action, Action::Rows | Action::Other)
+    {
+        let compiled = |sql: &str| {
+            let strict = quoted_text::with_strict_names(scratch, sql);
+            calls::find(scratch, &options.functions, &strict).map_or(strict, |found| found.0)
+        };
+        statement.text = quotes::with_single_quotes(scratch, &statement.text, compiled);
+    }
+    Ok(statement)
 }
 
 fn rehearse_one(
@@ -170,40 +172,67 @@ fn rehearse_one(
     statement: &Statement,
     has_begun: bool,
 ) -> Result<Step, Refusal> {
-    enforce_foreign_keys(scratch, statement.foreign_keys)?;
-    scratch.pragma_update(None, "legacy_alter_table", statement.legacy_alter_table)?;
     check_names(statement)?;
-    let plain = || How::Plain { effects: Effects::default(), reads: Reads::new() };
-    let mut sql = statement.text.clone();
-    let version: i64 = scratch.setting("schema_version")?;
-    let how = match &statement.action {
-        Action::CheckForeignKeys => scratch.prepare(&sql).map(|_| How::CheckForeignKeys)?,
-        Action::Other => scratch.prepare(&sql).map(|_| plain())?,
-        Action::Schema(_) => {
-            // A table that another refers to may be dropped here: `check_children` judges that.
-            enforce_foreign_keys(scratch, false)?;
-            db::fire_triggers(scratch, true)?;
-            let done = run_to_end(scratch, &sql);
-            db::fire_triggers(scratch, false)?;
-            quoted_text::accept_for_views(scratch)?;
-            done.map(|()| plain())?
+    let mut step = Step::new(position, statement.clone(), statement.text.clone(), How::default());
+    let is_temporary = statement.temporary == Temporary::Target;
+    let version = if is_temporary { "temp.schema_version" } else { "schema_version" };
+    let before: i64 = scratch.setting(version)?;
+    match &statement.action {
+        Action::Afterwards(upkeep) => {
+            // SQLite acts on some pragmas while it compiles them.
+            if !matches!(upkeep, Upkeep::Keeps(..) | Upkeep::AutoVacuum(_)) {
+                scratch.prepare(&step.sql)?;
+            }
+            step.how = How::Afterwards;
         }
+        Action::Header(_) => drop(scratch.prepare(&step.sql)?),
+        // It creates the tables of statistics.
+        Action::Other if step.begins_with("analyze") => run_to_end(scratch, &step.sql)?,
+        Action::Other => drop(scratch.prepare(&step.sql)?),
+        Action::Schema(_) => rehearse_definition(scratch, statement)?,
         Action::Rows => {
-            let written = quoted_text::with_strict_names(scratch, &sql);
-            sql = with_one_instant(&written);
-            rehearse_rows(scratch, functions, &written, &sql, has_begun)?
+            let written = quoted_text::with_strict_names(scratch, &step.sql);
+            step.sql = with_one_instant(&written);
+            rehearse_rows(scratch, functions, (&mut step, &written), has_begun)?;
         }
+    }
+    step.is_effective = scratch.setting::<i64>(version)? != before;
+    Ok(step)
+}
+
+fn rehearse_definition(scratch: &Connection, statement: &Statement) -> Result<(), Refusal> {
+    db::fire_triggers(scratch, true)?;
+    let done = run_to_end(scratch, &statement.text);
+    db::fire_triggers(scratch, false)?;
+    quoted_text::accept_for_views(scratch)?;
+    Ok(done?)
+}
+
+/// Why `step`, which is one of `all`, needs the whole file to be one transaction.
+fn why_not_in_place(step: &Step, all: &[Statement]) -> Option<Refusal> {
+    let statement = &step.statement;
+    let is_upkeep = |later: &Statement| matches!(later.action, Action::Afterwards(_));
+    let mut of_readers = ["case_sensitive_like", "reverse_unordered_selects"].into_iter();
+    let counter = counts::first_call(&step.sql).filter(|_| statement.action == Action::Rows);
+    let problem = if statement.temporary != Temporary::No {
+        "a temporary table, view or trigger would not survive a restart".to_owned()
+    } else if step.is_locked_only() {
+        "edits of sqlite_schema must take effect together".to_owned()
+    } else if let Some(name) = counter {
+        format!(
+            "{name}() depends on the order of all writes on one connection, which batches and restarts change"
+        )
+    } else if let Some(name) =
+        of_readers.find(|name| step.batched().is_some() && statement.settings.is_on(name))
+    {
+        format!("PRAGMA {name} does not apply to a statement that runs in batches")
+    } else if step.upkeep() == Some(&Upkeep::Vacuum) && !all[step.position..].iter().all(is_upkeep)
+    {
+        "VACUUM may renumber rows that later statements keep track of".to_owned()
+    } else {
+        return None;
     };
-    let is_effective = scratch.setting::<i64>("schema_version")? != version;
-    Ok(Step {
-        position,
-        statement: statement.clone(),
-        sql,
-        how,
-        is_effective,
-        rebuild: None,
-        warnings: Vec::new(),
-    })
+    Some(Refusal(format!("{problem}; this file cannot run in place")))
 }
 
 /// Runs a statement, whether or not it returns rows.
@@ -222,35 +251,67 @@ pub(crate) fn cut(sql: &str) -> Clauses {
 fn rehearse_rows(
     scratch: &mut Connection,
     functions: &Functions,
-    written: &str,
-    sql: &str,
+    (step, written): (&mut Step, &str),
     has_begun: bool,
-) -> Result<How, Refusal> {
-    db::fire_triggers(scratch, false)?;
-    let (written, calls) = &super::calls::find(scratch, functions, written)?;
-    let is_create = written.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("create"));
+) -> Result<(), Refusal> {
+    let (written, calls) = &calls::find(scratch, functions, written)?;
+    let (is_create, is_temporary) =
+        (step.begins_with("create"), step.statement.temporary == Temporary::Target);
+    step.calls_functions = !calls.is_empty();
     if !(is_create && has_begun) {
         check_compiles(scratch, written)?;
     }
     let mut create = None;
     if is_create && !has_begun {
-        let Clauses { table, body: Body::Insert { select, create: Some(head), .. }, .. } =
-            cut(written)
-        else {
-            return Err(Refusal("syntax error; correct the statement".to_owned()));
-        };
-        if db::relation(scratch, &table)?.is_some() {
-            return Ok(How::Plain { effects: Effects::default(), reads: Reads::new() });
+        let (table, empty, _) = split_creation(written)
+            .ok_or_else(|| Refusal("syntax error; correct the statement".to_owned()))?;
+        if !is_temporary && db::relation(scratch, &table)?.is_some() {
+            return Ok(());
         }
-        let empty = format!("{head} SELECT * FROM ({select}) LIMIT 0");
         run_to_end(scratch, &empty)?;
-        create = Some(if calls.is_empty() { empty } else { without_calls(scratch, &table)? });
+        create = Some(if calls.is_empty() || is_temporary {
+            empty
+        } else {
+            without_calls(scratch, &table)?
+        });
     }
-    if let Some(batched) = analyse(scratch, functions, sql)? {
-        return Ok(How::Batched { batched: Box::new(batched), create });
+    if !is_temporary {
+        match analyse(scratch, functions, &step.sql) {
+            Ok(Some(batched)) => {
+                step.how = How::Batched { batched: Box::new(batched), create };
+                return Ok(());
+            }
+            Ok(None) => {}
+            Err(refusal) => step.not_in_place = Some(refusal),
+        }
     }
-    let effects = Effects::of(scratch, sql)?;
-    Ok(How::Plain { effects, reads: reads(scratch, sql).unwrap_or_default() })
+    let (sql, _) = calls::find(scratch, functions, &step.sql)?;
+    let sql = split_creation(&sql).map_or(sql, |(.., fill)| fill);
+    // What SQLite cannot compile as it is written runs in no way.
+    let effects = Effects::of(scratch, &sql);
+    let effects =
+        effects.map_err(|error| step.not_in_place.clone().unwrap_or_else(|| error.into()))?;
+    step.how = How::Plain { effects, reads: reads(scratch, &sql).unwrap_or_default() };
+    if step.is_locked_only() {
+        run_to_end(scratch, &sql)?;
+    }
+    Ok(())
+}
+
+/// Of `CREATE TABLE .. AS`: the table, a statement that creates it without rows, and one that fills it.
+pub(crate) fn split_creation(sql: &str) -> Option<(String, String, String)> {
+    let Clauses { table, body: Body::Insert { select, create: Some(head), .. }, .. } = cut(sql)
+    else {
+        return None;
+    };
+    let tokens = Tokens::new(&head).ok()?;
+    let is_temporary = tokens.is_any(1, "temp temporary")
+        || tokens
+            .all()
+            .any(|at| tokens.is(at + 1, ".") && tokens.name(at).eq_ignore_ascii_case("temp"));
+    let schema = if is_temporary { "temp" } else { "main" };
+    let fill = format!("INSERT INTO {schema}.{} {select}", ident(&table));
+    Some((table, format!("{head} SELECT * FROM ({select}) LIMIT 0"), fill))
 }
 
 /// Creates a table of `CREATE TABLE .. AS` again, with columns that are named after the calls as they were written.
@@ -281,7 +342,7 @@ fn check_compiles(scratch: &mut Connection, written: &str) -> Result<(), Refusal
     }
 }
 
-/// Refuses functions whose result depends on earlier statements of the connection, and dotfill's own names.
+/// Refuses dotfill's own names.
 fn check_names(statement: &Statement) -> Result<(), Refusal> {
     let Ok(tokens) = Tokens::new(&statement.text) else { return Ok(()) };
     for at in tokens.all().filter(|at| !tokens.word(*at).starts_with('\'')) {
@@ -292,33 +353,6 @@ fn check_names(statement: &Statement) -> Result<(), Refusal> {
                 ident(&name)
             )));
         }
-        let counts = ["last_insert_rowid", "changes", "total_changes"].contains(&name.as_str());
-        let is_call = tokens.is(at + 1, "(") && tokens.is(at + 2, ")");
-        if counts && is_call && !matches!(statement.action, Action::Schema(_)) {
-            return Err(Refusal(format!(
-                "{name}() depends on the order of all writes on one connection, which batches and \
-                 restarts change; look the value up with a subquery"
-            )));
-        }
     }
     Ok(())
-}
-
-/// Refuses to drop a table that others still refer to at the end of the file: `SQLite` would delete their rows.
-fn check_children(scratch: &Connection, step: &Step) -> Result<(), Refusal> {
-    let Some(table) = step.dropped_table().filter(|_| step.statement.foreign_keys) else {
-        return Ok(());
-    };
-    let sql = "SELECT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
-               WHERE t.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE";
-    let child = scratch.first("list foreign keys", sql, [table], |row| row.get::<_, String>(0))?;
-    match child {
-        Some(child) if db::relation(scratch, table)?.is_none() => Err(Refusal(format!(
-            "table {} refers to {}, and DROP TABLE never cascades here; drop or rebuild that table in \
-             the same file, or write PRAGMA foreign_keys = OFF first to keep its rows as they are",
-            ident(&child),
-            ident(table)
-        ))),
-        _ => Ok(()),
-    }
 }

@@ -145,7 +145,7 @@ pub(crate) fn run(
     create: Option<&str>,
 ) -> Result<()> {
     let step = &steps[0];
-    enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
+    crate::script::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
     let batched = begin(runner, steps, rehearsed, create)?;
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
     let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
@@ -241,6 +241,9 @@ fn begin(
                 &|conn| run_to_end(conn, create),
             )?;
             ledger.watch_all(conn, &write_log::wanted(steps))?;
+        }
+        if batched.verb == Verb::Insert {
+            super::plain::start_counter(conn, &batched.clauses.table)?;
         }
         super::plain::note_unrecorded(conn, ledger, step, &batched.clauses.table)?;
         ledger.note_reads(&others);

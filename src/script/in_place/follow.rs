@@ -21,7 +21,9 @@ use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
 use crate::script::analyse::connection::enforce_foreign_keys;
 use crate::script::analyse::constants::with_one_instant;
-use crate::script::analyse::rehearse::{How, Step, cut, place, refused, scratch, statements};
+use crate::script::analyse::rehearse::{
+    How, Step, cut, place, prepared, refused, scratch, statements,
+};
 use crate::script::analyse::{Refusal, analyse};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::RowStates;
@@ -146,21 +148,14 @@ fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
     let migration = runner.job.migration;
     let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let mut steps = Vec::new();
-    for (position, statement, _) in updates(migration) {
-        enforce_foreign_keys(&scratch, statement.foreign_keys)?;
+    for (position, ..) in updates(migration) {
+        let all = (statements(migration), position);
+        let statement = &prepared(&scratch, all, &runner.ledger, runner.job.options)?;
         let sql = with_one_instant(&with_strict_names(&scratch, &statement.text));
         let batched = analyse(&mut scratch, &runner.job.options.functions, &sql)
             .map_err(|refusal| refused(migration, statement, refusal))?;
         let how = batched.map(|batched| How::Batched { batched: Box::new(batched), create: None });
-        steps.extend(how.map(|how| Step {
-            position,
-            statement: statement.clone(),
-            sql,
-            how,
-            is_effective: true,
-            rebuild: None,
-            warnings: Vec::new(),
-        }));
+        steps.extend(how.map(|how| Step::new(position, statement.clone(), sql, how)));
     }
     Ok(steps)
 }

@@ -2,19 +2,27 @@
 
 use rusqlite::Connection;
 
-use super::batches::Reading;
 use super::replicated::Route;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
+use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::{Action, Ddl};
-use crate::script::analyse::connection::enforce_foreign_keys;
-use crate::script::analyse::rehearse::{How, Step, cut, place, run_to_end, with_foreign_key_hint};
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Ddl, Temporary};
+use crate::script::analyse::references::check_dangling;
+use crate::script::analyse::rehearse::{
+    How, Step, cut, place, run_to_end, split_creation, with_foreign_key_hint,
+};
+use crate::script::analyse::{Refusal, settings};
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::conflicts::write_log::{self, label};
 use crate::script::ledger::Ledger;
+use crate::script::locked::{
+    self,
+    counts::{self, Counts},
+};
 use crate::script::run::Runner;
 use crate::script::undo::capture::{self, Capture};
 use crate::script::undo::schema_undo::Inverse;
@@ -24,26 +32,10 @@ use crate::script::undo::schema_undo::Inverse;
 pub(crate) fn neighbours(steps: &[Step]) -> usize {
     let is_index =
         |step: &Step| matches!(step.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
-    let writes_rows = |step: &Step| {
-        step.effects()
-            .is_some_and(|effects| effects.direct.keys().any(|table| !table.starts_with("sqlite_")))
-    };
     let mut has_dropped = false;
     for (count, step) in steps.iter().enumerate() {
-        let differs = count > 0
-            && (is_index(step)
-                || is_index(&steps[count - 1])
-                || step.statement.foreign_keys != steps[0].statement.foreign_keys);
-        // A table is dropped with foreign keys off, which other statements may need.
-        let needs_keys = has_dropped && writes_rows(step) && step.statement.foreign_keys;
-        let ends_keys = step.dropped_table().is_some()
-            && !has_dropped
-            && steps[..count].iter().any(writes_rows);
-        if !matches!(step.how, How::Plain { .. })
-            || differs && !has_dropped
-            || needs_keys
-            || ends_keys
-        {
+        let is_apart = count > 0 && (is_index(step) || is_index(&steps[count - 1]));
+        if !matches!(step.how, How::Plain { .. }) || is_apart && !has_dropped {
             return count;
         }
         has_dropped |= step.dropped_table().is_some();
@@ -64,39 +56,44 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     let local = 1 + steps[1..].iter().take_while(is_local).count();
     let (group, later) = steps.split_at(neighbours(&steps[..local]));
     let (migration, options) = (runner.job.migration, runner.job.options);
-    let drops = group.iter().any(|step| step.dropped_table().is_some());
-    let foreign_keys = group[0].statement.foreign_keys && !drops;
     let wanted = write_log::wanted(later);
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
-    enforce_foreign_keys(runner.job.conn(), foreign_keys)?;
     db::fire_triggers(runner.job.conn(), true)?;
-    let mut running = &group[0];
+    let (mut running, mut began) = (&group[0], std::time::Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
-        if group.iter().any(|step| step.ddl().is_some()) {
-            ledger.watches.iter().try_for_each(|watch| watch.drop_triggers(conn))?;
-        }
-        for step in group {
+        began = std::time::Instant::now();
+        locked::apply(conn, ledger, group, &mut |step, ledger| {
             running = step;
-            let dropped = match step.ddl() {
-                Some(Ddl::DropColumn { table, column }) => Some((table.as_str(), Some(column))),
-                _ => step.dropped_table().map(|table| (table, None)),
-            };
-            if let Some(dropped) = dropped.filter(|_| !options.sql.drop_anyway) {
-                check_no_write_is_lost(conn, migration, ledger, step, dropped)?;
-            }
-            run_one(conn, ledger, step)?;
-            ledger.done.push(step.statement.digest.clone());
-        }
-        ledger.verified = ledger.last_record(conn)?;
+            check_drop(conn, (migration, options), ledger, step)
+        })?;
         Ok(ledger.watch_all(conn, &wanted)?)
     });
-    runner
-        .job
-        .conn()
-        .pragma_update(None, "legacy_alter_table", false)
-        .doing("configure the connection")?;
-    done.map(|()| group.len()).map_err(|error| failure(migration, running, error))
+    done.map_err(|error| failure(migration, running, error))?;
+    if let Some(warning) = locked::overrun(began.elapsed(), options) {
+        runner.job.monitor.warn(&format!("{}: {warning}", place(migration, &group[0].statement)));
+    }
+    Ok(group.len())
+}
+
+/// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.
+pub(crate) fn check_drop(
+    conn: &Connection,
+    (migration, options): (&Migration, &RunOptions),
+    ledger: &Ledger,
+    step: &Step,
+) -> Result<()> {
+    if let Some(Refusal(problem)) = check_dangling(conn, step, |_| true)? {
+        return Err(RunError::Blocked { at: place(migration, &step.statement), problem });
+    }
+    let dropped = match step.ddl() {
+        Some(Ddl::DropColumn { table, column }) => Some((table.as_str(), Some(column))),
+        _ => step.dropped_table().map(|table| (table, None)),
+    };
+    match dropped.filter(|_| !options.sql.drop_anyway) {
+        Some(dropped) => check_no_write_is_lost(conn, migration, ledger, step, dropped),
+        None => Ok(()),
+    }
 }
 
 /// Runs one statement that writes a replicated table.
@@ -121,7 +118,16 @@ fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
 }
 
 /// Names the statement in an error that it has caused.
-fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
+pub(crate) fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
+    name_statement(migration, step, error, "earlier statements are kept")
+}
+
+/// As [`failure`], where the statements share one transaction.
+pub(crate) fn failure_of_all(migration: &Migration, step: &Step, error: RunError) -> RunError {
+    name_statement(migration, step, error, "the transaction was rolled back")
+}
+
+fn name_statement(migration: &Migration, step: &Step, error: RunError, state: &str) -> RunError {
     let message = match error {
         RunError::TakenBack { message } => message,
         RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
@@ -130,33 +136,124 @@ fn failure(migration: &Migration, step: &Step, error: RunError) -> RunError {
         other => return other,
     };
     let message = with_foreign_key_hint(&message);
-    let problem = format!(
-        "{message}; earlier statements are kept: correct the statement or the data, then repeat the command"
-    );
+    let problem =
+        format!("{message}; {state}: correct the statement or the data, then repeat the command");
     RunError::Statement { at: place(migration, &step.statement), problem }
 }
 
+/// Runs one statement as it is written, with its settings and its undo records, inside the caller's transaction.
 pub(crate) fn run_one(conn: &Connection, ledger: &mut Ledger, step: &Step) -> Result<(), DbError> {
-    let How::Plain { effects, reads } = &step.how else { return Ok(()) };
-    let run = |conn: &Connection| run_to_end(conn, &step.sql);
-    if step.ddl().is_some() {
-        conn.pragma_update(None, "legacy_alter_table", step.statement.legacy_alter_table)
-            .doing("configure the connection")?;
-        return change_schema(conn, ledger, step, None, &run);
+    run_whole(conn, ledger, step, (&mut Counts::default(), true)).map(drop)
+}
+
+/// As [`run_one`], for one of several statements. Rows get undo records if `keeps_undo`. Returns how many it has written.
+pub(crate) fn run_whole(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    step: &Step,
+    (counts, keeps_undo): (&mut Counts, bool),
+) -> Result<u64, DbError> {
+    let what = "run a statement";
+    let run =
+        |sql: &str| settings::with(conn, &step.statement, || run_to_end(conn, sql).doing(what));
+    match &step.statement.action {
+        Action::Rows => return write_rows(conn, ledger, step, (counts, keeps_undo)),
+        Action::Afterwards(_) => {}
+        Action::Header(field) => {
+            let old = format!("PRAGMA {field} = {}", conn.setting::<i64>(field)?);
+            run(&step.sql)?;
+            record(conn, ledger, step, &Inverse::Execute(vec![old]))?;
+        }
+        Action::Schema(_) if step.ddl().is_some() => settings::with(conn, &step.statement, || {
+            change_schema(conn, ledger, step, None, &|conn| run_to_end(conn, &step.sql))
+        })?,
+        Action::Schema(_) | Action::Other => run(&step.sql)?,
     }
-    if step.statement.action != Action::Rows {
-        return run(conn).doing("run a statement");
+    Ok(0)
+}
+
+fn write_rows(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    step: &Step,
+    (counts, keeps_undo): (&mut Counts, bool),
+) -> Result<u64, DbError> {
+    let (what, table) = ("run a statement", cut(&step.sql).table);
+    let is_temporary = step.statement.temporary == Temporary::Target;
+    let creation =
+        step.begins_with("create").then(|| split_creation(&step.statement.text)).flatten();
+    let mut sql = step.whole_sql();
+    if let Some((_, create, _)) = &creation {
+        if !step.is_effective {
+            return Ok(0);
+        }
+        // Created empty and then filled, so that its rows get undo records.
+        let created = (!is_temporary).then_some(table.as_str());
+        settings::with(conn, &step.statement, || match created {
+            Some(_) => change_schema(conn, ledger, step, created, &|conn| run_to_end(conn, create)),
+            None => run_to_end(conn, create).doing(what),
+        })?;
+        sql = split_creation(&sql).map_or(sql, |(.., fill)| fill);
     }
-    let table = cut(&step.sql).table;
-    let mut capture = Capture::install(conn, &effects.direct, Some(&table))?;
-    run(conn).doing("run a statement")?;
-    let (events, statement) = (capture.settle(conn)?, (step.position, step.statement.foreign_keys));
+    let mut run = || {
+        settings::with(conn, &step.statement, || {
+            counts.run(conn, &sql, creation.is_none()).doing(what).map(|()| conn.changes())
+        })
+    };
+    if step.is_locked_only() {
+        ledger.dropped_at.get_or_insert(step.statement.line);
+    }
+    ledger.note_reads(&step.reads());
+    let Some(effects) = step.effects().filter(|_| keeps_undo && !is_temporary) else {
+        return run();
+    };
+    if let Some(why) = why_unrecorded(conn, step, &table)? {
+        let (line, table) = (step.statement.line, ident(&table));
+        let stays = format!("what line {line} has written to {table} stays: {why}");
+        return record(conn, ledger, step, &Inverse::Impossible(stays)).and_then(|()| run());
+    }
+    // A rollback undoes one statement at a time, so it cannot enforce keys that held only after several.
+    let enforces = step.statement.foreign_keys && !step.prefers_one_transaction;
+    let (writes, may_replace) = match step.batched() {
+        Some(batched) if enforces => (batched.recorded_writes(conn)?, batched.may_replace()),
+        Some(batched) => (effects.direct.clone(), batched.may_replace()),
+        None => (effects.direct.clone(), true),
+    };
+    let mut capture = Capture::install(conn, &writes, may_replace.then_some(table.as_str()))?;
+    let (written, events) = (run()?, capture.settle(conn)?);
     for block in capture.blocks(conn, events, ledger.keeps_undo)? {
-        ledger.append(conn, statement, "rows", &block)?;
+        ledger.append(conn, (step.position, enforces), "rows", &block)?;
     }
-    ledger.note_reads(reads);
     note_unrecorded(conn, ledger, step, &table)?;
-    capture::uninstall(conn)
+    capture::uninstall(conn).map(|()| written)
+}
+
+/// Why temporary triggers cannot record what `step` writes to `table`.
+fn why_unrecorded(
+    conn: &Connection,
+    step: &Step,
+    table: &str,
+) -> Result<Option<&'static str>, DbError> {
+    let hides = "SELECT 1 FROM sqlite_temp_schema WHERE name = ?1 COLLATE NOCASE";
+    if step.statement.temporary == Temporary::Reads
+        && conn.has("read the schema", hides, [table])?
+    {
+        return Ok(Some("a temporary table had the same name"));
+    }
+    // With a trigger on the table, SQLite computes all rows before it inserts the first.
+    Ok(counts::reads_own_rowids(step)
+        .then_some("an undo log would change what last_insert_rowid() returns"))
+}
+
+/// Gives an `AUTOINCREMENT` table its row in `sqlite_sequence`, as an `INSERT` does even if it finds no row to insert.
+pub(crate) fn start_counter(conn: &Connection, table: &str) -> Result<(), DbError> {
+    let Some([_, name, definition]) = db::relation(conn, table)? else { return Ok(()) };
+    let tokens = Tokens::new(&definition);
+    if tokens.is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement"))) {
+        let sql = "INSERT INTO sqlite_sequence SELECT ?1, 0 WHERE ?1 NOT IN (SELECT name FROM sqlite_sequence)";
+        conn.run("start a counter", sql, [name])?;
+    }
+    Ok(())
 }
 
 /// Records that writes to a view or a virtual table will not be rolled back, unless the file has created it.
@@ -291,27 +388,5 @@ pub(crate) fn check_no_write_is_lost(
             });
         }
     }
-    Ok(())
-}
-
-/// Runs `PRAGMA foreign_key_check` without the write lock. As in `SQLite`, a violation is reported and stops nothing.
-pub(crate) fn check_foreign_keys(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
-    let first = Reading::new(runner).long_snapshot(runner, |conn| {
-        Ok(conn.first("check foreign keys", &step.sql, [], |row| {
-            Ok((row.get::<_, String>(0)?, row.get::<_, String>(2)?))
-        })?)
-    })?;
-    if let Some((child, parent)) = first {
-        let at = place(runner.job.migration, &step.statement);
-        runner.job.monitor.warn(&format!(
-            "{at}: rows of {} refer to rows of {} that do not exist",
-            ident(&child),
-            ident(&parent)
-        ));
-    }
-    runner.transact(|_, ledger| {
-        ledger.done.push(step.statement.digest.clone());
-        Ok(())
-    })?;
     Ok(())
 }

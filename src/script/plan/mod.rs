@@ -125,7 +125,7 @@ fn try_step(
             try_batched(sample, (batched, create.as_deref()), options, planned)
         }
         How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
-        How::CheckForeignKeys => Ok(()),
+        How::Afterwards => Ok(()),
     };
     match tried {
         Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
@@ -155,7 +155,7 @@ fn misses_rows(sample: &Sample, step: &Step) -> bool {
         How::Batched { batched, .. } if batched.query.is_ordered() => batched.reads(),
         How::Batched { batched, .. } => batched.other_reads.clone(),
         How::Plain { reads, .. } => reads.clone(),
-        How::CheckForeignKeys => return false,
+        How::Afterwards => return false,
     };
     read.keys().any(|table| sample.scale(table) > 1.0)
 }

@@ -61,7 +61,7 @@ impl Sample {
                     looked_up.extend(batched.other_reads.keys().cloned());
                 }
                 How::Plain { reads, .. } => looked_up.extend(reads.keys().cloned()),
-                How::CheckForeignKeys => {}
+                How::Afterwards => {}
             }
         }
         let has = |names: &[String], name: &str| {

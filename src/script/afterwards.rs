@@ -1,0 +1,216 @@
+//! Runs the statements that check or maintain the database and change no row. They need not be part of the file's
+//! transaction, so each runs after it, with as short a lock as it allows.
+
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::analyse::Refusal;
+use super::analyse::rehearse::{Step, place, refused, run_to_end};
+use super::analyse::settings;
+use super::in_place::batches::Reading;
+use super::in_place::plain::failure;
+use super::locked::{self, deadline};
+use super::run::Runner;
+use crate::db::quote::{ident, shown};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::session::without_waiting;
+use crate::migration::Migration;
+use crate::migration::script::Upkeep;
+
+/// The pages that one transaction of `incremental_vacuum` frees.
+const PAGES_PER_STEP: u64 = 128;
+
+/// How long `VACUUM` waits for the write lock.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(30);
+
+const WHAT: &str = "run a statement";
+
+/// Runs those of `steps` that are [`Step::upkeep`], in order. One that is the ledger's next statement is recorded as
+/// done; the caller has recorded those that stand before other statements.
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+    for step in steps {
+        let Some(upkeep) = step.upkeep() else { continue };
+        runner.route(false)?;
+        runner.job.turn()?;
+        let is_postponed = step.position < runner.ledger.done.len();
+        let warning = match run_one(runner, step, upkeep) {
+            // A later statement of the file has renamed or dropped what it names.
+            Err(RunError::Db(error)) if is_postponed && is_missing(&error) => match upkeep {
+                Upkeep::CheckForeignKeys => check_foreign_keys(runner, "PRAGMA foreign_key_check"),
+                Upkeep::CheckIntegrity => check_integrity(runner, "PRAGMA quick_check"),
+                _ => Ok(None),
+            },
+            done => done,
+        };
+        if let Some(warning) =
+            warning.map_err(|error| failure(runner.job.migration, step, error))?
+        {
+            let at = place(runner.job.migration, &step.statement);
+            runner.job.monitor.warn(&format!("{at}: {warning}"));
+        }
+        if step.position == runner.ledger.done.len() {
+            runner.transact(|_, ledger| {
+                ledger.done.push(step.statement.digest.clone());
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+fn is_missing(error: &DbError) -> bool {
+    let DbError::Sql { source, .. } = error else { return false };
+    let message = db::expr::plain(source);
+    message.starts_with("no such table") || message.starts_with("unable to identify")
+}
+
+/// Returns what the user should know about the result.
+fn run_one(runner: &mut Runner<'_, '_>, step: &Step, upkeep: &Upkeep) -> Result<Option<String>> {
+    match upkeep {
+        Upkeep::CheckForeignKeys => check_foreign_keys(runner, &step.sql),
+        Upkeep::CheckIntegrity => check_integrity(runner, &step.sql),
+        Upkeep::Optimize | Upkeep::Analyze | Upkeep::Reindex => run_locked(runner, step),
+        Upkeep::FreePages(pages) => free_pages(runner, *pages).map(|()| None),
+        Upkeep::Vacuum => vacuum(runner, step).map(|()| None),
+        Upkeep::Checkpoint => {
+            // The other modes block writers, so they get only what a passive checkpoint leaves.
+            let conn = runner.job.conn();
+            run_to_end(conn, "PRAGMA wal_checkpoint(PASSIVE)").doing(WHAT)?;
+            without_waiting(|| run_to_end(conn, &step.sql)).doing(WHAT)?;
+            Ok(None)
+        }
+        Upkeep::AutoVacuum(mode) => {
+            let now: u8 = runner.job.conn().setting("auto_vacuum")?;
+            if now != *mode && now != 0 && *mode != 0 {
+                runner.transact(|conn, _| Ok(run_to_end(conn, &step.sql).doing(WHAT)?))?;
+            }
+            Ok(None)
+        }
+        Upkeep::Keeps(..) | Upkeep::Unknown(_) => Ok(why_ignored(runner.job.conn(), upkeep)?),
+    }
+}
+
+/// Why a pragma has no effect, if it would have one in `sqlite3` or looks like a mistake.
+pub(super) fn why_ignored(conn: &Connection, upkeep: &Upkeep) -> Result<Option<String>, DbError> {
+    Ok(match upkeep {
+        Upkeep::Unknown(name) => {
+            Some(format!("SQLite has no PRAGMA {}, and ignores it", shown(name)))
+        }
+        Upkeep::Keeps(name, value) => {
+            let now = match *name {
+                "journal_mode" => "wal".to_owned(),
+                _ => conn.setting::<u64>(name)?.to_string(),
+            };
+            (now != *value).then(|| {
+                format!("{name} stays {now}: changing it needs the only connection to the database")
+            })
+        }
+        _ => None,
+    })
+}
+
+/// As in `SQLite`, a violation is reported and stops nothing.
+fn check_foreign_keys(runner: &mut Runner<'_, '_>, sql: &str) -> Result<Option<String>> {
+    Reading::new(runner).long_snapshot(runner, |conn| {
+        Ok(conn.first("check foreign keys", sql, [], |row| {
+            let (child, parent): (String, String) = (row.get(0)?, row.get(2)?);
+            let (child, parent) = (ident(&child), ident(&parent));
+            Ok(format!("rows of {child} refer to rows of {parent} that do not exist"))
+        })?)
+    })
+}
+
+fn check_integrity(runner: &mut Runner<'_, '_>, sql: &str) -> Result<Option<String>> {
+    let first: String = Reading::new(runner)
+        .long_snapshot(runner, |conn| Ok(conn.value("check the database", sql, [])?))?;
+    Ok((first != "ok").then(|| format!("the check reports: {}", shown(&first))))
+}
+
+/// Runs a statement that has no online way in a transaction of its own.
+fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<Option<String>> {
+    let done = runner.transact(|conn, _| {
+        settings::with(conn, &step.statement, || run_to_end(conn, &step.sql).doing(WHAT))?;
+        // dotfill's tables change in size too much for statistics to help.
+        for table in ["sqlite_stat1", "sqlite_stat4"] {
+            if db::has_table(conn, table)? {
+                conn.run(WHAT, &format!("DELETE FROM {table} WHERE tbl GLOB '_dotfill*'"), [])?;
+            }
+        }
+        Ok(())
+    })?;
+    let warning = locked::overrun(done.hold, runner.job.options);
+    runner.job.pace.after_share(done, 0);
+    Ok(warning)
+}
+
+/// `PRAGMA incremental_vacuum`, in short transactions.
+fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
+    let conn = runner.job.conn();
+    if conn.setting::<u8>("auto_vacuum")? == 0 {
+        return Ok(());
+    }
+    let mut left = conn.setting::<u64>("freelist_count")?.min(pages.unwrap_or(u64::MAX));
+    while left > 0 {
+        let sql = format!("PRAGMA incremental_vacuum({})", left.min(PAGES_PER_STEP));
+        runner.job.turn()?;
+        let done = runner.transact(|conn, _| Ok(run_to_end(conn, &sql).doing(WHAT)?))?;
+        runner.job.pace.after_share(done, 0);
+        left = left.saturating_sub(PAGES_PER_STEP);
+    }
+    Ok(())
+}
+
+/// Refuses a `VACUUM` that is expected to block writers for longer than they may be blocked.
+pub(super) fn check(
+    conn: &Connection,
+    migration: &Migration,
+    steps: &[Step],
+    options: &RunOptions,
+) -> Result<()> {
+    let Some(at) = steps.iter().position(|step| step.upkeep() == Some(&Upkeep::Vacuum)) else {
+        return Ok(());
+    };
+    let needed = locked::estimate::vacuum(conn)?;
+    if needed <= options.sql.effective_max_lock() {
+        return Ok(());
+    }
+    Err(refused(migration, &steps[at].statement, Refusal(vacuum_needs(needed))))
+}
+
+fn vacuum_needs(time: Duration) -> String {
+    format!(
+        "VACUUM has no online way, and blocks writers for longer than is allowed; pass --max-lock={} if they can wait \
+         that long, or remove the statement",
+        locked::sufficient(time)
+    )
+}
+
+fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+    let (conn, limit) = (runner.job.conn(), runner.job.options.sql.effective_max_lock());
+    if let Some(mode) = step.statement.settings.auto_vacuum {
+        conn.pragma_update(None, "auto_vacuum", mode).doing(WHAT)?;
+    }
+    let (cancel, began) = (&runner.job.options.cancel, Instant::now());
+    let (done, is_late) = loop {
+        let (done, is_late) = deadline::within(conn, Some(limit), cancel, || {
+            without_waiting(|| conn.execute_batch(&step.sql).doing(WHAT))
+        });
+        let gives_up = deadline::is_cancelled(cancel) || began.elapsed() > LOCK_WAIT_MAX;
+        if gives_up || !done.as_ref().is_err_and(DbError::is_busy) {
+            break (done, is_late);
+        }
+        std::thread::sleep(Duration::from_millis(1));
+    };
+    if done.is_err() && is_late {
+        let needed = locked::estimate::vacuum(conn)?.max(limit * 2);
+        return Err(RunError::Blocked {
+            at: place(runner.job.migration, &step.statement),
+            problem: format!("{}; the statements before it are done", vacuum_needs(needed)),
+        });
+    }
+    done?;
+    Ok(runner.job.session.accept_schema()?)
+}

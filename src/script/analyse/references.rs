@@ -1,0 +1,125 @@
+//! What foreign keys mean for a file as a whole: references that it leaves dangling, and keys that hold only at its end.
+
+use rusqlite::Connection;
+
+use super::Refusal;
+use super::rehearse::Step;
+use crate::db::effects::TableWrites;
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::{all, ident};
+use crate::db::{self, DbError, Sql};
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Ddl, Statement};
+
+/// A foreign key that refers to a dropped table at the end of the file.
+#[derive(Clone, Debug)]
+pub(crate) struct Dangling {
+    pub child: String,
+    columns: Vec<String>,
+}
+
+/// Notes on each `DROP TABLE` the foreign keys that it leaves dangling. `scratch` has the schema that `steps` leave.
+pub(super) fn mark_dangling(scratch: &Connection, steps: &mut [Step]) -> Result<(), DbError> {
+    let sql = "SELECT t.name, json_group_array(k.\"from\") \
+               FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
+               WHERE t.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE GROUP BY t.name, k.id";
+    for step in steps.iter_mut().filter(|step| step.is_effective) {
+        let Some(table) = step.dropped_table() else { continue };
+        if db::relation(scratch, table)?.is_none() {
+            step.dangling = scratch.all("list foreign keys", sql, [table], |row| {
+                Ok(Dangling { child: row.get(0)?, columns: db::json_column(row, 1)? })
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to drop a table to which rows still refer while foreign keys are on: `SQLite` would delete those rows, or
+/// fail. Looks only at the children for which `is_known` says that `conn` has their rows as the statement finds them.
+pub(crate) fn check_dangling(
+    conn: &Connection,
+    step: &Step,
+    is_known: impl Fn(&str) -> bool,
+) -> Result<Option<Refusal>, DbError> {
+    let keys =
+        step.dangling.iter().filter(|key| step.statement.foreign_keys && is_known(&key.child));
+    for Dangling { child, columns } in keys {
+        let refers = all(columns.iter().map(|name| format!("t.{} IS NOT NULL", ident(name))));
+        let sql = format!("SELECT 1 FROM main.{} AS t WHERE {refers}", ident(child));
+        match conn.has("look for rows that refer to a table", &sql, []) {
+            Ok(true) => {}
+            // The table or the column does not exist yet.
+            Err(error) if !error.is_row_error() => return Err(error),
+            _ => continue,
+        }
+        let keep = if step.statement.settings.sets_foreign_keys {
+            "write PRAGMA foreign_keys = OFF first"
+        } else {
+            "pass --foreign-keys=off"
+        };
+        return Ok(Some(Refusal(format!(
+            "rows of table {} refer to {}, and DROP TABLE never cascades here; {keep} to keep those rows as they are, \
+             or delete them earlier in the file",
+            ident(child),
+            ident(step.dropped_table().unwrap_or_default())
+        ))));
+    }
+    Ok(None)
+}
+
+/// Whether the first of `statements` renames a table that a later one drops. Under `legacy_alter_table` its children
+/// then keep their references, as they do when foreign keys are off.
+pub(super) fn is_renamed_away(statements: &[Statement]) -> bool {
+    let Some(Action::Schema(Ddl::RenameTable { to, .. })) =
+        statements.first().map(|one| &one.action)
+    else {
+        return false;
+    };
+    statements.iter().any(|later| {
+        matches!(&later.action, Action::Schema(Ddl::Drop { kind, name }) if kind == "table" && name.eq_ignore_ascii_case(to))
+    })
+}
+
+/// The deferred foreign keys that `step` may violate. `scratch` has the schema as the step finds it.
+pub(super) fn deferred_keys(scratch: &Connection, step: &Step) -> Result<Vec<ForeignKey>, DbError> {
+    let defers_all = step.statement.settings.defers_foreign_keys;
+    let any = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND sql LIKE '%deferred%'";
+    let Some(effects) = step.effects().filter(|effects| !effects.direct.is_empty()) else {
+        return Ok(Vec::new());
+    };
+    if !step.statement.foreign_keys || !defers_all && !scratch.has("read the schema", any, [])? {
+        return Ok(Vec::new());
+    }
+    let writes = |table: &str| {
+        let all = effects.direct.iter().chain(effects.triggers.values().flatten());
+        let found = all.filter(|(name, _)| name.eq_ignore_ascii_case(table));
+        found.map(|(_, writes)| writes).collect::<Vec<&TableWrites>>()
+    };
+    let updates = |writes: &TableWrites, column: &str| {
+        writes.updates.iter().any(|name| name.eq_ignore_ascii_case(column) || name == "ROWID")
+    };
+    let may_violate = |key: &ForeignKey| {
+        key.columns.iter().any(|(from, to)| {
+            writes(&key.child).iter().any(|child| child.inserts || updates(child, from))
+                || writes(&key.parent).iter().any(|parent| parent.deletes || updates(parent, to))
+        })
+    };
+    let mut keys = Vec::new();
+    for key in ForeignKey::all(scratch)?.into_iter().filter(may_violate) {
+        let definition =
+            db::relation(scratch, &key.child)?.map(|[.., sql]| sql).unwrap_or_default();
+        let is_deferred = Tokens::new(&definition)
+            .is_ok_and(|tokens| tokens.all().any(|at| tokens.skip(at, "initially deferred") > at));
+        keys.extend((defers_all || is_deferred).then_some(key));
+    }
+    Ok(keys)
+}
+
+/// Whether `step` writes a table of one of `keys`, and so may repair what an earlier statement has violated.
+pub(super) fn may_repair(step: &Step, keys: &[ForeignKey]) -> bool {
+    let written = step.effects().into_iter().flat_map(|effects| effects.direct.keys());
+    written.into_iter().any(|table| {
+        let is = |name: &str| name.eq_ignore_ascii_case(table);
+        keys.iter().any(|key| is(&key.child) || is(&key.parent))
+    })
+}

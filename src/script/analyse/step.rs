@@ -1,0 +1,174 @@
+//! A statement that `SQLite` has judged, with what it reads and writes and the ways in which it can run.
+
+use super::query::Rows;
+use super::references::Dangling;
+use super::rehearse::{cut, split_creation};
+use super::{Batched, Reads, Refusal};
+use crate::db::effects::Effects;
+use crate::db::quote::ident;
+use crate::migration::script::clauses::Body;
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Ddl, Statement, Temporary, Upkeep};
+
+/// One statement, as it will run.
+#[derive(Clone, Debug)]
+pub(crate) struct Step {
+    /// Its position in the file, from 0.
+    pub position: usize,
+    /// With the settings of this run.
+    pub statement: Statement,
+    /// Its text, with one instant in place of the clock.
+    pub sql: String,
+    pub how: How,
+    /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
+    pub is_effective: bool,
+    /// Why it runs only if the file is one transaction.
+    pub not_in_place: Option<Refusal>,
+    /// It may repair a deferred foreign key that an earlier statement violates; in place, that one would fail.
+    pub prefers_one_transaction: bool,
+    /// Whether it calls the user's functions.
+    pub calls_functions: bool,
+    /// The foreign keys that still refer to the table that it drops when the file ends.
+    pub dangling: Vec<Dangling>,
+    /// Its part in an online rebuild.
+    pub rebuild: Option<crate::script::rebuild::Part>,
+    /// What the user should know before it runs.
+    pub warnings: Vec<String>,
+}
+
+/// How a statement runs in place.
+#[derive(Clone, Debug)]
+pub(crate) enum How {
+    /// In batches, after `create` has made its table.
+    Batched { batched: Box<Batched>, create: Option<String> },
+    /// As written, in one transaction.
+    Plain { effects: Effects, reads: Reads },
+    /// By [`crate::script::afterwards`].
+    Afterwards,
+}
+
+impl Default for How {
+    fn default() -> Self {
+        Self::Plain { effects: Effects::default(), reads: Reads::new() }
+    }
+}
+
+impl Step {
+    pub fn new(position: usize, statement: Statement, sql: String, how: How) -> Self {
+        Self {
+            position,
+            statement,
+            sql,
+            how,
+            is_effective: true,
+            not_in_place: None,
+            prefers_one_transaction: false,
+            calls_functions: false,
+            dangling: Vec::new(),
+            rebuild: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    pub fn batched(&self) -> Option<&Batched> {
+        if let How::Batched { batched, .. } = &self.how { Some(batched) } else { None }
+    }
+
+    /// Its change of the database's schema; `None` for a temporary object, and for `CREATE TABLE .. AS`.
+    pub fn ddl(&self) -> Option<&Ddl> {
+        match &self.statement.action {
+            Action::Schema(ddl) if self.statement.temporary != Temporary::Target => Some(ddl),
+            _ => None,
+        }
+    }
+
+    /// As [`Self::ddl`], including `CREATE TABLE .. AS`.
+    pub fn schema_change(&self) -> Option<Ddl> {
+        if self.statement.action != Action::Rows || self.statement.temporary == Temporary::Target {
+            return self.ddl().cloned();
+        }
+        let (name, ..) = self.begins_with("create").then(|| split_creation(&self.sql))??;
+        Some(Ddl::Create { kind: "table".to_owned(), name })
+    }
+
+    pub fn upkeep(&self) -> Option<&Upkeep> {
+        if let Action::Afterwards(upkeep) = &self.statement.action { Some(upkeep) } else { None }
+    }
+
+    pub fn begins_with(&self, keyword: &str) -> bool {
+        self.sql.get(..keyword.len()).is_some_and(|word| word.eq_ignore_ascii_case(keyword))
+    }
+
+    /// The table that it drops.
+    pub fn dropped_table(&self) -> Option<&str> {
+        match self.ddl()? {
+            Ddl::Drop { kind, name } if kind == "table" => Some(name),
+            _ => None,
+        }
+    }
+
+    /// What it writes.
+    pub fn effects(&self) -> Option<&Effects> {
+        match &self.how {
+            How::Batched { batched, .. } => Some(&batched.effects),
+            How::Plain { effects, .. } => Some(effects),
+            How::Afterwards => None,
+        }
+    }
+
+    /// What it reads to compute rows.
+    pub fn reads(&self) -> Reads {
+        match &self.how {
+            How::Batched { batched, .. } => batched.reads(),
+            How::Plain { reads, .. } => reads.clone(),
+            How::Afterwards => Reads::new(),
+        }
+    }
+
+    /// Whether it may change the rows or the definition of `table`.
+    pub fn changes(&self, table: &str) -> bool {
+        let effects = self.effects().into_iter();
+        let written =
+            effects.flat_map(|all| all.direct.iter().chain(all.triggers.values().flatten()));
+        let mut changed = written.map(|(name, _)| name.as_str());
+        changed.any(|name| name.eq_ignore_ascii_case(table))
+            || self
+                .ddl()
+                .and_then(Ddl::changed_table)
+                .is_some_and(|name| name.eq_ignore_ascii_case(table))
+    }
+
+    /// Whether it writes `sqlite_schema`, which only the locked way does.
+    pub fn is_locked_only(&self) -> bool {
+        self.statement.settings.writable_schema
+            && self.statement.action == Action::Rows
+            && ["sqlite_schema", "sqlite_master"]
+                .contains(&cut(&self.sql).table.to_ascii_lowercase().as_str())
+    }
+
+    /// Its text as one statement for this build of `SQLite`, which has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`.
+    pub fn whole_sql(&self) -> String {
+        self.without_limit().unwrap_or_else(|| self.sql.clone())
+    }
+
+    fn without_limit(&self) -> Option<String> {
+        let batched = self.batched().filter(|batched| batched.query.is_ordered())?;
+        let (Body::Update { filter, .. } | Body::Delete(filter)) = &batched.clauses.body else {
+            return None;
+        };
+        let (table, tokens) = (batched.driver()?, Tokens::new(&self.sql).ok()?);
+        let end = tokens.find(tokens.all(), "where returning order limit")?;
+        let key =
+            table.scan.qualified(&ident(batched.clauses.alias.as_ref().unwrap_or(&table.name)));
+        let chosen = batched.query.keys_only().sql(Rows::All, false);
+        // With a FROM clause, the condition also pairs the rows.
+        let is_join = matches!(batched.clauses.body, Body::Update { from: Some(_), .. });
+        let pairs = filter.condition.as_deref().filter(|_| is_join).unwrap_or("1");
+        let sql = format!(
+            "{} WHERE ({pairs}) AND ({}) IN ({chosen})",
+            tokens.text(0..end),
+            key.columns()
+        );
+        Some(crate::function::restore_names(&sql))
+    }
+}

@@ -1,0 +1,216 @@
+//! The locked way: runs statements as they are written, in one transaction, with the same records as the other ways.
+
+pub(crate) mod counts;
+pub(crate) mod deadline;
+pub(crate) mod estimate;
+
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use self::counts::Counts;
+pub(crate) use self::estimate::estimate;
+use super::analyse::rehearse::{Step, place, statements};
+use super::analyse::schema_edits::SchemaEdits;
+use super::analyse::settings;
+use super::in_place::plain;
+use super::in_place::replicated;
+use super::ledger::Ledger;
+use super::run::Runner;
+use super::undo::capture;
+use super::{afterwards, history};
+use crate::db::{self, DbError, Table};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::options::RunOptions;
+use crate::job::state::{self, ChangeKind, ChangeRow, Counters, Phase};
+
+/// How the locked way has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(crate) enum Locked {
+    Done,
+    /// The limit was reached, and everything was rolled back.
+    TooLong,
+}
+
+/// Whether `steps` can run under the lock: none has begun in batches, calls the user's functions, or writes a
+/// replicated table.
+pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Result<bool, DbError> {
+    for step in steps {
+        if step.calls_functions || replicated::written(conn, step)?.is_some() {
+            return Ok(false);
+        }
+    }
+    Ok(ledger.current.is_none())
+}
+
+/// Runs `steps`, which are the ledger's next statements, in one transaction, and then those among them that run
+/// afterwards. Without a `limit`, warns if the lock has lasted longer than `--max-lock`.
+///
+/// # Errors
+/// [`RunError::Statement`] if a statement fails; nothing of `steps` has happened then.
+pub(crate) fn run(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    limit: Option<Duration>,
+) -> Result<Locked> {
+    let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
+    if inside > 0
+        && transact(runner, &steps[..inside], steps.len() - inside, limit)? == Locked::TooLong
+    {
+        return Ok(Locked::TooLong);
+    }
+    afterwards::run(runner, steps).map(|()| Locked::Done)
+}
+
+/// Runs `steps`, which `trailing` statements follow that run afterwards.
+fn transact(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    trailing: usize,
+    limit: Option<Duration>,
+) -> Result<Locked> {
+    let (migration, options) = (runner.job.migration, runner.job.options);
+    let completes =
+        runner.ledger.done.len() + steps.len() + trailing == statements(migration).len();
+    runner.route(false)?;
+    let mut changes = counters(runner, steps)?;
+    runner.job.turn()?;
+    runner.job.pace.stage(Stage::Preparing, 0, 0);
+    db::fire_triggers(runner.job.conn(), true)?;
+    let (mut running, mut is_late, mut began) = (&steps[0], false, Instant::now());
+    let done = runner.transact_drained(None, |conn, ledger| {
+        began = Instant::now();
+        let is_over = || limit.is_some_and(|limit| began.elapsed() >= limit);
+        let stops = || is_over() || deadline::is_cancelled(&options.cancel);
+        let (applied, _) = deadline::within(conn, limit, &options.cancel, || {
+            apply(conn, ledger, steps, &mut |step, ledger| {
+                running = step;
+                if stops() {
+                    return Err(RunError::Interrupted { doing: "running a file" });
+                }
+                plain::check_drop(conn, (migration, options), ledger, step)
+            })
+        });
+        // An interruption may have cut dotfill's own records short, so late work is never committed.
+        if stops() {
+            is_late = is_over();
+            return Err(RunError::Interrupted { doing: "running a file" });
+        }
+        let rows = record(conn, (migration.id.as_str(), steps), &mut changes, &applied?)?;
+        if completes {
+            history::complete(conn, migration, options)?;
+        }
+        Ok(rows)
+    });
+    let held = began.elapsed();
+    // After an interruption, neither of these has happened.
+    capture::take_events();
+    settings::restore(runner.job.conn(), &running.statement)?;
+    match done {
+        Err(_) if is_late => return Ok(Locked::TooLong),
+        Err(error) => return Err(plain::failure_of_all(migration, running, error)),
+        Ok(rows) => runner.rows_written += rows,
+    }
+    if let Some(warning) = overrun(held, options).filter(|_| limit.is_none()) {
+        runner.job.monitor.warn(&format!("{}: {warning}", place(migration, &steps[0].statement)));
+    }
+    Ok(Locked::Done)
+}
+
+/// Runs `steps` inside the caller's transaction, except those that run afterwards, and records all of them as done.
+/// Calls `before` ahead of each. Returns how many rows each has written.
+pub(crate) fn apply<'s>(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    steps: &'s [Step],
+    before: &mut dyn FnMut(&'s Step, &Ledger) -> Result<()>,
+) -> Result<Vec<u64>> {
+    let (mut counts, mut edits) = (Counts::new(steps), SchemaEdits::default());
+    let keeps_undo = can_roll_back_after(ledger, steps);
+    if steps.iter().any(|step| step.ddl().is_some()) {
+        ledger.watches.iter().try_for_each(|watch| watch.drop_triggers(conn))?;
+    }
+    let mut written = Vec::new();
+    for step in steps {
+        before(step, ledger)?;
+        edits.before(conn, step)?;
+        written.push(plain::run_whole(conn, ledger, step, (&mut counts, keeps_undo))?);
+        ledger.done.push(step.statement.digest.clone());
+    }
+    edits.finish(conn)?;
+    settings::drop_temporary_objects(conn)?;
+    ledger.verified = ledger.last_record(conn)?;
+    ledger.watch_all(conn, &[])?;
+    Ok(written)
+}
+
+/// Whether the file can still be rolled back once `steps` have run. If not, their rows need no undo records.
+fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
+    let mut after = ledger.clone();
+    for step in steps.iter().filter(|step| step.is_effective) {
+        if let Some(ddl) = step.schema_change() {
+            after.note_schema_change(&ddl, step.statement.line, 0);
+        }
+    }
+    after.can_roll_back() && !steps.iter().any(Step::is_locked_only)
+}
+
+/// The rows of counters for the statements that the other ways run in batches. Counts before the lock is taken.
+fn counters(runner: &Runner<'_, '_>, steps: &[Step]) -> Result<Vec<ChangeRow>, DbError> {
+    let (id, conn, mut changes) = (runner.job.id(), runner.job.conn(), Vec::new());
+    for (step, batched) in steps.iter().filter_map(|step| Some((step, step.batched()?))) {
+        let driver = batched.driver().and_then(|one| Table::read_to_index(conn, &one.name).ok());
+        changes.push(ChangeRow {
+            kind: ChangeKind::Statement,
+            rows_total: driver.map_or(Ok(0), |driver| driver.count_rows(conn))?,
+            filled: true,
+            phase: Phase::Following,
+            ..ChangeRow::new(0, id, step.position, &batched.clauses.table, batched.verb.as_str())
+        });
+    }
+    Ok(changes)
+}
+
+/// Stores `changes` with the rows that each of `steps` has `written`; returns their sum.
+fn record(
+    conn: &Connection,
+    (id, steps): (&str, &[Step]),
+    changes: &mut [ChangeRow],
+    written: &[u64],
+) -> Result<u64, DbError> {
+    let positions = steps[0].position..steps[0].position + steps.len();
+    for old in ChangeRow::of(conn, id)?.iter().filter(|old| positions.contains(&old.position)) {
+        old.remove(conn)?;
+    }
+    for change in changes.iter_mut() {
+        let rows_written = written[change.position - positions.start];
+        change.rows_total = change.rows_total.max(rows_written);
+        change.counters =
+            Counters { rows_passed: change.rows_total, rows_written, ..Counters::default() };
+        change.n = state::next_change_number(conn)?;
+        change.insert(conn)?;
+    }
+    Ok(changes.iter().map(|change| change.counters.rows_written).sum())
+}
+
+/// The warning for a lock that was `held` for longer than `--max-lock`.
+pub(crate) fn overrun(held: Duration, options: &RunOptions) -> Option<String> {
+    let limit = options.sql.effective_max_lock();
+    (held > limit && !limit.is_zero()).then(|| {
+        format!(
+            "other writers were blocked for {} ms, longer than --max-lock ({} ms), because this has no online way",
+            held.as_millis(),
+            limit.as_millis()
+        )
+    })
+}
+
+/// A round value of `--max-lock` that leaves a margin over the estimate `needed`.
+pub(crate) fn sufficient(needed: Duration) -> String {
+    match (needed * 2).as_millis().div_ceil(100).max(1) {
+        tenths @ ..10 => format!("{}ms", tenths * 100),
+        tenths => format!("{}s", tenths.div_ceil(10)),
+    }
+}

@@ -1,0 +1,225 @@
+//! Estimates how long statements hold the write lock if they run as written, from the sizes of their tables.
+//!
+//! Conditions are not evaluated: a statement counts as writing every row that it may write.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Sql, Table};
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Ddl, Upkeep};
+use crate::script::analyse::rehearse::{Step, cut};
+use crate::script::plan::sample::{indexed_table, ratio};
+
+// Assumed costs in seconds, on the slow side of a server with an SSD.
+const STATEMENT: f64 = 100e-6;
+const ROW_READ: f64 = 0.2e-6;
+/// With its undo record.
+const ROW_WRITTEN: f64 = 3e-6;
+const INDEX_ENTRY: f64 = 2e-6;
+const BYTE_READ: f64 = 1e-9;
+const BYTE_WRITTEN: f64 = 10e-9;
+const BYTE_TOKENISED: f64 = 60e-9;
+
+/// The rows whose mean size is taken for all.
+const ROWS_MEASURED: u32 = 32;
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Size {
+    rows: f64,
+    bytes: f64,
+    indexes: f64,
+}
+
+impl Size {
+    fn read(self) -> f64 {
+        self.rows * ROW_READ + self.bytes * BYTE_READ
+    }
+
+    fn write(self) -> f64 {
+        self.rows * (ROW_WRITTEN + self.indexes * INDEX_ENTRY) + self.bytes * BYTE_WRITTEN
+    }
+}
+
+/// The sizes of tables as the statements so far leave them, by their names in lower case.
+struct Sizes<'c> {
+    conn: &'c Connection,
+    known: HashMap<String, Size>,
+    /// The content table of each full-text table that the file has created.
+    contents: HashMap<String, String>,
+}
+
+/// How long `steps` take in one transaction, without those that run afterwards.
+pub(crate) fn estimate(conn: &Connection, steps: &[Step]) -> Result<Duration, DbError> {
+    let each = steps.iter().zip(each(conn, steps)?);
+    Ok(each.filter(|(step, _)| step.upkeep().is_none()).map(|(_, time)| time).sum())
+}
+
+/// How long each of `steps` holds the lock. `conn` has the tables as the first one finds them.
+pub(crate) fn each(conn: &Connection, steps: &[Step]) -> Result<Vec<Duration>, DbError> {
+    let mut sizes = Sizes { conn, known: HashMap::new(), contents: HashMap::new() };
+    steps.iter().map(|step| Ok(duration(STATEMENT + sizes.seconds(step)?))).collect()
+}
+
+/// How long `VACUUM` takes, which writes the database twice.
+pub(crate) fn vacuum(conn: &Connection) -> Result<Duration, DbError> {
+    Ok(duration(2.0 * BYTE_WRITTEN * ratio(db::used_bytes(conn)?, 1)))
+}
+
+fn duration(seconds: f64) -> Duration {
+    Duration::from_secs_f64(seconds.min(1e9))
+}
+
+impl Sizes<'_> {
+    fn seconds(&mut self, step: &Step) -> Result<f64, DbError> {
+        let all_bytes = || db::used_bytes(self.conn).map(|bytes| ratio(bytes, 1));
+        match &step.statement.action {
+            Action::Afterwards(Upkeep::Vacuum) => Ok(vacuum(self.conn)?.as_secs_f64()),
+            Action::Afterwards(Upkeep::Analyze) => Ok(all_bytes()? * BYTE_READ),
+            Action::Afterwards(Upkeep::Reindex) => Ok(all_bytes()? * BYTE_WRITTEN),
+            Action::Afterwards(_) | Action::Header(_) => Ok(0.0),
+            Action::Schema(ddl) => self.change_schema(step, ddl),
+            Action::Rows | Action::Other => self.write_rows(step),
+        }
+    }
+
+    fn change_schema(&mut self, step: &Step, ddl: &Ddl) -> Result<f64, DbError> {
+        Ok(match ddl {
+            _ if !step.is_effective => 0.0,
+            Ddl::Create { kind, name } if kind == "table" => {
+                let content = content_table(&step.sql);
+                self.contents.extend(content.map(|table| (name.to_ascii_lowercase(), table)));
+                *self.of(name)? = Size::default();
+                0.0
+            }
+            Ddl::Create { .. } => {
+                let Some(table) = indexed_table(step) else { return Ok(0.0) };
+                let size = self.of(&table)?;
+                size.indexes += 1.0;
+                size.read() + size.rows * INDEX_ENTRY
+            }
+            Ddl::Drop { kind, name } if kind == "table" => {
+                let size = std::mem::take(self.of(name)?);
+                size.read() * (1.0 + size.indexes)
+            }
+            Ddl::Drop { kind, name } if kind == "index" => {
+                let sql = "SELECT tbl_name FROM sqlite_schema WHERE name = ?1 COLLATE NOCASE";
+                match self
+                    .conn
+                    .first("read the schema", sql, [name], |row| row.get::<_, String>(0))?
+                {
+                    Some(table) => self.of(&table)?.rows * ROW_READ,
+                    None => 0.0,
+                }
+            }
+            Ddl::DropColumn { table, .. } => Size { indexes: 0.0, ..*self.of(table)? }.write(),
+            Ddl::AddColumn { table, .. } if checks_rows(&step.sql) => self.of(table)?.read(),
+            Ddl::Alter { table } => self.of(table)?.read(),
+            Ddl::RenameTable { from, to } => {
+                let size = std::mem::take(self.of(from)?);
+                *self.of(to)? = size;
+                0.0
+            }
+            Ddl::Drop { .. } | Ddl::AddColumn { .. } | Ddl::RenameColumn { .. } => 0.0,
+        })
+    }
+
+    fn write_rows(&mut self, step: &Step) -> Result<f64, DbError> {
+        let (mut seconds, mut source) = (0.0, Size::default());
+        for table in step.reads().keys() {
+            let size = *self.of(table)?;
+            seconds += size.read();
+            source = if size.rows > source.rows { size } else { source };
+        }
+        if step.statement.action != Action::Rows {
+            return Ok(seconds);
+        }
+        let target = cut(&step.sql).table;
+        if let Some(content) = self.reindexed(step, &target)? {
+            let size = *self.of(&content)?;
+            return Ok(size.write() + size.bytes * BYTE_TOKENISED);
+        }
+        let Some(effects) = step.effects() else { return Ok(seconds) };
+        for (table, writes) in &effects.direct {
+            let size = self.of(table)?;
+            if writes.inserts {
+                (size.rows, size.bytes) = (size.rows + source.rows, size.bytes + source.bytes);
+                seconds += Size { indexes: size.indexes, ..source }.write();
+            } else {
+                source = if size.rows > source.rows { *size } else { source };
+                seconds += size.write();
+            }
+        }
+        let by_triggers = effects.triggers.values().flatten().count();
+        Ok(seconds + ratio(by_triggers as u64, 1) * source.write())
+    }
+
+    /// The table whose rows `step` indexes, if it is a command to a full-text table that goes through all of them.
+    fn reindexed(&self, step: &Step, target: &str) -> Result<Option<String>, DbError> {
+        if !is_search_command(&step.sql) {
+            return Ok(None);
+        }
+        let definition = db::relation(self.conn, target)?.map(|[.., sql]| sql);
+        let content = self.contents.get(&target.to_ascii_lowercase()).cloned();
+        let content = content.or_else(|| content_table(&definition?));
+        Ok(Some(content.unwrap_or_else(|| format!("{target}_content"))))
+    }
+
+    fn of(&mut self, table: &str) -> Result<&mut Size, DbError> {
+        let name = table.to_ascii_lowercase();
+        let size = self.known.get(&name).copied().map_or_else(|| measure(self.conn, table), Ok)?;
+        Ok(self.known.entry(name).or_insert(size))
+    }
+}
+
+/// The size of a table; zero if there is no ordinary table of that name.
+fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
+    let what = "measure a table";
+    let Some([kind, name, _]) = db::relation(conn, name)? else { return Ok(Size::default()) };
+    if kind == "virtual" {
+        return measure(conn, &format!("{name}_content"));
+    }
+    let rows: u64 = match Table::read_to_index(conn, &name) {
+        Ok(table) => table.count_rows(conn)?,
+        Err(_) if kind == "shadow" => {
+            conn.value(what, &format!("SELECT count(*) FROM {}", ident(&name)), [])?
+        }
+        Err(_) => 0,
+    };
+    let indexes = "SELECT count(*) FROM sqlite_schema WHERE type = 'index' AND tbl_name = ?1";
+    let (rows, indexes) = (ratio(rows, 1), conn.value(what, indexes, [&name])?);
+    let columns = "SELECT name FROM pragma_table_info(?1)";
+    let columns = conn.all(what, columns, [&name], |row| row.get::<_, String>(0))?;
+    let lengths = list(columns.iter().map(|column| format!("octet_length({})", ident(column))));
+    let sql = format!("SELECT {lengths} FROM {} LIMIT {ROWS_MEASURED}", ident(&name));
+    let row_bytes = |row: &rusqlite::Row<'_>| {
+        (0..columns.len()).map(|at| Ok(row.get::<_, Option<u64>>(at)?.unwrap_or(0))).sum()
+    };
+    let measured: Vec<u64> =
+        if rows > 0.0 { conn.all(what, &sql, [], row_bytes)? } else { Vec::new() };
+    Ok(Size { rows, bytes: rows * ratio(measured.iter().sum(), measured.len() as u64), indexes })
+}
+
+/// Whether `ADD COLUMN` makes `SQLite` check the existing rows.
+fn checks_rows(sql: &str) -> bool {
+    Tokens::new(sql).is_ok_and(|tokens| tokens.find(tokens.all(), "check as").is_some())
+}
+
+/// Whether `sql` is `INSERT INTO f (f) VALUES ('rebuild')`, or another command that goes through a whole full-text index.
+pub(crate) fn is_search_command(sql: &str) -> bool {
+    let Ok(tokens) = Tokens::new(sql) else { return false };
+    let Some(values) = tokens.find(tokens.all(), "values") else { return false };
+    let command = tokens.name(values + 2).to_ascii_lowercase();
+    tokens.name(values.wrapping_sub(2)).eq_ignore_ascii_case(&cut(sql).table)
+        && ["rebuild", "optimize", "integrity-check"].contains(&command.as_str())
+}
+
+/// The table that the `content` option of a full-text table names.
+pub(crate) fn content_table(definition: &str) -> Option<String> {
+    let tokens = Tokens::new(definition).ok().filter(|tokens| tokens.is(1, "virtual"))?;
+    let option = tokens.all().find(|at| tokens.is(*at, "content") && tokens.is(at + 1, "="))?;
+    Some(tokens.name(option + 2))
+}
