@@ -44,7 +44,12 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
         return modes::back(to, context);
     }
     let (migration, options) = (context.migration()?, context.options()?);
-    let report = context.watch(|show| engine::rollback(&context.db, &migration, &options, show))?;
+    let report = context.watch(|show| engine::rollback(&context.db, &migration, &options, show));
+    if report.is_err() && migration.script().is_some() {
+        // The rows that have met an obstacle are on the list. The rollback's own error matters more than the list's.
+        let _ = super::script::list_left(context, migration.id.as_str());
+    }
+    let report = report?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     if migration.script().is_some() {
         super::script::list_left(context, &report.migration)?;

@@ -68,10 +68,14 @@ pub(super) fn start(cli: &Cli, cancel: &Arc<AtomicBool>) -> Result<Functions, Fa
 /// The options as they were given, for a suggested command that needs the same code.
 pub(super) fn repeated(cli: &Cli) -> String {
     let mut words = String::new();
-    for name in ["functions", "function", "load-extension", "workers", "function-timeout"] {
+    let code = ["functions", "function", "load-extension", "workers", "function-timeout"];
+    for name in code.into_iter().chain(["crsqlite", "agent", "user-triggers"]) {
         for value in cli.args.try_get_raw(name).ok().flatten().into_iter().flatten() {
             let _ = write!(words, " --{name} {}", word(&value.to_string_lossy()));
         }
+    }
+    if matches!(cli.args.try_get_one::<bool>("linked"), Ok(Some(true))) {
+        words.push_str(" --linked");
     }
     words
 }

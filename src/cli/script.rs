@@ -77,7 +77,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(super::run::written(script.bytes_written));
     }
     match script.dropped_at_line {
-        _ if script.can_roll_back => lines.push(("undo", context.command("rollback"))),
+        _ if script.can_roll_back => lines.push(("undo", with_functions(context, "rollback"))),
         Some(line) => lines
             .push(("undo", format!("not possible: line {line} has dropped a table or a column"))),
         None => {}
@@ -108,6 +108,9 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     let closed = if is_closed { ", closed" } else { "" };
     let state = match &report.reason {
         Some(reason) => format!("stopped: {reason}"),
+        None if script.ran_earlier => format!(
+            "done and verified earlier{closed}; this run changed nothing, and the counts are of the earlier run"
+        ),
         None if report.attached => format!("done and verified by another process{closed}"),
         None => format!("done and verified{closed}"),
     };
@@ -174,13 +177,20 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     ];
     lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
     let Some(reason) = &report.reason else {
+        if !report.kept.is_empty() {
+            let again = with_functions(context, "rollback");
+            lines.push((
+                "undo log",
+                format!("keeps what was not restored, until `forget`; `{again}` tries it again"),
+            ));
+        }
         lines.extend(output::next(
-            context.command("run"),
+            with_functions(context, "run"),
             "runs it again, also after an edit; `forget` removes dotfill's tables",
         ));
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };
-    lines.extend(output::next(context.command("rollback"), "continues"));
+    lines.extend(output::next(with_functions(context, "rollback"), "continues"));
     format!("{}: rolled back in part: {reason}\n{}", report.migration, output::aligned(&lines))
 }
 
@@ -200,7 +210,7 @@ pub(super) fn list_left(context: &Context, id: &str) -> Result<(), Failure> {
     Ok(written.and_then(|()| output.into_inner()?.finish()).map_err(failed)?)
 }
 
-/// A suggested command that evaluates statements, with the code that this command was given.
+/// A suggested command that writes rows, with the code and the access that this command was given.
 fn with_functions(context: &Context, verb: &str) -> String {
     context.command(verb) + &super::functions::repeated(&context.cli)
 }

@@ -8,6 +8,7 @@ use super::analyse::connection::Equipment;
 use super::analyse::references::check_dangling;
 use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
 use super::conflicts::rules::RowStates;
+use super::conflicts::write_log::WriteLog;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use crate::db::application::Definition;
@@ -216,12 +217,19 @@ pub(crate) fn check_unedited(known: &MigrationRow, migration: &Migration) -> Res
     ))
 }
 
-/// Refuses a file while another unfinished one writes its tables.
-fn check_is_free(conn: &Connection, migration: &Migration, steps: &[Step]) -> Result<()> {
+/// Refuses a file while another unfinished one writes its tables, or works on a table that this one writes. Two files may
+/// start together, so this is repeated in the transaction that claims the tables.
+pub(super) fn check_is_free(
+    conn: &Connection,
+    migration: &Migration,
+    steps: &[Step],
+) -> Result<()> {
     let mut used: Vec<String> =
         super::conflicts::write_log::wanted(steps).into_iter().map(|(table, _)| table).collect();
+    let effects = steps.iter().filter_map(Step::effects);
+    let written: Vec<String> = effects.flat_map(|effects| effects.direct.keys().cloned()).collect();
+    used.extend(written.iter().cloned());
     for step in steps {
-        used.extend(step.effects().into_iter().flat_map(|effects| effects.direct.keys().cloned()));
         used.extend(
             step.batched().into_iter().flat_map(|batched| batched.other_reads.keys().cloned()),
         );
@@ -243,16 +251,18 @@ fn check_is_free(conn: &Connection, migration: &Migration, steps: &[Step]) -> Re
     for (other, ledger) in
         Ledger::all(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str())
     {
-        let mut written = ledger.watches.iter().filter(|watch| watch.is_written);
-        if let Some(watch) =
-            written.find(|watch| used.iter().any(|table| table.eq_ignore_ascii_case(&watch.table)))
-        {
+        let is_shared = |watch: &&WriteLog| {
+            let is_same = |table: &String| table.eq_ignore_ascii_case(&watch.table);
+            watch.is_written && used.iter().any(is_same) || written.iter().any(is_same)
+        };
+        if let Some(watch) = ledger.watches.iter().find(is_shared) {
+            let verb = if watch.is_written { "writes" } else { "reads" };
             let end =
                 if Phase::of(conn, &other)? == Some(Phase::Following) { "close" } else { "run" };
             return Err(RunError::refused(
                 migration.id.as_str(),
                 format!(
-                    "migration {other} writes table {}, and is not finished",
+                    "migration {other} {verb} table {}, and is not finished",
                     ident(&watch.table)
                 ),
                 format!(
@@ -314,11 +324,15 @@ pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         let mut ledger = if let Some(ledger) = continued(conn, migration, options)? {
             ledger
         } else {
-            Ledger::read(conn, id)?.map_or(Ok(()), |rolled_back| rolled_back.remove(conn))?;
+            let rolled_back = Ledger::read(conn, id)?;
             ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
             let mut ledger = Ledger::new(conn)?;
             ledger.adopt(conn, id, options)?;
             ledger.create(conn, id)?;
+            if let Some(rolled_back) = rolled_back {
+                ledger.inherit_kept(conn, &rolled_back)?;
+                rolled_back.remove(conn)?;
+            }
             state::event(
                 conn,
                 id,

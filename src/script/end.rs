@@ -107,6 +107,9 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
     if let Some(why) = why_final(conn, &ledger)? {
         return Ok(Some(why));
     }
+    if Phase::of(conn, migration.id.as_str())? == Some(Phase::RollingBack) && ledger.is_blocked {
+        return Ok(Some("its rollback has met an obstacle".to_owned()));
+    }
     let is_damaged =
         ledger.record(conn, ledger.last_record(conn)?)?.is_some_and(|record| record.data.is_none());
     Ok(match check_intact(conn, migration, &ledger) {

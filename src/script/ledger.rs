@@ -1,11 +1,13 @@
 //! What a database keeps of a SQL file.
 //!
-//! # Tables (version 1)
+//! # Tables (version 2)
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
 //!   without gaps. `data` is a [`super::undo::block`] if `kind` is `rows`, else a [`super::undo::schema_undo::Inverse`] as JSON.
-//!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries.
+//!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
+//!   what it does not restore under negative ids ([`super::undo::kept`]).
+//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`super::conflicts::pins`]).
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
@@ -27,7 +29,7 @@ use crate::job::options::RunOptions;
 use crate::job::triggers;
 use crate::migration::script::Ddl;
 
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
@@ -60,6 +62,12 @@ pub(super) struct Ledger {
     /// The tables that the file has created, by their latest names.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub created: Vec<Created>,
+    /// The positions of the statements that are known to have changed no orphans ([`super::undo::orphans`]).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub had_parents: Vec<i64>,
+    /// Whether its last rollback has ended at an obstacle. It may then be forgotten.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_blocked: bool,
     /// The version of `SQLite` whose results its statements give, if that is not our own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sqlite: Option<SqliteVersion>,
@@ -101,6 +109,8 @@ pub(super) struct Current {
 #[derive(Debug)]
 pub(super) struct Record {
     pub id: i64,
+    /// The position of its statement.
+    pub position: i64,
     pub is_rows: bool,
     pub foreign_keys: bool,
     pub undone: usize,
@@ -132,7 +142,7 @@ impl Ledger {
             ));
         }
         conn.all(what, sql, [], |row| {
-            Ok((row.get(1)?, Self { n: row.get(0)?, ..db::json_column(row, 2)? }))
+            Ok((row.get(1)?, Self { n: row.get(0)?, version: VERSION, ..db::json_column(row, 2)? }))
         })
     }
 
@@ -175,6 +185,7 @@ impl Ledger {
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "drop dotfill's tables";
         self.watches.iter().try_for_each(|watch| watch.remove(conn))?;
+        self.drop_pins(conn)?;
         let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
         conn.execute_batch(&drops.concat()).doing(what)?;
         conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
@@ -314,7 +325,7 @@ impl Ledger {
 
     pub fn record(&self, conn: &Connection, id: i64) -> Result<Option<Record>, DbError> {
         let sql = format!(
-            "SELECT kind = 'rows', foreign_keys, undone, hash, data FROM {} WHERE id = ?1",
+            "SELECT kind = 'rows', foreign_keys, undone, hash, data, position FROM {} WHERE id = ?1",
             self.table("undo")
         );
         conn.first("read the undo log", &sql, [id], |row| {
@@ -323,6 +334,7 @@ impl Ledger {
                 data.filter(|data| hash == Some(blake3::hash(data).as_bytes())).map(<[u8]>::to_vec);
             Ok(Record {
                 id,
+                position: row.get(5)?,
                 is_rows: row.get(0)?,
                 foreign_keys: row.get(1)?,
                 undone: row.get(2)?,

@@ -40,4 +40,5 @@ pub(crate) use in_place::verify::verify_record;
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;
 pub(crate) use run::{report, run};
+pub(crate) use undo::kept::has_kept_records;
 pub(crate) use undo::rollback::rollback;

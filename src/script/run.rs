@@ -171,7 +171,12 @@ impl<'r, 'a> Runner<'r, 'a> {
                 .extend(follow::tables(self.job.migration).into_iter().map(|table| (table, true)));
         }
         self.job.turn()?;
+        let migration = self.job.migration;
         self.transact(|conn, ledger| {
+            // Of two files that have both passed their first check, the one without triggers gives way.
+            if ledger.watches.is_empty() {
+                super::check::check_is_free(conn, migration, steps)?;
+            }
             ledger.watch_all(conn, &wanted)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
             {
@@ -211,6 +216,7 @@ impl<'r, 'a> Runner<'r, 'a> {
                 ledger.watches.drain(..).partition(|watch| is_followed(&watch.table));
             ended.iter().try_for_each(|watch| watch.remove(conn))?;
             ledger.watches = kept;
+            ledger.drop_pins(conn)?;
             state::event(
                 conn,
                 id,

@@ -50,6 +50,16 @@ pub(super) trait Engine {
         monitor: &'a dyn Monitor,
     ) -> Result<RunReport>;
 
+    /// Adds what only this engine knows to the `report` of a migration that was closed before this run began.
+    fn report_earlier_run(&self, _: &Connection, _: &Migration, _: &mut RunReport) -> Result<()> {
+        Ok(())
+    }
+
+    /// Whether a migration that was rolled back still has values that its next run must not discard.
+    fn keeps_values_after_rollback(&self, _: &Connection, _: &str) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Verifies a finished migration again. Writes nothing.
     fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport>;
 

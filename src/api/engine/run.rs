@@ -122,6 +122,9 @@ pub(super) fn begin_again_after_rollback(
     }
     options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;
     options.sql.sqlite_version = crate::job::application::sqlite_version(&conn, &options)?;
+    if engine_of(migration).keeps_values_after_rollback(&conn, id)? {
+        return Ok(options);
+    }
     match super::forget_with(db, id, &options) {
         Err(error) if Phase::of(&conn, id)? == Some(Phase::RolledBack) => Err(error),
         // Another process may have been first.
@@ -150,7 +153,9 @@ fn settled(
             engine_of(migration).check_may_resume(conn, &row, migration).map(|()| None)
         }
         Phase::Closed if options.close => {
-            Ok(Some(told(attest(db, migration, &looking(options), monitor)?)))
+            let mut report = told(attest(db, migration, &looking(options), monitor)?);
+            engine_of(migration).report_earlier_run(conn, migration, &mut report)?;
+            Ok(Some(report))
         }
         _ => Ok(None),
     }

@@ -15,7 +15,7 @@ use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::report::{Cleared, RunReport};
-use crate::job::state::MigrationRow;
+use crate::job::state::{MigrationRow, Phase};
 use crate::job::{Job, Start, Unclaimed};
 use crate::migration::Migration;
 use crate::replica::compare::verify::{Verdict, VerifyReport};
@@ -49,11 +49,35 @@ impl Engine for ScriptEngine {
     ) -> Result<RunReport> {
         let mut job = job.claim(claiming, Start::default(), monitor)?;
         let mut report = RunReport::new(job.id());
+        let was_finished = MigrationRow::read(job.conn(), job.id()).is_ok_and(|row| {
+            row.is_some_and(|row| {
+                matches!(row.phase, Phase::Following | Phase::Closed)
+                    && row.digest == job.migration.digest
+            })
+        });
         let result = apart(script::run(&mut job, &mut report.rows_written)).and_then(|done| {
             script::report(job.conn(), job.migration, &mut report)?;
+            if let Some(script) = &mut report.script {
+                script.ran_earlier = was_finished && report.rows_written == 0;
+            }
             Ok((report, done.err()))
         });
         job.end_run(result)
+    }
+
+    fn report_earlier_run(
+        &self,
+        conn: &Connection,
+        migration: &Migration,
+        report: &mut RunReport,
+    ) -> Result<()> {
+        script::report(conn, migration, report)?;
+        report.script.iter_mut().for_each(|script| script.ran_earlier = true);
+        Ok(())
+    }
+
+    fn keeps_values_after_rollback(&self, conn: &Connection, id: &str) -> Result<bool> {
+        Ok(script::has_kept_records(conn, id)?)
     }
 
     fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport> {

@@ -151,10 +151,19 @@ impl<'w> Work<'w> {
 
     /// Whether a database that this run has finished now holds another one, as after `cp`.
     fn was_overwritten(&self, file: &File) -> bool {
+        let is_done_or_renamed = || {
+            let tally = self.tally.lock();
+            tally.is_done(&file.path) || !tally.has(&file.path)
+        };
+        let is_unfinished = |one: &Option<Standing>| {
+            one.as_ref().is_none_or(|one| {
+                !matches!(one.phase, Phase::Following | Phase::Closed | Phase::Applied)
+            })
+        };
         self.context.cli.verb == "run"
             && !self.context.flag("follow")
-            && self.tally.lock().is_done(&file.path)
-            && self.standings(&file.path).is_some_and(|all| all.iter().any(Option::is_none))
+            && is_done_or_renamed()
+            && self.standings(&file.path).is_some_and(|all| all.iter().any(is_unfinished))
     }
 
     /// Processes some databases. Those in use by other programs come last.

@@ -24,6 +24,8 @@ pub struct ScriptReport {
     pub dropped_at_line: Option<usize>,
     /// Whether its updates are applied again to rows that the application writes.
     pub is_followed: bool,
+    /// Whether the file was finished before this run began, so that this run has changed no row.
+    pub ran_earlier: bool,
 }
 
 /// What one statement has done, over all runs.

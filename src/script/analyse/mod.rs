@@ -15,7 +15,7 @@ pub(crate) mod settings;
 mod step;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc;
+use std::sync::{Arc, mpsc};
 
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
@@ -30,6 +30,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table
 use crate::function::{Calls, Functions};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
+use crate::script::conflicts::pins::Pins;
 use crate::script::copy::Selection;
 
 /// Columns by table, as the schema spells them. A table may be read without any of its columns.
@@ -69,6 +70,8 @@ pub(crate) struct Batched {
     pub other_reads: Reads,
     /// Whether evaluating it again for the same rows is harmless, and gives the same result.
     pub is_repeatable: bool,
+    /// How it is tied to an earlier copy or a later `DELETE`; known once it begins to run.
+    pub pins: Arc<Pins>,
     /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
     pub defers_foreign_keys: bool,
     /// How it makes its rows, if it can be the copy of an online rebuild.
@@ -153,6 +156,7 @@ fn analyse_clauses(
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
         is_repeatable: !is_random(sql),
         selection: None,
+        pins: Arc::default(),
         own_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
         verb,

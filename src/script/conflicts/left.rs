@@ -1,8 +1,8 @@
 //! The list of rows that a file, or its rollback, has left as they were.
 //!
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
-//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1; under -2
-//! it remembers the parents that it could not restore.
+//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1; under lower
+//! positions it keeps notes of its own ([`crate::script::undo::restore`]).
 
 use std::path::Path;
 
@@ -65,6 +65,22 @@ impl Ledger {
         );
         let values = (position, row.line, &row.table, &row.key, &row.reason, row.matches);
         conn.run("record a row that is left alone", &sql, values).map(drop)
+    }
+
+    /// Takes a row off the list, because the statement at `position` has been applied to it after all.
+    pub fn unlist(
+        &self,
+        conn: &Connection,
+        position: usize,
+        table: &str,
+        key: &str,
+    ) -> Result<(), DbError> {
+        let sql = format!(
+            "DELETE FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3 AND matches IS NOT NULL",
+            self.table("left")
+        );
+        conn.run("update the list of rows that were left alone", &sql, (position, table, key))
+            .map(drop)
     }
 
     pub fn each_left(

@@ -2,8 +2,12 @@
 //!
 //! - `_dotfill_notes_<n>_<w>(id, verb, changed, k.., o..)`: one row for each write, with the row's key after and before
 //!   it. `changed` names the columns that hold another value, in hexadecimal, each followed by a comma. A note that has
-//!   been read is deleted; the last one stays without its verb, so that `id` only grows.
+//!   been read is deleted; the last one stays without its verb, so that the numbers of notes only grow.
 //! - `_dotfill_marks_<n>_<w>`: what those notes mean for each row ([`super::rules`]).
+//!
+//! The table of notes has no primary key, so that `SQLite`'s session extension ignores it: a session fails once a table
+//! that it has recorded is dropped. `VACUUM` may therefore renumber the notes. Only the one without a verb has its number
+//! in `id`, and the others count on from there. Release 30d5802 made `id` the primary key, which gives the same numbers.
 //!
 //! The triggers compare values and evaluate nothing, so they cannot make a write fail.
 
@@ -86,6 +90,12 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
         }
         let Some(batched) = step.batched() else { continue };
         wanted.extend(batched.effects.direct.keys().map(|name| (name.clone(), true)));
+        // A trigger can delete a row that the application has written, or remove its reference to a deleted one.
+        let by_triggers = batched.effects.triggers.values().flatten();
+        let may_lose = by_triggers.filter(|(_, writes)| {
+            writes.deletes || batched.verb == Verb::Delete && !writes.updates.is_empty()
+        });
+        wanted.extend(may_lose.map(|(name, _)| (name.clone(), false)));
         wanted.extend(batched.reads().keys().filter(is_dropped).map(|name| (name.clone(), true)));
         wanted.extend(batched.driver().map(|driver| (driver.name.clone(), false)));
         let decides = batched.other_reads.keys().filter(|_| batched.verb == Verb::Delete);
@@ -147,6 +157,14 @@ impl WriteLog {
         format!("_dotfill_notes_{}", self.suffix)
     }
 
+    /// The SQL expression for the number of a note.
+    pub fn note_number(&self) -> String {
+        format!(
+            "rowid + coalesce((SELECT id - rowid FROM {} ORDER BY rowid LIMIT 1), 0)",
+            self.notes()
+        )
+    }
+
     pub fn marks(&self) -> String {
         format!("_dotfill_marks_{}", self.suffix)
     }
@@ -162,7 +180,7 @@ impl WriteLog {
             (self.notes(), self.marks(), declarations('k'), declarations('o'));
         let order = table.scan.over('k').order();
         conn.execute_batch(&format!(
-            "CREATE TABLE {notes} (id INTEGER PRIMARY KEY, verb TEXT, changed TEXT, {keys}, {former});
+            "CREATE TABLE {notes} (id INTEGER, verb TEXT, changed TEXT, {keys}, {former});
              CREATE TABLE {marks} ({keys}, mark TEXT, is_behind INTEGER, todo INTEGER, follow INTEGER, \
                                    PRIMARY KEY ({order})) WITHOUT ROWID;
              CREATE INDEX {marks}_todo ON {marks} (todo) WHERE todo IS NOT NULL;"
@@ -235,10 +253,10 @@ impl WriteLog {
 
     /// The last note, and the last one that has been read.
     pub fn last_notes(&self, conn: &Connection) -> Result<(i64, i64), DbError> {
-        let notes = self.notes();
+        let (notes, number) = (self.notes(), self.note_number());
         let sql = format!(
-            "SELECT coalesce((SELECT max(id) FROM {notes}), 0), \
-             coalesce((SELECT id - (verb IS NOT NULL) FROM {notes} ORDER BY id LIMIT 1), 0)"
+            "SELECT coalesce((SELECT {number} FROM {notes} ORDER BY rowid DESC LIMIT 1), 0), \
+             coalesce((SELECT {number} - (verb IS NOT NULL) FROM {notes} ORDER BY rowid LIMIT 1), 0)"
         );
         Ok(conn
             .first("read the application's writes", &sql, [], |row| row.try_into())?

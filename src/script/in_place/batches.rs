@@ -27,6 +27,7 @@ use crate::script::analyse::connection::{Equipment, enforce_foreign_keys};
 use crate::script::analyse::constants::constants;
 use crate::script::analyse::rehearse::{Step, refused, run_to_end, scratch};
 use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
+use crate::script::conflicts::pins::Pins;
 use crate::script::conflicts::rules::{Pass, RowStates};
 use crate::script::conflicts::write_log;
 use crate::script::ledger::{Current, Ledger};
@@ -146,7 +147,9 @@ pub(crate) fn run(
 ) -> Result<()> {
     let step = &steps[0];
     crate::script::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
-    let batched = begin(runner, steps, rehearsed, create)?;
+    let pins = Arc::new(Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?);
+    let batched = begin(runner, steps, rehearsed, create, pins.needs_snapshot())?;
+    let batched = Batched { pins, ..batched };
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
     let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
     let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
@@ -159,7 +162,7 @@ pub(crate) fn run(
     )?;
     let reading = Reading::new(runner);
     let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
-    checkpointing(&db, &kicked, || {
+    let ((), had_parents) = checkpointing(&db, &kicked, || {
         verifying(runner, &mut writer, |runner, writer| {
             if is_whole {
                 staged::run(runner, writer, &reading)
@@ -174,6 +177,7 @@ pub(crate) fn run(
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
     runner.transact_drained(writer.pass.as_ref(), |conn, ledger| {
         ledger.note_reads(&rehearsed.reads());
+        ledger.had_parents.extend(i64::try_from(step.position).ok().filter(|_| had_parents));
         ledger.done.push(step.statement.digest.clone());
         (ledger.current, ledger.verified) = (None, ledger.last_record(conn)?);
         Ok(change.save(conn)?)
@@ -186,6 +190,7 @@ fn begin(
     steps: &[Step],
     rehearsed: &Batched,
     create: Option<&str>,
+    needs_snapshot: bool,
 ) -> Result<Batched> {
     let (step, id) = (&steps[0], runner.job.id());
     let known = runner.ledger.current.clone();
@@ -195,10 +200,11 @@ fn begin(
         return Ok(batched);
     }
     runner.job.pace.stage(Stage::Preparing, 0, 0);
-    let sql = with_constants(runner, step, rehearsed)?;
+    let sql =
+        if needs_snapshot { step.sql.clone() } else { with_constants(runner, step, rehearsed)? };
     let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
     let driver = batched.driver().map(|driver| driver.name.clone());
-    let is_whole = batched.why_whole(runner.job.conn())?.is_some();
+    let is_whole = needs_snapshot || batched.why_whole(runner.job.conn())?.is_some();
     let change = ChangeRow::of(runner.job.conn(), id)?
         .into_iter()
         .find(|change| change.position == step.position);

@@ -224,7 +224,8 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         let condition = format!("follow BETWEEN {from} AND {}", step.position);
         is_behind |= verifying(runner, &mut writer, |runner, writer| {
             store_picked(runner, writer, reading, &condition, ROUNDS)
-        })?;
+        })?
+        .0;
         crate::script::undo::capture::uninstall(runner.job.conn())?;
         if !steps[number + 1..].iter().any(|later| is_same_table(&later)) {
             let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.watch.marks());

@@ -219,7 +219,8 @@ fn write_rows(
         Some(batched) => (effects.direct.clone(), batched.may_replace()),
         None => (effects.direct.clone(), true),
     };
-    let mut capture = Capture::install(conn, &writes, may_replace.then_some(table.as_str()))?;
+    let capture = Capture::install(conn, &writes, may_replace.then_some(table.as_str()))?;
+    let mut capture = capture.with_side_effects(conn, effects, &writes)?;
     let (written, events) = (run()?, capture.settle(conn)?);
     for block in capture.blocks(conn, events, ledger.keeps_undo)? {
         ledger.append(conn, (step.position, enforces), "rows", &block)?;

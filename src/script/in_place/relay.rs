@@ -109,7 +109,9 @@ impl Relay {
             .collect();
         let first = notes.iter().map(|notes| format!("INSERT INTO {notes} (verb) VALUES ('ours')"));
         let last = notes.iter().map(|notes| {
-            format!("DELETE FROM {notes} WHERE id >= (SELECT id FROM {notes} WHERE verb = 'ours')")
+            format!(
+                "DELETE FROM {notes} WHERE rowid >= (SELECT rowid FROM {notes} WHERE verb = 'ours')"
+            )
         });
         let began = Instant::now();
         match self.agent.execute(

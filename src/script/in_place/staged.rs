@@ -26,6 +26,7 @@ use crate::script::analyse::calls;
 use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::place;
 use crate::script::conflicts::left::{LeftRow, shown};
+use crate::script::conflicts::pins::Pins;
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::run::Runner;
 use crate::script::undo::block::{compress, decompress};
@@ -155,12 +156,14 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
     let at = place(runner.job.migration, &writer.step.statement);
     let statement = (writer.step.position, &writer.batched.query.calls);
     let evaluated = calls::evaluate_whole(runner, reading, statement, |conn| {
-        evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))
+        let pinned = writer.batched.pins.take(conn)?;
+        Ok((evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))?, pinned))
     });
-    let Evaluated { spill, seen, failures } = evaluated?;
+    let (Evaluated { spill, seen, failures }, pinned) = evaluated?;
     if let Some((key, message)) = failures.first().filter(|_| !skips_errors) {
         return Err(writer.failure(runner, key, message)?);
     }
+    Pins::store(runner, writer.step.position, &pinned)?;
     let rows_total = copy_in(runner, spill, &table)?;
     let (driver, step) = (writer.batched.driver(), writer.step);
     writer.change.rows_total = rows_total;

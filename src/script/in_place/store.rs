@@ -21,7 +21,7 @@ use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
 use crate::script::conflicts::write_log::label;
 use crate::script::ledger::Ledger;
-use crate::script::undo::capture::{Capture, Event, take_events};
+use crate::script::undo::capture::{Capture, Event, SideEffect, take_events};
 
 const CHANGED_SINCE: &str = "changed after the statement read it";
 const KEEPS_CHANGING: &str = "the application keeps changing it";
@@ -143,6 +143,7 @@ impl Batch<'_> {
             recheck::under_lock(conn, self.batched, self.marks, piece, end, self.time)
                 .map(|checked| end = checked)?;
         }
+        self.batched.pins.leave_uncopied(conn, self.marks, piece, end)?;
         let has_failed = |at: &usize| {
             matches!(piece.verdicts.get(&piece.proposals.rows[*at].key), Some(Verdict::Failed(_)))
         };
@@ -213,12 +214,8 @@ impl Batch<'_> {
         // A function that only the application has fails for the rows whose triggers call it.
         let mut statement =
             crate::db::absent::naming_functions(conn, || conn.prepare_cached(&sql)).doing(what)?;
-        let written = self
-            .marks
-            .iter()
-            .filter(|marks| self.batched.effects.direct.contains_key(&marks.table.name));
-        let marked =
-            written.filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect::<Vec<_>>();
+        let marked: Vec<_> =
+            self.marks.iter().filter(|marks| marks.any(conn, "1").unwrap_or(true)).collect();
         for at in piece.next..end {
             let (rows, row) = (&piece.proposals.rows, &piece.proposals.rows[at]);
             let is_first_of_row = at == piece.next || rows[at - 1].key != row.key;
@@ -272,8 +269,8 @@ impl Batch<'_> {
         marked.iter().copied().find(|marks| marks.table.name == shape.table)
     }
 
-    /// Whether storing the row at `key` has changed another row that belongs to the application: by a conflict clause, or
-    /// by deleting what an earlier statement should have copied.
+    /// Whether storing the row at `key` has changed another row that belongs to the application: by a conflict clause, a
+    /// foreign key action or a trigger.
     fn touches_marked(
         &self,
         conn: &Connection,
@@ -297,14 +294,17 @@ impl Batch<'_> {
             let Some(mark) = mark.filter(|mark| !mark.is_gone) else { continue };
             let overwrites =
                 || shape.columns.iter().any(|column| mark.changed.contains(&label(column)));
+            let is_uncopied = marks.watch.read.is_some() && (mark.is_inserted || mark.is_behind);
             let is_protected = match (is_target, self.batched.verb, shape.verb) {
+                _ if shape.is_witness() => {
+                    is_uncopied && capture.side_effect(event) == Some(SideEffect::Removed)
+                }
                 (true, Verb::Insert, _) | (true, Verb::Update, Verb::Delete) => {
                     mark.is_inserted || overwrites()
                 }
-                (_, _, Verb::Delete) => {
-                    marks.watch.read.is_some() && (mark.is_inserted || mark.is_behind)
-                }
-                _ => false,
+                (_, _, Verb::Delete) => is_uncopied || mark.is_inserted || !mark.changed.is_empty(),
+                (true, Verb::Update, _) => false,
+                _ => mark.is_inserted || mark.is_held || overwrites(),
             };
             if is_protected {
                 return Ok(true);
@@ -320,7 +320,14 @@ impl Batch<'_> {
         marked: &[&RowStates],
         events: &[Event],
     ) -> Result<(), DbError> {
-        for event in events.iter().filter(|event| event.key != event.former_key) {
+        // Several events may report the same move.
+        let mut moves: Vec<&Event> =
+            events.iter().filter(|event| event.key != event.former_key).collect();
+        let table = |event: &Event| self.marks_for(marked, event).map(|marks| &marks.table.name);
+        moves.dedup_by(|a, b| {
+            a.key == b.key && a.former_key == b.former_key && table(a) == table(b)
+        });
+        for event in moves {
             let Some(marks) = self.marks_for(marked, event) else { continue };
             marks.remove(conn, &event.key)?;
             if let Some(mark) = marks.get(conn, &event.former_key)? {

@@ -1,31 +1,38 @@
 //! Reads back what was stored, and compares it with the blocks that record it. Evaluates nothing of the statement.
 //!
-//! A run compares each block after its commit, on other threads; a row may differ only if the application has written
-//! it since, or if the statement itself can write a row twice. Later, the triggers are gone and any row may have changed:
-//! `verify` then checks that the record is whole, and counts the rows that no longer hold what was written.
+//! A run compares each block after its commit, on other threads. A row may differ only if the application has written
+//! it since, or if a later record is about the same key: each key is compared with its last record. Later, the triggers are
+//! gone and any row may have changed: `verify` then checks that the record is whole, and counts the rows that no longer
+//! hold what was written.
 
+use std::collections::HashMap;
 use std::path::Path;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rayon::prelude::*;
 use rusqlite::Connection;
+use rusqlite::types::ValueRef;
 
 use super::batches::Reading;
+use super::proposal::{Key, values};
 use super::write::Writer;
-use crate::db::threads;
-use crate::db::{DbError, Doing};
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::{self, DbError, Doing, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::progress::LookOptions;
 use crate::job::readers::Readers;
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::migration::Migration;
-use crate::script::analyse::Verb;
+use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::RowStates;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::run::Runner;
 use crate::script::undo::block::{Block, Entry, Tables};
+
+/// How many rows that differ a thread collects before it looks for their later records.
+const SUSPECTS_MAX: usize = 1 << 16;
 
 /// The entries of a block whose rows do not hold what it says, and whether each of these rows is missing.
 fn differing<'b>(
@@ -36,7 +43,8 @@ fn differing<'b>(
     let found = block.entries.iter().zip(block.read_back(conn, tables)?);
     let differs = |(entry, found): &(&Entry, Option<_>)| match block.shapes[entry.shape].verb {
         Verb::Delete => found.is_some(),
-        Verb::Insert | Verb::Update => *found != Some(entry.fingerprint),
+        // A row that a trigger has deleted in the same transaction has the default fingerprint.
+        Verb::Insert | Verb::Update => found.unwrap_or_default() != entry.fingerprint,
     };
     Ok(found.filter(differs).map(|(entry, found)| (entry, found.is_none())).collect())
 }
@@ -51,72 +59,173 @@ fn block_of(record: Option<Record>) -> Option<Block> {
     }
 }
 
+/// A row that does not hold what a record says, although the application has not written it.
+struct Suspect {
+    record: i64,
+    is_deleted: bool,
+    key: Key,
+}
+
+/// Suspects by their table and their [`folded`] key.
+type Suspects = HashMap<(String, Key), Suspect>;
+
+/// The same for all keys that a built-in collation can make equal.
+fn folded(key: &Key) -> Key {
+    let Key::Encoded(bytes) = key else { return key.clone() };
+    let mut folded = Vec::new();
+    for value in values(bytes) {
+        match value {
+            ValueRef::Text(text) => {
+                db::encode(ValueRef::Text(&text.trim_ascii_end().to_ascii_lowercase()), &mut folded)
+            }
+            value => db::encode(value, &mut folded),
+        }
+    }
+    Key::Encoded(folded.into())
+}
+
 /// What verifiers know of the statement.
 struct Verifier<'v> {
     id: &'v str,
+    batched: &'v Batched,
     ledger: Ledger,
     marks: Vec<RowStates>,
-    revisits_rows: bool,
+    /// The foreign keys of the tables that it writes, if the undo log needs them.
+    foreign_keys: Vec<ForeignKey>,
+    has_orphan: AtomicBool,
 }
 
 impl Verifier<'_> {
-    fn verify(&self, conn: &Connection, record: i64, tables: &mut Tables) -> Result<()> {
-        let unverified = |example, remedy: String| RunError::Unverified {
+    fn unverified(&self, example: Option<String>, remedy: String) -> RunError {
+        RunError::Unverified {
             migration: self.id.to_owned(),
             rows: 1,
             example,
             diverged: true,
             remedy,
-        };
-        let Some(block) = block_of(self.ledger.record(conn, record)?) else {
-            return Err(unverified(
+        }
+    }
+
+    fn block(&self, conn: &Connection, record: i64) -> Result<Block> {
+        block_of(self.ledger.record(conn, record)?).ok_or_else(|| {
+            self.unverified(
                 None,
                 format!("block {record} of the undo log is damaged: restore a backup"),
-            ));
-        };
-        for (entry, is_missing) in
-            differing(conn, &block, tables)?.into_iter().filter(|_| !self.revisits_rows)
+            )
+        })
+    }
+
+    /// Adds the rows of a record that differ from it to `suspects`.
+    fn compare(
+        &self,
+        conn: &Connection,
+        record: i64,
+        tables: &mut Tables,
+        suspects: &mut Suspects,
+    ) -> Result<()> {
+        let block = self.block(conn, record)?;
+        if !self.has_orphan.load(Ordering::Relaxed)
+            && block.may_have_orphan(conn, &self.foreign_keys)?
         {
-            let name = &block.shapes[entry.shape].table;
-            let Some(marks) = RowStates::of(&self.marks, name) else { continue };
-            if !marks.was_written(conn, &entry.key, is_missing)? {
-                return Err(unverified(
-                    Some(format!("{name}: {}", shown(conn, Some(&marks.table), &entry.key)?)),
-                    format!(
-                        "a program has written it without firing triggers: stop that program, then `dotfill rollback {} --db FILE` and run the file again",
-                        self.id
-                    ),
-                ));
+            self.has_orphan.store(true, Ordering::Relaxed);
+        }
+        for (entry, is_missing) in differing(conn, &block, tables)? {
+            let shape = &block.shapes[entry.shape];
+            let Some(marks) = RowStates::of(&self.marks, &shape.table) else { continue };
+            // `REPLACE` in a trigger removes a row without firing anything.
+            let mut by_triggers = self
+                .batched
+                .effects
+                .triggers
+                .values()
+                .filter_map(|writes| writes.get(&shape.table));
+            let may_be_replaced = is_missing && by_triggers.any(|writes| writes.inserts);
+            if !may_be_replaced && !marks.was_written(conn, &entry.key, is_missing)? {
+                let suspect = Suspect {
+                    record,
+                    is_deleted: shape.verb == Verb::Delete,
+                    key: entry.key.clone(),
+                };
+                suspects.insert((shape.table.clone(), folded(&entry.key)), suspect);
             }
         }
         Ok(())
     }
+
+    /// Fails unless the statement itself has written each of the `suspects` again. That later record is compared in turn.
+    fn clear(&self, conn: &Connection, suspects: &mut Suspects) -> Result<()> {
+        let Some(first) = suspects.values().map(|suspect| suspect.record).min() else {
+            return Ok(());
+        };
+        for record in first..=self.ledger.last_record(conn)? {
+            let block = self.block(conn, record)?;
+            for entry in &block.entries {
+                let shape = &block.shapes[entry.shape];
+                // Fingerprints are taken at the end of a transaction, so only a deletion can be outdated within its record.
+                let is_outdated = |suspect: &Suspect| {
+                    suspect.record < record
+                        || suspect.record == record
+                            && suspect.is_deleted
+                            && shape.verb != Verb::Delete
+                };
+                for key in std::iter::once(&entry.key).chain(&entry.former_key) {
+                    let row = (shape.table.clone(), folded(key));
+                    if suspects.get(&row).is_some_and(is_outdated) {
+                        suspects.remove(&row);
+                    }
+                }
+            }
+            if suspects.is_empty() {
+                break;
+            }
+        }
+        let earliest = suspects.iter().min_by_key(|(_, suspect)| suspect.record);
+        let Some(((name, _), suspect)) = earliest else { return Ok(()) };
+        let table = RowStates::of(&self.marks, name).map(|marks| &marks.table);
+        Err(self.unverified(
+            Some(format!("{name}: {}", shown(conn, table, &suspect.key)?)),
+            format!(
+                "a program has written it without firing triggers: stop that program, then `dotfill rollback {} --db FILE` and run the file again",
+                self.id
+            ),
+        ))
+    }
 }
 
 /// Does `work` while other threads verify the blocks that it commits, and those that an earlier run has left unverified.
+/// Also returns whether their old values have foreign keys, and a parent for each.
 pub(crate) fn verifying<T>(
     runner: &mut Runner<'_, '_>,
     writer: &mut Writer<'_>,
     work: impl FnOnce(&mut Runner<'_, '_>, &mut Writer<'_>) -> Result<T>,
-) -> Result<T> {
+) -> Result<(T, bool)> {
     let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
     let (to_verify, records) = crossbeam::channel::unbounded();
     for record in ledger.verified + 1..=ledger.last_record(runner.job.conn())? {
         let _ = to_verify.send(record);
     }
     writer.to_verify = Some(to_verify);
-    let revisits_rows =
-        writer.batched.revisits_rows() || writer.source == super::write::Source::Followed;
+    let (id, batched, marks) = (runner.job.id(), writer.batched, runner.marks.clone());
+    let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
+    foreign_keys
+        .retain(|key| ledger.keeps_undo && batched.writes().any(|(table, _)| *table == key.child));
     let verifier =
-        Verifier { id: runner.job.id(), ledger, marks: runner.marks.clone(), revisits_rows };
+        Verifier { id, batched, ledger, marks, foreign_keys, has_orphan: AtomicBool::new(false) };
     let verify_all = || {
-        let mut tables = Tables::default();
-        let wanted = records.iter().take_while(|_| !reading.leave.load(Ordering::Relaxed));
-        wanted.into_iter().try_for_each(|record| {
-            reading.snapshot(|conn| verifier.verify(conn, record, &mut tables))
-        })
+        let (mut tables, mut suspects) = (Tables::default(), Suspects::new());
+        for record in records.iter().take_while(|_| !reading.leave.load(Ordering::Relaxed)) {
+            reading.snapshot(|conn| verifier.compare(conn, record, &mut tables, &mut suspects))?;
+            if suspects.len() >= SUSPECTS_MAX {
+                reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
+            }
+        }
+        if suspects.is_empty() {
+            Ok(())
+        } else {
+            reading.snapshot(|conn| verifier.clear(conn, &mut suspects))
+        }
     };
-    std::thread::scope(|scope| {
+    let value = std::thread::scope(|scope| {
         let threads = (0..(runner.job.threads() / 2).clamp(1, 8))
             .filter_map(|_| threads::spawn(scope, verify_all).ok());
         let threads: Vec<_> = threads.collect();
@@ -133,7 +242,8 @@ pub(crate) fn verifying<T>(
             .collect::<Vec<_>>()
             .into_iter()
             .fold(done, |done, ended| done.and_then(|value| ended.map(|()| value)))
-    })
+    })?;
+    Ok((value, !verifier.foreign_keys.is_empty() && !verifier.has_orphan.load(Ordering::Relaxed)))
 }
 
 /// What checking the record of a finished file has found.

@@ -202,8 +202,10 @@ impl<'w> Writer<'w> {
             capture::uninstall(conn)?;
         } else if !feeds && self.capture.is_none() {
             let colliding = self.finds_collisions.then_some(self.batched.clauses.table.as_str());
+            let recorded = self.batched.recorded_writes(conn)?;
+            let capture = Capture::install(conn, &recorded, colliding)?;
             self.capture =
-                Some(Capture::install(conn, &self.batched.recorded_writes(conn)?, colliding)?);
+                Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
         // The watch triggers do nothing for our own writes, but they make an update of a range take two passes.
         let others = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name NOT GLOB ?2";

@@ -8,6 +8,8 @@
 //! 3. blob: for each entry its key, then its former key if it has one (see [`Key::write`]);
 //! 4. blob: for each entry the old values of its shape's columns; NULL if the file keeps no undo log.
 //!
+//! An update without columns is a witness: it restores nothing, and only tells verification what the row holds.
+//!
 //! Each entry but a deletion has a fingerprint: the low five bytes (LE) of the 64-bit XXH3 hash of the encoded values
 //! that its guards and then its columns hold after the transaction. It only tells a changed row from an unchanged one;
 //! BLAKE3 for each row would cost a twelfth of a cheap update. The log's own integrity is protected by BLAKE3.
@@ -16,15 +18,17 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 use serde::{Deserialize, Serialize};
 
+use super::emptied::Defaults;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Doing, Table};
+use crate::db::{self, Datum, DbError, Doing, Position, Table};
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::{Key, take};
+use crate::script::in_place::proposal::{Key, take, values};
 
 const VERSION: u8 = 1;
 
@@ -54,6 +58,30 @@ pub(crate) struct Shape {
     pub columns: Vec<String>,
     /// Further columns that the fingerprint covers.
     pub guards: Vec<String>,
+}
+
+impl Shape {
+    /// Whether its entries only tell verification what a trigger or a cascade has left in a row. Nothing undoes them.
+    pub fn is_witness(&self) -> bool {
+        self.verb == Verb::Update && self.columns.is_empty()
+    }
+
+    pub fn has_column(&self, name: &str) -> bool {
+        self.columns.iter().any(|column| column.eq_ignore_ascii_case(name))
+    }
+
+    /// The values of some columns among the encoded `old` values, if the shape has them all.
+    pub fn old_values<'n>(
+        &self,
+        old: &[u8],
+        names: impl Iterator<Item = &'n String>,
+    ) -> Option<Position> {
+        let value = |name: &String| {
+            values(old)
+                .nth(self.columns.iter().position(|column| column.eq_ignore_ascii_case(name))?)
+        };
+        names.map(|name| value(name).map(Datum::from)).collect::<Option<_>>().map(Position)
+    }
 }
 
 /// What was done to one row.
@@ -96,6 +124,16 @@ impl Block {
             old: start..self.old.len(),
             fingerprint,
         });
+    }
+
+    /// The shapes that have entries.
+    pub fn used_shapes(&self) -> impl Iterator<Item = &Shape> {
+        let is_used = |number: usize| self.entries.iter().any(|entry| entry.shape == number);
+        self.shapes
+            .iter()
+            .enumerate()
+            .filter(move |(number, _)| is_used(*number))
+            .map(|(_, shape)| shape)
     }
 
     /// The bytes to store; without the old values unless `keeps_undo`.
@@ -180,7 +218,7 @@ impl Block {
             let keys: Vec<&Key> = entries.iter().map(|at| &self.entries[*at].key).collect();
             let see =
                 &mut |at: usize, values: &[u8]| found[entries[at]] = Some(fingerprint(values));
-            read_rows(conn, table, shape, &keys, see).doing("read rows back")?;
+            read_rows(conn, &table, shape, &keys, see).doing("read rows back")?;
         }
         Ok(found)
     }
@@ -204,28 +242,53 @@ pub(crate) fn decompress(frame: &[u8]) -> Option<Vec<u8>> {
 
 /// The tables that blocks name, as they are now. Each is read once.
 #[derive(Debug, Default)]
-pub(crate) struct Tables(HashMap<String, Option<Table>>);
+pub(crate) struct Tables {
+    tables: HashMap<String, Option<Arc<Table>>>,
+    defaults: Vec<(String, Vec<String>, Defaults)>,
+}
 
 impl Tables {
     /// The table of that name, if there is an ordinary one.
     pub fn get(&mut self, conn: &Connection, name: &str) -> Result<Option<&Table>, DbError> {
-        if !self.0.contains_key(name) {
+        if !self.tables.contains_key(name) {
             let table = match Table::read_to_index(conn, name) {
                 Err(DbError::Unusable { .. }) => None,
-                table => Some(table?),
+                table => Some(Arc::new(table?)),
             };
-            self.0.insert(name.to_owned(), table);
+            self.tables.insert(name.to_owned(), table);
         }
-        Ok(self.0.get(name).and_then(Option::as_ref))
+        Ok(self.tables.get(name).and_then(Option::as_deref))
+    }
+
+    /// The declared defaults of some columns.
+    pub fn defaults(&mut self, table: &Table, columns: &[String]) -> &Defaults {
+        let known = self.defaults.iter().position(|one| one.0 == table.name && one.1 == columns);
+        let at = known.unwrap_or_else(|| {
+            self.defaults.push((
+                table.name.clone(),
+                columns.to_vec(),
+                Defaults::of(table, columns),
+            ));
+            self.defaults.len() - 1
+        });
+        &self.defaults[at].2
     }
 
     /// The table of a shape, if it still has the shape's columns.
-    pub fn fitting(&mut self, conn: &Connection, shape: &Shape) -> Result<Option<&Table>, DbError> {
+    pub fn fitting(
+        &mut self,
+        conn: &Connection,
+        shape: &Shape,
+    ) -> Result<Option<Arc<Table>>, DbError> {
         let has = |table: &Table, name: &String| {
             table.column(name).is_some() || table.scan.terms[0].sql == *name
         };
-        let table = self.get(conn, &shape.table)?;
-        Ok(table
+        self.get(conn, &shape.table)?;
+        Ok(self
+            .tables
+            .get(&shape.table)
+            .cloned()
+            .flatten()
             .filter(|table| shape.columns.iter().chain(&shape.guards).all(|name| has(table, name))))
     }
 }

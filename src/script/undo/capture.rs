@@ -3,12 +3,15 @@
 //! Temporary triggers, which only our connection has, report each row with its old values. At the end of a transaction
 //! the rows are read back, so a block describes what is stored after the application's triggers have run.
 
+mod side_effects;
+
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, Error, params_from_iter};
 
+pub(crate) use self::side_effects::SideEffect;
 use super::block::{Block, Shape, Tables};
 use crate::db::effects::Writes;
 use crate::db::quote::{ident, list};
@@ -72,10 +75,17 @@ pub(crate) fn drop_temporary(conn: &Connection, pattern: &str) -> Result<(), DbE
     Ok(())
 }
 
+fn create_trigger(conn: &Connection, suffix: &str, rest: &str) -> Result<(), DbError> {
+    conn.execute_batch(&format!("CREATE TEMP TRIGGER _dotfill_capture_{suffix} {rest}"))
+        .doing("create a temporary trigger")
+}
+
 /// The triggers for one statement.
 #[derive(Debug, Default)]
 pub(crate) struct Capture {
     pub shapes: Vec<Shape>,
+    /// By the number of their shape.
+    side_effects: HashMap<usize, SideEffect>,
     tables: Tables,
 }
 
@@ -132,10 +142,11 @@ impl Capture {
             }
         }
         for (number, (event, table, body)) in triggers.iter().enumerate() {
-            let sql = format!(
-                "CREATE TEMP TRIGGER _dotfill_capture_{number} {event} ON main.{table} BEGIN {body} END"
-            );
-            conn.execute_batch(&sql).doing("create a temporary trigger")?;
+            create_trigger(
+                conn,
+                &number.to_string(),
+                &format!("{event} ON main.{table} BEGIN {body} END"),
+            )?;
         }
         take_events();
         Ok(capture)
@@ -163,7 +174,16 @@ impl Capture {
     /// Takes the events of the last statement. A collision becomes a deletion if its row was replaced, and stands
     /// after the deletions that it has caused: the undo log restores a parent before its children.
     pub fn settle(&mut self, conn: &Connection) -> Result<Vec<Event>, DbError> {
-        let events = take_events();
+        let mut events = self.settle_collisions(conn, take_events())?;
+        self.order_losses_first(&mut events);
+        Ok(events)
+    }
+
+    fn settle_collisions(
+        &mut self,
+        conn: &Connection,
+        events: Vec<Event>,
+    ) -> Result<Vec<Event>, DbError> {
         if events.iter().all(|event| !event.is_collision) {
             return Ok(events);
         }
@@ -180,6 +200,7 @@ impl Capture {
             }
             let table = collisions.first().map(|(first, _)| &self.shapes[first.shape].table);
             if table == Some(&shape.table)
+                && !self.side_effects.contains_key(&event.shape)
                 && let Some(table) = self.tables.get(conn, &shape.table)?
             {
                 let exists =
@@ -210,10 +231,12 @@ impl Capture {
     pub fn blocks(
         &mut self,
         conn: &Connection,
-        events: Vec<Event>,
+        mut events: Vec<Event>,
         keeps_undo: bool,
     ) -> Result<Vec<Vec<u8>>, DbError> {
-        let mut events = self.merge(events).into_iter().flatten().peekable();
+        let witnesses = self.take_witnesses(&mut events);
+        let merged = self.merge(self.fold_nulled(events));
+        let mut events = merged.into_iter().flatten().chain(witnesses).peekable();
         let mut blocks = Vec::new();
         while events.peek().is_some() {
             let mut block = Block { shapes: self.shapes.clone(), ..Block::default() };
@@ -223,12 +246,7 @@ impl Capture {
                 let former_key = Some(former_key).filter(|former| *former != key);
                 block.push(shape, (key, former_key), &old, [0; 5]);
             }
-            if self.shapes.iter().any(|shape| shape.verb != Verb::Delete) {
-                let stored = block.read_back(conn, &mut self.tables)?;
-                for (entry, stored) in block.entries.iter_mut().zip(stored) {
-                    entry.fingerprint = stored.unwrap_or_default();
-                }
-            }
+            block.seal(conn, &mut self.tables)?;
             blocks.push(block.encode(keeps_undo)?);
         }
         Ok(blocks)
@@ -243,6 +261,10 @@ impl Capture {
         let mut merged: Vec<Option<Event>> = Vec::with_capacity(events.len());
         let mut written: HashMap<(&str, Key), usize> = HashMap::with_capacity(events.len());
         for mut event in events {
+            if self.side_effect(&event) == Some(SideEffect::Nulled) {
+                merged.push(Some(event));
+                continue;
+            }
             let shape = &self.shapes[event.shape];
             let earlier = written.remove(&(shape.table.as_str(), event.former_key.clone()));
             let earlier = earlier.filter(|_| shape.verb != Verb::Insert);

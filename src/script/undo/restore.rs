@@ -1,43 +1,149 @@
-//! Undoes one entry of a block, unless the application has written its row since.
+//! Undoes one entry of a block, unless the application has written its row since, and lists the entries that stay.
 
-use rusqlite::{Connection, params_from_iter};
+mod row;
 
-use super::block::{Block, Entry, Shape, Tables, fingerprint, read_rows};
+use rusqlite::Connection;
+
+use self::row::Row;
+use super::block::{Block, Entry, Shape, Tables};
+use super::copies::Copies;
+use super::schema_undo::Rename;
 use crate::db::foreign_keys::ForeignKey;
-use crate::db::keys::parameters;
-use crate::db::quote::{all, ident, list};
-use crate::db::{self, Datum, DbError, Doing, KeyKind, Position, Sql, Table};
+use crate::db::quote::{ident, list};
+use crate::db::{DbError, Position, Sql};
 use crate::script::analyse::Verb;
-use crate::script::conflicts::left::LeftRow;
-use crate::script::in_place::proposal::{Key, bind, values};
+use crate::script::conflicts::left::{LeftRow, shown};
+use crate::script::in_place::proposal::{Key, values};
+use crate::script::in_place::propose::row_error;
 use crate::script::ledger::Ledger;
 
-/// The position under which the list of left rows has those of a rollback, and the parents that were not restored.
+/// The position under which the list of left rows has those of a rollback.
 pub(crate) const ROLLBACK: i64 = -1;
+/// Under these positions that list has the rollback's own notes: the parents that were not restored; the keys that may
+/// belong to another row now; and, as the reason, the new rowid of a restored row.
 const LOST_PARENTS: i64 = -2;
+const DOUBTFUL_KEYS: i64 = -3;
+const NEW_ROWIDS: i64 = -4;
 
 const WHAT: &str = "restore a row";
 
+/// Why an entry is not undone.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Stay {
+    /// A write of the application wins.
+    Overtaken(String),
+    /// Its cell is still empty, but the row may be a new one ([`super::emptied`]).
+    Unsure,
+    /// A later entry about its key stays, and is listed.
+    Held,
+    /// Something prevents it that the user can remove.
+    Obstacle(String),
+}
+
 /// What became of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Restored {
+pub(super) enum Restored {
     Yes,
-    /// It stays as it is, for this reason.
-    No(String),
+    No(Stay),
     /// A constraint or a child is in its way, which undoing another entry may remove.
-    NotYet(String),
+    NotYet(Stay),
 }
 
 /// Undoes entries.
 #[derive(Debug)]
-pub(crate) struct Restorer {
-    pub tables: Tables,
+pub(super) struct Restorer {
+    tables: Tables,
     foreign_keys: Vec<ForeignKey>,
+    copies: Copies,
+    /// Whether the list may have notes; `None` until that is looked up.
+    has_notes: Option<bool>,
 }
 
 impl Restorer {
     pub fn new(conn: &Connection) -> Result<Self, DbError> {
-        Ok(Self { tables: Tables::default(), foreign_keys: ForeignKey::all(conn)? })
+        let foreign_keys = ForeignKey::all(conn)?;
+        Ok(Self {
+            tables: Tables::default(),
+            foreign_keys,
+            copies: Copies::default(),
+            has_notes: None,
+        })
+    }
+
+    pub fn read_schema_again(&mut self, conn: &Connection) -> Result<(), DbError> {
+        (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
+        Ok(())
+    }
+
+    /// Removes the entries that stay from the list, before they are tried again.
+    pub fn forget_stays(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+        let sql = format!(
+            "DELETE FROM {} WHERE position BETWEEN {DOUBTFUL_KEYS} AND {ROLLBACK}",
+            ledger.table("left")
+        );
+        conn.run(WHAT, &sql, []).map(drop)
+    }
+
+    /// Has the notes about rows follow a table that the rollback has renamed.
+    pub fn follow_rename(
+        conn: &Connection,
+        ledger: &Ledger,
+        rename: &Rename,
+    ) -> Result<(), DbError> {
+        let sql = format!(
+            "UPDATE OR REPLACE {} SET table_name = lower(?2) WHERE position <= {DOUBTFUL_KEYS} AND table_name = lower(?1) AND ?3",
+            ledger.table("left")
+        );
+        conn.run(WHAT, &sql, (&rename.from, &rename.to, rename.table.is_none())).map(drop)
+    }
+
+    /// The table or the column that is missing for the old values of a shape.
+    pub fn missing_for(
+        &mut self,
+        conn: &Connection,
+        shape: &Shape,
+    ) -> Result<Option<String>, DbError> {
+        if shape.verb == Verb::Insert {
+            return Ok(None);
+        }
+        let name = ident(&shape.table);
+        let Some(table) = self.tables.get(conn, &shape.table)? else {
+            return Ok(Some(format!("table {name}")));
+        };
+        let is_missing = |column: &&String| {
+            table.column(column).is_none() && table.scan.terms[0].sql != **column
+        };
+        Ok(shape
+            .columns
+            .iter()
+            .find(is_missing)
+            .map(|column| format!("column {name}.{}", ident(column))))
+    }
+
+    /// Whether a shape updates a column that a foreign key refers to.
+    pub fn changes_parent_key(&self, shape: &Shape) -> bool {
+        let mut keys =
+            self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&shape.table));
+        shape.verb == Verb::Update
+            && keys.any(|key| key.columns.iter().any(|(_, parent)| shape.has_column(parent)))
+    }
+
+    /// Whether a shape has old values of a foreign key.
+    pub fn writes_reference(&self, shape: &Shape) -> bool {
+        let mut keys = self.foreign_keys.iter().filter(|key| key.child == shape.table);
+        keys.any(|key| key.columns.iter().any(|(child, _)| shape.has_column(child)))
+    }
+
+    /// Tells a unique key that the application has taken, or a parent that it has deleted, from an obstacle.
+    pub fn judge_error(&self, shape: &Shape, message: String) -> Stay {
+        let is_taken = message.strip_prefix("UNIQUE constraint failed: ").is_some_and(|key| {
+            key.starts_with("index '") || key.starts_with(&format!("{}.", shape.table))
+        });
+        if is_taken || message.starts_with("FOREIGN KEY") && !self.changes_parent_key(shape) {
+            Stay::Overtaken(message)
+        } else {
+            Stay::Obstacle(message)
+        }
     }
 
     /// Undoes an entry, inside the caller's transaction.
@@ -49,64 +155,202 @@ impl Restorer {
         entry: &Entry,
     ) -> Result<Restored, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
-        let Some(table) = self.tables.fitting(conn, shape)? else {
-            return Ok(Restored::No("its table, or a column of it, no longer exists".to_owned()));
-        };
-        let row = Row { conn, table, shape, old, foreign_keys: &self.foreign_keys };
-        if shape.verb != Verb::Insert && row.has_lost_parent(ledger)? {
-            return Ok(Restored::No("the row that it refers to was not restored".to_owned()));
+        let mut key = entry.key.clone();
+        if self.has_notes(conn, ledger)? {
+            if shape.verb != Verb::Insert && self.has_lost_parent(conn, ledger, shape, old)? {
+                return Ok(Restored::No(Stay::Overtaken(
+                    "the row that it refers to was not restored".to_owned(),
+                )));
+            }
+            let noted = |position| note(conn, ledger, position, &about_row(shape, &entry.key));
+            if shape.verb != Verb::Delete {
+                if noted(DOUBTFUL_KEYS)?.is_some() {
+                    return Ok(Restored::No(Stay::Held));
+                }
+                key = noted(NEW_ROWIDS)?
+                    .and_then(|rowid| rowid.parse().ok())
+                    .map_or(key, Key::Integer);
+            }
         }
-        let done = match shape.verb {
-            Verb::Delete => row.insert_again(&entry.key),
-            Verb::Insert | Verb::Update => row.undo_write(entry),
-        };
-        match done {
+        match self.write(conn, ledger, (shape, old), entry, &key) {
             Err(error) if error.is_row_error() && !conn.is_autocommit() => {
-                Ok(Restored::NotYet(crate::script::in_place::propose::row_error(error)?))
+                let message = row_error(error)?;
+                // The children of a deleted row whose unique key is taken must not be restored meanwhile.
+                let may_wait = shape.verb != Verb::Delete || message.starts_with("FOREIGN KEY");
+                let stay = self.judge_error(shape, message);
+                Ok(if may_wait { Restored::NotYet(stay) } else { Restored::No(stay) })
             }
             done => done,
         }
     }
 
-    /// Lists an entry that stays. The children of a deleted row that is not restored are not restored either: they would
-    /// belong to whichever row has taken its key.
+    fn write(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (shape, old): (&Shape, &[u8]),
+        entry: &Entry,
+        key: &Key,
+    ) -> Result<Restored, DbError> {
+        let Some(table) = self.tables.fitting(conn, shape)? else {
+            let why = "its table, or a column of it, no longer exists";
+            return Ok(Restored::No(Stay::Overtaken(why.to_owned())));
+        };
+        let row = Row { conn, table: &table, shape, old, foreign_keys: &self.foreign_keys };
+        match shape.verb {
+            Verb::Update => {
+                row.undo_update(entry, key, self.tables.defaults(&table, &shape.columns))
+            }
+            Verb::Insert => {
+                let stored = table.stored_columns().map(|column| &column.name);
+                let is_added = |name: &&String| {
+                    !shape.guards.iter().any(|guard| guard.eq_ignore_ascii_case(name))
+                };
+                let added: Vec<String> = stored.filter(is_added).cloned().collect();
+                row.undo_insert(
+                    entry,
+                    key,
+                    (&added, self.tables.defaults(&table, &added)),
+                    &mut self.copies,
+                )
+            }
+            Verb::Delete => {
+                let (restored, has_moved) = row.insert_again(key)?;
+                if has_moved && restored == Restored::Yes {
+                    let rowid = conn.last_insert_rowid().to_string();
+                    self.add_note(conn, ledger, NEW_ROWIDS, about_row(shape, key), rowid)?;
+                }
+                Ok(restored)
+            }
+        }
+    }
+
+    /// Lists an entry that stays, and returns that item. The children of a deleted row that is not restored are not restored
+    /// either, nor its earlier values: they would go to whichever row has taken its key.
     pub fn leave(
         &mut self,
         conn: &Connection,
         ledger: &Ledger,
         block: &Block,
         entry: &Entry,
-        reason: String,
-    ) -> Result<(), DbError> {
+        stay: Stay,
+    ) -> Result<LeftRow, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
         let table = self.tables.fitting(conn, shape)?;
+        let key_names: Vec<&String> =
+            table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
+        let is_deleted = shape.verb == Verb::Delete;
+        let key = match shape
+            .old_values(old, key_names.iter().copied())
+            .filter(|_| is_deleted && table.is_some())
+        {
+            Some(key) => key.to_string(),
+            None => shown(conn, table.as_deref(), &entry.key)?,
+        };
+        if is_deleted || stay == Stay::Unsure {
+            let position = entry.key.position();
+            let key = table
+                .as_ref()
+                .filter(|_| !is_deleted)
+                .map(|table| position.key(conn, table))
+                .transpose()?;
+            let key_cells = key_names
+                .iter()
+                .copied()
+                .zip(key.iter().flat_map(|key| &key.0).map(|value| value.as_ref()));
+            self.copies.add(
+                &shape.table,
+                &key_names,
+                key_cells.chain(shape.columns.iter().zip(values(old))),
+            );
+            self.add_note(
+                conn,
+                ledger,
+                DOUBTFUL_KEYS,
+                about_row(shape, &entry.key),
+                String::new(),
+            )?;
+        }
+        let referring = self
+            .foreign_keys
+            .iter()
+            .filter(|key| is_deleted && key.parent.eq_ignore_ascii_case(&shape.table));
+        let lost = referring.filter_map(|key| {
+            Some(key.lost(&shape.old_values(old, key.columns.iter().map(|(_, parent)| parent))?))
+        });
+        for parent in lost.collect::<Vec<_>>() {
+            self.add_note(conn, ledger, LOST_PARENTS, parent, String::new())?;
+        }
         let mut row = LeftRow {
             line: 0,
             table: shape.table.clone(),
-            key: String::new(),
-            reason,
+            key,
+            reason: String::new(),
             matches: Some(true),
         };
-        row.key = match table
-            .filter(|_| shape.verb == Verb::Delete)
-            .and_then(|table| old_values(shape, old, table.key.iter().map(|key| &key.name)))
-        {
-            Some(key) => key.to_string(),
-            None => crate::script::conflicts::left::shown(conn, table, &entry.key)?,
+        row.reason = match stay {
+            Stay::Held => return Ok(row),
+            Stay::Unsure => "another cell has changed since its value was removed, so it may be a new row with the same key".to_owned(),
+            Stay::Overtaken(why) | Stay::Obstacle(why) => why,
         };
         ledger.leave(conn, ROLLBACK, &row)?;
-        for key in self.foreign_keys.iter().filter(|key| {
-            shape.verb == Verb::Delete && key.parent.eq_ignore_ascii_case(&shape.table)
-        }) {
-            if let Some(values) =
-                old_values(shape, old, key.columns.iter().map(|(_, parent)| parent))
+        Ok(row)
+    }
+
+    fn has_notes(&mut self, conn: &Connection, ledger: &Ledger) -> Result<bool, DbError> {
+        if self.has_notes.is_none() {
+            let sql = format!("SELECT 1 FROM {} WHERE position < {ROLLBACK}", ledger.table("left"));
+            self.has_notes = Some(conn.has(WHAT, &sql, [])?);
+        }
+        Ok(self.has_notes == Some(true))
+    }
+
+    fn add_note(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        position: i64,
+        (table, key): (String, String),
+        reason: String,
+    ) -> Result<(), DbError> {
+        self.has_notes = Some(true);
+        ledger.leave(conn, position, &LeftRow { line: 0, table, key, reason, matches: None })
+    }
+
+    fn has_lost_parent(
+        &self,
+        conn: &Connection,
+        ledger: &Ledger,
+        shape: &Shape,
+        old: &[u8],
+    ) -> Result<bool, DbError> {
+        for key in self.foreign_keys.iter().filter(|key| key.child == shape.table) {
+            if let Some(values) = shape.old_values(old, key.columns.iter().map(|(child, _)| child))
+                && note(conn, ledger, LOST_PARENTS, &key.lost(&values))?.is_some()
             {
-                let (table, key) = key.lost(&values);
-                ledger.leave(conn, LOST_PARENTS, &LeftRow { table, key, ..row.clone() })?;
+                return Ok(true);
             }
         }
-        Ok(())
+        Ok(false)
     }
+}
+
+/// How a note names the row at `key`.
+fn about_row(shape: &Shape, key: &Key) -> (String, String) {
+    (shape.table.to_ascii_lowercase(), key.position().to_text())
+}
+
+fn note(
+    conn: &Connection,
+    ledger: &Ledger,
+    position: i64,
+    (table, key): &(String, String),
+) -> Result<Option<String>, DbError> {
+    let sql = format!(
+        "SELECT reason FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3",
+        ledger.table("left")
+    );
+    conn.first(WHAT, &sql, (position, table, key), |row| row.get(0))
 }
 
 impl ForeignKey {
@@ -118,161 +362,5 @@ impl ForeignKey {
             format!("{}({columns})", ident(&self.parent)).to_ascii_lowercase(),
             values.to_string().replace('\'', ""),
         )
-    }
-}
-
-/// The old values of some columns, if the shape has them all.
-fn old_values<'n>(
-    shape: &Shape,
-    old: &[u8],
-    names: impl Iterator<Item = &'n String>,
-) -> Option<Position> {
-    let value = |name: &String| {
-        values(old).nth(shape.columns.iter().position(|column| column.eq_ignore_ascii_case(name))?)
-    };
-    names.map(|name| value(name).map(Datum::from)).collect::<Option<_>>().map(Position)
-}
-
-/// One entry, with its table.
-struct Row<'r> {
-    conn: &'r Connection,
-    table: &'r Table,
-    shape: &'r Shape,
-    old: &'r [u8],
-    foreign_keys: &'r [ForeignKey],
-}
-
-impl Row<'_> {
-    /// The encoded guards and columns of the row at `key`.
-    fn read(&self, key: &Key) -> Result<Option<Vec<u8>>, DbError> {
-        let mut found = None;
-        read_rows(self.conn, self.table, self.shape, &[key], &mut |_, values| {
-            found = Some(values.to_vec());
-        })
-        .doing(WHAT)?;
-        Ok(found)
-    }
-
-    fn has_lost_parent(&self, ledger: &Ledger) -> Result<bool, DbError> {
-        for key in self.foreign_keys.iter().filter(|key| key.child == self.shape.table) {
-            let Some(values) =
-                old_values(self.shape, self.old, key.columns.iter().map(|(child, _)| child))
-            else {
-                continue;
-            };
-            let sql = format!(
-                "SELECT 1 FROM {} WHERE position = {LOST_PARENTS} AND table_name = ?1 AND key = ?2",
-                ledger.table("left")
-            );
-            if self.conn.has(WHAT, &sql, key.lost(&values))? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    fn execute(&self, sql: &str, key: Option<&Key>, values: &[u8]) -> Result<Restored, DbError> {
-        let mut statement = self.conn.prepare_cached(sql).doing(WHAT)?;
-        let first = key.map_or(Ok(1), |key| key.bind(&mut statement));
-        let rows = first
-            .and_then(|first| bind(&mut statement, first, values))
-            .and_then(|_| statement.raw_execute())
-            .doing(WHAT)?;
-        Ok(if rows > 0 {
-            Restored::Yes
-        } else {
-            Restored::No("a trigger ignores the write".to_owned())
-        })
-    }
-
-    /// Inserts a deleted row, under its old rowid if that is free.
-    fn insert_again(&self, key: &Key) -> Result<Restored, DbError> {
-        let is_taken = self.read(key)?.is_some();
-        if is_taken && self.table.key_kind != KeyKind::Rowid {
-            return Ok(Restored::No("its key has been taken by another row".to_owned()));
-        }
-        let key = Some(key).filter(|_| !is_taken && self.table.key_kind == KeyKind::Rowid);
-        let names = key
-            .map(|_| self.table.scan.terms[0].sql.clone())
-            .into_iter()
-            .chain(self.shape.columns.iter().map(|name| ident(name)));
-        let names: Vec<String> = names.collect();
-        let clause = if self.table.resolves_conflicts { "OR ABORT " } else { "" };
-        let sql = format!(
-            "INSERT {clause}INTO main.{} ({}) VALUES ({})",
-            self.table.sql(),
-            names.join(", "),
-            parameters(names.len())
-        );
-        self.execute(&sql, key, self.old)
-    }
-
-    /// Deletes an inserted row, or gives an updated one its old values.
-    fn undo_write(&self, entry: &Entry) -> Result<Restored, DbError> {
-        let (now, at) = (self.read(&entry.key)?, self.table.scan.is_at());
-        if now.as_deref().map(fingerprint) != Some(entry.fingerprint) {
-            // A foreign key action of the rollback may have restored it, and a deleted row needs no deleting.
-            let before = entry.former_key.as_ref().map_or(Ok(now.clone()), |key| self.read(key))?;
-            let is_undone = if self.shape.verb == Verb::Insert {
-                now.is_none()
-            } else {
-                before.is_some_and(|row| row.ends_with(self.old))
-            };
-            let why = if now.is_some() {
-                "it has changed since"
-            } else {
-                "it has been deleted since, or has another key"
-            };
-            return Ok(if is_undone { Restored::Yes } else { Restored::No(why.to_owned()) });
-        }
-        if self.shape.verb == Verb::Update {
-            let numbered = self.shape.columns.iter().zip(self.table.scan.terms.len() + 1..);
-            let sets = list(numbered.map(|(name, i)| format!("{} = ?{i}", ident(name))));
-            return self.execute(
-                &format!("{} SET {sets} WHERE {at}", self.table.update()),
-                Some(&entry.key),
-                self.old,
-            );
-        }
-        if let Some(child) = self.child(&entry.key)? {
-            return Ok(Restored::NotYet(format!("rows of {} refer to it", ident(child))));
-        }
-        self.execute(
-            &format!("DELETE FROM main.{} WHERE {at}", self.table.sql()),
-            Some(&entry.key),
-            &[],
-        )
-    }
-
-    /// A table that has another row which refers to the row at `key`.
-    fn child(&self, key: &Key) -> Result<Option<&str>, DbError> {
-        let terms = &self.table.scan.terms;
-        for foreign_key in
-            self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&self.table.name))
-        {
-            let refers = all(foreign_key
-                .columns
-                .iter()
-                .map(|(child, parent)| format!("p.{} = c.{}", ident(parent), ident(child))));
-            let is_at = |row: &str| {
-                db::keys::given(
-                    terms.iter().map(|term| format!("{row}.{}{}", term.sql, term.collate)),
-                )
-            };
-            let other = if foreign_key.child == self.table.name {
-                format!(" AND NOT ({})", is_at("c"))
-            } else {
-                String::new()
-            };
-            let (parent, child) = (self.table.sql(), ident(&foreign_key.child));
-            let sql = format!(
-                "SELECT 1 FROM {parent} AS p CROSS JOIN {child} AS c WHERE {} AND {refers}{other}",
-                is_at("p")
-            );
-            if self.conn.has(WHAT, &sql, params_from_iter(key.position().0))? {
-                return Ok(Some(&foreign_key.child));
-            }
-        }
-        Ok(None)
     }
 }

@@ -1,29 +1,40 @@
-//! Rolls a SQL file back: goes through its undo log from the end, in batches. A record is deleted, or says how many of
-//! its entries are done, in the transaction that undoes them.
-
-use std::time::{Duration, Instant};
+//! Rolls a SQL file back: decides whether that is possible, and reports what stays. [`super::replay`] does the work.
 
 use rusqlite::Connection;
 
-use super::block::Block;
-use super::restore::{ROLLBACK, Restored, Restorer};
+use super::block::{Block, Shape, Tables};
+use super::restore::ROLLBACK;
 use super::schema_undo::Inverse;
+use super::{dependents, replay};
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
-use crate::job::monitor::Stage;
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::script::analyse::Verb;
-use crate::script::analyse::connection::enforce_foreign_keys;
-use crate::script::ledger::{Ledger, Record};
+use crate::script::ledger::Ledger;
 use crate::script::run::Runner;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;
 
-/// How often entries that wait for others are tried again, while that helps.
-const RETRIES: u32 = 16;
+/// The shapes of the undo log. The blocks of one statement have the same, apart from their guards.
+fn shapes(conn: &Connection, ledger: &Ledger) -> Result<Vec<Shape>, DbError> {
+    let firsts = format!(
+        "SELECT min(id) FROM {} WHERE kind = 'rows' GROUP BY position, iif(position < 0, id, 0)",
+        ledger.table("undo")
+    );
+    let mut shapes = Vec::new();
+    for id in conn.all("read the undo log", &firsts, [], |row| row.get(0))? {
+        let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
+        for shape in block.into_iter().flat_map(|block| block.shapes) {
+            if !shape.is_witness() && !shapes.contains(&shape) {
+                shapes.push(shape);
+            }
+        }
+    }
+    Ok(shapes)
+}
 
 /// Why a file cannot be rolled back, if it cannot.
 pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
@@ -36,41 +47,28 @@ pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<Str
     if let Some(table) = ledger.missing_table(conn)? {
         return Ok(Some(format!("table {table} was dropped")));
     }
-    let (mut restorer, mut position) = (Restorer::new(conn)?, None);
-    // The blocks of one statement have the same shapes.
-    let firsts = format!(
-        "SELECT min(id) FROM {} WHERE kind = 'rows' GROUP BY position",
-        ledger.table("undo")
-    );
-    for id in conn.all("read the undo log", &firsts, [], |row| row.get(0))? {
-        let block = ledger.record(conn, id)?.and_then(|record| Block::decode(&record.data?));
-        for shape in
-            block.iter().flat_map(|block| &block.shapes).filter(|shape| shape.verb != Verb::Delete)
+    let mut tables = Tables::default();
+    for shape in shapes(conn, ledger)?.iter().filter(|shape| shape.verb != Verb::Delete) {
+        if let Some(table) = tables.fitting(conn, shape)?
+            && ledger.was_renumbered(conn, &table)?
         {
-            if let Some(table) = restorer.tables.fitting(conn, shape)?
-                && ledger.was_renumbered(conn, table)?
-            {
-                position = Some(table.sql());
-            }
+            let table = table.sql();
+            return Ok(Some(format!(
+                "a VACUUM or a restored dump may have renumbered the rows of {table}"
+            )));
         }
     }
-    Ok(position.map(|table| {
-        format!("a VACUUM or a restored dump may have renumbered the rows of {table}")
-    }))
+    Ok(None)
 }
 
-/// Rolls a file back under its lease, and says in `cleared` what it has done.
-pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
-    let id = job.id();
-    let ledger = Ledger::read(job.conn(), id)?;
-    let why = match (job.phase()?, &ledger) {
-        (Some(Phase::RolledBack), Some(ledger)) => {
-            return Ok(list_left(job.conn(), ledger, cleared)?);
-        }
+/// Refuses a rollback that is impossible, or that would falsify the results of a later file.
+fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledger>) -> Result<()> {
+    let why = match (phase, ledger) {
         (Some(Phase::Closed), _) => Some("it is closed".to_owned()),
-        (_, Some(ledger)) => why_final(job.conn(), ledger)?,
-        (_, None) => (!ChangeRow::of(job.conn(), id)?.is_empty())
-            .then(|| "its undo log was dropped".to_owned()),
+        (_, Some(ledger)) => why_final(conn, ledger)?,
+        (_, None) => {
+            (!ChangeRow::of(conn, id)?.is_empty()).then(|| "its undo log was dropped".to_owned())
+        }
     };
     if let Some(why) = why {
         let remedy = format!(
@@ -78,6 +76,34 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         );
         return Err(RunError::refused(id, format!("it cannot be rolled back: {why}"), remedy));
     }
+    let Some(ledger) = ledger else { return Ok(()) };
+    let (shapes, inverses) = (shapes(conn, ledger)?, Inverse::all(conn, ledger)?);
+    let Some(later) = dependents::find(conn, ledger, &shapes, &inverses)? else { return Ok(()) };
+    let other = &later.id;
+    let remedy = if later.is_closed {
+        format!(
+            "that one is closed: undo both with a new file, or `dotfill forget {other} --db FILE` to roll this one back regardless"
+        )
+    } else {
+        format!(
+            "first `dotfill rollback {other} --db FILE`; or close and forget that one, to roll this one back regardless"
+        )
+    };
+    let problem = format!("it is not rolled back: the later migration {other} uses {}", later.uses);
+    Err(RunError::refused(id, problem, remedy))
+}
+
+/// Rolls a file back under its lease, and says in `cleared` what it has done. If it was rolled back earlier, tries again
+/// to restore what stayed.
+pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let (id, phase) = (job.id(), job.phase()?);
+    let ledger = Ledger::read(job.conn(), id)?;
+    if let Some(ledger) = ledger.as_ref().filter(|_| phase == Some(Phase::RolledBack))
+        && !ledger.has_kept(job.conn())?
+    {
+        return Ok(list_left(job.conn(), ledger, cleared)?);
+    }
+    check(job.conn(), id, phase, ledger.as_ref())?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
         // Refused before the first write if it cannot be replicated.
@@ -86,7 +112,15 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
                 .iter()
                 .any(|change| change.counters.change_records_written > 0),
         )?;
-        runner.retry_on_schema_change(|runner| undo_all(runner, cleared))?;
+        let done =
+            runner.retry_on_schema_change(|runner| replay::undo_all(runner, &mut cleared.removed));
+        if let Err(error @ RunError::Blocked { .. }) = &done {
+            runner.transact(|conn, ledger| {
+                ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);
+                Ok(state::event(conn, id, "blocked", &error.to_string())?)
+            })?;
+        }
+        done?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
     let detail = [format!("{} rows restored", cleared.removed)]
@@ -118,188 +152,4 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
     })?;
     cleared.kept.extend((rows > 0).then(|| format!("{rows} more rows; --left FILE lists all")));
     Ok(())
-}
-
-fn undo_all(runner: &mut Runner<'_, '_>, cleared: &mut Cleared) -> Result<()> {
-    let id = runner.job.id();
-    runner.marks.clear();
-    runner.transact(|conn, ledger| {
-        ledger.follows = false;
-        ledger.unwatch_all(conn)?;
-        Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
-    })?;
-    crate::script::end::empty_in_batches(runner, &runner.ledger.table("staged"))?;
-    crate::script::copy::clean_up(runner.job, true)?;
-    let total = ChangeRow::rows_written(runner.job.conn(), id)?;
-    runner.job.pace.stage(Stage::Clearing, 0, total);
-    let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
-    crate::job::wal::checkpointing(&db, &kicked, || {
-        let mut restorer = Restorer::new(runner.job.conn())?;
-        while let Some(record) = runner
-            .ledger
-            .record(runner.job.conn(), runner.ledger.last_record(runner.job.conn())?)?
-        {
-            let damaged = || {
-                RunError::refused(
-                    id,
-                    format!("block {} of its undo log is damaged", record.id),
-                    "restore a backup",
-                )
-            };
-            let data = record.data.as_deref().ok_or_else(damaged)?;
-            if runner.job.conn().setting::<bool>("foreign_keys")? != record.foreign_keys {
-                enforce_foreign_keys(runner.job.conn(), record.foreign_keys)?;
-            }
-            if record.is_rows {
-                let mut block = Block::decode(data).ok_or_else(damaged)?;
-                block.entries.retain(|entry| {
-                    !runner.ledger.is_discarded(&block.shapes[entry.shape].table, record.id)
-                });
-                undo_block(runner, &mut restorer, (&record, &block), cleared)?;
-            } else {
-                undo_schema(
-                    runner,
-                    &record,
-                    &serde_json::from_slice(data).map_err(|_| damaged())?,
-                )?;
-                restorer = Restorer::new(runner.job.conn())?;
-            }
-        }
-        Ok(())
-    })
-}
-
-/// Records that the last `undone` of a record's `entries` are dealt with.
-fn save(
-    conn: &Connection,
-    ledger: &Ledger,
-    record: &Record,
-    undone: usize,
-    entries: usize,
-) -> Result<(), DbError> {
-    let (what, log) = ("write the checkpoint", ledger.table("undo"));
-    if undone < entries {
-        return conn
-            .run(what, &format!("UPDATE {log} SET undone = ?2 WHERE id = ?1"), (record.id, undone))
-            .map(drop);
-    }
-    conn.run(what, &format!("DELETE FROM {log} WHERE id = ?1"), [record.id]).map(drop)
-}
-
-fn undo_schema(runner: &mut Runner<'_, '_>, record: &Record, inverse: &Inverse) -> Result<()> {
-    runner.route(false)?;
-    runner.job.turn()?;
-    let done = runner.transact(|conn, ledger| {
-        if let Some(reason) = inverse.apply(conn)? {
-            let stays = crate::script::LeftRow {
-                line: 0,
-                table: String::new(),
-                key: record.id.to_string(),
-                reason,
-                matches: None,
-            };
-            ledger.leave(conn, ROLLBACK, &stays)?;
-        }
-        Ok(save(conn, ledger, record, 0, 0)?)
-    })?;
-    runner.job.pace.after_share(done, 0);
-    Ok(())
-}
-
-fn undo_block(
-    runner: &mut Runner<'_, '_>,
-    restorer: &mut Restorer,
-    (record, block): (&Record, &Block),
-    cleared: &mut Cleared,
-) -> Result<()> {
-    let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
-    let is_replicated = |shape: &super::block::Shape| {
-        crate::db::crdt::crsqlite::CrTable::exists(runner.job.conn(), &shape.table).unwrap_or(true)
-    };
-    runner.route(block.shapes.iter().any(is_replicated))?;
-    let records = block.shapes.iter().map(|shape| shape.columns.len() as u64).max().unwrap_or(1);
-    loop {
-        let rows = runner.job.turn()?.min(suspects).min(runner.route.rows_max(runner.job, records));
-        let (ledger, time) = (&runner.ledger, runner.job.pace.share().time);
-        let (mut tried, may_wait) = (0, suspects >= block.entries.len() as u64);
-        let done = runner.route.transact(runner.job, ledger, |conn| {
-            let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
-            let count = match refusal.take().zip(rest.last()) {
-                Some((why, entry)) => restorer
-                    .leave(conn, ledger, block, entry, why)
-                    .map(|()| tried = 1)
-                    .map(|()| 0)?,
-                None => undo_entries(
-                    conn,
-                    (restorer, ledger),
-                    (block, rest),
-                    (rows, time, may_wait),
-                    &mut tried,
-                )?,
-            };
-            save(conn, ledger, record, undone + tried, block.entries.len())?;
-            Ok(count)
-        });
-        match done {
-            // A deferred constraint, or a trigger that rolls back, does not name its row.
-            Err(RunError::TakenBack { message }) if tried <= 1 => refusal = Some(message),
-            Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
-            done => {
-                let Some(done) = done? else { continue };
-                cleared.removed += runner.job.pace.after_batch(done, tried as u64, 0);
-                runner.job.pace.passed(tried as u64);
-                (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
-                if undone >= block.entries.len() {
-                    return Ok(());
-                }
-            }
-        }
-    }
-}
-
-/// Undoes the last of `entries`: `rows` of them, for about `time`. While an entry waits for others and `may_wait`, it continues
-/// beyond that. Counts them in `tried`, and returns how many were restored.
-fn undo_entries(
-    conn: &Connection,
-    (restorer, ledger): (&mut Restorer, &Ledger),
-    (block, entries): (&Block, &[super::block::Entry]),
-    (rows, time, may_wait): (u64, Duration, bool),
-    tried: &mut usize,
-) -> Result<u64, DbError> {
-    let (began, mut count, mut waiting) = (Instant::now(), 0, Vec::new());
-    let mut attempt = |entry, waiting: &mut Vec<_>| {
-        match restorer.restore(conn, ledger, block, entry)? {
-            Restored::Yes => count += 1,
-            // The children of a deleted row whose unique key is taken must not be restored meanwhile.
-            Restored::NotYet(why)
-                if block.shapes[entry.shape].verb != Verb::Delete
-                    || why.starts_with("FOREIGN KEY") =>
-            {
-                waiting.push((entry, why));
-            }
-            Restored::No(why) | Restored::NotYet(why) => {
-                restorer.leave(conn, ledger, block, entry, why)?;
-            }
-        }
-        Ok::<_, DbError>(())
-    };
-    for entry in entries.iter().rev() {
-        let is_enough = *tried as u64 >= rows || *tried > 0 && began.elapsed() > time;
-        if is_enough && (waiting.is_empty() || !may_wait) {
-            break;
-        }
-        *tried += 1;
-        attempt(entry, &mut waiting)?;
-    }
-    for _ in 0..RETRIES {
-        let before = std::mem::take(&mut waiting);
-        before.iter().rev().try_for_each(|(entry, _)| attempt(entry, &mut waiting))?;
-        if waiting.len() == before.len() {
-            break;
-        }
-    }
-    waiting
-        .into_iter()
-        .try_for_each(|(entry, why)| restorer.leave(conn, ledger, block, entry, why))?;
-    Ok(count)
 }

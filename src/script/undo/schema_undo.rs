@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::db::expr::plain;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Sql, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
+use crate::migration::script::tokens::Tokens;
 use crate::script::ledger::Ledger;
 
 /// What undoes one statement.
@@ -27,6 +28,40 @@ pub(crate) enum Inverse {
     Execute(Vec<String>),
     /// Nothing can undo it; this is what the result says.
     Impossible(String),
+}
+
+/// What became of an [`Inverse`].
+#[derive(Debug)]
+pub(crate) enum Applied {
+    Done,
+    /// The change stays, because the application has written there or nothing can undo it.
+    Stays(String),
+    /// An obstacle that the user can remove.
+    Failed(String),
+}
+
+/// The renaming of a table, or of a column of `table`.
+#[derive(Debug)]
+pub(crate) struct Rename {
+    pub table: Option<String>,
+    pub from: String,
+    pub to: String,
+}
+
+impl Rename {
+    pub fn apply_to_table(&self, name: &mut String) {
+        if self.table.is_none() && name.eq_ignore_ascii_case(&self.from) {
+            name.clone_from(&self.to);
+        }
+    }
+
+    pub fn apply_to_column(&self, table: &str, name: &mut String) {
+        if self.table.as_ref().is_some_and(|own| own.eq_ignore_ascii_case(table))
+            && name.eq_ignore_ascii_case(&self.from)
+        {
+            name.clone_from(&self.to);
+        }
+    }
 }
 
 impl Inverse {
@@ -72,23 +107,60 @@ impl Inverse {
         conn.all("read the schema", sql, [table], |row| row.get(0)).map(Self::Execute)
     }
 
+    /// The inverses in the undo log of a file with their ids, the latest first.
+    pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<(i64, Self)>, DbError> {
+        let sql = format!(
+            "SELECT id, data FROM {} WHERE kind = 'schema' ORDER BY id DESC",
+            ledger.table("undo")
+        );
+        let records = conn.all("read the undo log", &sql, [], |row| {
+            let inverse = serde_json::from_slice(row.get_ref(1)?.as_bytes().unwrap_or_default());
+            Ok(Some(row.get(0)?).zip(inverse.ok()))
+        })?;
+        Ok(records.into_iter().flatten().collect())
+    }
+
     /// What the undo log of a file cannot undo.
     pub fn impossible(conn: &Connection, ledger: &Ledger) -> Result<Vec<String>, DbError> {
-        let log = ledger.table("undo");
-        let sql = format!("SELECT data FROM {log} WHERE kind = 'schema' ORDER BY id");
-        let records = conn.all("read the undo log", &sql, [], |row| {
-            Ok(serde_json::from_slice(row.get_ref(0)?.as_bytes().unwrap_or_default()))
-        })?;
-        let what = |record| if let Self::Impossible(what) = record { Some(what) } else { None };
-        let mut all: Vec<String> = records.into_iter().flatten().filter_map(what).collect();
+        let what =
+            |(_, record)| if let Self::Impossible(what) = record { Some(what) } else { None };
+        let mut all: Vec<String> =
+            Self::all(conn, ledger)?.into_iter().rev().filter_map(what).collect();
         all.dedup();
         Ok(all)
     }
 
-    /// Undoes the statement, inside the caller's transaction. Returns what stays, and why.
-    pub fn apply(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+    /// What it renames.
+    pub fn rename(&self) -> Option<Rename> {
+        let Self::Execute(statements) = self else { return None };
+        let [sql] = &statements[..] else { return None };
+        let tokens = Tokens::new(sql)
+            .ok()
+            .filter(|tokens| tokens.is(0, "alter") && tokens.is(3, "rename"))?;
+        Some(if tokens.is(4, "to") {
+            Rename { table: None, from: tokens.name(2), to: tokens.name(5) }
+        } else {
+            Rename { table: Some(tokens.name(2)), from: tokens.name(5), to: tokens.name(7) }
+        })
+    }
+
+    /// The same, about a table or a column that has been renamed.
+    pub fn renamed(mut self, rename: &Rename) -> Self {
+        match &mut self {
+            Self::Drop { name, .. } => rename.apply_to_table(name),
+            Self::DropColumn { table, column } => {
+                rename.apply_to_column(table, column);
+                rename.apply_to_table(table);
+            }
+            _ => {}
+        }
+        self
+    }
+
+    /// Undoes the statement, inside the caller's transaction, which must be rolled back if that has failed.
+    pub fn apply(&self, conn: &Connection) -> Result<Applied, DbError> {
         let (what, statements) = match self {
-            Self::Impossible(what) => return Ok(Some(what.clone())),
+            Self::Impossible(what) => return Ok(Applied::Stays(what.clone())),
             Self::Execute(statements) => {
                 (format!("`{}` failed", statements.join("; ")), statements.clone())
             }
@@ -97,7 +169,7 @@ impl Inverse {
                 let is_table = kind == "table"
                     && db::relation(conn, name)?.is_some_and(|[kind, ..]| kind == "table");
                 if is_table && conn.has("look for rows", &format!("SELECT 1 FROM {quoted}"), [])? {
-                    return Ok(Some(format!(
+                    return Ok(Applied::Stays(format!(
                         "{what}: it has rows that this file has not written, or that have changed since"
                     )));
                 }
@@ -111,9 +183,9 @@ impl Inverse {
                 let what = format!("column {}.{} stays", ident(table), ident(column));
                 let drop = format!("ALTER TABLE {} DROP COLUMN {}", ident(table), ident(column));
                 match is_written(conn, table, column)? {
-                    None => return Ok(None),
+                    None => return Ok(Applied::Done),
                     Some(true) => {
-                        return Ok(Some(format!(
+                        return Ok(Applied::Stays(format!(
                             "{what}: the application has written it; `{drop}` removes it"
                         )));
                     }
@@ -121,16 +193,48 @@ impl Inverse {
                 }
             }
         };
-        match statements.iter().try_for_each(|sql| conn.execute(sql, []).map(drop)) {
-            Ok(()) => Ok(None),
+        let mut done = statements.iter().try_for_each(|sql| execute(conn, sql));
+        if let Some(Rename { table: None, from, .. }) = self.rename()
+            && done.as_ref().is_err_and(|error| plain(error).starts_with("error in "))
+            && rename_as_legacy(conn, &statements[0], &from)?
+        {
+            done = Ok(());
+        }
+        match done {
+            Ok(()) => Ok(Applied::Done),
             Err(error) if db::is_row_error(&error) => {
-                Ok(Some(format!("{what}: {}", plain(&error))))
+                Ok(Applied::Failed(format!("{what}: {}", plain(&error))))
             }
             Err(source) => {
                 Err(DbError::Sql { doing: "roll back a change of the schema".to_owned(), source })
             }
         }
     }
+}
+
+/// Executes `sql`, unless it creates what the application has created again in the same words.
+fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
+    if conn.prepare_cached("SELECT 1 FROM sqlite_schema WHERE sql = ?1")?.exists([sql])? {
+        return Ok(());
+    }
+    conn.execute(sql, []).map(drop)
+}
+
+/// Undoes a rename that was made with `legacy_alter_table`: views and triggers still use the old name, so `SQLite` finds
+/// them broken. Returns whether that has left no reference to the table `from`.
+fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, DbError> {
+    let what = "roll back a change of the schema";
+    // Only with foreign keys on do the references of children follow.
+    super::replay::set_foreign_keys(conn, true)?;
+    conn.pragma_update(None, "legacy_alter_table", true).doing(what)?;
+    let renamed = conn.execute(sql, []);
+    conn.pragma_update(None, "legacy_alter_table", false).doing(what)?;
+    match renamed {
+        Err(error) if db::is_row_error(&error) => return Ok(false),
+        renamed => renamed.doing(what)?,
+    };
+    let refers = "SELECT 1 FROM sqlite_schema WHERE type IN ('view', 'trigger') AND instr(lower(sql), lower(?1))";
+    Ok(!conn.has(what, refers, [ident(from)])?)
 }
 
 /// Whether a column holds anything but its default; `None` if it does not exist.

@@ -24,6 +24,7 @@ impl RowStates {
     /// Turns notes into marks, inside the caller's write transaction. Returns whether none is left.
     pub fn drain(&self, conn: &Connection, pass: Option<&Pass>) -> Result<bool, DbError> {
         let (what, notes) = ("read the application's writes", self.watch.notes());
+        let number = self.watch.note_number();
         let pass = pass.filter(|pass| pass.driver == self.table.name);
         let (former, width) = (self.table.scan.over('o'), self.scan.terms.len());
         let passed = match pass.map(|pass| &pass.frontier) {
@@ -35,7 +36,7 @@ impl RowStates {
         let is_passed =
             passed.as_ref().map_or_else(|| "0".to_owned(), |range| former.within(range));
         let sql = format!(
-            "SELECT id, verb, changed, {is_passed}, {}, {} FROM {notes} WHERE verb IS NOT NULL ORDER BY id LIMIT {}",
+            "SELECT {number}, verb, changed, {is_passed}, {}, {} FROM {notes} WHERE verb IS NOT NULL ORDER BY rowid LIMIT {}",
             self.scan.columns(),
             former.columns(),
             NOTES_PER_BATCH + 1
@@ -63,8 +64,14 @@ impl RowStates {
         found.truncate(NOTES_PER_BATCH);
         let Some(last) = found.last().map(|note| note.id) else { return Ok(true) };
         found.into_iter().try_for_each(|note| self.apply(conn, note, pass))?;
-        conn.run(what, &format!("DELETE FROM {notes} WHERE id < ?1"), [last])?;
-        conn.run(what, &format!("UPDATE {notes} SET verb = NULL WHERE id = ?1"), [last])?;
+        let rowid: i64 =
+            conn.value(what, &format!("SELECT rowid FROM {notes} WHERE {number} = ?1"), [last])?;
+        conn.run(what, &format!("DELETE FROM {notes} WHERE rowid < ?1"), [rowid])?;
+        conn.run(
+            what,
+            &format!("UPDATE {notes} SET verb = NULL, id = ?2 WHERE rowid = ?1"),
+            [rowid, last],
+        )?;
         Ok(is_all)
     }
 

@@ -14,8 +14,9 @@ use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::Query;
-use crate::script::in_place::proposal::{Key, Proposals, take};
-use crate::script::undo::block::{Block, Shape, fingerprint};
+use crate::script::in_place::proposal::{Key, Proposals, take, values};
+use crate::script::undo::block::{Block, Shape, Tables, fingerprint};
+use crate::script::undo::emptied::Defaults;
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
@@ -80,6 +81,7 @@ pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
 pub(crate) struct Update {
     sql: String,
     shape: Shape,
+    defaults: Defaults,
 }
 
 impl Update {
@@ -100,6 +102,7 @@ impl Update {
         let (columns, guards) = (query.sets.clone(), query.guards.clone());
         is_plain.then(|| Self {
             sql,
+            defaults: Defaults::of(table, &columns),
             shape: Shape { table: table.name.clone(), verb: Verb::Update, columns, guards },
         })
     }
@@ -133,6 +136,11 @@ impl Update {
             Some(block) => block,
             None => self.block(proposals, wanted.iter().copied(), keeps_undo)?,
         };
+        let is_emptied = |at: &usize| {
+            let row = &proposals.rows[*at];
+            self.defaults.is_emptied(proposals.old(row), values(proposals.new_values(row)))
+        };
+        let has_emptied = keeps_undo && wanted.iter().any(is_emptied);
         let Proposals { rows, bytes, .. } = proposals;
         let rows = wanted.iter().filter_map(|at| match rows[*at].key {
             Key::Integer(rowid) => Some((rowid, rows[*at].bounds)),
@@ -146,6 +154,15 @@ impl Update {
         SOURCE.set(Source { bytes: Arc::new(std::mem::take(bytes)), rows, at: 0 });
         let stored = conn.run("store rows", &self.sql, bounds);
         *bytes = Arc::unwrap_or_clone(SOURCE.take().bytes);
-        Ok((stored? == wanted.len() as u64).then(|| Written::in_one_block(wanted.len(), block)))
+        if stored? != wanted.len() as u64 {
+            return Ok(None);
+        }
+        let block = match has_emptied.then(|| Block::decode(&block)).flatten() {
+            Some(mut block) => {
+                block.seal(conn, &mut Tables::default()).and_then(|()| block.encode(true))?
+            }
+            None => block,
+        };
+        Ok(Some(Written::in_one_block(wanted.len(), block)))
     }
 }

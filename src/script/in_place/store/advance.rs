@@ -100,7 +100,13 @@ impl Batch<'_> {
                 }
                 _ if !is_left && mark.note > piece.seen => continue,
                 Some(pass) => (mark.done_by, mark.todo_by) = (Some(pass.position), None),
-                None => mark.follow_from = self.step.position + 1,
+                None => {
+                    mark.follow_from = self.step.position + 1;
+                    if !is_left {
+                        let key = shown(conn, Some(&marks.table), key)?;
+                        self.ledger.unlist(conn, self.step.position, &marks.table.name, &key)?;
+                    }
+                }
             }
             marks.put(conn, key, &mark)?;
         }

@@ -1,0 +1,425 @@
+//! Goes through the undo log from its end. A record is deleted, or says how many of its entries are done, in the
+//! transaction that undoes them; that transaction also keeps the entries that stay ([`super::kept`]).
+//!
+//! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::block::{Block, Entry};
+use super::kept::KEPT;
+use super::replaced::replacements;
+use super::restore::{ROLLBACK, Restored, Restorer, Stay};
+use super::schema_undo::{Applied, Inverse};
+use crate::db::crdt::crsqlite::CrTable;
+use crate::db::quote::{ident, shown};
+use crate::db::{DbError, Doing, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor::Stage;
+use crate::job::state::{ChangeRow, MigrationRow, Phase};
+use crate::script::LeftRow;
+use crate::script::in_place::replicated::Route;
+use crate::script::ledger::{Ledger, Record};
+use crate::script::run::Runner;
+
+/// How often entries that wait for others are tried again, while that helps.
+const RETRIES: u32 = 16;
+
+/// Above this many rows, the user is warned of a rollback in one transaction.
+const ROWS_UNNOTICED: u64 = 20_000;
+
+/// How much of a block one transaction undoes.
+#[derive(Clone, Copy)]
+struct Limit {
+    rows: u64,
+    time: Duration,
+    /// Whether it continues beyond these while an entry waits for others.
+    may_wait: bool,
+}
+
+/// One pass through the log.
+struct Replay<'r> {
+    id: &'r str,
+    restorer: Restorer,
+    /// The records that drop a replacement ([`super::replaced`]).
+    replacements: HashSet<i64>,
+    /// Whether the whole log is undone in one transaction.
+    is_atomic: bool,
+    /// The first obstacle that a row has met.
+    obstacle: Option<String>,
+    /// The tables that have got old values without a check of their foreign keys.
+    unchecked: BTreeSet<String>,
+}
+
+/// Undoes the whole log, and adds the rows that it restores to `restored`.
+pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+    let (id, conn) = (runner.job.id(), runner.job.conn());
+    let replacements = replacements(&Inverse::all(conn, &runner.ledger)?);
+    let is_atomic = !replacements.is_empty()
+        && matches!(runner.route, Route::Local)
+        && !runner.ledger.has_kept(conn)?;
+    let (restorer, unchecked) = (Restorer::new(conn)?, BTreeSet::new());
+    let mut replay = Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked };
+    let total = ChangeRow::rows_written(conn, id)?;
+    runner.marks.clear();
+    runner.job.pace.stage(Stage::Clearing, 0, total);
+    let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
+    crate::job::wal::checkpointing(&db, &kicked, || {
+        if is_atomic {
+            *restored += replay.undo_at_once(runner, total)?;
+        } else {
+            runner.transact(|conn, ledger| begin(conn, ledger, id))?;
+        }
+        crate::script::end::empty_in_batches(runner, &runner.ledger.table("staged"))?;
+        crate::script::copy::clean_up(runner.job, true)?;
+        if is_atomic { Ok(()) } else { replay.undo_in_batches(runner, restored) }
+    })?;
+    let orphans = "SELECT count(*) FROM pragma_foreign_key_check(?1)";
+    for table in &replay.unchecked {
+        // The table may be gone, or have a foreign key that `SQLite` cannot check.
+        if let Ok(rows @ 1..) =
+            runner.job.conn().value::<u64>("check foreign keys", orphans, [table])
+        {
+            let table = shown(&ident(table));
+            runner
+                .job
+                .monitor
+                .warn(&format!("{rows} rows of {table} refer to rows that do not exist"));
+        }
+    }
+    Ok(())
+}
+
+/// Ends the run, and forgets what an earlier pass has listed: the kept records will be tried again.
+fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
+    (ledger.follows, ledger.is_blocked) = (false, false);
+    ledger.drop_pins(conn)?;
+    ledger.unwatch_all(conn)?;
+    Restorer::forget_stays(conn, ledger)?;
+    Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
+}
+
+/// The last record that is not kept.
+fn last_record(conn: &Connection, ledger: &Ledger) -> Result<Option<Record>, DbError> {
+    ledger.record(conn, ledger.last_record(conn)?.max(0))
+}
+
+/// Records that the last `undone` of a record's `entries` are dealt with.
+fn save(
+    conn: &Connection,
+    ledger: &Ledger,
+    record: &Record,
+    undone: usize,
+    entries: usize,
+) -> Result<(), DbError> {
+    let (what, log) = ("write the checkpoint", ledger.table("undo"));
+    if undone < entries {
+        return conn
+            .run(what, &format!("UPDATE {log} SET undone = ?2 WHERE id = ?1"), (record.id, undone))
+            .map(drop);
+    }
+    conn.run(what, &format!("DELETE FROM {log} WHERE id = ?1"), [record.id]).map(drop)
+}
+
+/// Turns foreign keys on or off. Unlike the pragma, this works inside a transaction.
+pub(super) fn set_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)
+        .doing("configure foreign keys")
+        .map(drop)
+}
+
+impl Replay<'_> {
+    fn undo_in_batches(&mut self, runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+        while runner.ledger.has_kept(runner.job.conn())? {
+            runner.job.turn()?;
+            let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
+            runner.job.pace.after_share(done, 0);
+        }
+        let mut position = None;
+        while let Some(record) = last_record(runner.job.conn(), &runner.ledger)? {
+            if self.obstacle.is_some() && (!record.is_rows || position != Some(record.position)) {
+                break;
+            }
+            position = Some(record.position);
+            if record.is_rows {
+                let block = self.block(runner.job.conn(), &runner.ledger, &record)?;
+                self.undo_block(runner, (&record, &block), restored)?;
+            } else {
+                runner.route(false)?;
+                runner.job.turn()?;
+                let done = runner.transact(|conn, ledger| self.undo_schema(conn, ledger))?;
+                runner.job.pace.after_share(done, 0);
+            }
+        }
+        self.obstacle.take().map_or(Ok(()), |obstacle| Err(self.blocked(&obstacle)))
+    }
+
+    /// Undoes the whole log in one transaction; returns the rows that were restored.
+    fn undo_at_once(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<u64> {
+        if rows > ROWS_UNNOTICED {
+            runner.job.monitor.warn(&format!(
+                "the file has replaced a table or a column, so its {rows} rows are rolled back in one transaction; \
+                 the application cannot write meanwhile"
+            ));
+        }
+        runner.job.turn()?;
+        let limit = Limit { rows: u64::MAX, time: Duration::MAX, may_wait: true };
+        let done = runner.transact(|conn, ledger| {
+            begin(conn, ledger, self.id)?;
+            let mut restored = 0;
+            while let Some(record) = last_record(conn, ledger)? {
+                if record.is_rows {
+                    let block = self.block(conn, ledger, &record)?;
+                    restored += self.undo_entries(
+                        conn,
+                        ledger,
+                        (&record, &block, record.undone),
+                        limit,
+                        &mut 0,
+                    )?;
+                } else {
+                    self.undo_schema(conn, ledger)?;
+                }
+                if let Some(obstacle) = self.obstacle.take() {
+                    return Err(self.blocked(&obstacle));
+                }
+            }
+            Ok(restored)
+        });
+        match done {
+            Err(RunError::TakenBack { message }) => Err(self.blocked(&message)),
+            done => Ok(runner.job.pace.after_batch(done?, rows, 0)),
+        }
+    }
+
+    fn blocked(&self, obstacle: &str) -> RunError {
+        let id = self.id;
+        let end = if self.is_atomic { "close" } else { "forget" };
+        RunError::Blocked {
+            at: format!("migration {id}"),
+            problem: format!(
+                "the rollback cannot be completed: {}; the undo log keeps all that is not restored: remove the cause and repeat \
+                 the command; to give those values up instead, `dotfill {end} {id} --db FILE`",
+                shown(obstacle)
+            ),
+        }
+    }
+
+    fn damaged(&self, record: &Record) -> RunError {
+        RunError::refused(
+            self.id,
+            format!("block {} of its undo log is damaged", record.id),
+            "restore a backup",
+        )
+    }
+
+    /// The entries of a record that are to be undone. Fails if a table or a column for their old values is missing.
+    fn block(&mut self, conn: &Connection, ledger: &Ledger, record: &Record) -> Result<Block> {
+        let mut block =
+            record.data.as_deref().and_then(Block::decode).ok_or_else(|| self.damaged(record))?;
+        let is_wanted: Vec<bool> = block
+            .shapes
+            .iter()
+            .map(|shape| {
+                !shape.is_witness()
+                    && (record.position == KEPT || !ledger.is_discarded(&shape.table, record.id))
+            })
+            .collect();
+        block.entries.retain(|entry| is_wanted[entry.shape]);
+        // A kept record may be about a table or a column that the rollback itself has dropped since.
+        for shape in block.used_shapes().filter(|_| record.position != KEPT) {
+            if let Some(missing) = self.restorer.missing_for(conn, shape)? {
+                return Err(self.blocked(&format!("{missing} was dropped or renamed")));
+            }
+        }
+        Ok(block)
+    }
+
+    /// Undoes the changes of the schema at the end of the log together, so that the application misses no table.
+    fn undo_schema(&mut self, conn: &Connection, ledger: &Ledger) -> Result<()> {
+        while let Some(record) = last_record(conn, ledger)?.filter(|record| !record.is_rows) {
+            let data = record.data.as_deref().unwrap_or_default();
+            let inverse: Inverse =
+                serde_json::from_slice(data).map_err(|_| self.damaged(&record))?;
+            set_foreign_keys(conn, false)?;
+            save(conn, ledger, &record, 0, 0)?;
+            match inverse.apply(conn)? {
+                Applied::Done => {
+                    ledger.adapt_kept(conn, &inverse)?;
+                    inverse
+                        .rename()
+                        .map_or(Ok(()), |rename| Restorer::follow_rename(conn, ledger, &rename))?;
+                }
+                Applied::Stays(why) if self.replacements.contains(&record.id) => {
+                    return Err(RunError::Blocked {
+                        at: format!("migration {}", self.id),
+                        problem: format!(
+                            "it is not rolled back, because the application has written to what replaces a renamed table or column, \
+                             and those writes would disappear ({}); undo the file with a new one, which carries them over",
+                            shown(&why)
+                        ),
+                    });
+                }
+                Applied::Stays(reason) => {
+                    let key = record.id.to_string();
+                    let stays =
+                        LeftRow { line: 0, table: String::new(), key, reason, matches: None };
+                    ledger.leave(conn, ROLLBACK, &stays)?;
+                    ledger.keep(conn, ("schema", false), data)?;
+                }
+                Applied::Failed(why) => return Err(self.blocked(&why)),
+            }
+        }
+        Ok(self.restorer.read_schema_again(conn)?)
+    }
+
+    fn undo_block(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        (record, block): (&Record, &Block),
+        restored: &mut u64,
+    ) -> Result<()> {
+        let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
+        let is_replicated = |table: &str| CrTable::exists(runner.job.conn(), table).unwrap_or(true);
+        runner.route(block.shapes.iter().any(|shape| is_replicated(&shape.table)))?;
+        let records =
+            block.shapes.iter().map(|shape| shape.columns.len() as u64).max().unwrap_or(1);
+        loop {
+            let limit = Limit {
+                rows: runner
+                    .job
+                    .turn()?
+                    .min(suspects)
+                    .min(runner.route.rows_max(runner.job, records)),
+                time: runner.job.pace.share().time,
+                may_wait: suspects >= block.entries.len() as u64,
+            };
+            let (ledger, mut tried, obstacle) = (&runner.ledger, 0, self.obstacle.clone());
+            let done = runner.route.transact(runner.job, ledger, |conn| {
+                let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
+                let Some((message, entry)) = refusal.take().zip(rest.last()) else {
+                    return Ok(self.undo_entries(
+                        conn,
+                        ledger,
+                        (record, block, undone),
+                        limit,
+                        &mut tried,
+                    )?);
+                };
+                let stay = self.restorer.judge_error(&block.shapes[entry.shape], message);
+                self.leave(conn, ledger, block, entry, stay)?;
+                let enforces = self.enforces_foreign_keys(ledger, record, block);
+                ledger.keep(
+                    conn,
+                    ("rows", enforces),
+                    &block.part([entry].into_iter()).encode(true)?,
+                )?;
+                tried = 1;
+                Ok(save(conn, ledger, record, undone + 1, block.entries.len()).map(|()| 0)?)
+            });
+            if !matches!(done, Ok(Some(_))) {
+                self.obstacle = obstacle;
+            }
+            match done {
+                // A deferred constraint, or a trigger that rolls back, does not name its row.
+                Err(RunError::TakenBack { message }) if tried <= 1 => refusal = Some(message),
+                Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
+                done => {
+                    let Some(done) = done? else { continue };
+                    *restored += runner.job.pace.after_batch(done, tried as u64, 0);
+                    runner.job.pace.passed(tried as u64);
+                    (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
+                    if undone >= block.entries.len() {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Foreign keys would keep out the orphans that were there. They are needed where their actions undo a cascade.
+    fn enforces_foreign_keys(&self, ledger: &Ledger, record: &Record, block: &Block) -> bool {
+        record.foreign_keys
+            && (record.position == KEPT
+                || ledger.had_parents.contains(&record.position)
+                || block.used_shapes().any(|shape| self.restorer.changes_parent_key(shape)))
+    }
+
+    /// Undoes the entries of a block before the last `undone`, from the end, and saves the checkpoint. Counts them in
+    /// `tried`, and returns how many were restored.
+    fn undo_entries(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (record, block, undone): (&Record, &Block, usize),
+        limit: Limit,
+        tried: &mut usize,
+    ) -> Result<u64, DbError> {
+        let enforces = self.enforces_foreign_keys(ledger, record, block);
+        set_foreign_keys(conn, enforces)?;
+        if record.foreign_keys && !enforces {
+            let restoring =
+                block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
+            self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
+        }
+        let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());
+        let mut attempt = |at: usize, waiting: &mut Vec<_>| {
+            match self.restorer.restore(conn, ledger, block, &block.entries[at])? {
+                Restored::Yes => {}
+                Restored::NotYet(stay) => waiting.push((at, stay)),
+                Restored::No(stay) => {
+                    kept.push(at);
+                    self.leave(conn, ledger, block, &block.entries[at], stay)?;
+                }
+            }
+            Ok::<_, DbError>(())
+        };
+        for at in (0..block.entries.len().saturating_sub(undone)).rev() {
+            let is_enough =
+                *tried as u64 >= limit.rows || *tried > 0 && began.elapsed() > limit.time;
+            if is_enough && (waiting.is_empty() || !limit.may_wait) {
+                break;
+            }
+            *tried += 1;
+            attempt(at, &mut waiting)?;
+        }
+        for _ in 0..RETRIES {
+            let before = std::mem::take(&mut waiting);
+            before.iter().rev().try_for_each(|(at, _)| attempt(*at, &mut waiting))?;
+            if waiting.len() == before.len() {
+                break;
+            }
+        }
+        for (at, stay) in waiting {
+            kept.push(at);
+            self.leave(conn, ledger, block, &block.entries[at], stay)?;
+        }
+        kept.sort_unstable();
+        if !kept.is_empty() {
+            let part = block.part(kept.iter().map(|at| &block.entries[*at]));
+            ledger.keep(conn, ("rows", enforces), &part.encode(true)?)?;
+        }
+        save(conn, ledger, record, undone + *tried, block.entries.len())?;
+        Ok((*tried - kept.len()) as u64)
+    }
+
+    fn leave(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        block: &Block,
+        entry: &Entry,
+        stay: Stay,
+    ) -> Result<(), DbError> {
+        let is_obstacle = matches!(stay, Stay::Obstacle(_));
+        let row = self.restorer.leave(conn, ledger, block, entry, stay)?;
+        if is_obstacle && self.obstacle.is_none() {
+            self.obstacle =
+                Some(format!("table {}, row ({}): {}", ident(&row.table), row.key, row.reason));
+        }
+        Ok(())
+    }
+}
