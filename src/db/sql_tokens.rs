@@ -1,5 +1,5 @@
 //! SQL text as tokens in one spelling, so that two texts can be compared for what they say. Knows
-//! how `SQLite` writes tokens and nothing of its grammar.
+//! nothing of the grammar.
 //!
 //! White space, comments, the case of words, the quotes of names that need none, `==` for `=` and
 //! `<>` for `!=` make no difference; everything else does. Texts that differ in another way, such
@@ -9,6 +9,7 @@
 use std::ops::Range;
 
 use super::quote::ident;
+use crate::migration::lexer::{self, Malformed};
 
 /// Words that mean something else in an expression when they stand without quotes.
 const WORDS: &str = " and as between case cast collate current_date current_time current_timestamp \
@@ -18,16 +19,26 @@ const WORDS: &str = " and as between case cast collate current_date current_time
 /// A token in the spelling that all of its spellings share, and its place in the text.
 pub(crate) type Token = (String, Range<usize>);
 
-/// The tokens of `sql`.
+/// The tokens of `sql`. Malformed text is left for `SQLite` to refuse: each character that begins no token is one.
 pub(crate) fn tokens(sql: &str) -> Vec<Token> {
-    let mut at = 0;
-    let mut found = Vec::new();
-    while let Some(first) = sql[at..].chars().next() {
-        let (token, length) = next(&sql[at..], first);
-        found.extend(token.map(|token| (token, at..at + length)));
-        at += length;
+    let (mut found, mut start) = (Vec::new(), 0);
+    loop {
+        let mut malformed = None;
+        for place in lexer::places(&sql[start..]) {
+            match place {
+                Ok(place) => {
+                    let place = start + place.start..start + place.end;
+                    found.push((normalised(&sql[place.clone()]), place));
+                }
+                Err(Malformed { offset, .. }) => malformed = Some(start + offset),
+            }
+        }
+        // `SQLite` lets the last comment stay open.
+        let Some(at) = malformed.filter(|at| !sql[*at..].starts_with("/*")) else { return found };
+        let is_open_quote = sql[at..].starts_with(['\'', '"', '`', '[']);
+        start = if is_open_quote { sql.len() } else { sql.ceil_char_boundary(at + 1) };
+        found.push((sql[at..start].to_owned(), at..start));
     }
-    found
 }
 
 /// What `tokens` say, in one spelling.
@@ -56,70 +67,24 @@ pub(crate) fn items(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
     (found, &[])
 }
 
-/// The token at the beginning of `rest`, if it is one, and the bytes that it takes; at least one.
-fn next(rest: &str, first: char) -> (Option<String>, usize) {
-    const LONG: [&str; 10] = ["->>", "->", "||", "<<", ">>", "<=", ">=", "==", "!=", "<>"];
-    let second = rest.chars().nth(1);
-    let until = |end: &str| (None, rest[2..].find(end).map_or(rest.len(), |at| 2 + at + end.len()));
-    let length = match first {
-        _ if first.is_whitespace() => return (None, first.len_utf8()),
-        '-' if second == Some('-') => return until("\n"),
-        '/' if second == Some('*') => return until("*/"),
-        '\'' | '"' | '`' => quoted(rest, first),
-        '[' => quoted(rest, ']'),
-        'x' | 'X' if second == Some('\'') => quoted(&rest[1..], '\'') + 1,
-        '0'..='9' => number(rest),
-        '.' if second.is_some_and(|c| c.is_ascii_digit()) => number(rest),
-        _ if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-        _ => {
-            let long = LONG.into_iter().find(|operator| rest.starts_with(operator));
-            long.map_or(first.len_utf8(), str::len)
-        }
-    };
-    let token = match &rest[..length] {
-        text if first == '\'' => text.to_owned(),
-        text if "\"`[".contains(first) => name(text),
+/// A token in the spelling that all of its spellings share.
+fn normalised(token: &str) -> String {
+    match token {
+        _ if token.starts_with('\'') => token.to_owned(),
+        _ if token.starts_with(['"', '`', '[']) => name(token),
         "==" => "=".to_owned(),
         "<>" => "!=".to_owned(),
-        text => text.to_ascii_lowercase(),
-    };
-    (Some(token), length)
+        _ => token.to_ascii_lowercase(),
+    }
 }
 
 fn is_word(c: char) -> bool {
     c == '_' || c == '$' || c.is_ascii_alphanumeric() || !c.is_ascii()
 }
 
-/// The bytes of a text that begins with a quote and ends with `close`; doubled ones do not end it.
-fn quoted(text: &str, close: char) -> usize {
-    let mut at = 1;
-    while let Some(found) = text[at..].find(close) {
-        at += found + 1;
-        if close == ']' || !text[at..].starts_with(close) {
-            return at;
-        }
-        at += 1;
-    }
-    text.len()
-}
-
-/// The bytes of a number, which may have a sign in its exponent.
-fn number(text: &str) -> usize {
-    let is_hex = text.get(..2).is_some_and(|start| start.eq_ignore_ascii_case("0x"));
-    let mut before = '0';
-    let end = text.find(|c: char| {
-        let is_sign = !is_hex && matches!((before, c), ('e' | 'E', '+' | '-'));
-        before = c;
-        !(is_sign || c == '.' || is_word(c))
-    });
-    end.unwrap_or(text.len())
-}
-
 /// A quoted name: without the quotes if it needs none.
 fn name(text: &str) -> String {
-    let close = if text.starts_with('[') { "]" } else { &text[..1] };
-    let inner = text[1..].strip_suffix(close).unwrap_or(&text[1..]);
-    let inner = inner.replace(&close.repeat(2), close).to_ascii_lowercase();
+    let inner = lexer::unquoted(text).to_ascii_lowercase();
     let is_plain = inner.starts_with(|c: char| is_word(c) && !c.is_ascii_digit())
         && inner.chars().all(is_word)
         && !WORDS.contains(&format!(" {inner} "));
@@ -199,6 +164,7 @@ mod tests {
             assert_ne!(one(a), one(b));
         }
         assert_eq!(one("'open"), "'open");
+        assert_eq!(one("a ! B /* open"), "a ! b");
         assert_eq!(one("0xe-3"), "0xe - 3");
     }
 }

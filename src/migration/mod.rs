@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 mod change;
 mod constraint;
+pub(crate) mod lexer;
 mod parse;
 pub(crate) mod script;
 mod section;

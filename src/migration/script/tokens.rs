@@ -3,19 +3,10 @@
 
 use std::ops::Range;
 
-use sqlite3_parser::lexer::Splitter;
-use sqlite3_parser::lexer::sql::Tokenizer;
+use crate::migration::lexer::{self, Malformed};
 
 /// Consecutive tokens, by their numbers.
 pub(crate) type Span = Range<usize>;
-
-/// Text that is not made of tokens.
-#[derive(Debug)]
-pub(crate) struct Malformed {
-    /// The byte at which the problem begins.
-    pub offset: usize,
-    pub problem: String,
-}
 
 /// The tokens of a text, without white space and comments.
 #[derive(Debug)]
@@ -29,27 +20,16 @@ pub(crate) struct Tokens<'t> {
 impl<'t> Tokens<'t> {
     pub fn new(sql: &'t str) -> Result<Self, Malformed> {
         let mut tokens = Self { sql, places: Vec::new(), ends: Vec::new() };
-        let (mut offset, mut open) = (0, Vec::new());
-        while offset < sql.len() {
-            let malformed = |problem| Malformed { offset, problem };
-            let (token, length) = Tokenizer::new()
-                .split(&sql.as_bytes()[offset..])
-                .map_err(|error| malformed(error.to_string().replace(" at None", "")))?;
-            if length == 0 || !sql.is_char_boundary(offset + length) {
-                return Err(malformed("unrecognized token".to_owned()));
+        let mut open = Vec::new();
+        for (number, place) in lexer::places(sql).enumerate() {
+            tokens.places.push(place?);
+            tokens.ends.push(number);
+            match tokens.word(number) {
+                "(" => open.push(number),
+                ")" => open.pop().into_iter().for_each(|first| tokens.ends[first] = number),
+                ";" => open.clear(),
+                _ => {}
             }
-            if token.is_some() {
-                let number = tokens.places.len();
-                tokens.places.push(offset..offset + length);
-                tokens.ends.push(number);
-                match &sql[offset..offset + length] {
-                    "(" => open.push(number),
-                    ")" => open.pop().into_iter().for_each(|first| tokens.ends[first] = number),
-                    ";" => open.clear(),
-                    _ => {}
-                }
-            }
-            offset += length;
         }
         Ok(tokens)
     }
@@ -82,15 +62,7 @@ impl<'t> Tokens<'t> {
 
     /// A token as a name, without its quotes.
     pub fn name(&self, at: usize) -> String {
-        let word = self.word(at);
-        let inner = word.get(1..word.len().saturating_sub(1)).unwrap_or_default();
-        match word.chars().next() {
-            Some('[') => inner.to_owned(),
-            Some(quote @ ('"' | '`' | '\'')) => {
-                inner.replace(&format!("{quote}{quote}"), &quote.to_string())
-            }
-            _ => word.to_owned(),
-        }
+        lexer::unquoted(self.word(at))
     }
 
     /// The name at `at`, which a schema's name may precede, and the number of the token after it.
