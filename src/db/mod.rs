@@ -36,6 +36,7 @@ mod table;
 pub(crate) mod threads;
 pub(crate) mod unlocked;
 mod vfs;
+pub(crate) mod witness;
 pub(crate) mod written;
 
 pub use application::SqliteVersion;

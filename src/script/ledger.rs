@@ -13,8 +13,7 @@
 //!   the blocks of a [`crate::function::Journal`].
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`super::conflicts::left`]).
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::conflicts::write_log`]).
-//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: one row each, with rowid 2. Whatever renumbers the rows of a
-//!   table without an index (`VACUUM`) or with one (a dump that is restored) renumbers it too.
+//! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]).
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -22,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::analyse::Verb;
 use super::analyse::connection::Equipment;
 use super::conflicts::write_log::WriteLog;
+use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
 use crate::job::application::sqlite_version;
 use crate::job::monitor::Bottleneck;
@@ -165,13 +165,11 @@ impl Ledger {
              CREATE TABLE {staged} (first INTEGER PRIMARY KEY, data BLOB);
              CREATE TABLE {answers} (position INTEGER, data BLOB);
              CREATE TABLE {left} (position INTEGER, line INTEGER, table_name TEXT, key TEXT, reason TEXT, \
-                                  matches INTEGER, PRIMARY KEY (position, table_name, key)) WITHOUT ROWID;
-             CREATE TABLE {rowids} (x);
-             CREATE TABLE {indexed} (x UNIQUE);
-             INSERT INTO {rowids} (rowid) VALUES (2);
-             INSERT INTO {indexed} (rowid) VALUES (2);"
+                                  matches INTEGER, PRIMARY KEY (position, table_name, key)) WITHOUT ROWID;"
         ))
         .doing(what)?;
+        witness::create(conn, &rowids, false)?;
+        witness::create(conn, &indexed, true)?;
         self.save(conn)
     }
 
@@ -290,12 +288,10 @@ impl Ledger {
             return Ok(false);
         }
         let has_key = table.column(&table.key[0].name).is_some();
-        let witness = self.table(if has_key { "indexed_rowids" } else { "rowids" });
-        Ok(!conn.has(
-            "look for a VACUUM",
-            &format!("SELECT 1 FROM {witness} WHERE rowid = 2"),
-            [],
-        )?)
+        witness::was_renumbered(
+            conn,
+            &self.table(if has_key { "indexed_rowids" } else { "rowids" }),
+        )
     }
 
     /// Appends to the undo log; returns the number of the record.
