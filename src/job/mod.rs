@@ -32,6 +32,7 @@ pub mod throttle;
 pub(crate) mod track;
 pub(crate) mod triggers;
 mod unclaimed;
+pub(crate) mod verifiers;
 pub(crate) mod wal;
 
 use std::path::{Path, PathBuf};

@@ -59,7 +59,7 @@ pub type HandOut<'h, I> = &'h mut dyn FnMut(I) -> bool;
 pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
 
 /// A panic as an error, so that nobody waits for what never comes.
-fn caught<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+pub(super) fn caught<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
     let panicked = |_| Err(RunError::Panicked { doing: "reading rows" });
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(panicked)
 }

@@ -8,15 +8,13 @@
 //! Every channel is bounded. The writer owns the inner ends, and ends all other stages by dropping them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
-
-use crossbeam::channel::bounded;
 
 use super::prepare::Prepared;
 use super::read_ahead::ReadAhead;
+use super::verify::Findings;
 use super::verify::trailing::{self, Trailing, with_earlier_rows};
-use super::verify::{Findings, Task};
 use super::writer::{Shared, Writer, records_max};
 use crate::db::threads;
 use crate::db::{Position, Range, Splitter, Table};
@@ -34,6 +32,7 @@ use crate::job::readers::Readers;
 use crate::job::report::ChangeReport;
 use crate::job::restart;
 use crate::job::state::{ChangeRow, Strategy};
+use crate::job::verifiers::Verifiers;
 use crate::job::wal::checkpointing;
 
 /// Rows of a range that the writer derives; it joins ranges to batches.
@@ -176,33 +175,32 @@ fn run(
         Some(ahead) => derive(readers, subject, (shared, ahead), range),
         None => Ok(Input::Range(range)),
     };
-    let (written, to_verify) = bounded(trailing::QUEUE);
-    let pass_on: Cut<'_, Task> = &|to| {
-        to_verify.iter().all(to);
+    let verify = |(place, task), found: &mut trailing::Found| {
+        found.push((place, trailing::verify(readers, subjects, task)?));
         Ok(())
     };
-    let verify = |task| trailing::verify(readers, subjects, task);
+    let verifiers = Verifiers {
+        threads: (job.threads() - 1).max(subjects.len().min(job.threads())).min(VERIFIERS_MAX),
+        queue: Some(trailing::QUEUE),
+        leave: &AtomicBool::new(false),
+    };
     let found = std::thread::scope(|scope| {
-        // Dropped before the scope waits for the threads that listen to it.
-        let written = written;
-        // If threads are few, the indispensable ones are started first.
-        let verifiers = (job.threads() - 1).max(subjects.len().min(job.threads()));
-        let verifiers = if verifiers > 1 { verifiers.min(VERIFIERS_MAX) } else { 0 };
-        let verified = ordered(scope, (verifiers, trailing::QUEUE), pass_on, &verify)?;
+        // If threads are few, the indispensable one is started first.
         let deriving = ahead.map(|ahead| (job.threads().min(ahead.ranges), ahead.ranges));
         let inputs = ordered(scope, deriving.unwrap_or((0, GRAINS_AHEAD)), cut, &read)?;
         let counter = threads::spawn(scope, count);
         if counter.is_err() {
             count()?;
         }
-        let trailing = Trailing::new(subjects.len(), written, verified);
-        let found = checkpointing(db, &job.pace.wal.kicked(), || {
-            Writer::new(subjects, shared, changes, inputs, trailing).run(job)
+        let ((), found) = checkpointing(db, &job.pace.wal.kicked(), || {
+            verifiers.run(&verify, |to_verify| {
+                Writer::new(subjects, shared, changes, inputs, Trailing::new(to_verify)).run(job)
+            })
         })?;
         if let Ok(counter) = counter {
             counter.join().map_err(|_| RunError::Panicked { doing: "counting rows" })??;
         }
-        Ok(found)
+        Ok(trailing::findings(subjects.len(), found))
     });
     for change in changes {
         change.rows_total = shared.rows_total.load(Ordering::Relaxed);

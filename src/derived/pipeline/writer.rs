@@ -10,7 +10,6 @@ use super::DerivedJob;
 use super::drain::drain;
 use super::fill::count_rows;
 use super::read_ahead::RANGES_MAX;
-use super::verify::Findings;
 use super::verify::trailing::Trailing;
 use crate::db::{Range, Sql};
 use crate::derived::kind::Subject;
@@ -81,8 +80,8 @@ impl<'w> Writer<'w> {
         }
     }
 
-    /// Writes until the input ends; returns what was verified of each change.
-    pub fn run(mut self, job: &mut DerivedJob<'_>) -> Result<Vec<Findings>> {
+    /// Writes until the input ends.
+    pub fn run(mut self, job: &mut DerivedJob<'_>) -> Result<()> {
         loop {
             let rows = job.turn_without_gap()?.min(records_max(job, self.subject));
             // A share of the rows needs their number. A stage from a limits file is known only after the first turn.

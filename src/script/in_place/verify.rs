@@ -17,12 +17,13 @@ use super::batches::Reading;
 use super::proposal::{Key, values};
 use super::write::Writer;
 use crate::db::foreign_keys::ForeignKey;
-use crate::db::{self, DbError, Doing, threads};
+use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::progress::LookOptions;
 use crate::job::readers::Readers;
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
+use crate::job::verifiers::Verifiers;
 use crate::migration::Migration;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
@@ -200,49 +201,33 @@ pub(crate) fn verifying<T>(
     work: impl FnOnce(&mut Runner<'_, '_>, &mut Writer<'_>) -> Result<T>,
 ) -> Result<(T, bool)> {
     let (ledger, reading) = (runner.ledger.clone(), Reading::new(runner));
-    let (to_verify, records) = crossbeam::channel::unbounded();
-    for record in ledger.verified + 1..=ledger.last_record(runner.job.conn())? {
-        let _ = to_verify.send(record);
-    }
-    writer.to_verify = Some(to_verify);
+    let unverified = ledger.verified + 1..=ledger.last_record(runner.job.conn())?;
     let (id, batched, marks) = (runner.job.id(), writer.batched, runner.marks.clone());
     let mut foreign_keys = ForeignKey::all(runner.job.conn())?;
     foreign_keys
         .retain(|key| ledger.keeps_undo && batched.writes().any(|(table, _)| *table == key.child));
     let verifier =
         Verifier { id, batched, ledger, marks, foreign_keys, has_orphan: AtomicBool::new(false) };
-    let verify_all = || {
-        let (mut tables, mut suspects) = (Tables::default(), Suspects::new());
-        for record in records.iter().take_while(|_| !reading.leave.load(Ordering::Relaxed)) {
-            reading.snapshot(|conn| verifier.compare(conn, record, &mut tables, &mut suspects))?;
-            if suspects.len() >= SUSPECTS_MAX {
-                reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
-            }
+    let verify = |record, (tables, suspects): &mut (Tables, Suspects)| {
+        reading.snapshot(|conn| verifier.compare(conn, record, tables, suspects))?;
+        if suspects.len() >= SUSPECTS_MAX {
+            reading.snapshot(|conn| verifier.clear(conn, suspects))?;
         }
-        if suspects.is_empty() {
-            Ok(())
-        } else {
-            reading.snapshot(|conn| verifier.clear(conn, &mut suspects))
-        }
+        Ok(())
     };
-    let value = std::thread::scope(|scope| {
-        let threads = (0..(runner.job.threads() / 2).clamp(1, 8))
-            .filter_map(|_| threads::spawn(scope, verify_all).ok());
-        let threads: Vec<_> = threads.collect();
+    let threads = (runner.job.threads() / 2).clamp(1, 8);
+    let verifiers = Verifiers { threads, queue: None, leave: &reading.leave };
+    let (value, states) = verifiers.run(&verify, |to_verify| {
+        unverified.for_each(|record| _ = to_verify.send(record));
+        writer.to_verify = Some(to_verify);
         let done = work(runner, writer);
         writer.to_verify = None;
         runner.job.pace.wal.copy_now();
-        reading.leave.store(done.is_err(), Ordering::Relaxed);
-        let done = done.and_then(|value| verify_all().map(|()| value));
-        reading.leave.store(done.is_err(), Ordering::Relaxed);
-        let ended = threads
-            .into_iter()
-            .map(|thread| thread.join().unwrap_or(Err(RunError::Panicked { doing: "verifying" })));
-        ended
-            .collect::<Vec<_>>()
-            .into_iter()
-            .fold(done, |done, ended| done.and_then(|value| ended.map(|()| value)))
+        done
     })?;
+    for (_, mut suspects) in states.into_iter().filter(|(_, suspects)| !suspects.is_empty()) {
+        reading.snapshot(|conn| verifier.clear(conn, &mut suspects))?;
+    }
     Ok((value, !verifier.foreign_keys.is_empty() && !verifier.has_orphan.load(Ordering::Relaxed)))
 }
 

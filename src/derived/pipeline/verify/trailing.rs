@@ -10,7 +10,6 @@ use crate::derived::kind::rows::Checked;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::ordered::Ordered;
 use crate::job::readers::Readers;
 
 /// Ranges that may wait to be verified.
@@ -19,8 +18,27 @@ pub(crate) const QUEUE: usize = 1024;
 /// Rows that are verified in one snapshot, which the writer may have to wait for.
 const PIECE_ROWS: u64 = 4000;
 
+/// A task, and its place among those of the fill.
+pub(crate) type NumberedTask = (usize, Task);
+
 /// A range, and what was found in it for each change of the fill.
-pub(crate) type Proofs = (Range, Vec<RangeProof>);
+type Proofs = (Range, Vec<RangeProof>);
+
+/// What one verifier has found, each with the place of its task.
+pub(crate) type Found = Vec<(usize, Proofs)>;
+
+/// Joins what the verifiers have found, in the order of the ranges. Returns the findings of each change.
+pub(crate) fn findings(changes: usize, found: Vec<Found>) -> Vec<Findings> {
+    let mut found: Found = found.into_iter().flatten().collect();
+    found.sort_unstable_by_key(|(place, _)| *place);
+    let mut findings: Vec<_> = std::iter::repeat_with(Findings::default).take(changes).collect();
+    for (_, (range, proofs)) in found {
+        for (findings, proof) in findings.iter_mut().zip(proofs) {
+            findings.add((range.clone(), proof, Vec::new()));
+        }
+    }
+    findings
+}
 
 /// Verifies one range of all changes that are filled together.
 pub(crate) fn verify(readers: &Readers, subjects: &[Subject], task: Task) -> Result<Proofs> {
@@ -59,20 +77,17 @@ pub(crate) fn with_earlier_rows(
     Ok(Findings { seen: later.seen, schema: later.schema, ..all })
 }
 
-/// The writer's ends of the verifiers.
+/// Turns the ranges that the writer commits into tasks for the verifiers.
 pub(crate) struct Trailing {
-    written: Sender<Task>,
-    verified: Ordered<Proofs>,
-    outstanding: usize,
+    to_verify: Sender<NumberedTask>,
+    sent: usize,
     /// Committed, and not sent yet.
     joined: Option<Range>,
-    findings: Vec<Findings>,
 }
 
 impl Trailing {
-    pub(crate) fn new(changes: usize, written: Sender<Task>, verified: Ordered<Proofs>) -> Self {
-        let findings = std::iter::repeat_with(Findings::default).take(changes).collect();
-        Self { written, verified, outstanding: 0, joined: None, findings }
+    pub(crate) fn new(to_verify: Sender<NumberedTask>) -> Self {
+        Self { to_verify, sent: 0, joined: None }
     }
 
     /// Takes a committed range. One that readers derived is verified as they read it; others are joined.
@@ -91,12 +106,10 @@ impl Trailing {
         Ok(())
     }
 
-    /// Verifies `last`, waits for all results, and returns the findings of each change.
-    pub(crate) fn finish(mut self, last: Option<Range>) -> Result<Vec<Findings>> {
+    /// Sends what is left, and then `last`.
+    pub(crate) fn finish(mut self, last: Option<Range>) -> Result<()> {
         self.flush()?;
-        last.map_or(Ok(()), |range| self.send((range, Expected::Nothing)))?;
-        self.wait(0)?;
-        Ok(self.findings)
+        last.map_or(Ok(()), |range| self.send((range, Expected::Nothing)))
     }
 
     /// Sends what is joined: in pieces, where dense integer keys allow that without a read.
@@ -115,21 +128,8 @@ impl Trailing {
     }
 
     fn send(&mut self, task: Task) -> Result<()> {
-        self.wait(QUEUE - 1)?;
-        self.outstanding += 1;
-        self.written.send(task).map_err(|_| RunError::Panicked { doing: "verifying" })
-    }
-
-    /// Takes results until at most `most` are outstanding.
-    fn wait(&mut self, most: usize) -> Result<()> {
-        while self.outstanding > most {
-            let next = self.verified.next().ok_or(RunError::Panicked { doing: "verifying" })?;
-            let (range, proofs) = next?;
-            self.outstanding -= 1;
-            for (findings, proof) in self.findings.iter_mut().zip(proofs) {
-                findings.add((range.clone(), proof, Vec::new()));
-            }
-        }
-        Ok(())
+        self.sent += 1;
+        let sent = self.to_verify.send((self.sent, task));
+        sent.map_err(|_| RunError::Panicked { doing: "verifying" })
     }
 }
