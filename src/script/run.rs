@@ -20,7 +20,7 @@ use crate::job::report::{ScriptReport, StatementReport};
 use crate::job::restart;
 use crate::job::session::Committed;
 use crate::job::state::proof::Proof;
-use crate::job::state::{self, ChangeKind, ChangeRow, MigrationRow, Phase};
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 
 /// A job that works on a SQL file.
@@ -162,8 +162,8 @@ impl<'r, 'a> Runner<'r, 'a> {
             };
             let driver = driver.and_then(|name| db::Table::read_to_index(conn, name).ok());
             let rows_total = driver.map_or(Ok(0), |driver| driver.count_rows(conn))?;
-            let change = ChangeRow::new(0, id, step.position, table, verb);
-            changes.push(ChangeRow { kind: ChangeKind::Statement, rows_total, ..change });
+            let change = ChangeRow::for_statement(id, step.position, table, verb);
+            changes.push(ChangeRow { rows_total, ..change });
         }
         let mut wanted = write_log::wanted(steps);
         if self.ledger.follows {
@@ -285,7 +285,7 @@ fn summarise(
         report.statements.push(StatementReport {
             line: statement.line,
             sql: statement.summary(),
-            verb: change.map(|change| change.column.clone()),
+            verb: change.and_then(ChangeRow::verb).map(str::to_owned),
             is_done: position < ledger.done.len(),
             rows_total: change.map_or(0, |change| change.rows_total),
             rows_visited: counters.rows_passed,

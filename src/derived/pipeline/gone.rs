@@ -137,8 +137,8 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
     let mut fit = Fit::default();
     let Some(row) = MigrationRow::read(conn, id)? else { return Ok(fit) };
     let Ok(migration) = Migration::parse(&row.text, Path::new(id)) else { return Ok(fit) };
-    for change in ChangeRow::of(conn, id)? {
-        if change.phase == Phase::RolledBack || migration.script().is_some() {
+    for change in ChangeRow::derived(conn, id)? {
+        if change.phase == Phase::RolledBack {
             continue;
         }
         fit.unfit = gone(conn, &change)?;

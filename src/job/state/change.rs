@@ -259,6 +259,24 @@ impl ChangeRow {
         }
     }
 
+    /// The counters of a statement that runs in batches. It has no column and no strategy; the stored row keeps its
+    /// verb in `column_name`.
+    pub(crate) fn for_statement(migration: &str, position: usize, table: &str, verb: &str) -> Self {
+        Self { kind: ChangeKind::Statement, ..Self::new(0, migration, position, table, verb) }
+    }
+
+    /// What a statement does to its table; `None` for the changes of a TOML file.
+    pub(crate) fn verb(&self) -> Option<&str> {
+        (self.kind == ChangeKind::Statement).then_some(&self.column)
+    }
+
+    /// The changes of a migration that are columns, sets or indexes, in order.
+    pub(crate) fn derived(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
+        let mut changes = Self::of(conn, migration)?;
+        changes.retain(|change| change.verb().is_none());
+        Ok(changes)
+    }
+
     /// The changes of a migration, in order.
     pub fn of(conn: &Connection, migration: &str) -> Result<Vec<Self>, DbError> {
         let Some(table) = source(conn, "_dotfill_changes")? else { return Ok(Vec::new()) };

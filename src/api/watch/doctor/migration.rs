@@ -57,7 +57,7 @@ impl Doctor<'_> {
             self.findings.push(Finding::ok(format!("changes of migration {}", row.id), detail));
             return Ok(());
         };
-        for change in changes.iter().filter(|_| migration.script().is_none()) {
+        for change in changes.iter().filter(|change| change.verb().is_none()) {
             let at_work = runner.is_some();
             Case { doctor: &mut *self, migration: &migration, change, at_work }.examine()?;
         }
