@@ -76,6 +76,13 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         ),
     ));
     lines.push(("lock", format!("about {} at a time", units::seconds(plan.lock_seconds))));
+    let [alone, beside] = [plan.bytes_written, plan.bytes_written_beside_writers].map(units::bytes);
+    let more =
+        if alone == beside { String::new() } else { format!(", {beside} beside other writers") };
+    lines.push((
+        "writes",
+        format!("about {alone} to the database, its WAL and temporary files{more}"),
+    ));
     lines.push(match plan.point_of_no_return {
         Some(line) => (
             "undo",

@@ -23,6 +23,10 @@ pub struct ScriptPlan {
     pub lock_seconds: f64,
     /// The size of the undo log.
     pub undo_bytes: u64,
+    /// What a run writes to the database, its WAL and temporary files without other users of the database.
+    pub bytes_written: u64,
+    /// The same in the small batches that suit other writers.
+    pub bytes_written_beside_writers: u64,
     /// The line of the first statement that drops a column, or a table that the file has not created: it cannot be rolled back after it.
     pub point_of_no_return: Option<usize>,
     /// Whether a run switches the database to WAL mode.
@@ -61,6 +65,10 @@ pub struct StatementPlan {
     pub lock_seconds: f64,
     /// Its part of the undo log.
     pub undo_bytes: u64,
+    /// Its part of [`ScriptPlan::bytes_written`].
+    pub bytes_written: u64,
+    /// Its part of [`ScriptPlan::bytes_written_beside_writers`].
+    pub bytes_written_beside_writers: u64,
     /// The application's triggers that it fires, and what each writes.
     pub triggers: Vec<String>,
     /// What foreign key actions do for it.

@@ -86,6 +86,12 @@ impl Politeness {
         }
     }
 
+    /// The holds that batches aim at: alone, and while others write.
+    pub(crate) fn holds(tuning: &super::Tuning) -> [Duration; 2] {
+        let hold = Duration::from_millis(tuning.hold_ms);
+        [hold.max(HOLD_ALONE), hold.mul_f64(BUSY_SHARE)]
+    }
+
     /// Takes other limits from the next batch on; what was measured stays.
     pub fn retune(&mut self, hold: Duration, batch_rows_max: u64) {
         self.hold = hold;

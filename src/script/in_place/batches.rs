@@ -31,6 +31,7 @@ use crate::script::conflicts::pins::Pins;
 use crate::script::conflicts::rules::{Pass, RowStates};
 use crate::script::conflicts::write_log;
 use crate::script::ledger::{Current, Ledger};
+use crate::script::plan::warning_if_wasteful;
 use crate::script::run::Runner;
 use crate::script::undo::capture;
 
@@ -162,16 +163,18 @@ pub(crate) fn run(
     )?;
     let reading = Reading::new(runner);
     let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
-    let ((), had_parents) = checkpointing(&db, &kicked, || {
-        verifying(runner, &mut writer, |runner, writer| {
-            if is_whole {
-                staged::run(runner, writer, &reading)
-            } else {
-                walk(runner, writer, &reading)
-            }?;
-            stragglers::visit(runner, writer, &reading)
-        })
-    })?;
+    let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
+        if is_whole {
+            staged::run(runner, writer, &reading)
+        } else {
+            walk(runner, writer, &reading)
+        }?;
+        stragglers::visit(runner, writer, &reading)
+    };
+    let ((), had_parents) =
+        warning_if_wasteful(runner, (step, &batched, &writer.change.clone()), |runner| {
+            checkpointing(&db, &kicked, || verifying(runner, &mut writer, write))
+        })?;
     capture::uninstall(runner.job.conn())?;
     stragglers::list_left(runner, &writer, &reading)?;
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };

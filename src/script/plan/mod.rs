@@ -3,12 +3,15 @@
 mod advice;
 pub(crate) mod sample;
 mod trial;
+mod wasteful;
+mod written;
 
 use std::path::Path;
 
 use rusqlite::Connection;
 
 use self::trial::{scaled, try_batched, try_plain};
+pub(super) use self::wasteful::warning_if_wasteful;
 use super::analyse::rehearse::{How, Step, cut};
 use super::check::judge;
 use super::in_place::propose::row_error;
@@ -104,6 +107,8 @@ fn plan_file(
         plan.seconds += planned.seconds;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
+        plan.bytes_written += planned.bytes_written;
+        plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
         plan.statements.push(planned);
     }
     Ok(ScriptPlan { point_of_no_return: ledger.dropped_at, ..plan })
@@ -122,7 +127,9 @@ fn try_step(
     let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
     let tried = match &step.how {
         How::Batched { batched, create } => {
+            let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
             try_batched(sample, (batched, create.as_deref()), options, planned)
+                .map(|written| planned.warnings.extend(written.advice(true).filter(|_| may_copy)))
         }
         How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
         How::Afterwards => Ok(()),

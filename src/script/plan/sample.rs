@@ -13,7 +13,7 @@ use crate::script::analyse::rehearse::{How, Step, scratch};
 
 /// The rows that are copied of a table, in so many runs of neighbours.
 const ROWS: u64 = 4000;
-const RUNS: u64 = 20;
+const RUNS: u64 = 100;
 /// A table in which rows are looked up is copied whole up to this size.
 const LOOKUP_ROWS: u64 = 50_000;
 /// The most that is copied of one table, in bytes.
@@ -27,6 +27,8 @@ pub(crate) struct Sample {
     pub is_whole: bool,
     /// Whether its rows hold what they would hold in a run, after the statements so far.
     pub is_faithful: bool,
+    /// The size of a page of the real database.
+    pub page_bytes: f64,
     /// By the name of a table in lower case: how many real rows one of its rows stands for.
     scales: HashMap<String, f64>,
 }
@@ -44,6 +46,7 @@ impl Sample {
             conn: scratch(source, equipment)?,
             is_whole: is_exact,
             is_faithful: true,
+            page_bytes: source.setting("page_size")?,
             scales: HashMap::new(),
         };
         crate::script::analyse::connection::enforce_foreign_keys(&sample.conn, false)?;

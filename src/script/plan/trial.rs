@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, ErrorCode, params_from_iter};
 
 use super::advice::advise_indexes;
+use super::written::{self, Layout, Trial, Written};
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::derived::plan::{IndexWays, SampleRow, StatementPlan};
 use crate::function::AskOptions;
@@ -65,6 +66,12 @@ pub(super) fn try_plain(
     planned.seconds = seconds * scale;
     planned.lock_seconds = planned.seconds;
     let index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);
+    let rewritten = match step.ddl() {
+        Some(Ddl::DropColumn { table, .. }) => Some(table.as_str()),
+        _ => None,
+    };
+    planned.bytes_written = written::at_once(sample, index_bytes, rewritten)?;
+    planned.bytes_written_beside_writers = planned.bytes_written;
     let ways = online.map(|(online_seconds, bytes)| IndexWays {
         locking_seconds: planned.seconds,
         index_bytes,
@@ -100,7 +107,7 @@ pub(super) fn try_batched(
     (batched, create): (&Batched, Option<&str>),
     options: &RunOptions,
     planned: &mut StatementPlan,
-) -> Result<()> {
+) -> Result<Written> {
     let conn = &sample.conn;
     let limit = if sample.is_whole { Duration::MAX } else { EVALUATION_TIME };
     planned.verb = Some(batched.verb.to_string());
@@ -128,7 +135,13 @@ pub(super) fn try_batched(
     planned.is_exact = is_all && widest <= 1.0;
     planned.rows_matching = proposals.rows.len() as u64;
     planned.sample = shown_rows(conn, batched, &proposals)?;
-    let (writing, undo_bytes) = try_storing(conn, batched, &proposals, planned)?;
+    let before = Layout::read(conn, batched)?;
+    let (writing, blocks) = try_storing(conn, batched, &proposals, planned)?;
+    let trial =
+        Trial { batched, before, after: Layout::read(conn, batched)?, blocks: &blocks, scale };
+    let written = trial.estimate(sample, &options.tuning, !options.sql.no_undo);
+    (planned.bytes_written, planned.bytes_written_beside_writers) =
+        (written.alone, written.beside_writers);
     planned.rows_matching = scaled(planned.rows_matching, scale);
     let readers = if planned.evaluated_whole.is_some() {
         1
@@ -137,14 +150,14 @@ pub(super) fn try_batched(
     };
     let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
     planned.seconds = scale * (writing + calling + evaluating * ratio(1, readers as u64));
-    planned.undo_bytes = scaled(undo_bytes, scale);
+    planned.undo_bytes = scaled(blocks.iter().map(|block| block.len() as u64).sum(), scale);
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
     sample.is_faithful &= is_all;
     if batched.verb == Verb::Insert {
         sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
     }
-    Ok(())
+    Ok(written)
 }
 
 /// What a statement proposes for the sample.
@@ -209,13 +222,13 @@ fn shown_rows(
     Ok(sample)
 }
 
-/// Stores the proposals in the sample, so that later statements see them. Returns the seconds, and the bytes of undo log.
+/// Stores the proposals in the sample, so that later statements see them. Returns the seconds, and the undo log.
 fn try_storing(
     conn: &Connection,
     batched: &Batched,
     proposals: &Proposals,
     planned: &mut StatementPlan,
-) -> Result<(f64, u64), DbError> {
+) -> Result<(f64, Vec<Vec<u8>>), DbError> {
     let what = "try a statement";
     let feed = match Feed::of(batched) {
         Some(Feed::Update(feed)) if !proposals.is_inexact => Some(feed),
@@ -257,7 +270,7 @@ fn try_storing(
         conn.execute_batch("COMMIT").doing(what)?;
     }
     capture::uninstall(conn)?;
-    Ok((began.elapsed().as_secs_f64(), blocks.iter().map(|block| block.len() as u64).sum()))
+    Ok((began.elapsed().as_secs_f64(), blocks))
 }
 
 /// Takes `instead` for the error of a full-text index that is told to delete a row which it lacks: the index of the sample

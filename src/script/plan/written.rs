@@ -1,0 +1,334 @@
+//! Estimates the bytes that a statement writes, from the b-trees of the sample before and after it.
+//!
+//! Every page that a transaction dirties is written twice: to the WAL, and by a checkpoint. A b-tree that is ordered like
+//! the statement's rows has each of its pages dirtied about once. In one that is ordered otherwise, such as an index on
+//! random values, each batch dirties a page for almost every row.
+#![expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "an estimate"
+)]
+
+use std::collections::{HashMap, HashSet};
+
+use rusqlite::Connection;
+
+use super::sample::Sample;
+use crate::db::quote::ident;
+use crate::db::{DbError, KeyKind, Sql, Table};
+use crate::job::throttle::{Politeness, Tuning};
+use crate::script::analyse::{Batched, Verb};
+use crate::script::in_place::proposal::Key;
+use crate::script::undo::block::Block;
+
+/// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
+const ROW_SECONDS: f64 = 1e-6;
+const PAGE_SECONDS: f64 = 12e-6;
+/// Pages of dotfill's own tables that each batch writes.
+const OWN_PAGES: f64 = 5.0;
+/// In place is wasteful beyond this multiple of the table, and these bytes, if a copy writes less than half as much.
+const WASTEFUL: (u64, u64) = (10, 32 << 20);
+
+const WHAT: &str = "measure the sample";
+
+/// The bytes that a statement writes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Written {
+    /// In place, without other users of the database.
+    pub alone: u64,
+    /// In place, in the small batches that suit other writers.
+    pub beside_writers: u64,
+    /// The size of its table with the indexes, before or after it, whichever is larger.
+    pub table: u64,
+    /// By a copy of that table.
+    pub by_copy: u64,
+}
+
+impl Written {
+    /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.
+    pub fn advice(self, may_be_there: bool) -> Option<String> {
+        let (multiple, least) = WASTEFUL;
+        let limit = (multiple * self.table).max(least).max(2 * self.by_copy);
+        let (bytes, when) = match self.alone {
+            alone if alone > limit => (alone, ""),
+            _ if may_be_there && self.beside_writers > limit => {
+                (self.beside_writers, " beside other writers")
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "in place{when}, this writes about {} MiB, {} times its table, because each batch changes index pages all over \
+             the file; with --atomic, a copy writes about {} MiB",
+            bytes >> 20,
+            bytes / self.table.max(1),
+            self.by_copy.div_ceil(1 << 20),
+        ))
+    }
+}
+
+/// A table's own b-tree, or one of its indexes, in the sample.
+struct Tree {
+    bytes: f64,
+    /// Whether the statement changes entries of it.
+    is_changed: bool,
+    /// The share of the table's rows that have an entry.
+    share: f64,
+    /// The keys of the rows, in its order; none if `SQLite` cannot scan it whole.
+    order: Vec<Key>,
+}
+
+/// The b-trees of one table, its own first.
+struct Trees {
+    table: Table,
+    trees: Vec<Tree>,
+}
+
+/// The tables that a statement writes, as the sample has them at one time. Its target is the first, if it has one.
+pub(super) struct Layout {
+    tables: Vec<Trees>,
+    used_bytes: u64,
+}
+
+/// The pages of one real b-tree that a statement dirties.
+struct Dirtied {
+    pages: f64,
+    /// Those that it would dirty in a single transaction, if the tree were in its order.
+    in_order: f64,
+    /// The entries that each row of the statement changes at unrelated places.
+    scattered: f64,
+}
+
+impl Layout {
+    pub fn read(conn: &Connection, batched: &Batched) -> Result<Self, DbError> {
+        let is_target = |name: &str| name.eq_ignore_ascii_case(&batched.clauses.table);
+        let mut tables = Vec::new();
+        for (name, writes) in &batched.effects.direct {
+            let Ok(table) = Table::read_to_index(conn, name) else { continue };
+            let updated: Vec<String> = writes.updates.iter().cloned().collect();
+            let updated = (!writes.inserts && !writes.deletes).then_some(updated.as_slice());
+            let at = if is_target(name) { 0 } else { tables.len() };
+            tables.insert(at, Trees::read(conn, table, updated)?);
+        }
+        Ok(Self { tables, used_bytes: crate::db::used_bytes(conn)? })
+    }
+}
+
+impl Trees {
+    /// Only the `updated` columns change, if there is such a list.
+    fn read(conn: &Connection, table: Table, updated: Option<&[String]>) -> Result<Self, DbError> {
+        let order = |how: &str| {
+            let sql = format!("SELECT {} FROM main.{} {how}", table.scan.columns(), table.sql());
+            let key = |row: &rusqlite::Row<'_>| Ok(Key::in_row(row, 0..table.scan.terms.len()));
+            conn.all(WHAT, &sql, [], key).unwrap_or_default()
+        };
+        let rows = order(&format!("NOT INDEXED ORDER BY {}", table.scan.order()));
+        let count = rows.len().max(1) as f64;
+        let bytes = size(conn, &table.name)?.0;
+        let mut trees = vec![Tree { bytes, is_changed: true, share: 1.0, order: rows }];
+        for (name, is_changed) in indexes(conn, &table, updated)? {
+            let (bytes, entries) = size(conn, &name)?;
+            let order = if is_changed {
+                order(&format!("INDEXED BY {}", ident(&name)))
+            } else {
+                Vec::new()
+            };
+            trees.push(Tree { bytes, is_changed, share: (entries / count).min(1.0), order });
+        }
+        Ok(Self { table, trees })
+    }
+}
+
+/// The indexes of a table, and whether each changes if only the `updated` columns do.
+pub(super) fn indexes(
+    conn: &Connection,
+    table: &Table,
+    updated: Option<&[String]>,
+) -> Result<Vec<(String, bool)>, DbError> {
+    // For an expression or a condition, it is enough that the definition mentions a column.
+    let sql = "SELECT name, ?3 IS NULL OR EXISTS (SELECT 1 FROM json_each(?3) AS updated, pragma_index_info(list.name) AS term \
+                 WHERE updated.value = term.name COLLATE NOCASE OR (term.name IS NULL OR list.partial) \
+                 AND instr(lower((SELECT sql FROM sqlite_schema WHERE name = list.name)), lower(updated.value))) \
+               FROM pragma_index_list(?1) AS list WHERE origin <> 'pk' OR ?2";
+    let updated = updated.map(|names| serde_json::json!(names).to_string());
+    let values = (&table.name, table.key_kind != KeyKind::WithoutRowid, updated);
+    conn.all(WHAT, sql, values, |row| Ok((row.get(0)?, row.get(1)?)))
+}
+
+/// The bytes and the cells of a b-tree.
+fn size(conn: &Connection, name: &str) -> Result<(f64, f64), DbError> {
+    let sql = "SELECT pgsize, ncell FROM dbstat WHERE name = ?1 AND aggregate = 1";
+    let found = conn.first(WHAT, sql, [name], |row| Ok((row.get(0)?, row.get(1)?)))?;
+    Ok(found.unwrap_or_default())
+}
+
+/// What a copy of a table writes: its rows and its indexes to the WAL and to the database, and the sort of the indexes.
+fn copying(rows_bytes: f64, index_bytes: f64) -> u64 {
+    (2.0 * rows_bytes + 3.0 * index_bytes) as u64
+}
+
+/// What a copy of a table writes, as the sample has it now.
+pub(super) fn by_copy(sample: &Sample, name: &str) -> Result<u64, DbError> {
+    let (conn, scale) = (&sample.conn, sample.scale(name));
+    let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0) };
+    let indexes = indexes(conn, &table, None)?.into_iter().map(|(name, _)| size(conn, &name));
+    let index_bytes = indexes.map(|size| Ok(size?.0)).sum::<Result<f64, DbError>>()?;
+    Ok(copying(scale * size(conn, &table.name)?.0, scale * index_bytes))
+}
+
+/// What a statement that runs in one transaction writes. It has added `grown` bytes, and rewritten the rows of a table.
+pub(super) fn at_once(
+    sample: &Sample,
+    grown: u64,
+    rewritten: Option<&str>,
+) -> Result<u64, DbError> {
+    let rows = rewritten.map(|name| Ok(size(&sample.conn, name)?.0 * sample.scale(name)));
+    Ok(2 * (grown + rows.unwrap_or(Ok::<_, DbError>(0.0))? as u64))
+}
+
+/// From 0 if a b-tree has its rows in the order of `positions`, to 1 if the two orders are unrelated.
+fn scatter(tree: &Tree, positions: &HashMap<&Key, usize>) -> f64 {
+    let found: Vec<usize> =
+        tree.order.iter().filter_map(|key| positions.get(key)).copied().collect();
+    if tree.order.is_empty() {
+        return tree.share;
+    }
+    // Two random positions are a third of the table apart.
+    let steps: usize = found.windows(2).map(|pair| pair[0].abs_diff(pair[1])).sum();
+    (3.0 * steps as f64 / (found.len() as f64).powi(2).max(1.0)).min(1.0)
+}
+
+/// One statement's trial on the sample.
+pub(super) struct Trial<'t> {
+    pub batched: &'t Batched,
+    pub before: Layout,
+    pub after: Layout,
+    /// The undo log of the trial.
+    pub blocks: &'t [Vec<u8>],
+    /// How many real rows one of its rows stands for.
+    pub scale: f64,
+}
+
+impl Trial<'_> {
+    /// The scales of `sample` are still those from before the statement.
+    pub fn estimate(&self, sample: &Sample, tuning: &Tuning, keeps_undo: bool) -> Written {
+        let keys = self.written_keys();
+        let rows = (keys.len() as f64 * self.scale).max(1.0);
+        let mut dirtied = Vec::new();
+        let mut written = Written::default();
+        for (at, (before, after)) in self.before.tables.iter().zip(&self.after.tables).enumerate() {
+            let real = |(old, new): (&Tree, &Tree)| {
+                let bytes = old.bytes * sample.scale(&before.table.name);
+                (bytes, (bytes + (new.bytes - old.bytes) * self.scale).max(0.0))
+            };
+            let sizes: Vec<(f64, f64)> = before.trees.iter().zip(&after.trees).map(real).collect();
+            if at > 0 || self.batched.target.is_none() {
+                dirtied.extend(self.by_actions(sample, before, &sizes, (keys.len(), rows)));
+                continue;
+            }
+            dirtied.extend(self.in_target(sample, (before, after), &sizes, &keys));
+            written.table = sizes.iter().map(|(old, new)| old.max(*new)).sum::<f64>() as u64;
+            written.by_copy = copying(sizes[0].1, sizes[1..].iter().map(|size| size.1).sum());
+        }
+        let undo = self.blocks.iter().map(Vec::len).sum::<usize>() as f64;
+        let grown = self.after.used_bytes.saturating_sub(self.before.used_bytes) as f64;
+        let appended = self.scale * (grown + if keeps_undo { undo } else { 0.0 });
+        let [alone, beside_writers] = Politeness::holds(tuning).map(|hold| {
+            let pages_max = (tuning.wal_bytes_max / 8) as f64 / sample.page_bytes;
+            let pages = pages_of(&dirtied, rows, (hold.as_secs_f64(), pages_max), tuning);
+            (2.0 * (pages * sample.page_bytes + appended)) as u64
+        });
+        Written { alone, beside_writers, ..written }
+    }
+
+    /// The keys of the target's rows, in the order in which they were written.
+    fn written_keys(&self) -> Vec<Key> {
+        let of_target = |Block { shapes, entries, .. }: Block| {
+            let is_target = move |shape: usize| {
+                shapes[shape].table.eq_ignore_ascii_case(&self.batched.clauses.table)
+            };
+            entries.into_iter().filter(move |entry| is_target(entry.shape)).map(|entry| entry.key)
+        };
+        self.blocks.iter().filter_map(|block| Block::decode(block)).flat_map(of_target).collect()
+    }
+
+    fn in_target(
+        &self,
+        sample: &Sample,
+        (before, after): (&Trees, &Trees),
+        sizes: &[(f64, f64)],
+        keys: &[Key],
+    ) -> Vec<Dirtied> {
+        let verb = self.batched.verb;
+        let walked = if verb == Verb::Insert { keys } else { &before.trees[0].order };
+        let positions: HashMap<&Key, usize> = walked.iter().zip(0..).collect();
+        let dirtied = |(at, (old, new)): (usize, (&Tree, &Tree))| {
+            let page_rows = (walked.len() as f64 * sample.page_bytes / old.bytes).max(1.0);
+            let page_of = |key: &Key| Some((*positions.get(key)? as f64 / page_rows) as usize);
+            let touched = keys.iter().filter_map(page_of).collect::<HashSet<_>>().len() as f64;
+            let share = touched / (walked.len() as f64 / page_rows).ceil().max(1.0);
+            let existing = share * sizes[at].0 / sample.page_bytes;
+            let removes = if verb == Verb::Insert { 0.0 } else { scatter(old, &positions) };
+            let adds = verb == Verb::Insert || verb == Verb::Update && at > 0;
+            Dirtied {
+                pages: f64::midpoint(sizes[at].0, sizes[at].1) / sample.page_bytes,
+                in_order: match verb {
+                    Verb::Insert => 0.0,
+                    Verb::Update if page_rows <= 1.0 => existing,
+                    _ => existing.min(keys.len() as f64 * self.scale),
+                },
+                scattered: removes + if adds { scatter(new, &positions) } else { 0.0 },
+            }
+        };
+        let trees = before.trees.iter().zip(&after.trees).enumerate();
+        trees.filter(|(_, (old, _))| old.is_changed).map(dirtied).collect()
+    }
+
+    /// The sample enforces no foreign keys. Their actions are taken to reach the same share of a child's rows.
+    fn by_actions(
+        &self,
+        sample: &Sample,
+        child: &Trees,
+        sizes: &[(f64, f64)],
+        (sampled, rows): (usize, f64),
+    ) -> Vec<Dirtied> {
+        let parents = self.before.tables[0].trees[0].order.len().max(1);
+        let share = (sampled as f64 / parents as f64).min(1.0);
+        let walked = &child.trees[0].order;
+        let reached = share * walked.len() as f64 * sample.scale(&child.table.name);
+        let positions: HashMap<&Key, usize> = walked.iter().zip(0..).collect();
+        let dirtied = |(tree, (bytes, _)): (&Tree, &(f64, f64))| Dirtied {
+            pages: bytes / sample.page_bytes,
+            in_order: share * bytes / sample.page_bytes,
+            scattered: scatter(tree, &positions) * reached / rows,
+        };
+        child.trees.iter().zip(sizes).filter(|(tree, _)| tree.is_changed).map(dirtied).collect()
+    }
+}
+
+/// The pages that `rows` rows dirty, in batches that take at most `seconds` and dirty at most `pages_max` each.
+fn pages_of(
+    trees: &[Dirtied],
+    rows: f64,
+    (seconds, pages_max): (f64, f64),
+    tuning: &Tuning,
+) -> f64 {
+    let of_batch = |batch: f64| {
+        let of_tree = |tree: &Dirtied| {
+            let pages = tree.pages.max(1.0);
+            let hit = pages * (1.0 - (-tree.scattered * batch / pages).exp());
+            1.0 + hit.max(tree.in_order * batch / rows)
+        };
+        OWN_PAGES + trees.iter().map(of_tree).sum::<f64>()
+    };
+    let is_too_large = |batch: f64| {
+        let pages = of_batch(batch);
+        pages > pages_max
+            || batch * trees.len() as f64 * ROW_SECONDS + pages * PAGE_SECONDS > seconds
+    };
+    let mut batch = rows.min(tuning.batch_rows_max as f64);
+    while batch > 16.0 && is_too_large(batch) {
+        batch *= 0.9;
+    }
+    of_batch(batch) * rows / batch
+}
