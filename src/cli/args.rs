@@ -730,7 +730,7 @@ fn ensure() -> Command {
 fn help() -> Vec<Command> {
     vec![
         Command::new("demo")
-            .about("Compare a plain UPDATE with dotfill, on generated databases")
+            .about("Compare a plain migration with dotfill, on generated databases")
             .args([
                 arg!(--rows <N> "Rows in each generated table")
                     .value_parser(value_parser!(u64).range(1..))

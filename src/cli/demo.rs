@@ -1,4 +1,4 @@
-//! `demo`: a SQL backfill and a derived column on generated databases, then the commands to try next.
+//! `demo`: a SQL migration and a derived column on generated databases, then the commands to try next.
 
 mod sql;
 

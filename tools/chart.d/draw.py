@@ -44,7 +44,7 @@ def grid(axes: Axes) -> list[str]:
         parts.append(text(LEFT - 8, y + 4, duration(10**exponent), 'text-anchor="end"'))
     for second in range(0, axes.seconds + 1, math.ceil(axes.seconds / 10)):
         parts.append(text(axes.x(second), BOTTOM + 18, f"{second} s", 'text-anchor="middle"'))
-    caption = "time since the backfill started; one dot per write"
+    caption = "time since the migration started; one dot per write"
     return [*parts, text((LEFT + RIGHT) / 2, BOTTOM + 36, caption, 'text-anchor="middle"')]
 
 
@@ -63,7 +63,7 @@ def main() -> None:
         math.ceil(max(trial["waits"][-1][0] for trial in trials)) or 1,
         max(0, math.ceil(math.log10(max(trial["wait_max_seconds"] for trial in trials)))),
     )
-    title = f"How long the application's writes wait during a backfill of {measured['rows']:,} rows"
+    title = f"How long the application's writes wait during a rebuild of {measured['rows']:,} rows"
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img"',
         ' font-family="sans-serif" font-size="13" fill="#374151">',

@@ -1,4 +1,4 @@
-//! The first part of `dotfill demo`: a shop's database, a SQL backfill for it, and an application that keeps
+//! The first part of `dotfill demo`: a shop's database, a SQL file that changes a table's shape, and an application that keeps
 //! writing and records how long each of its writes waits.
 
 use std::path::{Path, PathBuf};
@@ -13,14 +13,24 @@ use crate::db::threads;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
 
-/// The backfill.
+/// The migration. `SQLite` cannot add a required column without a default, so it rebuilds the table.
 pub const BACKFILL: &str = "\
-ALTER TABLE orders ADD COLUMN total_cents INTEGER;
-
-UPDATE orders SET total_cents = (
-  SELECT sum(quantity * price_cents) FROM order_items WHERE order_id = orders.id
+CREATE TABLE new_orders (
+  id INTEGER PRIMARY KEY, customer TEXT NOT NULL, views INTEGER NOT NULL,
+  total_cents INTEGER NOT NULL CHECK (total_cents > 0)
 );
+
+INSERT INTO new_orders
+SELECT id, lower(customer), views,
+  (SELECT sum(quantity * price_cents) FROM order_items WHERE order_id = orders.id)
+FROM orders;
+
+DROP TABLE orders;
+ALTER TABLE new_orders RENAME TO orders;
 ";
+
+/// What the application does to an order.
+const VIEW: &str = "UPDATE orders SET views = views + 1 WHERE id = ?1";
 
 /// The backfill's file, the database that gets it as one transaction, and the one that gets it from dotfill.
 pub const FILES: [&str; 3] = ["order-totals.sql", "shop-plain.db", "shop.db"];
@@ -85,7 +95,7 @@ impl Shop {
             let sql = format!(
                 "BEGIN;
                  WITH RECURSIVE n(n) AS (VALUES ({done} + 1) UNION ALL SELECT n + 1 FROM n WHERE n < {last})
-                 INSERT INTO orders SELECT n, printf('customer-%06d@example.com', n * 7919 % 200000), 0 FROM n;
+                 INSERT INTO orders SELECT n, printf('Customer-%06d@Example.com', n * 7919 % 200000), 0 FROM n;
                  INSERT INTO order_items
                  SELECT id, column1, 1 + id % 3, 99 + (id * 31 + column1) % 5000
                  FROM orders CROSS JOIN (VALUES (1), (2)) WHERE id > {done};
@@ -141,6 +151,23 @@ impl Shop {
         Ok(conn.value::<u64>(what, sql, [])? == self.orders)
     }
 
+    /// Whether dotfill has left the definition and the rows that the plain file leaves after the same number of `writes`.
+    pub fn equals_plain_file(&self, writes: usize) -> Result<bool, DbError> {
+        let what = "compare the demo's databases";
+        let conn = connect(&self.plain)?;
+        conn.run(what, "ATTACH ?1 AS online", [self.online.to_string_lossy()])?;
+        // The two trials took different times. This transaction evens out their writes, and is rolled back.
+        let conn = conn.unchecked_transaction().doing(what)?;
+        conn.run(what, "UPDATE main.orders SET views = 0 WHERE views > 0", [])?;
+        viewed(self.orders).take(writes).try_for_each(|id| conn.run(what, VIEW, [id]).map(drop))?;
+        let sql = "SELECT (SELECT sql FROM main.sqlite_schema WHERE name = 'orders') \
+                     = (SELECT sql FROM online.sqlite_schema WHERE name = 'orders') \
+                   AND (SELECT count(*) FROM online.orders) = ?1 \
+                   AND (SELECT count(*) FROM main.orders AS a JOIN online.orders AS b \
+                        USING (id, customer, views, total_cents)) = ?1";
+        conn.value(what, sql, [self.orders])
+    }
+
     /// How many of the application's writes the database that dotfill migrated contains.
     pub fn writes_stored(&self) -> Result<usize, DbError> {
         connect(&self.online)?.value("count the demo's writes", "SELECT sum(views) FROM orders", [])
@@ -155,6 +182,11 @@ fn connect(db: &Path) -> Result<Connection, DbError> {
     Ok(conn)
 }
 
+/// The orders that the application writes, one after another.
+fn viewed(orders: u64) -> impl Iterator<Item = u64> {
+    (1..).map(move |n| n * 7919 * 101 % orders + 1)
+}
+
 /// Writes one row at each interval. A wait counts from the moment at which the write was due, so a long lock
 /// shows in every request that queued behind it, not just in the first.
 fn write_until(
@@ -163,13 +195,13 @@ fn write_until(
     began: Instant,
     done: &AtomicBool,
 ) -> Result<Vec<(f64, f64)>, DbError> {
-    let (mut waits, mut due, mut id) = (Vec::new(), Duration::ZERO, 0);
-    let mut end = None;
-    while end.is_none_or(|end| due <= end) {
+    let (mut waits, mut due, mut end) = (Vec::new(), Duration::ZERO, None);
+    for id in viewed(orders) {
+        if end.is_some_and(|end| due > end) {
+            break;
+        }
         std::thread::sleep(due.saturating_sub(began.elapsed()));
-        id = (id + 7919 * 101) % orders;
-        let sql = "UPDATE orders SET views = views + 1 WHERE id = ?1";
-        conn.run("write as the demo's application", sql, [id + 1])?;
+        conn.run("write as the demo's application", VIEW, [id])?;
         waits.push((due.as_secs_f64(), began.elapsed().saturating_sub(due).as_secs_f64()));
         due += WRITE_INTERVAL;
         end = end.or_else(|| done.load(Ordering::Relaxed).then(|| began.elapsed()));

@@ -32,6 +32,8 @@ impl Demo<'_> {
         self.check("both databases have the same total for every order", shop.totals_are_equal()?)?;
         let kept = shop.writes_stored()? == online.waits.len();
         self.check("every write of the application was kept", kept)?;
+        let is_equal = shop.equals_plain_file(online.waits.len())?;
+        self.check("the new table is what the plain file gives after the same writes", is_equal)?;
         let checks = std::mem::take(&mut self.checks);
         let summary = |trial: &Trial| {
             json!({
@@ -82,7 +84,7 @@ fn comparison(plain: &Trial, online: &Trial) -> String {
         let wait = |percent| format!("{:.1} ms", trial.percentile(percent) * 1000.0);
         [name.to_owned(), units::seconds(trial.seconds), wait(50), wait(99), wait(100)]
     };
-    let header = ["", "backfill took", "writes waited: median", "p99", "longest"];
+    let header = ["", "migration took", "writes waited: median", "p99", "longest"];
     let rows = [header.map(str::to_owned), row("one transaction", plain), row("dotfill", online)];
     output::table("  ", &rows, 1..5) + "\n"
 }
