@@ -47,6 +47,7 @@ fn a_page_and_its_numbers_are_served_while_it_runs() {
         "dotfill_rows{migration=\"labels\"} 60000.0",
         "dotfill_pauses_seconds_total{migration=\"labels\",reason=\"rows-per-second\"} ",
         "dotfill_write_lock_seconds_total{migration=\"labels\"} ",
+        "dotfill_written_bytes_total{migration=\"labels\"} ",
         "dotfill_wal_bytes ",
         "# EOF",
     ] {

@@ -29,6 +29,8 @@ const PAGE_SECONDS: f64 = 12e-6;
 const OWN_PAGES: f64 = 5.0;
 /// In place is wasteful beyond this multiple of the table, and these bytes, if a copy writes less than half as much.
 const WASTEFUL: (u64, u64) = (10, 32 << 20);
+/// A b-tree with less [`scatter`] is in the order of the rows.
+const SCATTERED_MIN: f64 = 0.02;
 
 const WHAT: &str = "measure the sample";
 
@@ -43,6 +45,8 @@ pub(super) struct Written {
     pub table: u64,
     /// By a copy of that table.
     pub by_copy: u64,
+    /// Whether it changes a b-tree that is in another order than its rows.
+    is_scattered: bool,
 }
 
 impl Written {
@@ -51,6 +55,7 @@ impl Written {
         let (multiple, least) = WASTEFUL;
         let limit = (multiple * self.table).max(least).max(2 * self.by_copy);
         let (bytes, when) = match self.alone {
+            _ if !self.is_scattered => return None,
             alone if alone > limit => (alone, ""),
             _ if may_be_there && self.beside_writers > limit => {
                 (self.beside_writers, " beside other writers")
@@ -238,7 +243,8 @@ impl Trial<'_> {
             let pages = pages_of(&dirtied, rows, (hold.as_secs_f64(), pages_max), tuning);
             (2.0 * (pages * sample.page_bytes + appended)) as u64
         });
-        Written { alone, beside_writers, ..written }
+        let is_scattered = dirtied.iter().any(|tree| tree.scattered > SCATTERED_MIN);
+        Written { alone, beside_writers, is_scattered, ..written }
     }
 
     /// The keys of the target's rows, in the order in which they were written.

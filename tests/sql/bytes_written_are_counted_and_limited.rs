@@ -1,0 +1,95 @@
+//! The bytes that a run writes: counted as the kernel counts them, estimated by `plan`, and limited by a budget.
+
+use std::process::Command;
+
+use dotfill::engine::{self, Outcome};
+use serde_json::Value;
+
+use super::scene::{Scene, contents};
+
+/// 12,000 rows with an index on scattered values and one on ascending values.
+const USERS: &str = "CREATE TABLE users (id INTEGER PRIMARY KEY, email TEXT, created INTEGER, note TEXT);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 12000)
+    INSERT INTO users SELECT x, printf('%08X@Example.com', x * 2654435761 % 4294967296), x, 'a' FROM c;
+    CREATE INDEX by_email ON users (email); CREATE INDEX by_created ON users (created);";
+
+const LOWER: &str = "UPDATE users SET email = lower(email)";
+
+/// Runs the file. Returns the exit code, the JSON, the log, and the bytes that the kernel has counted.
+fn run(scene: &Scene, flags: &str) -> (u64, Value, String, u64) {
+    let script =
+        format!("\"$0\" run \"$1\" --db \"$2\" --json {flags}; echo $?; grep wchar /proc/$$/io");
+    let mut shell = Command::new("sh");
+    let output = shell.args(["-c", &script, env!("CARGO_BIN_EXE_dotfill")]);
+    let output = output.args([&scene.file, &scene.db]).output().unwrap();
+    let [text, log] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    let lines: Vec<&str> = text.lines().collect();
+    let number = |line: &str| line.trim_start_matches("wchar: ").parse().expect(&log);
+    (number(lines[1]), serde_json::from_str(lines[0]).unwrap(), log.clone(), number(lines[2]))
+}
+
+#[test]
+fn the_result_of_each_engine_has_the_bytes_that_the_kernel_counts() {
+    let column = "id = 'm'\n[[change]]\nkind = 'column'\ntable = 'users'\ncolumn = 'c'\ntype = 'TEXT'\nvalue = 'lower(email)'";
+    let staged = "DELETE FROM users WHERE id IN (SELECT max(id) FROM users GROUP BY created / 3)";
+    for (name, text, flags) in
+        [("m.sql", staged, ""), ("m.toml", column, ""), ("m.toml", column, "--batch-rows-max 500")]
+    {
+        let mut scene = Scene::new(USERS, "");
+        scene.file.set_file_name(name);
+        scene.edit(text);
+        let (code, json, log, kernel) = run(&scene, flags);
+        let ours = json["bytes_written"].as_u64().expect(&log);
+        assert!(
+            code == 0 && ours <= kernel && kernel - ours < kernel / 50,
+            "{ours} of {kernel}: {log}"
+        );
+    }
+}
+
+#[test]
+fn a_budget_stops_the_run_and_the_next_one_continues() {
+    let scene = Scene::new(USERS, LOWER);
+    let expected = scene.in_one_go().unwrap();
+    let (code, json, _, kernel) = run(&scene, "--bytes-written-max 1MiB");
+    assert_eq!((code, json["outcome"].as_str()), (7, Some("over_budget")), "{json}");
+    assert!((1 << 20..3 << 20).contains(&kernel), "{kernel}");
+    assert!(
+        json["rows_written"].as_u64().is_some_and(|rows| (1..12_000).contains(&rows)),
+        "{json}"
+    );
+    assert_eq!(run(&scene, "--bytes-written-max 1GiB").0, 0);
+    assert_eq!(contents(&scene.db), expected);
+}
+
+#[test]
+fn the_plan_is_right_within_a_factor_of_two() {
+    for sql in [
+        LOWER,
+        "UPDATE users SET created = created + 1, note = 'longer'",
+        "DELETE FROM users WHERE id <= 3000",
+        "CREATE TABLE t (email TEXT PRIMARY KEY, n) WITHOUT ROWID; INSERT INTO t SELECT email, id FROM users",
+    ] {
+        let mut scene = Scene::new(USERS, sql);
+        // Batches of one size, however busy the machine is.
+        (scene.options.tuning.batch_rows_max, scene.options.tuning.hold_ms) = (200, 1000);
+        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        let (planned, report) = (plan.unwrap().bytes_written, scene.run());
+        assert_eq!(report.outcome, Outcome::Complete);
+        let written = report.script.unwrap().bytes_written;
+        assert!((written / 2..=written * 2).contains(&planned), "{planned}, {written}: {sql}");
+    }
+}
+
+#[test]
+fn plan_and_run_name_atomic_only_where_in_place_is_wasteful() {
+    for (sql, is_wasteful) in [(LOWER, true), ("UPDATE users SET created = created + 1", false)] {
+        let mut scene = Scene::new(USERS, sql);
+        scene.options.tuning.batch_rows_max = 20;
+        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        let warnings = plan.unwrap().statements[0].warnings.concat();
+        assert_eq!(warnings.contains("--atomic"), is_wasteful, "{warnings}");
+        let log = run(&scene, "--batch-rows-max 20 --stage 1").2;
+        assert_eq!(log.contains("--atomic"), is_wasteful, "{log}");
+    }
+}
