@@ -10,6 +10,7 @@ use clap::builder::{OsStringValueParser, PossibleValuesParser, TypedValueParser,
 use clap::{Arg, ArgAction, ArgGroup, ArgMatches, Command, arg, value_parser};
 use clap_complete::Shell;
 
+use super::history::tool_arg;
 use super::{functions, time};
 use crate::cli::files::{self, Portion};
 use crate::guide::PAGES;
@@ -35,7 +36,19 @@ impl Cli {
         let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
         let program = named.map_or_else(Self::command, |one| program().subcommand(typed(one)));
         let program = program.mut_subcommands(crate::compat::cli::with_flags);
-        let mut args = program.try_get_matches_from(args)?;
+        let mut args = match (program.clone().try_get_matches_from(&args), with_id_last(&args)) {
+            (Err(error), Some(moved))
+                if error.kind() == clap::error::ErrorKind::UnknownArgument =>
+            {
+                let is_only_migration = |all: &ArgMatches| {
+                    let named =
+                        all.subcommand().and_then(|(_, own)| own.try_get_raw("migration").ok()?);
+                    named.is_some_and(|named| named.len() == 1)
+                };
+                program.try_get_matches_from(moved).ok().filter(is_only_migration).ok_or(error)?
+            }
+            (read, _) => read?,
+        };
         let mut words = Vec::new();
         while let Some((word, rest)) = args.remove_subcommand() {
             words.push(word);
@@ -96,6 +109,13 @@ impl Cli {
             "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
         ))
     }
+}
+
+/// Moves the word after the command behind `--` if it may be an id that begins with a dash, as that of `_a.sql` does.
+fn with_id_last(args: &[OsString]) -> Option<Vec<OsString>> {
+    let id = args.get(2)?.to_str().filter(|id| id.starts_with('-'))?;
+    crate::migration::MigrationId::new(id).ok()?;
+    Some([&args[..2], &args[3..], &["--".into(), id.into()]].concat())
 }
 
 /// Puts `--db` before each further database of an unquoted pattern, which the shell has expanded.
@@ -340,6 +360,7 @@ fn begin() -> Vec<Command> {
         Command::new("plan")
             .about("Preview a migration and estimate its cost; writes nothing")
             .args(several())
+            .arg(tool_arg())
             .args([
                 arg!(--replicas <N> "Estimate the cost for this many replicas")
                     .value_parser(value_parser!(u64).range(1..))
@@ -358,6 +379,7 @@ fn begin() -> Vec<Command> {
             .args([
                 arg!(migration: [MIGRATION] ... "Only these migrations: files, a folder, or one id"),
                 arg!(--db <FILE> "The database file"),
+                tool_arg(),
                 arg!(--watch "Refresh every second until nothing is running").conflicts_with("url"),
                 arg!(--url <URL> "The server that `ensure` migrates")
                     .requires("migration"),
@@ -463,6 +485,7 @@ fn steer() -> Vec<Command> {
         Command::new("wait")
             .about("Wait until a migration is verified, without running it")
             .args(several())
+            .arg(tool_arg())
             .arg(arg!(--timeout <TIME> "Give up after this long, such as 90s, 10m or 2h")),
     ]
 }
@@ -472,11 +495,13 @@ fn end() -> Vec<Command> {
         Command::new("close")
             .about("Finish a migration permanently; it cannot be rolled back afterwards")
             .args(several())
+            .arg(tool_arg())
             .args(functions::args())
             .args(tuning()),
         Command::new("rollback")
             .about("Undo a migration, keeping the application's own writes")
             .args(several())
+            .arg(tool_arg())
             .arg(
                 arg!(--to <MODE> "Only return a set to this mode, if that loses no data")
                     .hide_possible_values(true),
@@ -488,6 +513,7 @@ fn end() -> Vec<Command> {
         Command::new("forget")
             .about("Remove dotfill's bookkeeping for a finished migration; the data stays")
             .args(several())
+            .arg(tool_arg())
             .arg(linked()),
         Command::new("doctor")
             .about("Diagnose a database and suggest the next command; writes nothing")
@@ -501,6 +527,7 @@ fn replicas() -> Vec<Command> {
         Command::new("verify")
             .about("Verify every row again, and optionally compare with another replica")
             .args(several())
+            .arg(tool_arg())
             .args([
                 threads(),
                 left(),

@@ -74,7 +74,7 @@ impl Context {
     /// The ids of the migrations that the command is about, in their order.
     pub(super) fn ids(&self) -> Result<Vec<String>, Failure> {
         match &self.part.sequence {
-            Some(sequence) => Ok(sequence.ids.clone()),
+            Some(sequence) => Ok(sequence.ids.to_vec()),
             None => Ok(self.id_if_any()?.into_iter().collect()),
         }
     }
@@ -82,7 +82,7 @@ impl Context {
     /// The migrations that the command is about, in their order.
     pub(super) fn migrations(&self) -> Result<Vec<Migration>, Failure> {
         match &self.part.sequence {
-            Some(sequence) => Ok(sequence.migrations.clone()),
+            Some(sequence) => Ok(sequence.migrations().cloned().collect()),
             None => Ok(vec![self.migration()?]),
         }
     }
@@ -120,9 +120,9 @@ impl Context {
 
     /// Refuses flags for SQL files if none of several files is one.
     pub(super) fn check_flags_apply(&self) -> Result<(), RunError> {
-        let files = self.part.sequence.iter().flat_map(|sequence| &sequence.migrations);
-        match files.clone().next() {
-            Some(first) if files.clone().all(|one| one.script().is_none()) => {
+        let files = || self.part.sequence.iter().flat_map(|sequence| sequence.migrations());
+        match files().next() {
+            Some(first) if files().all(|one| one.script().is_none()) => {
                 let sql = SqlOptions { run_again: false, ..super::script::options(self) };
                 check_options(first, &RunOptions { sql, ..RunOptions::default() })
             }
@@ -145,6 +145,11 @@ impl Context {
 
     /// Says that the database does not know a migration.
     pub fn unknown(&self, id: &str) -> Failure {
+        if id == "-" {
+            let problem = "a migration is not read from standard input, because its name is its id";
+            return Failure::refused(format!("{problem}; save it in a file that ends in .sql"))
+                .of(id);
+        }
         let db = self.db.display();
         Failure::refused(format!(
             "migration {id}: {db} does not know it; `dotfill status --db {}` lists the known \

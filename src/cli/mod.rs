@@ -96,6 +96,7 @@ pub fn run(cli: &Cli) -> u8 {
         if let Some(files) = files {
             return many::run(&files, &context);
         }
+        history::create_database(&context)?;
         for database in cli.databases() {
             output::about(&database);
             context.check_names(&database)?;
@@ -174,7 +175,9 @@ fn report(failure: &Failure, cli: &Cli) -> u8 {
             if cli.streams() { output::explain(&line) } else { output::print(&line) }
         });
     }
-    let _ = writeln!(std::io::stderr(), "error: {}", output::visible(&failure.message));
+    // A line break may come from a name or a value: what follows it must not pass for a line of ours.
+    let message = output::visible(&failure.message).replace('\n', "\n    ");
+    let _ = writeln!(std::io::stderr(), "error: {message}");
     failure.outcome.code()
 }
 

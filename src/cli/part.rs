@@ -19,6 +19,8 @@ pub(super) struct Part {
     pub sequence: Option<Arc<Sequence>>,
     /// Replaces the migration argument.
     pub name: Option<String>,
+    /// What its folder says about that migration.
+    pub in_folder: Option<super::history::InFolder>,
     /// Whether the database is one of many: then only the summary of all is shown.
     pub is_one_of_many: bool,
     /// Replaces `--follow`.
@@ -37,6 +39,7 @@ impl Part {
         Self {
             sequence: None,
             name: None,
+            in_folder: None,
             is_one_of_many: false,
             follow: None,
             limits: Map::new(),

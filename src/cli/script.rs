@@ -18,13 +18,14 @@ use crate::db::quote::shown;
 /// The choices for SQL files that the flags make.
 pub(super) fn options(context: &Context) -> SqlOptions {
     let is_set = |name| context.get::<bool>(name).unwrap_or(false);
-    SqlOptions {
+    let options = SqlOptions {
         no_undo: is_set("no-undo"),
         skip_errors: is_set("skip-errors"),
         run_again: is_set("run-again"),
         drop_anyway: is_set("drop-anyway"),
         online_indexes: is_set("online-indexes"),
-        history: super::history::row(context),
+        history: None,
+        folder: None,
         atomic: is_set("atomic"),
         prepare: is_set("prepare"),
         in_place: is_set("in-place"),
@@ -36,7 +37,8 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         ignore_sqlite_version: is_set("ignore-sqlite-version"),
         // Over many databases `--follow` is a series of short runs.
         tracks_writes: is_set("follow"),
-    }
+    };
+    super::history::add_to(options, context)
 }
 
 /// `1 row`, `2 rows`.
@@ -108,6 +110,9 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     let closed = if is_closed { ", closed" } else { "" };
     let state = match &report.reason {
         Some(reason) => format!("stopped: {reason}"),
+        None if script.statements.is_empty() => {
+            format!("nothing was run: the file has no statements{closed}")
+        }
         None if script.ran_earlier => format!(
             "done and verified earlier{closed}; this run changed nothing, and the counts are of the earlier run"
         ),

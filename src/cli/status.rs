@@ -23,7 +23,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let reader = StatusReader::open(&context.db)?;
     loop {
         let mut all = reader.read(id.as_deref())?;
-        let not_started = select(&mut all, context);
+        let not_started = select(&mut all, context)?;
         if let (Some(id), true) = (&id, all.is_empty()) {
             return Err(context.unknown(id));
         }
@@ -54,12 +54,16 @@ struct Statuses<'s> {
 
 /// For a folder or several files, keeps only their migrations, in their order. Returns the ids that
 /// the database does not know.
-fn select<'c>(all: &mut Vec<MigrationStatus>, context: &'c Context) -> Vec<&'c str> {
-    let Some(sequence) = &context.part.sequence else { return Vec::new() };
+fn select<'c>(
+    all: &mut Vec<MigrationStatus>,
+    context: &'c Context,
+) -> Result<Vec<&'c str>, Failure> {
+    let Some(sequence) = &context.part.sequence else { return Ok(Vec::new()) };
+    let applied = super::sequence::foreign_ids(sequence, context)?;
     all.retain(|one| sequence.ids.contains(&one.id));
     all.sort_by_key(|one| sequence.ids.iter().position(|id| *id == one.id));
-    let is_new = |id: &&str| all.iter().all(|one| one.id != *id);
-    sequence.ids.iter().map(String::as_str).filter(is_new).collect()
+    let is_new = |id: &&str| all.iter().all(|one| one.id != *id) && !applied.contains(id);
+    Ok(sequence.ids.iter().map(String::as_str).filter(is_new).collect())
 }
 
 /// The outcome for all migrations together: running comes first, then failed, then unfinished.

@@ -184,7 +184,10 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
     let unusable = |problem: &str, remedy| Err(DbError::unusable(path, problem, remedy));
     let meta = match std::fs::metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
-            return unusable("no such file", "give the path of the database with --db");
+            return unusable(
+                "no such file",
+                "give the path of the database with --db; `run --create` makes a new one",
+            );
         }
         meta => meta.map_err(DbError::io(path, "look at it"))?,
     };
@@ -192,7 +195,13 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
         return unusable("not a file", "give the path of the database file with --db");
     }
     let head = head(path).map_err(DbError::io(path, "read it"))?;
-    if !head.starts_with(MAGIC) {
+    if meta.len() == 0 && std::fs::metadata(beside(path, "-wal")).is_ok_and(|wal| wal.len() > 0) {
+        // `SQLite` would delete the WAL.
+        let problem = "truncated: the file is empty, and its WAL is not";
+        return unusable(problem, "restore the file from a backup or from another replica");
+    }
+    // An empty file is a database without tables.
+    if meta.len() > 0 && !head.starts_with(MAGIC) {
         return unusable(
             "not an SQLite database (or an encrypted one)",
             "dotfill works on unencrypted SQLite files only",
@@ -205,7 +214,7 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
     // ahead of the file, and the WAL has what is missing; so has the journal of a transaction. The
     // order of the two looks matters.
     let has_wal = std::fs::metadata(beside(path, "-wal")).is_ok_and(|meta| meta.len() > 0);
-    if !has_wal && !is_cut_short(path) {
+    if !has_wal && !head.is_empty() && !is_cut_short(path) {
         let meta = std::fs::metadata(path).map_err(DbError::io(path, "look at it"))?;
         // A file that shrank after its header was read has another header now.
         if let Err(problem) = check_length(&head, meta.len())

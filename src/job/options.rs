@@ -92,11 +92,18 @@ pub struct SqlOptions {
     pub sqlite_version: Option<SqliteVersion>,
     /// Only warns of a definition or an index that this version cannot use. Also for TOML files.
     pub ignore_sqlite_version: bool,
+    /// The ids of all files of the folder that it belongs to.
+    pub(crate) folder: Option<Arc<[String]>>,
     /// Keeps tracking writes as `follow` does, but returns once it has caught up with them.
     pub(crate) tracks_writes: bool,
 }
 
 impl SqlOptions {
+    /// Whether the file is one of many that a database will run.
+    pub(crate) fn is_part_of_history(&self) -> bool {
+        self.folder.is_some() || self.history.is_some()
+    }
+
     /// [`Self::max_lock`], or its default.
     pub fn effective_max_lock(&self) -> Duration {
         self.max_lock.unwrap_or(Duration::from_millis(100))

@@ -96,6 +96,10 @@ impl Migration {
                 };
                 refused(None, problem)
             })?;
+        if bytes.len() > FILE_BYTES_MAX && !bytes.starts_with(b"SQLite format 3\0") {
+            // The limit may have cut a letter in two; `parse` refuses the size.
+            return Self::parse(&String::from_utf8_lossy(&bytes), path);
+        }
         let text = String::from_utf8(bytes).map_err(|error| {
             if error.as_bytes().starts_with(b"SQLite format 3\0") {
                 return refused(
@@ -115,6 +119,14 @@ impl Migration {
     pub fn parse(text: &str, path: &Path) -> Result<Self, MigrationError> {
         if script::is_sql(text, path) {
             script::migration(text, path)
+        } else if script::saved::looks_like_sql(text) {
+            parse::migration(text, path).map_err(|_| MigrationError {
+                at: place(path, None),
+                problem:
+                    "this looks like SQL, which dotfill reads only from a file whose name ends \
+                          in .sql; save it under such a name"
+                        .to_owned(),
+            })
         } else {
             parse::migration(text, path)
         }

@@ -132,20 +132,22 @@ fn lost(id: &str, what: &str) -> RunError {
 /// Refuses the text of a file that has run under another name.
 fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) -> Result<()> {
     let id = migration.id.as_str();
-    let is_same = |other: &MigrationRow| {
-        other.id != id && other.digest == migration.digest && other.phase != Phase::RolledBack
+    // With a history row, the tool's history says what is new.
+    if options.sql.run_again || options.sql.history.is_some() || statements(migration).is_empty() {
+        return Ok(());
+    }
+    // A file that is still in the folder was not renamed.
+    let is_gone = |other: &String| {
+        other != id && options.sql.folder.as_ref().is_none_or(|ids| !ids.contains(other))
     };
-    match MigrationRow::all(conn)?.into_iter().find(is_same) {
-        Some(other) if !options.sql.run_again && !statements(migration).is_empty() => {
-            Err(RunError::refused(
-                id,
-                format!(
-                    "the same statements have run here as migration {}, and would change its rows a second time",
-                    other.id
-                ),
-                "give the file its old name again, or pass --run-again if that is what you want",
-            ))
-        }
+    match MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().find(is_gone) {
+        Some(other) => Err(RunError::refused(
+            id,
+            format!(
+                "the same statements have run here as migration {other}, and would change its rows a second time"
+            ),
+            "give the file its old name again, or pass --run-again if that is what you want",
+        )),
         _ => Ok(()),
     }
 }
@@ -198,6 +200,12 @@ fn check_edits(
     } else {
         "restore the old text, and put the correction into a new file".to_owned()
     };
+    let remedy = match position {
+        0 => format!(
+            "{remedy}; if this is another migration whose name gives the same id, rename it"
+        ),
+        _ => remedy,
+    };
     Err(RunError::refused(id, what, remedy))
 }
 
@@ -249,7 +257,7 @@ pub(super) fn check_is_free(
         }
     }
     for (other, ledger) in
-        Ledger::all(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str())
+        Ledger::unpacked(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str())
     {
         let is_shared = |watch: &&WriteLog| {
             let is_same = |table: &String| table.eq_ignore_ascii_case(&watch.table);

@@ -2,10 +2,12 @@
 
 use rusqlite::Connection;
 
+use super::analyse::rehearse::statements;
 use super::check::{check_intact, check_unedited};
 use super::conflicts::rules::RowStates;
 use super::in_place::follow;
 use super::ledger::Ledger;
+use super::packed;
 use super::run::Runner;
 use super::undo::rollback::why_final;
 use crate::db::{self, DbError, Sql};
@@ -47,6 +49,29 @@ pub(super) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
+/// Drops the tables of a finished file, if what they hold is small enough to move.
+pub(super) fn pack(runner: &mut Runner<'_, '_>) -> Result<()> {
+    if runner.ledger.can_pack(runner.job.conn())? {
+        runner.transact(|conn, ledger| Ok(ledger.pack(conn)?))?;
+    }
+    Ok(())
+}
+
+/// Records a file as run and closed, without running it. It has a row in `_dotfill_migrations` and no ledger, and the
+/// caller holds a write transaction.
+pub(crate) fn record_as_closed(conn: &Connection, migration: &Migration) -> Result<(), DbError> {
+    let (id, mut ledger) = (migration.id.as_str(), Ledger::new(conn)?);
+    ledger.done = statements(migration).iter().map(|one| one.digest.clone()).collect();
+    packed::create(conn)?;
+    ledger.create_row(conn, id)?;
+    ledger.is_packed = true;
+    ledger.save(conn)?;
+    let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
+    conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
+    state::event(conn, id, "closed", "recorded as applied by --baseline, and not run")?;
+    Proof::default().save(conn, id, Phase::Closed)
+}
+
 /// Closes a file under its lease; returns the rows that were verified.
 pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     let id = job.id();
@@ -55,6 +80,9 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     check_unedited(&row, job.migration)?;
     let ledger = Ledger::read(job.conn(), id)?
         .filter(|_| matches!(row.phase, Phase::Following | Phase::Closed));
+    if row.phase == Phase::Closed && ledger.as_ref().is_some_and(|ledger| ledger.is_packed) {
+        return Ok(Proof::read(job.conn(), id)?.rows);
+    }
     let mut runner =
         Runner::new(job, ledger.ok_or_else(|| RunError::not_verified(id, row.phase))?)?;
     runner.retry_on_schema_change(|runner| {
@@ -88,7 +116,8 @@ pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
             Ok(true)
         })?;
         if is_closed {
-            return purge_log(runner);
+            purge_log(runner)?;
+            return pack(runner);
         }
     }
     let remedy = "repeat the command when the database is less busy";

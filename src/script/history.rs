@@ -10,8 +10,10 @@
 use rusqlite::Connection;
 
 use crate::db::{self, DbError, Doing, Sql};
-use crate::job::error::Result;
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::state::Phase;
 use crate::migration::Migration;
 use crate::migration::tools::HistoryRow;
 
@@ -41,14 +43,65 @@ pub(crate) fn complete(
     migration: &Migration,
     options: &RunOptions,
 ) -> Result<()> {
-    let (id, what) = (migration.id.as_str(), "write the history row");
+    let id = migration.id.as_str();
     begin(conn, id, options)?;
     let Some((row, false)) = read(conn, id)? else { return Ok(()) };
-    if is_present(conn, &row)? != Some(true) {
-        conn.execute_batch(&row.insert).doing(what)?;
+    insert(conn, &row)?;
+    Ok(set_written(conn, id, true)?)
+}
+
+/// Writes a row into the tool's table, unless it is there.
+pub(crate) fn insert(conn: &Connection, row: &HistoryRow) -> Result<(), DbError> {
+    if row.is_present(conn)? != Some(true) {
+        conn.execute_batch(&row.insert).doing("write the history row")?;
     }
-    conn.run(what, "UPDATE _dotfill_history SET is_written = 1 WHERE migration = ?1", [id])?;
     Ok(())
+}
+
+/// Whether dotfill has written the file's history row. The tool may have removed it since.
+pub(crate) fn is_written(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(read(conn, id)?.is_some_and(|(_, is_written)| is_written))
+}
+
+/// Refuses to roll back a finished file if the tool has reverted it, or if its row cannot be deleted afterwards.
+pub(super) fn check_roll_back(job: &mut Job<'_>) -> Result<()> {
+    let (id, options) = (job.id(), job.options);
+    let has_row = options.sql.history.is_some() || is_written(job.conn(), id)?;
+    if !has_row || job.phase()? != Some(Phase::Following) {
+        return Ok(());
+    }
+    let checked = job.session.transact_again(|conn| {
+        begin(conn, id, options)?;
+        let Some((row, is_written)) = read(conn, id)? else { return Ok(()) };
+        let (problem, remedy) = match (row.is_present(conn)?, &row.delete) {
+            (Some(false), _) if is_written => (
+                "its history row is gone, so your migration tool has already reverted it",
+                "run its folder to apply it again",
+            ),
+            (Some(true), Some(delete)) if !can_delete(conn, &row, delete)? => (
+                "the history would still say that it is applied, because a later migration is",
+                "roll back the later migrations first",
+            ),
+            // Somebody may have typed the row.
+            (Some(true), _) => return Ok(set_written(conn, id, true)?),
+            _ => return Ok(()),
+        };
+        Err(RunError::refused(id, problem, remedy))
+    });
+    checked.map(drop)
+}
+
+fn can_delete(conn: &Connection, row: &HistoryRow, delete: &str) -> Result<bool, DbError> {
+    let what = "delete the history row";
+    conn.execute_batch(&format!("SAVEPOINT trial; {delete}")).doing(what)?;
+    let is_gone = row.is_present(conn)? == Some(false);
+    conn.execute_batch("ROLLBACK TO trial; RELEASE trial").doing(what)?;
+    Ok(is_gone)
+}
+
+fn set_written(conn: &Connection, id: &str, is_written: bool) -> Result<(), DbError> {
+    let sql = "UPDATE _dotfill_history SET is_written = ?2 WHERE migration = ?1";
+    conn.run("record the history row", sql, (id, is_written)).map(drop)
 }
 
 /// Deletes the history row. The caller holds the write transaction that completes the rollback.
@@ -56,12 +109,11 @@ pub(super) fn roll_back(conn: &Connection, id: &str) -> Result<(), DbError> {
     let Some((row, true)) = read(conn, id)? else { return Ok(()) };
     let what = "delete the history row";
     if let Some(delete) = &row.delete
-        && is_present(conn, &row)? != Some(false)
+        && row.is_present(conn)? != Some(false)
     {
         conn.execute_batch(delete).doing(what)?;
     }
-    conn.run(what, "UPDATE _dotfill_history SET is_written = 0 WHERE migration = ?1", [id])
-        .map(drop)
+    set_written(conn, id, false)
 }
 
 /// Removes the stored statements; the history row stays.
@@ -84,13 +136,4 @@ fn read(conn: &Connection, id: &str) -> Result<Option<(HistoryRow, bool)>, DbErr
             HistoryRow { insert: row.get(0)?, delete: row.get(1)?, exists: row.get(2)? };
         Ok((statements, row.get(3)?))
     })
-}
-
-/// Whether the tool's table has the row; `None` if there is no query for that.
-fn is_present(conn: &Connection, row: &HistoryRow) -> Result<Option<bool>, DbError> {
-    let Some(query) = &row.exists else { return Ok(None) };
-    match conn.prepare(query).and_then(|mut query| query.exists([])) {
-        Err(error) if db::expr::plain(&error).starts_with("no such table") => Ok(Some(false)),
-        found => found.map(Some).doing("look for the history row"),
-    }
 }

@@ -14,6 +14,8 @@
 //! - `_dotfill_left_<n>`: the rows that were left alone ([`super::conflicts::left`]).
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::conflicts::write_log`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]).
+//!
+//! A file that is closed, or finished as part of a history, gives these tables up ([`super::packed`]).
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -21,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::analyse::Verb;
 use super::analyse::connection::Equipment;
 use super::conflicts::write_log::WriteLog;
+use super::packed;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
 use crate::job::application::sqlite_version;
@@ -68,6 +71,9 @@ pub(super) struct Ledger {
     /// Whether its last rollback has ended at an obstacle. It may then be forgotten.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_blocked: bool,
+    /// Whether its records are in the tables that all files share.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_packed: bool,
     /// The version of `SQLite` whose results its statements give, if that is not our own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     sqlite: Option<SqliteVersion>,
@@ -127,13 +133,29 @@ impl Ledger {
 
     /// The ledgers of all files, with their ids.
     pub fn all(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        Self::select(conn, "?1 IS NULL", None)
+    }
+
+    /// As [`Self::all`], without those that are packed: these are finished, and track no writes.
+    pub fn unpacked(conn: &Connection) -> Result<Vec<(String, Self)>, DbError> {
+        Self::select(conn, "NOT instr(state, ?1)", Some(r#""is_packed":true"#))
+    }
+
+    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
+        Ok(Self::select(conn, "migration = ?1", Some(id))?.pop().map(|(_, ledger)| ledger))
+    }
+
+    fn select(
+        conn: &Connection,
+        condition: &str,
+        value: Option<&str>,
+    ) -> Result<Vec<(String, Self)>, DbError> {
         if !db::has_table(conn, "_dotfill_scripts")? {
             return Ok(Vec::new());
         }
-        let (what, sql) =
-            ("read the state of SQL files", "SELECT n, migration, state FROM _dotfill_scripts");
-        let later = format!("{sql} WHERE state ->> 'version' > {VERSION}");
-        if conn.has(what, &later, [])? {
+        let what = "read the state of SQL files";
+        let sql = format!("SELECT n, migration, state FROM _dotfill_scripts WHERE {condition}");
+        if conn.has(what, &format!("{sql} AND state ->> 'version' > {VERSION}"), [value])? {
             let problem = "a later release of dotfill has run a SQL file on it";
             return Err(DbError::unusable(
                 conn.path().unwrap_or_default(),
@@ -141,23 +163,31 @@ impl Ledger {
                 "upgrade dotfill",
             ));
         }
-        conn.all(what, sql, [], |row| {
+        conn.all(what, &sql, [value], |row| {
             Ok((row.get(1)?, Self { n: row.get(0)?, version: VERSION, ..db::json_column(row, 2)? }))
         })
     }
 
-    pub fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
-        Ok(Self::all(conn)?.into_iter().find(|(other, _)| other == id).map(|(_, ledger)| ledger))
-    }
-
     /// Creates its row and its tables. The caller holds a write transaction.
     pub fn create(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
+        self.create_row(conn, id)?;
+        self.create_tables(conn)?;
+        self.save(conn)
+    }
+
+    /// Creates its row, which [`Self::save`] fills.
+    pub fn create_row(&mut self, conn: &Connection, id: &str) -> Result<(), DbError> {
         let what = "create dotfill's tables";
         let scripts = "CREATE TABLE IF NOT EXISTS _dotfill_scripts \
                        (n INTEGER PRIMARY KEY, migration TEXT NOT NULL, state TEXT NOT NULL)";
         conn.execute_batch(scripts).doing(what)?;
-        let insert = "INSERT INTO _dotfill_scripts (migration, state) VALUES (?1, '') RETURNING n";
+        let insert =
+            "INSERT INTO _dotfill_scripts (migration, state) VALUES (?1, '{}') RETURNING n";
         self.n = conn.value(what, insert, [id])?;
+        Ok(())
+    }
+
+    pub fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
         let [undo, staged, answers, left, rowids, indexed] = TABLES.map(|name| self.table(name));
         conn.execute_batch(&format!(
             "CREATE TABLE {undo} (id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, foreign_keys INTEGER, \
@@ -167,10 +197,14 @@ impl Ledger {
              CREATE TABLE {left} (position INTEGER, line INTEGER, table_name TEXT, key TEXT, reason TEXT, \
                                   matches INTEGER, PRIMARY KEY (position, table_name, key)) WITHOUT ROWID;"
         ))
-        .doing(what)?;
+        .doing("create dotfill's tables")?;
         witness::create(conn, &rowids, false)?;
-        witness::create(conn, &indexed, true)?;
-        self.save(conn)
+        witness::create(conn, &indexed, true)
+    }
+
+    pub fn drop_tables(&self, conn: &Connection) -> Result<(), DbError> {
+        let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
+        conn.execute_batch(&drops.concat()).doing("drop dotfill's tables")
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
@@ -184,8 +218,7 @@ impl Ledger {
         let what = "drop dotfill's tables";
         self.watches.iter().try_for_each(|watch| watch.remove(conn))?;
         self.drop_pins(conn)?;
-        let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
-        conn.execute_batch(&drops.concat()).doing(what)?;
+        if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
         conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
     }
 
@@ -233,14 +266,19 @@ impl Ledger {
         false
     }
 
-    /// The name of one of its tables.
+    /// The name of one of its tables; of a packed file, a subquery that can be read in its place.
     pub fn table(&self, what: &str) -> String {
+        if self.is_packed {
+            return packed::source(what, self.n);
+        }
         format!("_dotfill_{what}_{}", self.n)
     }
 
     /// The first of its tables that somebody has dropped.
     pub fn missing_table(&self, conn: &Connection) -> Result<Option<String>, DbError> {
-        for table in TABLES.map(|name| self.table(name)) {
+        let (shared, own) =
+            (packed::TABLES.map(str::to_owned), TABLES.map(|name| self.table(name)));
+        for table in if self.is_packed { shared.to_vec() } else { own.to_vec() } {
             if !db::has_table(conn, &table)? {
                 return Ok(Some(table));
             }

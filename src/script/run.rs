@@ -37,7 +37,14 @@ pub(super) struct Runner<'r, 'a> {
 
 impl<'r, 'a> Runner<'r, 'a> {
     /// Sets the connection of `job` up for the file that `ledger` describes.
-    pub fn new(job: &'r mut Job<'a>, ledger: Ledger) -> Result<Self> {
+    pub fn new(job: &'r mut Job<'a>, mut ledger: Ledger) -> Result<Self> {
+        if ledger.is_packed {
+            let unpack = |conn: &Connection| {
+                let mut unpacked = ledger.clone();
+                Ok(unpacked.unpack(conn).map(|()| unpacked)?)
+            };
+            ledger = job.session.transact_again(unpack)?.value;
+        }
         let equipment = ledger.equipment(job.options);
         let conn = job.session.conn_mut();
         equipment.equip(conn)?;
@@ -245,7 +252,11 @@ pub(crate) fn run(job: &mut Job<'_>, rows_written: &mut u64) -> Result<()> {
     let done = runner.retry_on_schema_change(|runner| {
         runner.run_statements()?;
         follow::catch_up(runner, runner.job.options.follow)?;
-        if runner.job.options.close { end::close_verified(runner) } else { Ok(()) }
+        match runner.job.options {
+            options if options.close => end::close_verified(runner),
+            options if options.sql.is_part_of_history() => end::pack(runner),
+            _ => Ok(()),
+        }
     });
     *rows_written = runner.rows_written;
     if let Err(

@@ -77,13 +77,14 @@ fn files_that_are_no_database() {
     let whole = fs::read(folder.path("t.db")).unwrap();
     folder.write("text.db", "x".repeat(5000));
     folder.write("empty.db", "");
+    folder.write("empty.db-wal", "frames");
     folder.write("half.db", &whole[..whole.len() / 2]);
     fs::create_dir(folder.path("folder.db")).unwrap();
     for (name, words) in [
         ("none.db", ["no such file", "--db"]),
         ("folder.db", ["not a file", "--db"]),
         ("text.db", ["not an SQLite database", "unencrypted"]),
-        ("empty.db", ["not an SQLite database", "unencrypted"]),
+        ("empty.db", ["truncated", "its WAL"]),
         ("half.db", ["truncated", "restore the file"]),
     ] {
         let db = folder.arg(name);

@@ -7,6 +7,9 @@ mod common;
 mod folders_use_only_those_before_them;
 mod tool;
 
+mod a_database_stays_tidy;
+mod a_way_down_never_runs;
+mod teams_keep_their_migration_tool;
 mod a_failed_row_is_told_to_everyone_who_waits;
 mod a_folder_of_migrations_runs_in_order;
 mod a_job_can_be_looked_at;

@@ -154,8 +154,6 @@ fn files_that_are_no_database() {
     let folder = TempDir::new().unwrap();
     let path = folder.path().join("x.db");
     refused_file(&path, &["no such file", "--db"]);
-    fs::write(&path, b"").unwrap();
-    refused_file(&path, &["not an SQLite database"]);
     let noise: Vec<u8> =
         (0..8192_u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
     fs::write(&path, noise).unwrap();

@@ -39,6 +39,11 @@ pub(super) trait Engine {
     /// Estimates the cost. Writes nothing.
     fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan>;
 
+    /// Before a run: corrects the record of a migration that the application's own tool knows too.
+    fn reconcile(&self, _: Call<'_>) -> Result<()> {
+        Ok(())
+    }
+
     /// The first step of a run: refuses it, or completes it where that needs no lease. `None` leads to [`Self::run`].
     fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>>;
 

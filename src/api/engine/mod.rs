@@ -7,6 +7,7 @@ mod choice;
 mod close;
 mod derived;
 mod forget;
+mod history;
 mod rollback;
 mod run;
 mod script;
@@ -34,6 +35,7 @@ pub(crate) use derived::at_once::{may_run_at_once, run as run_at_once};
 pub use derived::revert::failure;
 pub use derived::run::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
+pub(crate) use history::record_as_applied;
 pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::run;
 

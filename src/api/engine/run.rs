@@ -44,6 +44,7 @@ pub fn run(
     let began = Instant::now();
     let engine = engine_of(migration);
     engine.check_options(migration, options)?;
+    engine.reconcile(Call { db, migration, options, monitor })?;
     let options = &begin_again_after_rollback(db, migration, options)?;
     if let Some(report) = engine.run_without_lease(Call { db, migration, options, monitor })? {
         return Ok(report);

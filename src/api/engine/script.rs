@@ -34,6 +34,10 @@ impl Engine for ScriptEngine {
         Ok(Plan { script: Some(script), ..plan::plan(call.db, call.migration, options)? })
     }
 
+    fn reconcile(&self, call: Call<'_>) -> Result<()> {
+        super::history::reconcile(call.db, call.migration, call.options)
+    }
+
     fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>> {
         for warning in script::check(call.db, call.migration, call.options)? {
             call.monitor.warn(&warning);

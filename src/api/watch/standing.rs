@@ -25,13 +25,20 @@ pub(crate) struct Standing {
     /// Whether a process holds its lease.
     pub is_running: bool,
     pub is_paused: bool,
+    /// Whether dotfill has written its row into the history of the application's own tool.
+    pub has_written_history: bool,
 }
 
 /// Reads the standing of each migration in one snapshot; `None` for those that never ran here.
 pub(crate) fn read(db: &Path, ids: &[String]) -> Result<Vec<Option<Standing>>, DbError> {
     let conn = db::open(db, Access::Read)?;
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    ids.iter().map(|id| read_one(&snapshot, id)).collect()
+    read_in(&snapshot, ids)
+}
+
+/// As [`read`], in the caller's snapshot.
+pub(crate) fn read_in(conn: &Connection, ids: &[String]) -> Result<Vec<Option<Standing>>, DbError> {
+    ids.iter().map(|id| read_one(conn, id)).collect()
 }
 
 fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
@@ -53,5 +60,6 @@ fn read_one(conn: &Connection, id: &str) -> Result<Option<Standing>, DbError> {
         is_current,
         is_running: Holder::read(conn, id)?.is_some_and(|holder| !holder.is_free()),
         is_paused: Settings::read(conn, id)?.asked.0.contains_key("paused"),
+        has_written_history: script::history::is_written(conn, id)?,
     }))
 }

@@ -1,12 +1,11 @@
-//! The files behind a command's arguments: databases (`list`, `search`, `url`) and migrations
-//! (`migrations`). For a run over many databases also its workers, the journal of finished files,
+//! The files behind a command's arguments: databases (`list`, `search`, `url`).
+//! For a run over many databases also its workers, the journal of finished files,
 //! and the way other commands reach it (`control`). Opens no database connection.
 
 pub(crate) mod control;
 mod file;
 mod journal;
 mod list;
-pub(crate) mod migrations;
 mod search;
 pub(crate) mod url;
 

@@ -112,7 +112,8 @@ impl<'s> Search<'s> {
         for file in self.others {
             let has_pages = file.size > 0 && file.size % PAGE_BYTES_MIN == 0;
             let is_like_others = has_pages && in_use.contains(&extension(&file));
-            if !has_database_extension(&file.path) && !is_like_others {
+            if !has_database_extension(&file.path) && !is_like_others || is_desktop_file(&file.path)
+            {
                 self.listed.skipped.push(file.path);
             } else if file.size == 0 {
                 self.listed.empty += 1;
@@ -128,6 +129,8 @@ impl<'s> Search<'s> {
         let Some((part, rest)) = parts.split_first() else {
             let meta = fs::metadata(&path).ok();
             if meta.as_ref().is_some_and(fs::Metadata::is_dir) {
+                self.listed.skipped.push(path);
+            } else if is_desktop_file(&path) {
                 self.listed.skipped.push(path);
             } else if (meta.is_some() || !is_absent(&path)) && !is_sidecar(&path) {
                 self.add_file(path, meta);
@@ -200,6 +203,13 @@ pub(super) fn is_pattern(text: &OsStr) -> bool {
 
 fn has_database_extension(path: &Path) -> bool {
     path.extension().is_some_and(|one| EXTENSIONS.iter().any(|ours| one.eq_ignore_ascii_case(ours)))
+}
+
+/// Whether Windows or macOS has left this file in a folder: a thumbnail cache, or another file's attributes.
+fn is_desktop_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+    let is_cache = ["thumbs.db", "ehthumbs.db", "ehthumbs_vista.db"].contains(&name.as_str());
+    (is_cache || name.starts_with("._") || name == ".ds_store") && !may_be_database(path)
 }
 
 /// Whether a regular file starts with a database header, or cannot be read to find out.

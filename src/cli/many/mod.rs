@@ -153,6 +153,8 @@ fn check_flags(context: &Context, files: usize) -> Result<(), Failure> {
     let has = |flag| context.cli.args.contains_id(flag);
     let flags = if has("listen") || has("on-event") {
         "--listen and --on-event are"
+    } else if context.flag("create") {
+        "--create is"
     } else if has("deltas") && files > 1 {
         "--deltas is"
     } else {

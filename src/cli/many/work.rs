@@ -79,7 +79,11 @@ impl<'w> Work<'w> {
         let is_by_file =
             is_run && !context.is_named_by_id() && context.get::<String>("deltas").is_none();
         let migrations = if is_by_file { context.migrations()? } else { Vec::new() };
-        let has_journal = is_by_file && !context.flag("recheck") && !context.flag("follow");
+        // The journal is about these migrations, and a tool's folder may have others that dotfill cannot run.
+        let has_journal = is_by_file
+            && migrations.len() == ids.len()
+            && !context.flag("recheck")
+            && !context.flag("follow");
         let journal = has_journal.then(|| open_journal(&migrations, context)).transpose()?;
         Ok(Self {
             context,

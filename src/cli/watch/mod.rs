@@ -34,7 +34,7 @@ pub fn report(context: &Context) -> Result<Outcome, Failure> {
     if stories.is_empty() {
         return Err(context.unknown(&id));
     }
-    let html = page::draw(&context.db, &stories, false);
+    let html = super::output::visible(&page::draw(&context.db, &stories, false));
     context.tell_file(&Ending::done(&id), &json!({ "html": html }), &html)
 }
 

@@ -69,6 +69,16 @@ impl MigrationRow {
         Ok(rows)
     }
 
+    /// The migrations with this digest that are not rolled back.
+    pub(crate) fn ids_with_digest(
+        conn: &Connection,
+        digest: &[u8],
+    ) -> Result<Vec<String>, DbError> {
+        let Some(table) = source(conn, "_dotfill_migrations")? else { return Ok(Vec::new()) };
+        let sql = format!("SELECT id FROM {table} WHERE digest = ?1 AND phase <> ?2 ORDER BY id");
+        conn.all("read the migrations", &sql, (digest, Phase::RolledBack), |row| row.get(0))
+    }
+
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
         Ok(Self {
             id: row.get(0)?,

@@ -86,6 +86,20 @@ impl Damage {
         let version = compat::state::version(conn)?;
         let exists = |table: &str| objects.iter().any(|(_, name)| name == table);
         if RECORD.into_iter().all(exists) {
+            // A dump of the schema has the tables and triggers of migrations, and not their record.
+            let is_of_one = |(kind, name): &(String, String)| {
+                kind == "trigger" || name.contains(|c: char| c.is_ascii_digit())
+            };
+            if objects.iter().any(is_of_one)
+                && !conn.has(WHAT, "SELECT 1 FROM _dotfill_migrations", [])?
+            {
+                let in_use = tables_in_use(conn)?;
+                let own = objects.iter().filter(|one| is_of_one(one) && !in_use.contains(&one.1));
+                let own: Vec<_> = own.cloned().collect();
+                if !own.is_empty() {
+                    return Ok(Some(Self::Leftovers(own)));
+                }
+            }
             let is_partial = |part: &Part| part.tables().any(exists) && !part.tables().all(exists);
             let parts: Vec<Part> = Part::ALL.into_iter().filter(is_partial).collect();
             let is_current = version == Some(compat::marker::VERSION);

@@ -6,6 +6,7 @@ mod action;
 pub(crate) mod clauses;
 mod pragma;
 mod temporary;
+pub(super) mod saved;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tokens;
@@ -18,6 +19,7 @@ use self::pragma::{Pragmas, Settings};
 use self::temporary::Temporaries;
 pub(crate) use self::temporary::Temporary;
 use self::tokens::{Span, Tokens};
+use super::tools::down;
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
 
 /// The first line of the text that a database stores of a SQL file: tells it from TOML, and names its version.
@@ -74,6 +76,7 @@ pub(crate) fn is_stored_sql(text: &str) -> bool {
 /// Reads a SQL file.
 pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationError> {
     let refused = |line, problem: String| MigrationError { at: place(path, line), problem };
+    let is_stored = is_stored_sql(text);
     let text = text.strip_prefix(MARKER).unwrap_or(text);
     if text.len() > FILE_BYTES_MAX {
         let problem = format!("a migration file has at most {FILE_BYTES_MAX} bytes; split it up");
@@ -86,7 +89,10 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         return Err(refused(Some(line_of(&text, offset)), problem));
     }
     let id = id(path).map_err(|problem| refused(None, problem))?;
-    let up = way_up(&text);
+    // A stored text keeps the meaning that it had when it ran.
+    let text = if is_stored { Ok(text) } else { saved::clean(&text) };
+    let text = text.map_err(|(line, problem)| refused(Some(line), problem))?;
+    let up = down::without_marked_down(&text);
     let tokens = Tokens::new(&up).map_err(|error| {
         let problem = format!("{}; correct the statement", error.problem);
         refused(Some(line_of(&up, error.offset)), problem)
@@ -141,10 +147,10 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
 }
 
 /// The file's name, or its folder's for `up.sql` and `migration.sql`: in lower case, other characters as `-`.
-fn id(path: &Path) -> Result<MigrationId, String> {
+pub(crate) fn id(path: &Path) -> Result<MigrationId, String> {
     let lower = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
     let mut name = lower(path);
-    if name == "down.sql" || name.ends_with(".down.sql") {
+    if down::is_down(path) {
         return Err(
             "this file is the way down of another migration tool, which dotfill never runs; \
                     use `dotfill rollback` on the file that was run, or rename this one"
@@ -164,31 +170,6 @@ fn id(path: &Path) -> Result<MigrationId, String> {
         id = format!("{id}-{}", &blake3::hash(stem.as_bytes()).to_hex()[..8]);
     }
     MigrationId::new(&id).map_err(|_| "the file has no name to take the id from; rename it".into())
-}
-
-/// The text with the lines blanked that dbmate, goose and sql-migrate run only on the way down.
-fn way_up(text: &str) -> String {
-    let mut up = String::with_capacity(text.len());
-    let (mut is_down, mut checked) = (false, 0);
-    for line in text.split_inclusive('\n') {
-        let comment = line.trim_start().strip_prefix("--").unwrap_or_default().to_ascii_lowercase();
-        let words: Vec<&str> = comment.split_whitespace().take(2).collect();
-        let marker = match words[..] {
-            ["migrate:up", ..] => "up",
-            ["migrate:down", ..] => "down",
-            ["+goose" | "+migrate", word @ ("up" | "down" | "statementend")] => word,
-            _ => "",
-        };
-        // A line inside a string or a block comment is no marker.
-        if !marker.is_empty() && Tokens::new(&up[checked..]).is_ok() {
-            is_down = if marker == "statementend" { is_down } else { marker == "down" };
-            up.push_str(";\n");
-            checked = up.len();
-        } else {
-            up.push_str(if is_down { "\n" } else { line });
-        }
-    }
-    up
 }
 
 /// The statements. A trigger ends at the `END` that follows the semicolon of its last statement.

@@ -1,4 +1,39 @@
 //! Other migration tools: their folders, their order and their history tables.
+//!
+//! Each tool is one file with one [`Tool`]. `folder` lists files, `order` sorts those of no known tool, and `down` has
+//! the one rule for what is a way down. Nothing here writes to a database.
+
+mod dbmate;
+mod diesel;
+pub(crate) mod down;
+mod drizzle;
+mod flyway;
+pub(crate) mod folder;
+mod golang_migrate;
+mod goose;
+pub(crate) mod order;
+mod prisma;
+mod sqlx;
+
+use std::path::{Path, PathBuf};
+
+use rusqlite::Connection;
+
+use self::folder::Folder;
+use super::{MigrationError, place};
+use crate::db::{self, DbError, Sql};
+
+/// Every tool. Of two that claim a folder equally, the first one gets it.
+pub(crate) const TOOLS: [&Tool; 8] = [
+    &drizzle::TOOL,
+    &prisma::TOOL,
+    &dbmate::TOOL,
+    &goose::TOOL,
+    &flyway::TOOL,
+    &diesel::TOOL,
+    &sqlx::TOOL,
+    &golang_migrate::TOOL,
+];
 
 /// The SQL that records a file in the history table of the application's own migration tool.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -8,7 +43,8 @@ pub struct HistoryRow {
     pub insert: String,
     /// Statements that run in the transaction that completes a rollback of the file.
     pub delete: Option<String>,
-    /// A query that returns a row while the file is recorded.
+    /// A query that returns a row while the file is recorded. If dotfill has written the row and this query finds
+    /// none, the tool has reverted the file, and the file runs again.
     pub exists: Option<String>,
 }
 
@@ -17,4 +53,197 @@ impl HistoryRow {
     pub fn new(insert: impl Into<String>) -> Self {
         Self { insert: insert.into(), ..Self::default() }
     }
+
+    /// Whether the tool's table has the row; `None` if there is no query for that.
+    pub(crate) fn is_present(&self, conn: &Connection) -> Result<Option<bool>, DbError> {
+        let Some(query) = &self.exists else { return Ok(None) };
+        match conn.prepare(query).and_then(|mut query| query.exists([])) {
+            Err(error) if db::expr::plain(&error).starts_with("no such table") => Ok(Some(false)),
+            found => db::Doing::doing(found.map(Some), "look for the history row"),
+        }
+    }
+}
+
+/// What dotfill knows of one migration tool.
+#[derive(Debug)]
+pub(crate) struct Tool {
+    /// As `--tool` takes it.
+    pub name: &'static str,
+    /// Its history table, and the columns that tell it from another tool's table of that name.
+    pub table: &'static str,
+    columns: &'static [&'static str],
+    /// Statements that create the table as the tool does, unless it exists.
+    create: &'static str,
+    /// Whether its connection enforces foreign keys.
+    pub foreign_keys: fn(&Folder) -> bool,
+    /// Whether its `SQLite` reads an unknown name in double quotes as text.
+    pub double_quoted_text: bool,
+    /// Whether its history has checksums.
+    pub has_checksums: bool,
+    claim: fn(&Folder) -> Claim,
+    /// The migrations of a folder, in the tool's order.
+    list: fn(&Folder) -> Result<Vec<Entry>, MigrationError>,
+    /// Changes the states that the rows' queries have given, by the tool's further rules.
+    review: fn(&Connection, &[Entry], &mut [State]) -> Result<(), DbError>,
+    /// A query for a migration that the tool has begun and not finished, and the remedy.
+    failed: Option<(&'static str, &'static str)>,
+}
+
+/// How much a folder looks like one of a tool's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Claim {
+    No,
+    /// Only together with the tool's history table.
+    Possible,
+    Likely,
+}
+
+/// One migration of a tool's folder.
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub path: PathBuf,
+    /// What the tool calls it; empty for a repeatable migration.
+    pub version: String,
+    pub row: HistoryRow,
+    /// Why only the tool itself can run it.
+    pub obstacle: Option<String>,
+    /// The checksums that a history row may have for this file.
+    checksums: Vec<String>,
+}
+
+/// What a tool's history says of a migration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum State {
+    Pending,
+    Applied,
+    /// It has no row, but the tool will never run it.
+    Passed,
+    /// The tool would stop; the problem and its remedy.
+    Conflict(String),
+}
+
+impl Entry {
+    fn new(path: PathBuf, version: &str, insert: String, delete: String, exists: String) -> Self {
+        let row = HistoryRow { insert, delete: Some(delete), exists: Some(exists) };
+        Self { path, version: version.to_owned(), row, obstacle: None, checksums: Vec::new() }
+    }
+
+    /// The state of an applied migration whose row has this checksum.
+    fn state_with(&self, checksum: &str, remedy: &str) -> State {
+        if self.checksums.iter().any(|own| own == checksum) {
+            return State::Applied;
+        }
+        State::Conflict(format!(
+            "it was edited after it was applied: its checksum is not the one in the history; \
+             restore its text and put the change into a new migration{remedy}"
+        ))
+    }
+}
+
+impl Tool {
+    /// The tool that a folder belongs to. `conn` is a database that the folder is for.
+    pub fn of(folder: &Folder, conn: Option<&Connection>) -> Option<&'static Self> {
+        let rank = |tool: &Self| {
+            let has_table = conn.is_some_and(|conn| tool.has_table(conn).unwrap_or(false));
+            match (tool.claim)(folder) {
+                Claim::No => None,
+                claim => (has_table || claim == Claim::Likely).then_some((has_table, claim)),
+            }
+        };
+        let ranked = TOOLS.into_iter().rev().filter_map(|tool| Some((rank(tool)?, tool)));
+        ranked.max_by_key(|(rank, _)| *rank).map(|(_, tool)| tool)
+    }
+
+    /// The migrations of a folder, in this tool's order.
+    pub fn entries(&self, folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
+        let mut entries = (self.list)(folder)?;
+        let mut owners = std::collections::HashMap::new();
+        for Entry { path, version, .. } in entries.iter().filter(|one| !one.version.is_empty()) {
+            if let Some(other) = owners.insert(version, path) {
+                let (other, name) = (other.display(), self.name);
+                let problem =
+                    format!("{other} has the same {name} version, {version}; give each its own");
+                return Err(refused(path, problem));
+            }
+        }
+        for entry in &mut entries {
+            entry.row.insert = format!("{};\n{}", self.create, entry.row.insert);
+        }
+        Ok(entries)
+    }
+
+    /// Whether the database has this tool's history table.
+    pub fn has_table(&self, conn: &Connection) -> Result<bool, DbError> {
+        let sql = "SELECT name FROM pragma_table_info(?1)";
+        let names: Vec<String> = conn.all(READ, sql, [self.table], |row| row.get(0))?;
+        Ok(self.columns.iter().all(|column| names.iter().any(|name| name == column))
+            && (self.columns.contains(&"dirty") || !names.iter().any(|name| name == "dirty")))
+    }
+
+    /// Why the history allows no run at all, with the remedy.
+    pub fn problem(&self, conn: &Connection) -> Result<Option<String>, DbError> {
+        let (name, table) = (self.name, self.table);
+        if !self.has_table(conn)? {
+            return Ok(db::has_table(conn, table)?.then(|| {
+                format!(
+                    "the folder looks like one of {name}, but table {table} has other columns; name \
+                     the right tool with --tool, or pass --tool none"
+                )
+            }));
+        }
+        let Some((query, remedy)) = self.failed else { return Ok(None) };
+        let version = conn.first(READ, query, [], |row| row.get::<_, String>(0))?;
+        Ok(version.map(|version| {
+            format!(
+                "{name} has marked migration {version} as failed (dirty) in table {table}; repair \
+                 the database, then {remedy}"
+            )
+        }))
+    }
+
+    /// What the history says of each entry.
+    pub fn states(&self, conn: &Connection, entries: &[Entry]) -> Result<Vec<State>, DbError> {
+        let mut states = vec![State::Pending; entries.len()];
+        if self.has_table(conn)? {
+            for (state, entry) in states.iter_mut().zip(entries) {
+                if entry.row.is_present(conn)? == Some(true) {
+                    *state = State::Applied;
+                }
+            }
+            (self.review)(conn, entries, &mut states)?;
+        }
+        Ok(states)
+    }
+}
+
+const READ: &str = "read the history of migrations";
+
+fn refused(path: &Path, problem: String) -> MigrationError {
+    MigrationError { at: place(path, None), problem }
+}
+
+/// Marks the pending migrations that come before an applied one, for a tool that refuses them without `flag`.
+fn refuse_out_of_order(entries: &[Entry], states: &mut [State], flag: &str) {
+    let is_applied = |at: &usize| states[*at] == State::Applied && !entries[*at].version.is_empty();
+    let Some(last) = (0..states.len()).rfind(is_applied) else { return };
+    for state in states[..last].iter_mut().filter(|state| **state == State::Pending) {
+        *state = State::Conflict(format!(
+            "it is pending, but the later version {} is applied; give it a newer version, or apply \
+             it with `{flag}`",
+            entries[last].version
+        ));
+    }
+}
+
+/// The digests of a file as it is, with LF and with CRLF: git changes line ends between systems.
+fn checksums<D: sha2::Digest>(bytes: &[u8]) -> Vec<String> {
+    let unix = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
+    let windows = unix.replace('\n', "\r\n");
+    [bytes, unix.as_bytes(), windows.as_bytes()].map(|text| db::hex(&D::digest(text))).into()
+}
+
+/// The number before the first underscore of a name, and what follows that underscore.
+fn numbered(name: &str) -> Option<(i64, &str)> {
+    let (digits, rest) = name.split_once('_')?;
+    Some((digits.parse().ok().filter(|_| digits.bytes().all(|c| c.is_ascii_digit()))?, rest))
 }

@@ -104,6 +104,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         return Ok(list_left(job.conn(), ledger, cleared)?);
     }
     check(job.conn(), id, phase, ledger.as_ref())?;
+    crate::script::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
         // Refused before the first write if it cannot be replicated.

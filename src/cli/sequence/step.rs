@@ -1,0 +1,174 @@
+//! One migration of a sequence: whether the command has anything to do for it, and the command itself.
+
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::Sequence;
+use super::survey::Survey;
+use crate::api::watch::standing::Standing;
+use crate::cli::history::InFolder;
+use crate::cli::outcome::{Ending, Outcome};
+use crate::cli::{Context, Failure, dispatch};
+use crate::db::threads;
+use crate::job::state::Phase;
+use crate::migration::tools::State;
+
+/// How long `wait` gives a run to get from one migration to the next.
+const NEXT_STARTS_WITHIN: Duration = Duration::from_secs(5);
+
+const FOREIGN: &str = "applied without dotfill";
+
+pub(super) struct Step<'s> {
+    sequence: &'s Sequence,
+    survey: &'s Survey,
+    at: usize,
+    pub context: Context,
+}
+
+impl<'s> Step<'s> {
+    pub fn new(sequence: &'s Sequence, survey: &'s Survey, at: usize, whole: &Context) -> Self {
+        let mut context = whole.clone();
+        context.part.sequence = None;
+        context.part.name = Some(sequence.items[at].path.display().to_string());
+        context.part.in_folder = Some(InFolder {
+            history: sequence.entry(at).map(|entry| entry.row.clone()),
+            foreign_keys: sequence.foreign_keys,
+            double_quoted_text: sequence.tool.is_some_and(|tool| tool.double_quoted_text),
+            ids: std::sync::Arc::clone(&sequence.ids),
+        });
+        Self { sequence, survey, at, context }
+    }
+
+    pub fn run(&self, context: &Context) -> Result<Outcome, Failure> {
+        let verb = context.cli.verb.as_str();
+        if verb == "rollback" {
+            self.check_is_on_top()?;
+        }
+        if let Some(why) = self.reason_to_skip() {
+            return self.skip(why, context);
+        }
+        self.sequence.items[self.at].migration.as_ref().map_err(Clone::clone)?;
+        if verb == "wait" && self.standing().is_none() && self.at > 0 {
+            self.await_start();
+        }
+        let is_pending = |at| !self.survey.is_verified(at) && !self.survey.is_foreign(at);
+        match dispatch(context) {
+            Err(failure) if failure.outcome != Outcome::Refused => Err(failure),
+            Err(failure)
+                if verb == "plan" && self.standing().is_none() && (0..self.at).any(is_pending) =>
+            {
+                let why = "cannot be estimated until the migrations before it have run";
+                self.skip(&format!("{why} ({})", failure.message), context)
+            }
+            // A later migration may have renamed or dropped what this one has filled.
+            Err(failure) if self.is_superseded() && matches!(verb, "run" | "plan" | "wait") => {
+                log::info!("{}", failure.message);
+                self.skip("finished earlier; it no longer fits the schema", context)
+            }
+            done => done,
+        }
+    }
+
+    /// Why the command has nothing to do for this migration, if so. A file that was edited after
+    /// it ran is not skipped: the command reports the difference.
+    pub fn reason_to_skip(&self) -> Option<&'static str> {
+        let verb = self.context.cli.verb.as_str();
+        if self.survey.is_foreign(self.at) && (verb != "forget" || self.standing().is_none()) {
+            return Some(FOREIGN);
+        }
+        let others = || {
+            let (earlier, rest) = self.survey.standings.split_at(self.at);
+            earlier.iter().chain(&rest[1..]).flatten()
+        };
+        let Some(standing) = self.standing() else {
+            let is_skipped = match verb {
+                "rollback" | "forget" => true,
+                "pause" | "resume" | "tune" => others().next().is_some(),
+                "stop" => others().any(|other| other.is_running),
+                _ => false,
+            };
+            return is_skipped.then_some("not started");
+        };
+        let state =
+            self.survey.states[self.at].as_ref().filter(|_| self.survey.is_verified(self.at));
+        let is_same = self.is_same();
+        match (verb, standing.phase, state) {
+            ("run", _, Some(State::Pending | State::Passed)) => None,
+            ("plan", _, Some(State::Pending)) if standing.has_written_history => {
+                Some("ran earlier, but its history row is gone or outdated: `run` runs it again")
+            }
+            ("rollback", _, Some(State::Pending)) if standing.has_written_history => {
+                Some("reverted without dotfill")
+            }
+            // The tool has accepted the edit.
+            ("run" | "plan", _, Some(State::Applied)) if !is_same => Some("finished earlier"),
+            ("run" | "plan" | "close", Phase::Closed, _) if is_same => Some("closed earlier"),
+            ("run" | "plan", ..)
+                if is_same && standing.is_current && !self.context.flag("close") =>
+            {
+                Some("finished earlier")
+            }
+            ("rollback", Phase::RolledBack, _) => Some("rolled back earlier"),
+            ("stop", ..) if !standing.is_running && others().any(|other| other.is_running) => {
+                Some("not running")
+            }
+            _ => None,
+        }
+    }
+
+    fn standing(&self) -> Option<&'s Standing> {
+        self.survey.standings[self.at].as_ref()
+    }
+
+    /// Whether the file has the statements that dotfill has run.
+    fn is_same(&self) -> bool {
+        let both = self.standing().zip(self.sequence.items[self.at].migration.as_ref().ok());
+        both.is_some_and(|(standing, migration)| standing.digest == migration.digest)
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.survey.is_verified(self.at)
+            && self.is_same()
+            && self.survey.states[self.at] != Some(State::Pending)
+            && (self.at + 1..self.sequence.items.len())
+                .any(|at| self.survey.standings[at].is_some() || self.survey.is_foreign(at))
+    }
+
+    /// Refuses to roll back a migration below one that only the tool can revert.
+    fn check_is_on_top(&self) -> Result<(), Failure> {
+        let is_applied = |at: &usize| {
+            self.survey.is_unknown(*at) && self.survey.states[*at] == Some(State::Applied)
+        };
+        match (self.at + 1..self.sequence.items.len()).find(is_applied) {
+            Some(later) if !self.survey.is_unknown(self.at) && self.reason_to_skip().is_none() => {
+                let (id, later) = (&self.sequence.ids[self.at], &self.sequence.ids[later]);
+                let problem = format!(
+                    "migration {id} is not rolled back: the later {later} was applied without \
+                     dotfill, so it has no undo log; revert that one with your tool first"
+                );
+                Err(Failure::refused(problem).of(id))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn skip(&self, why: &str, context: &Context) -> Result<Outcome, Failure> {
+        let id = self.sequence.ids[self.at].as_str();
+        let about = json!({ "phase": self.standing().map(|one| one.phase), "skipped": why });
+        // The summary counts these: a history can have hundreds.
+        let text = || if why == FOREIGN { String::new() } else { format!("{id}: {why}\n") };
+        context.tell(&Ending::done(id), &about, text)
+    }
+
+    fn await_start(&self) {
+        let (began, ids) = (Instant::now(), &self.sequence.ids[self.at..=self.at]);
+        while began.elapsed() < NEXT_STARTS_WITHIN
+            && !self.context.is_cancelled()
+            && crate::api::watch::standing::read(&self.context.db, ids)
+                .is_ok_and(|all| all[0].is_none())
+        {
+            threads::rest(Duration::from_millis(50), &self.context.cancel);
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Where a sequence stands in one database, by dotfill's record and by the tool's history, and what stops a run before
+//! its first write.
+
+use std::collections::HashSet;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::Sequence;
+use crate::api::watch::standing::{self, Standing};
+use crate::cli::{Context, Failure};
+use crate::db::quote::ident;
+use crate::db::{self, Access, DbError, Doing, Sql};
+use crate::job::state::Phase;
+use crate::migration::Migration;
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Ddl};
+use crate::migration::tools::{State, order};
+
+/// What a database knows of each migration of a sequence.
+pub(super) struct Survey {
+    pub standings: Vec<Option<Standing>>,
+    /// `None` for a migration that belongs to no tool.
+    pub states: Vec<Option<State>>,
+    /// Why the tool's history allows no run.
+    problem: Option<String>,
+}
+
+impl Survey {
+    pub fn read(sequence: &Sequence, db: &Path) -> Result<Self, DbError> {
+        let conn = db::open(db, Access::Read)?;
+        let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
+        let standings = standing::read_in(&conn, &sequence.ids)?;
+        let (states, problem) = match sequence.tool {
+            Some(tool) => (tool.states(&conn, &sequence.entries)?, tool.problem(&conn)?),
+            None => (Vec::new(), None),
+        };
+        let states = sequence.items.iter().map(|item| Some(states[item.entry?].clone())).collect();
+        Ok(Self { standings, states, problem })
+    }
+
+    /// Reads one migration again: an earlier step, or another process, may have changed what it has to do.
+    pub fn refresh(&mut self, sequence: &Sequence, at: usize, db: &Path) -> Result<(), DbError> {
+        let conn = db::open(db, Access::Read)?;
+        let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
+        self.standings[at] = standing::read_in(&conn, &sequence.ids[at..=at])?.pop().flatten();
+        if let (Some(entry), Some(state @ State::Pending)) =
+            (sequence.entry(at), &mut self.states[at])
+            && entry.row.is_present(&conn)? == Some(true)
+        {
+            *state = State::Applied;
+        }
+        Ok(())
+    }
+
+    /// Whether dotfill has nothing of the migration that counts.
+    pub fn is_unknown(&self, at: usize) -> bool {
+        self.standings[at].as_ref().is_none_or(|one| one.phase == Phase::RolledBack)
+    }
+
+    /// Whether dotfill has run it to its end.
+    pub fn is_verified(&self, at: usize) -> bool {
+        self.standings[at].as_ref().is_some_and(|one| {
+            matches!(one.phase, Phase::Following | Phase::Closed | Phase::Applied)
+        })
+    }
+
+    /// Whether the tool has dealt with it without dotfill.
+    pub fn is_foreign(&self, at: usize) -> bool {
+        self.is_unknown(at) && matches!(self.states[at], Some(State::Applied | State::Passed))
+    }
+
+    /// Whether nobody has begun it.
+    pub fn is_new(&self, at: usize) -> bool {
+        self.is_unknown(at) && !self.is_foreign(at)
+    }
+
+    /// Refuses a history that the tool has marked as failed, or that is not the tool's.
+    pub fn check_history(&self) -> Result<(), Failure> {
+        self.problem.as_ref().map_or(Ok(()), |problem| Err(Failure::refused(problem)))
+    }
+
+    /// Refuses a run that would repeat a migration, or run in a doubtful order.
+    pub fn check(&self, sequence: &Sequence, context: &Context) -> Result<(), Failure> {
+        self.check_history()?;
+        (0..sequence.items.len()).try_for_each(|at| self.check_one(sequence, at))?;
+        if sequence.tool.is_none() && context.get::<String>("tool").is_none() {
+            self.check_order(sequence)?;
+        }
+        self.check_is_no_replay(sequence, context)
+    }
+
+    fn check_one(&self, sequence: &Sequence, at: usize) -> Result<(), Failure> {
+        let (item, id) = (&sequence.items[at], &sequence.ids[at]);
+        let (Some(tool), Some(entry)) = (sequence.tool, sequence.entry(at)) else { return Ok(()) };
+        let is_edited = || {
+            let digests = self.standings[at].as_ref().zip(item.migration.as_ref().ok());
+            digests.is_some_and(|(standing, migration)| standing.digest != migration.digest)
+        };
+        let problem = match (&self.states[at], &item.migration) {
+            (Some(State::Conflict(problem)), _) => problem.clone(),
+            // The migrations before one that only the tool can run are run first.
+            (Some(State::Pending), Err(error)) if entry.obstacle.is_none() => {
+                return Err(error.clone().into());
+            }
+            (Some(State::Applied), _) if !self.is_unknown(at) && !self.is_verified(at) => format!(
+                "{} has recorded it as applied, but dotfill's own run or rollback of it is not \
+                 finished, so rows may have been changed twice; check them, then end it with \
+                 `dotfill rollback {id} --db FILE`",
+                tool.name
+            ),
+            (Some(State::Applied), _)
+                if self.is_verified(at) && !tool.has_checksums && is_edited() =>
+            {
+                format!(
+                    "it was edited after it was applied; restore its text and put the change into a \
+                     new migration, or accept the edit with `dotfill close {id} --db FILE` and \
+                     `dotfill forget {id} --db FILE`"
+                )
+            }
+            (Some(State::Passed), _) if self.is_unknown(at) => {
+                log::warn!(
+                    "{} is not run: it has no history row, but {} skips it because a newer migration is applied",
+                    item.path.display(),
+                    tool.name
+                );
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::refused(format!("{}: {problem}", item.path.display())).of(id))
+    }
+
+    fn check_order(&self, sequence: &Sequence) -> Result<(), Failure> {
+        let new: Vec<_> = (0..sequence.items.len()).filter(|at| self.is_new(*at)).collect();
+        for pair in new.windows(2) {
+            let [first, second] = [pair[0], pair[1]].map(|at| &sequence.items[at].path);
+            if let Some(why) = order::disagreement(first, second) {
+                let (first, second) = (first.display(), second.display());
+                return Err(Failure::refused(format!(
+                    "it is unclear whether {first} runs before {second}: {why}; rename one, name the \
+                     folder's tool with --tool, or pass --tool none to run them in this order"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Refuses if the first migrations are in no history, and would create a table that the database has.
+    fn check_is_no_replay(&self, sequence: &Sequence, context: &Context) -> Result<(), Failure> {
+        if self.states.contains(&Some(State::Applied)) {
+            return Ok(());
+        }
+        let unknown =
+            sequence.items.iter().zip(&self.standings).take_while(|(_, one)| one.is_none());
+        let files: Vec<_> = unknown.filter_map(|(item, _)| item.migration.as_ref().ok()).collect();
+        if files.is_empty() {
+            return Ok(());
+        }
+        let mut tables = application_tables(&db::open(&context.db, Access::Read)?)?;
+        tables.retain(|table| sequence.tool.is_none_or(|tool| tool.table != table));
+        let found = files.into_iter().find_map(|file| Some((file, created(file, &mut tables)?)));
+        let Some((file, table)) = found else { return Ok(()) };
+        Err(Failure::refused(format!(
+            "{} creates table {}, which the database already has, and no history says which \
+             migrations were applied; to run them again could change rows twice. Record the applied \
+             ones with `dotfill run MIGRATION --db FILE --baseline LAST_APPLIED_FILE`; if none was \
+             applied, run that file alone first",
+            file.path.display(),
+            ident(&table)
+        )))
+    }
+}
+
+/// The names of the tables, in lower case.
+fn application_tables(conn: &Connection) -> Result<HashSet<String>, DbError> {
+    let sql = "SELECT lower(name) FROM sqlite_schema WHERE type = 'table'";
+    Ok(conn.all("list the tables", sql, [], |row| row.get(0))?.into_iter().collect())
+}
+
+/// The first of `tables` that a file creates. One that a statement needs before that, as a rebuild does, is taken out of
+/// `tables`: the folder was written for a database that has it.
+fn created(file: &Migration, tables: &mut HashSet<String>) -> Option<String> {
+    for statement in &file.script()?.statements {
+        let Ok(tokens) = Tokens::new(&statement.text) else { continue };
+        let is_create = tokens.is(0, "create") && tokens.is(tokens.skip(1, "virtual"), "table");
+        let name = match &statement.action {
+            Action::Schema(Ddl::RenameTable { to, .. }) => Some(to.clone()),
+            _ if is_create => Some(
+                tokens
+                    .qualified_name(tokens.skip(tokens.skip(1, "virtual") + 1, "if not exists"))
+                    .0,
+            ),
+            _ => None,
+        };
+        if let Some(name) = name.filter(|name| tables.contains(&name.to_ascii_lowercase())) {
+            return Some(name);
+        }
+        let needs_none = tokens.skip(0, "drop table if exists") > 0;
+        for at in tokens.all().skip(1).filter(|_| !needs_none) {
+            if tokens.is_any(at - 1, "table from join into update") {
+                tables.remove(&tokens.qualified_name(at).0.to_ascii_lowercase());
+            }
+        }
+    }
+    None
+}

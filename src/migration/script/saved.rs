@@ -1,0 +1,109 @@
+//! A SQL file as people save it: line ends, characters that word processors put in, and what generators leave in
+//! comments. Such a file reads like a clean one, or is refused with the cause.
+
+use super::tokens::{Malformed, Tokens};
+use crate::migration::tools::down;
+
+/// What Django's `sqlmigrate` prints in place of a `RunPython` step.
+const UNPRINTABLE: &str = "CANNOT BE WRITTEN AS SQL";
+
+/// The text that dotfill runs and stores: with LF, and without what follows a heading such as `-- Down`. A problem comes
+/// with its line.
+pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
+    let has_only_cr = !text.trim_end().contains('\n');
+    let text = if has_only_cr { text.replace('\r', "\n") } else { text.to_owned() };
+    let in_line = |text: &str, Malformed { offset, problem }| {
+        (text[..offset].matches('\n').count() + 1, problem)
+    };
+    let text = down::without_headed_down(&text).map_err(|error| in_line(&text, error))?;
+    let up = down::without_marked_down(&text);
+    check(&up).map_err(|error| in_line(&up, error))?;
+    Ok(text)
+}
+
+fn check(sql: &str) -> Result<(), Malformed> {
+    let tokens = match Tokens::new(sql) {
+        Ok(tokens) => tokens,
+        // The caller reports any other error of the tokenizer.
+        Err(error) => return placeholder(sql, error.offset).map_or(Ok(()), Err),
+    };
+    let mut end = 0;
+    for at in tokens.all() {
+        let place = tokens.bytes(&(at..at + 1));
+        check_comments(&sql[end..place.start], end)?;
+        placeholder(sql, place.start).map_or(Ok(()), Err)?;
+        check_word(tokens.word(at), place.start)?;
+        end = place.end;
+    }
+    check_comments(&sql[end..], end)
+}
+
+fn placeholder(sql: &str, offset: usize) -> Option<Malformed> {
+    let rest = sql.get(offset..)?.strip_prefix("${")?;
+    let name: String = rest.chars().take_while(|c| !"}\n".contains(*c)).take(80).collect();
+    let problem = format!(
+        "nothing gives the placeholder ${{{name}}} a value; write the value itself, or run this \
+         file with the tool that replaces it"
+    );
+    Some(Malformed { offset, problem })
+}
+
+/// Checks what lies between two tokens, and begins at byte `start`.
+fn check_comments(gap: &str, start: usize) -> Result<(), Malformed> {
+    let mut offset = start;
+    for line in gap.split_inclusive('\n') {
+        let comment = line.split_once("--").map_or("", |(_, comment)| comment.trim_end());
+        let problem = if comment.contains(UNPRINTABLE) {
+            "Django could not print this step as SQL, and the file is incomplete without it; put \
+             that step into a migration of its own, or write it as SQL in place of this comment"
+        } else if comment.contains('\r') {
+            "a carriage return (CR) without a line feed does not end a comment, so SQLite would \
+             ignore what follows it; save the file with LF or CRLF line ends"
+        } else if comment.contains(['\u{85}', '\u{2028}', '\u{2029}']) {
+            "a Unicode line separator does not end a comment, so SQLite would ignore what follows \
+             it; save the file with LF or CRLF line ends"
+        } else {
+            offset += line.len();
+            continue;
+        };
+        return Err(Malformed { offset, problem: problem.to_owned() });
+    }
+    Ok(())
+}
+
+/// `SQLite` takes any character outside of ASCII for a letter of a name, also one that looks like a space or a quote.
+fn check_word(word: &str, offset: usize) -> Result<(), Malformed> {
+    if word.is_ascii() || word.starts_with(['\'', '"', '`', '[']) {
+        return Ok(());
+    }
+    for c in word.chars() {
+        let (what, remedy) = match c {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => ("a no-break space", "replace it by a space"),
+            '\u{feff}' => ("a byte order mark", "remove it"),
+            '\u{ad}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{2060}' => {
+                ("invisible", "remove it")
+            }
+            '\u{2018}'..='\u{201f}' => ("a typographic quote", "replace it by ' or \""),
+            '\u{2010}'..='\u{2015}' | '\u{2212}' => ("a typographic dash", "replace it by - or --"),
+            _ if c.is_whitespace() => ("a Unicode space", "replace it by a space"),
+            _ => continue,
+        };
+        let problem = format!(
+            "the character U+{:04X} is {what}, which SQLite reads as part of a name; {remedy}, or \
+             put the name in double quotes",
+            u32::from(c)
+        );
+        return Err(Malformed { offset, problem });
+    }
+    Ok(())
+}
+
+/// Whether a text that is no migration in TOML begins like SQL.
+pub(in crate::migration) fn looks_like_sql(text: &str) -> bool {
+    let mut words = text.trim_start_matches('\u{feff}').split_whitespace();
+    let first = words.next().filter(|_| words.next() != Some("=")).unwrap_or_default();
+    let verbs = "alter begin create delete drop insert pragma replace select update with";
+    first.starts_with("--")
+        || first.starts_with("/*")
+        || verbs.split(' ').any(|verb| first.trim_end_matches(';').eq_ignore_ascii_case(verb))
+}

@@ -1,0 +1,81 @@
+//! golang-migrate: `VERSION_name.up.sql`, in the order of the versions. The history is one row with the newest version.
+
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::folder::{Folder, file_name};
+use super::{Claim, Entry, READ, State, Tool, numbered};
+use crate::db::{DbError, Sql};
+
+pub(super) const TOOL: Tool = Tool {
+    name: "golang-migrate",
+    table: "schema_migrations",
+    columns: &["version", "dirty"],
+    create: "CREATE TABLE IF NOT EXISTS schema_migrations (version uint64,dirty bool);
+             CREATE UNIQUE INDEX IF NOT EXISTS version_unique ON schema_migrations (version)",
+    foreign_keys: |_| false,
+    double_quoted_text: true,
+    has_checksums: false,
+    claim,
+    list: |folder| Ok(list(folder)),
+    review,
+    failed: Some((
+        "SELECT CAST(version AS TEXT) FROM schema_migrations WHERE dirty",
+        "name the last complete version with `migrate force VERSION`",
+    )),
+};
+
+fn claim(folder: &Folder) -> Claim {
+    if folder.all(|path| version(path).is_some()) {
+        Claim::Likely
+    } else if folder.scripts().any(|path| version(path).is_some()) {
+        Claim::Possible
+    } else {
+        Claim::No
+    }
+}
+
+fn version(path: &Path) -> Option<i64> {
+    let name = file_name(path).to_ascii_lowercase();
+    numbered(name.strip_suffix(".up.sql")?).map(|(version, _)| version)
+}
+
+fn list(folder: &Folder) -> Vec<Entry> {
+    let mut files: Vec<_> =
+        folder.scripts().filter_map(|path| Some((version(path)?, path))).collect();
+    files.sort();
+    let mut previous = None;
+    let entries = files.into_iter().map(|(version, path)| {
+        let change = match previous.replace(version) {
+            Some(previous) => format!("UPDATE schema_migrations SET version = {previous}"),
+            None => "DELETE FROM schema_migrations".to_owned(),
+        };
+        Entry::new(
+            path.clone(),
+            &version.to_string(),
+            format!(
+                "DELETE FROM schema_migrations;
+                 INSERT INTO schema_migrations (version, dirty) VALUES ({version}, 0)"
+            ),
+            format!("{change} WHERE version = {version}"),
+            format!("SELECT 1 FROM schema_migrations WHERE version >= {version}"),
+        )
+    });
+    entries.collect()
+}
+
+/// Like the tool, refuses to continue from a version that the folder lacks.
+fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
+    let sql = "SELECT CAST(version AS TEXT) FROM schema_migrations WHERE version >= 0";
+    if let Some(version) = conn.first(READ, sql, [], |row| row.get::<_, String>(0))?
+        && !entries.iter().any(|entry| entry.version == version)
+        && let Some(next) = states.iter_mut().find(|state| **state == State::Pending)
+    {
+        *next = State::Conflict(format!(
+            "the database is at version {version}, which no file of the folder has; add that file, \
+             or correct the version with `migrate force VERSION`"
+        ));
+    }
+    Ok(())
+}
