@@ -24,8 +24,7 @@ enum Correction {
 
 /// Before a run: writes the missing history row of a finished file, or marks it as rolled back if the tool has reverted it.
 pub(super) fn reconcile(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
-    if correction(&db::open(db, Access::Read)?, migration, options)?.is_none()
-    {
+    if correction(&db::open(db, Access::Read)?, migration, options)?.is_none() {
         return Ok(());
     }
     let id = migration.id.as_str();
