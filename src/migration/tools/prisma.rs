@@ -43,12 +43,12 @@ const UUID: &str = "lower(printf('%s-%s-4%.3s-a%.3s-%s', hex(randomblob(4)), hex
 const NOW: &str = "CAST(unixepoch('subsec') * 1000 AS INTEGER)";
 
 fn claim(folder: &Folder) -> Claim {
-    if folder.names.iter().any(|name| name == "migration_lock.toml") {
-        Claim::Likely
-    } else if folder.scripts().any(|path| is_migration(path)) {
-        Claim::Possible
-    } else {
+    if !folder.scripts().any(|path| is_migration(path)) {
         Claim::No
+    } else if folder.names.iter().any(|name| name == "migration_lock.toml") {
+        Claim::Likely
+    } else {
+        Claim::Possible
     }
 }
 
