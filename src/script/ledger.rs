@@ -203,6 +203,7 @@ impl Ledger {
     }
 
     pub fn drop_tables(&self, conn: &Connection) -> Result<(), DbError> {
+        self.drop_pins(conn)?;
         let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
         conn.execute_batch(&drops.concat()).doing("drop dotfill's tables")
     }
@@ -217,7 +218,6 @@ impl Ledger {
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "drop dotfill's tables";
         self.watches.iter().try_for_each(|watch| watch.remove(conn))?;
-        self.drop_pins(conn)?;
         if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
         conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
     }

@@ -5,8 +5,8 @@
 mod action;
 pub(crate) mod clauses;
 mod pragma;
-mod temporary;
 pub(super) mod saved;
+mod temporary;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tokens;
