@@ -1,7 +1,8 @@
 //! A SQL file as people save it: line ends, characters that word processors put in, and what generators leave in
 //! comments. Such a file reads like a clean one, or is refused with the cause.
 
-use super::tokens::{Malformed, Tokens};
+use super::tokens::Tokens;
+use crate::migration::lexer::Malformed;
 use crate::migration::tools::down;
 
 /// What Django's `sqlmigrate` prints in place of a `RunPython` step.

@@ -4,7 +4,8 @@
 use std::path::Path;
 
 use super::folder::{file_name, has_extension};
-use crate::migration::script::tokens::{Malformed, Tokens};
+use crate::migration::lexer::Malformed;
+use crate::migration::script::tokens::Tokens;
 
 /// The words by which names and headings mark a way down.
 const DOWN: [&str; 6] = ["down", "downs", "downgrade", "undo", "rollback", "revert"];
