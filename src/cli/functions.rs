@@ -25,6 +25,8 @@ pub(super) fn args() -> impl Iterator<Item = Arg> {
         arg!(--workers <N> "Copies of your code that run side by side; 0 is one per core")
             .value_parser(value_parser!(usize)),
         arg!(--"function-timeout" <TIME> "How long one call may take (60s)"),
+        arg!(--"function-batch" <ROWS> "Rows in one request of a program, or one call of a batch function")
+            .value_parser(value_parser!(usize)),
     ];
     let all = code.map(|arg| arg.action(ArgAction::Append)).into_iter().chain(limits);
     all.map(|arg| arg.help_heading("Your own functions, in .sql files"))
@@ -58,6 +60,9 @@ pub(super) fn start(cli: &Cli, cancel: &Arc<AtomicBool>) -> Result<Functions, Fa
     if let Some(timeout) = cli.get("function-timeout") {
         builder = builder.timeout(*timeout);
     }
+    if let Some(rows) = cli.get("function-batch") {
+        builder = builder.batch_rows(*rows);
+    }
     let started = builder.workers(cli.get("workers").copied().unwrap_or(0)).start();
     started.map_err(|error| match RunError::from(error) {
         RunError::Function(error) => Failure::refused(error.to_string()),
@@ -68,7 +73,14 @@ pub(super) fn start(cli: &Cli, cancel: &Arc<AtomicBool>) -> Result<Functions, Fa
 /// The options as they were given, for a suggested command that needs the same code.
 pub(super) fn repeated(cli: &Cli) -> String {
     let mut words = String::new();
-    let code = ["functions", "function", "load-extension", "workers", "function-timeout"];
+    let code = [
+        "functions",
+        "function",
+        "load-extension",
+        "workers",
+        "function-timeout",
+        "function-batch",
+    ];
     for name in code.into_iter().chain(["crsqlite", "agent", "user-triggers"]) {
         for value in cli.args.try_get_raw(name).ok().flatten().into_iter().flatten() {
             let _ = write!(words, " --{name} {}", word(&value.to_string_lossy()));

@@ -20,23 +20,39 @@ use super::protocol::{Answer, Layout};
 const BATCH_TIME: Duration = Duration::from_millis(10);
 /// The most arguments, and the most expected answers, in one batch of several calls.
 const BATCH_BYTES_MAX: usize = 256 << 10;
-const BATCH_CALLS_MAX: usize = 4096;
+pub(super) const BATCH_CALLS_MAX: usize = 4096;
+/// The most arguments in a batch whose size the user has set.
+const FIXED_BATCH_BYTES_MAX: usize = 16 << 20;
+/// How many times as long as its fastest request a program may take for a batch.
+const OVERHEAD_FACTOR: u32 = 3;
 /// How often a call is made before a broken worker counts as its failure.
 const ATTEMPTS_AFTER_TIMEOUT: u32 = 2;
 const ATTEMPTS_AFTER_CRASH: u32 = 3;
 /// When this many calls in a row break their workers, the rows are not the cause.
 const BROKEN_CALLS_MAX: u32 = 10;
 
+/// How many calls go into a batch.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Sizing {
+    /// As many as take [`BATCH_TIME`]: the worker makes them one by one.
+    ByTime,
+    /// More, for as long as most of the time goes to the request itself, but no longer than this.
+    ByOverhead(Duration),
+    Fixed(usize),
+}
+
 /// What has been measured of one function, and its rate limit.
 #[derive(Debug)]
 pub(super) struct Meter {
     pub name: String,
+    pub sizing: Sizing,
     state: Mutex<Measured>,
 }
 
 #[derive(Debug, Default)]
 struct Measured {
     batch_calls: usize,
+    fastest_batch: Option<Duration>,
     /// A moving average of the time of one call.
     call_seconds: f64,
     calls_per_second: Option<u64>,
@@ -46,8 +62,8 @@ struct Measured {
 }
 
 impl Meter {
-    pub fn new(name: String) -> Self {
-        Self { name, state: Mutex::default() }
+    pub fn new(name: String, sizing: Sizing) -> Self {
+        Self { name, sizing, state: Mutex::default() }
     }
 
     pub fn limit(&self, calls_per_second: Option<u64>) {
@@ -74,10 +90,20 @@ impl Meter {
     #[expect(clippy::cast_precision_loss, reason = "small counts")]
     pub fn record(&self, answers: &[Answer], time: Duration) {
         let calls = answers.len();
-        let by_time = BATCH_TIME.as_nanos() * calls as u128 / time.as_nanos().max(1);
         let bytes: usize = answers.iter().map(Answer::bytes).sum();
         let by_bytes = BATCH_BYTES_MAX * calls / bytes.max(1);
         let mut state = self.state.lock();
+        let fastest = state.fastest_batch.map_or(time, |fastest| fastest.min(time));
+        state.fastest_batch = Some(fastest);
+        let (goal, least) = match self.sizing {
+            Sizing::ByOverhead(most) => {
+                let goal = (fastest * OVERHEAD_FACTOR).min(most).max(BATCH_TIME);
+                // The short last batch of a range says nothing against larger ones.
+                (goal, if time <= goal { state.batch_calls } else { 0 })
+            }
+            Sizing::ByTime | Sizing::Fixed(_) => (BATCH_TIME, 0),
+        };
+        let by_time = (goal.as_nanos() * calls as u128 / time.as_nanos().max(1)).max(least as u128);
         let grown = state.batch_calls.max(calls * 4).min(BATCH_CALLS_MAX);
         state.batch_calls = grown.min(by_bytes).min(by_time.try_into().unwrap_or(usize::MAX));
         state.call_seconds = f64::midpoint(state.call_seconds, time.as_secs_f64() / calls as f64);
@@ -93,8 +119,13 @@ impl Meter {
 
     fn batch_calls(&self) -> usize {
         let state = self.state.lock();
-        let by_rate = state.calls_per_second.and_then(|rate| usize::try_from(rate / 50).ok());
-        state.batch_calls.min(by_rate.unwrap_or(usize::MAX)).max(1)
+        let (calls, batches_per_second) = match self.sizing {
+            Sizing::Fixed(calls) => (calls, 1),
+            Sizing::ByTime | Sizing::ByOverhead(_) => (state.batch_calls, 50),
+        };
+        let by_rate =
+            state.calls_per_second.and_then(|rate| usize::try_from(rate / batches_per_second).ok());
+        calls.min(by_rate.unwrap_or(usize::MAX)).max(1)
     }
 
     /// Counts a call that broke its workers; true if there have been too many in a row.
@@ -169,7 +200,7 @@ pub(super) fn ask(
         if running <= pool.workers
             && let Some(rest) = waiting.front_mut()
         {
-            let (span, calls) = cut(rest, calls, meter.batch_calls(), pool.source().layout());
+            let (span, calls) = cut(rest, calls, meter, pool.source().layout());
             let (meter, abandoned) = (meter.clone(), abandon.0.clone());
             pool.submit(Batch { meter, span, calls, abandoned, reply: reply.clone() })?;
             running += 1;
@@ -193,13 +224,15 @@ pub(super) fn ask(
     }
 }
 
-/// Takes a batch of at most `most` calls from the start of `rest`, and joins their arguments.
-fn cut(rest: &mut Span, calls: &[&[u8]], most: usize, layout: Layout) -> (Span, Vec<u8>) {
-    let most = if rest.attempts > 0 { 1 } else { most };
+/// Takes a batch from the start of `rest`, and joins their arguments.
+fn cut(rest: &mut Span, calls: &[&[u8]], meter: &Meter, layout: Layout) -> (Span, Vec<u8>) {
+    let most = if rest.attempts > 0 { 1 } else { meter.batch_calls() };
+    let is_fixed = matches!(meter.sizing, Sizing::Fixed(_));
+    let bytes_max = if is_fixed { FIXED_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX };
     let start = rest.calls.start;
     let mut joined = vec![b'['];
     for call in calls[rest.calls.clone()].iter().take(most) {
-        if joined.len() >= BATCH_BYTES_MAX {
+        if joined.len() >= bytes_max {
             break;
         }
         layout.append(call, &mut joined);

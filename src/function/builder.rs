@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::ask::Meter;
+use super::ask::{BATCH_CALLS_MAX, Meter, Sizing};
 use super::pool::Pool;
 use super::protocol::Signature;
 use super::worker::Source;
@@ -26,6 +26,7 @@ pub struct Builder {
     extensions: Vec<PathBuf>,
     workers: usize,
     timeout: Option<Duration>,
+    batch_rows: Option<usize>,
     cancel: Arc<AtomicBool>,
 }
 
@@ -75,6 +76,12 @@ impl Builder {
         Self { timeout: Some(timeout), ..self }
     }
 
+    /// How many rows, up to 4096, go into one request of a command, and into one call of a function that
+    /// takes batches. By default a command's requests are sized by their time, and a function names its size.
+    pub fn batch_rows(self, rows: usize) -> Self {
+        Self { batch_rows: Some(rows), ..self }
+    }
+
     /// A flag that ends [`Self::start`] when it is set.
     pub fn cancel(self, cancel: Arc<AtomicBool>) -> Self {
         Self { cancel, ..self }
@@ -106,7 +113,18 @@ impl Builder {
             let (first, mut signatures) = source.start(true, timeout, &stop)?;
             // `from dataclasses import replace` must not change what replace() means in SQL.
             signatures.retain(|found| !(found.imported && is_built_in(&scratch, &found.name)));
-            registry.add(&Arc::new(Pool::new(source, first, workers, timeout)), signatures)?;
+            let is_command = matches!(source, Source::Command { .. });
+            let sizing = |signature: &Signature| match (signature.batch_rows, self.batch_rows) {
+                (Some(own), rows) => Sizing::Fixed(rows.unwrap_or(own).min(BATCH_CALLS_MAX)),
+                (None, Some(rows)) if is_command => Sizing::Fixed(rows),
+                (None, None) if is_command => Sizing::ByOverhead(timeout / 8),
+                (None, _) => Sizing::ByTime,
+            };
+            registry.add(
+                &Arc::new(Pool::new(source, first, workers, timeout)),
+                signatures,
+                sizing,
+            )?;
         }
         Ok(Functions(Arc::new(registry)))
     }
@@ -114,6 +132,9 @@ impl Builder {
     fn limits(&self) -> Result<(usize, Duration), FunctionError> {
         let wrong =
             |flag: &str, problem| Err(FunctionError::Start { origin: flag.into(), problem });
+        if let Some(rows) = self.batch_rows.filter(|rows| !(1..=BATCH_CALLS_MAX).contains(rows)) {
+            return wrong("--function-batch", format!("{rows} is not from 1 to {BATCH_CALLS_MAX}"));
+        }
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         match (self.workers, self.timeout.unwrap_or(DEFAULT_TIMEOUT)) {
             (_, Duration::ZERO) => wrong("--function-timeout", "it must be more than 0".to_owned()),
@@ -130,7 +151,12 @@ fn is_built_in(conn: &Connection, name: &str) -> bool {
 }
 
 impl Registry {
-    fn add(&mut self, pool: &Arc<Pool>, signatures: Vec<Signature>) -> Result<(), FunctionError> {
+    fn add(
+        &mut self,
+        pool: &Arc<Pool>,
+        signatures: Vec<Signature>,
+        sizing: impl Fn(&Signature) -> Sizing,
+    ) -> Result<(), FunctionError> {
         let refused =
             |problem| Err(FunctionError::Start { origin: pool.source().label(), problem });
         if signatures.is_empty() {
@@ -142,7 +168,7 @@ impl Registry {
         }
         for signature in signatures {
             let name = signature.name.clone();
-            let meter = Arc::new(Meter::new(name.clone()));
+            let meter = Arc::new(Meter::new(name.clone(), sizing(&signature)));
             let function = Function { signature, pool: pool.clone(), meter };
             let next = self.functions.len();
             let index = *self.by_name.entry(name.to_ascii_lowercase()).or_insert(next);

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error};
 
-use super::ask::{AskOptions, Work};
+use super::ask::{AskOptions, Sizing, Work};
 use super::pass::{Addresses, State};
 use super::sites::{Site, rewrite};
 use super::{FunctionError, Functions};
@@ -67,6 +67,15 @@ impl Calls {
 
     pub fn is_empty(&self) -> bool {
         self.0.sites.is_empty()
+    }
+
+    /// The most rows that one of its functions wants in a batch; 1 if none has a size of its own.
+    pub fn batch_rows(&self) -> u64 {
+        let rows = |site: &Site| match self.0.functions.get(site.function).meter.sizing {
+            Sizing::Fixed(rows) => rows as u64,
+            Sizing::ByTime | Sizing::ByOverhead(_) => 1,
+        };
+        self.0.sites.iter().map(rows).max().unwrap_or(1)
     }
 
     /// Lets `conn` compile the renamed calls. They work only within a [`Resolver`].

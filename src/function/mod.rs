@@ -28,6 +28,7 @@ mod pending;
 mod pool;
 mod process;
 mod protocol;
+mod relay;
 mod remembered;
 mod sites;
 #[cfg(test)]

@@ -12,6 +12,8 @@ use std::time::{Duration, Instant};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::{Pid, Signal, getpriority_process, kill_process_group, setpriority_process};
 
+use super::relay::Relay;
+
 /// The longest response line. A BLOB takes two bytes of it for each of its own.
 pub(super) const LINE_BYTES_MAX: usize = 32 << 20;
 /// How long a worker may take to exit once its input is closed.
@@ -19,7 +21,7 @@ const EXIT_TIME: Duration = Duration::from_millis(400);
 /// How much lower the priority of a worker is than that of dotfill, as `nice` counts.
 const NICENESS: i32 = 10;
 /// The time between two checks of the deadline and of requests to stop.
-const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
+pub(super) const TICK: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
 /// Why a worker cannot be used any more.
 #[derive(Debug, thiserror::Error)]
@@ -43,10 +45,12 @@ pub(super) struct Process {
     child: Child,
     input: Option<ChildStdin>,
     output: ChildStdout,
+    /// Dropped after the worker has ended.
+    _log: Option<Relay>,
 }
 
 impl Process {
-    /// Starts `command`, which inherits dotfill's standard error.
+    /// Starts `command`, whose standard error goes to that of dotfill.
     pub fn start(command: &mut Command) -> io::Result<Self> {
         let mut guard = Command::new("/bin/sh")
             .args(["-c", "read -r _; kill -s KILL 0", "dotfill-guard"])
@@ -56,15 +60,20 @@ impl Process {
             .process_group(0)
             .spawn()?;
         let group = guard.id().cast_signed();
+        let (log, errors) = Relay::start().unzip();
+        command.stderr(errors.map_or_else(Stdio::inherit, Stdio::from));
         let started =
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(group).spawn();
+        // The relay sees the end of its pipe only if the worker alone holds it.
+        command.stderr(Stdio::null());
         // Waiting closes the guard's pipe, which ends it.
         let mut child = started.inspect_err(|_| _ = guard.wait())?;
         // The application gets a core first, however many workers are busy. A worker that has ended needs no priority.
         let lower = |own| setpriority_process(Some(Pid::from_child(&child)), own + NICENESS);
         let _ = getpriority_process(None).and_then(lower);
         let (input, output) = (child.stdin.take(), child.stdout.take());
-        let process = Self { guard, child, input, output: output.ok_or(ErrorKind::BrokenPipe)? };
+        let process =
+            Self { guard, child, input, output: output.ok_or(ErrorKind::BrokenPipe)?, _log: log };
         if let Some(input) = &process.input {
             rustix::io::ioctl_fionbio(input, true)?;
         }

@@ -62,13 +62,17 @@ pub(super) struct Interpreter {
 }
 
 /// A function's name, and the numbers of arguments that it accepts.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct Signature {
     pub name: String,
     pub fewest: usize,
     pub most: Option<usize>,
     /// Whether the file only imports it.
     pub imported: bool,
+    /// If one call takes many rows, the most that it wants.
+    pub batch_rows: Option<usize>,
+    /// Why SQL cannot call it.
+    pub problem: Option<String>,
 }
 
 /// How a worker reads numbers.

@@ -210,10 +210,13 @@ impl Call<'_> {
     /// Refuses a call that cannot be made. Returns its text in one spelling, unless all of its
     /// arguments are constants: each such call is made for itself, as in `new_id()`.
     fn check(&self, signature: &Signature) -> Result<Option<String>, FunctionError> {
+        let refused = |problem| FunctionError::Call { function: signature.name.clone(), problem };
+        if let Some(problem) = &signature.problem {
+            return Err(refused(problem.clone()));
+        }
         let Self::Function(tokens) = self else { return Ok(None) };
         let (mut arguments, rest) = items(tokens);
         arguments.retain(|argument| !argument.is_empty());
-        let refused = |problem| FunctionError::Call { function: signature.name.clone(), problem };
         let (fewest, given) = (signature.fewest, arguments.len());
         if given < fewest || signature.most.is_some_and(|most| given > most) {
             let takes = match signature.most {

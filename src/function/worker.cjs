@@ -22,6 +22,30 @@
   // A batch that takes longer is answered in part, and dotfill distributes the rest.
   const BATCH_MS_MAX = 100;
   const DECLARATION = /^(?:(?:async\s+)?function\s+|(?:const|let|var)\s+)([\p{L}_$][\p{L}\d_$]*)/gmu;
+  const NEIGHBOUR = /\b(?:from|import|require)\s*\(?\s*["'](\.\.?\/[^"']+)["']/g;
+
+  /**
+   * Reads a file, and checks it and the neighbours that it imports: Node.js replaces bytes that are not UTF-8.
+   * @param {string} path
+   * @param {Set<string>} seen
+   * @returns {string}
+   */
+  const readUtf8 = (path, seen = new Set()) => {
+    seen.add(path);
+    const bytes = readFileSync(path);
+    const source = bytes.toString();
+    if (!Buffer.from(source).equals(bytes)) throw `${path} is not UTF-8; save it as UTF-8`;
+    for (const [, name] of source.matchAll(NEIGHBOUR)) {
+      let neighbour = "";
+      try {
+        neighbour = Module.createRequire(path).resolve(name);
+      } catch {
+        // The import fails with a better message, unless it is in a comment.
+      }
+      if (/\.([cm]?js|json)$/.test(neighbour) && !seen.has(neighbour)) readUtf8(neighbour, seen);
+    }
+    return source.replace(/^\uFEFF/, "");
+  };
 
   /**
    * Returns what the file exports; if it has no exports, what it declares at the top level.
@@ -29,7 +53,7 @@
    * @returns {Promise<Record<string, unknown>>}
    */
   const load = async (path) => {
-    const source = readFileSync(path, "utf8").replace(/^\uFEFF/, "");
+    const source = readUtf8(path);
     const url = pathToFileURL(path).href;
     if (/^\s*export[\s{*]|\bmodule\.exports\b|\bexports\.\w+\s*=/m.test(source)) {
       const { default: main, ...named } = await import(url);
@@ -64,7 +88,12 @@
       const parameters = source.split(/\)|=>/)[0];
       const isOpen = /=|\.\.\.|\//.test(parameters) || /\barguments\b|\[native code]/.test(source);
       const most = isOpen ? null : candidate.length;
-      return [{ name, fewest: candidate.length, most, imported: false }];
+      const signature = { name, fewest: candidate.length, most, imported: false };
+      const rows = /** @type {any} */ (candidate).batchRows;
+      if (rows === undefined) return [signature];
+      const isValid = Number.isInteger(rows) && rows > 0 && rows < 2 ** 31;
+      const problem = `its batchRows is ${rows}; set it to a number of rows, such as 64`;
+      return [{ ...signature, ...(isValid ? { batch_rows: rows } : { problem }) }];
     });
 
   /**
@@ -122,6 +151,41 @@
   };
 
   /**
+   * JavaScript cannot tell 2.0 from 2, nor hold text that is not UTF-8: a result that is one of the
+   * arguments goes back as it came.
+   * @param {unknown} result
+   * @param {unknown[]} args
+   * @param {Value[]} sent
+   * @returns {Result}
+   */
+  const encodeResult = (result, args, sent) => {
+    const same = typeof result === "object" ? -1 : args.findIndex((a) => Object.is(a, result));
+    return same < 0 ? encode(result) : sent[same];
+  };
+
+  /**
+   * Makes one call for all rows. After a failure it tries the first half, until the row at fault is alone.
+   * @param {UserFunction} userFunction
+   * @param {Value[][]} calls
+   * @returns {Promise<Result[]>}
+   */
+  const callWithBatch = async (userFunction, calls) => {
+    try {
+      const rows = calls.map((sent) => sent.map(decode));
+      const returned = await userFunction(...rows[0].map((_, at) => rows.map((row) => row[at])));
+      const isList = Array.isArray(returned) || ArrayBuffer.isView(returned);
+      const results = isList ? await Promise.all(/** @type {unknown[]} */ (returned)) : [];
+      if (results.length !== rows.length) {
+        throw `it returned ${isList ? results.length : "no array of"} results for ${rows.length} rows`;
+      }
+      return results.map((result, at) => encodeResult(result, rows[at], calls[at]));
+    } catch (error) {
+      if (calls.length === 1) return [{ error: explain(error) }];
+      return callWithBatch(userFunction, calls.slice(0, calls.length >> 1));
+    }
+  };
+
+  /**
    * Makes the calls in order, until one fails or the time for a batch is over.
    * @param {UserFunction} userFunction
    * @param {Value[][]} calls
@@ -135,10 +199,7 @@
         const args = sent.map(decode);
         let result = /** @type {any} */ (userFunction(...args));
         if (typeof result?.then === "function") result = await result;
-        // JavaScript cannot tell 2.0 from 2, nor hold text that is not UTF-8: a result that is
-        // one of the arguments goes back as it came.
-        const same = typeof result === "object" ? -1 : args.findIndex((a) => Object.is(a, result));
-        results.push(same < 0 ? encode(result) : sent[same]);
+        results.push(encodeResult(result, args, sent));
         if (performance.now() > deadline) break;
       }
     } catch (error) {
@@ -155,8 +216,10 @@
 
   const main = async () => {
     // The file must not take itself for the main program, nor its children inherit this source.
-    const [path] = process.argv.splice(1);
+    const [path] = process.argv.splice(1, Infinity, process.execPath);
     process.execArgv = [];
+    // What is still queued for a pipe would be lost at the exit.
+    for (const log of [process.stdout, process.stderr]) /** @type {any} */ (log)._handle?.setBlocking?.(true);
     /** @type {Record<string, unknown>} */
     let functions = {};
     const interpreter = { program: process.execPath, environment: { ...process.env } };
@@ -175,7 +238,8 @@
       const { id, function: name, calls } = JSON.parse(line);
       line = "";
       const userFunction = /** @type {UserFunction} */ (functions[name])?.bind(functions);
-      respond(calls.length ? { id, results: await call(userFunction, calls) } : greeting);
+      const serve = /** @type {any} */ (functions[name])?.batchRows ? callWithBatch : call;
+      respond(calls.length ? { id, results: await serve(userFunction, calls) } : greeting);
     }
     process.exit(0);
   };

@@ -75,8 +75,31 @@ def describe(module: types.ModuleType) -> list[dict[str, object]]:
             continue
         fewest, most = count_arguments(function)
         imported = listed is None and getattr(function, "__module__", None) != module.__name__
-        found.append({"name": name, "fewest": fewest, "most": most, "imported": imported})
+        problem = find_problem(function)
+        rows = None if problem else batch_rows(function)
+        found.append(dict(name=name, fewest=fewest, most=most, imported=imported, batch_rows=rows, problem=problem))
     return found
+
+
+def batch_rows(function: Function) -> object:
+    """The most rows for one call, if the function takes a list for each argument."""
+    return getattr(function, "__dict__", {}).get("batch_rows")
+
+
+def find_problem(function: Function) -> str | None:
+    """Says why SQL cannot call a function."""
+    rows = batch_rows(function)
+    if rows is not None and (type(rows) is not int or not 0 < rows < 2**31):
+        return f"its batch_rows is {rows!a}; set it to a number of rows, such as 64"
+    try:
+        parameters = inspect.signature(function, follow_wrapped=False).parameters.values()
+    except (TypeError, ValueError):
+        wrapped = getattr(function, "__wrapped__", None)
+        return find_problem(wrapped) if wrapped else None
+    for parameter in parameters:
+        if parameter.kind == parameter.KEYWORD_ONLY and parameter.default is parameter.empty:
+            return f"SQL cannot pass its keyword-only parameter {parameter.name}; give that parameter a default"
+    return None
 
 
 def count_arguments(function: Function) -> tuple[int, int | None]:
@@ -121,9 +144,25 @@ def encode(value: object) -> object:
             return encode_text(value if isinstance(value, str) else dump(value))
         except (TypeError, ValueError, RecursionError) as error:
             return {"error": f"it returned a {type(value).__name__} that cannot be stored: {error}"}
+    if hasattr(value, "__array__"):
+        return encode_array(value.__array__())
     return {
         "error": f"it returned a value of type {type(value).__name__}; "
-        "return None, bool, int, float, str, bytes, a list or a dict"
+        "return None, bool, int, float, str, bytes, a list, a dict or a NumPy array"
+    }
+
+
+def encode_array(array: Any) -> object:
+    """A NumPy number becomes a number, and an array a vector in the format of sqlite-vec."""
+    if array.ndim == 0 and array.dtype.kind in "biuf":
+        return encode(float(array) if array.dtype.kind == "f" else array.item())
+    if array.ndim == 1 and array.dtype.kind == "f":
+        return encode(array.astype("<f4").tobytes())
+    if array.ndim == 1 and array.dtype.name in ("int8", "uint8"):
+        return encode(array.tobytes())
+    return {
+        "error": f"it returned an array of {array.dtype} with the shape {array.shape}; a vector has one dimension, "
+        "and holds floats, int8 or uint8; return .tolist() for JSON or .tobytes() for its bytes"
     }
 
 
@@ -143,7 +182,14 @@ def is_utf8(text: str) -> bool:
 
 def dump(value: object) -> str:
     """Writes JSON as SQLite's json() does: without spaces or needless escapes."""
-    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+    return json.dumps(value, ensure_ascii=False, allow_nan=False, separators=(",", ":"), default=to_list)
+
+
+def to_list(value: Any) -> object:
+    """Lets JSON hold NumPy's arrays and numbers."""
+    if not hasattr(value, "__array__"):
+        raise TypeError(f"JSON cannot hold a {type(value).__name__}")
+    return value.tolist()
 
 
 def complete(coroutine: Coroutine[Any, Any, object]) -> object:
@@ -160,7 +206,9 @@ def complete(coroutine: Coroutine[Any, Any, object]) -> object:
 def call(function: Function, values: list[object], count: int) -> list[object]:
     """Makes `count` calls, which share `values` equally, until one fails or the time is over."""
     width = len(values) // count
-    columns = (values[first::width] for first in range(width))
+    columns = [values[first::width] for first in range(width)]
+    if batch_rows(function):
+        return call_with_batch(function, columns, count)
     calls = zip(*columns) if width else [()] * count  # noqa: B905 (`strict` needs Python 3.10)
     results: list[object] = []
     clock = time.monotonic
@@ -179,6 +227,25 @@ def call(function: Function, values: list[object], count: int) -> list[object]:
     except BaseException as error:
         results.append(encode(Failure(error)))
     return results
+
+
+def call_with_batch(function: Function, columns: list[list[object]], count: int) -> list[object]:
+    """Makes one call for all rows. After a failure it tries the first half, until the row at fault is alone."""
+    while True:
+        try:
+            returned: Any = function(*(column[:count] for column in columns))
+            if isinstance(returned, types.CoroutineType):
+                returned = complete(returned)
+            if isinstance(returned, (str, bytes, dict, set)) or not hasattr(returned, "__iter__"):
+                raise TypeError(f"it returned a {type(returned).__name__}; return a list with a result for each row")
+            results = [encode(result) for result in returned]
+            if len(results) != count:
+                raise ValueError(f"it returned {len(results)} results for {count} rows")
+            return results
+        except BaseException as error:
+            if count == 1:
+                return [encode(Failure(error))]
+            count //= 2
 
 
 def respond(number: int, results: list[object]) -> bytes:

@@ -1,6 +1,7 @@
 //! Where functions come from, and one worker that makes their calls: a process or a closure.
 
 use std::error::Error;
+use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -71,7 +72,12 @@ impl Source {
         let failed = |problem: String| FunctionError::Start { origin: self.label(), problem };
         let signature = |name: &str, arguments: Option<usize>| {
             let fewest = arguments.unwrap_or(0);
-            vec![Signature { name: name.to_owned(), fewest, most: arguments, imported: false }]
+            vec![Signature {
+                name: name.to_owned(),
+                fewest,
+                most: arguments,
+                ..Signature::default()
+            }]
         };
         let mut shell = Command::new("/bin/sh");
         let name = match self {
@@ -132,8 +138,13 @@ fn interpreter_for(path: &Path) -> Result<(PathBuf, &'static str, &'static str),
                     --function NAME=COMMAND"
             .to_owned());
     };
+    let mut start = Vec::new();
     crate::migration::input::open(path)
+        .and_then(|file| file.take(4).read_to_end(&mut start))
         .map_err(|error| format!("cannot read the file: {error}"))?;
+    if start.contains(&0) || matches!(start[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        return Err("it is UTF-16 or not text; save it as UTF-8".to_owned());
+    }
     let folders = std::env::var_os("PATH").unwrap_or_default();
     let is_program = |path: &PathBuf| {
         path.metadata().is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)

@@ -5,7 +5,8 @@ use rusqlite::Connection;
 use super::Refusal;
 use super::rehearse::with_foreign_key_hint;
 use crate::db::Sql;
-use crate::db::quote::ident;
+use crate::db::expr::plain;
+use crate::db::quote::{ident, text};
 use crate::function::{Functions, restore_names};
 use crate::migration::nearest;
 use crate::migration::script::Statement;
@@ -26,6 +27,23 @@ pub(crate) fn faulty_line(
     })
 }
 
+/// Records in `scratch` that `table` could not be created there for lack of an extension, if `error` says so.
+pub(super) fn note_missing_module(
+    scratch: &Connection,
+    table: &str,
+    error: &rusqlite::Error,
+) -> rusqlite::Result<()> {
+    let cause = plain(error);
+    if !cause.starts_with("no such module") && !cause.starts_with("no such tokenizer") {
+        return Ok(());
+    }
+    scratch.execute_batch(&format!("CREATE VIEW {} AS SELECT {}", note_of(table), text(&cause)))
+}
+
+fn note_of(table: &str) -> String {
+    ident(&format!("_dotfill_missing_{}", table.strip_prefix("main.").unwrap_or(table)))
+}
+
 /// Adds the name that a typing mistake most likely meant.
 pub(crate) fn explained(
     scratch: &Connection,
@@ -43,6 +61,12 @@ pub(crate) fn explained(
             ));
         }
         Some(("no such table", name)) => {
+            let note = format!("SELECT * FROM {}", note_of(name));
+            if let Ok(cause) = scratch.query_row(&note, [], |row| row.get::<_, String>(0)) {
+                return Refusal(format!(
+                    "the table {name} needs an extension ({cause}); load it with --load-extension PATH"
+                ));
+            }
             ("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')", name)
         }
         Some(("no such column", name)) => (
@@ -58,9 +82,14 @@ pub(crate) fn explained(
                         .to_owned()
                 }
                 Some(meant) => format!("did you mean {meant}?"),
-                None => "correct the name, or supply it with --functions FILE".to_owned(),
+                None => "correct the name, or supply it with --functions FILE or --load-extension PATH".to_owned(),
             };
             return Refusal(format!("{message}; {remedy}"));
+        }
+        Some(("no such module" | "no such tokenizer" | "no such collation sequence", _)) => {
+            return Refusal(format!(
+                "{message}; correct the name, or load the extension that provides it with --load-extension PATH"
+            ));
         }
         Some(("unknown function", name)) => {
             return Refusal(format!(

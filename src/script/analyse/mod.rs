@@ -13,6 +13,7 @@ pub(crate) mod rehearse;
 pub(crate) mod schema_edits;
 pub(crate) mod settings;
 mod step;
+mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, mpsc};
@@ -150,6 +151,7 @@ fn analyse_clauses(
         _ => return Ok(None),
     };
     query.calls = calls;
+    query.subtypes = vectors::subtypes(scratch, &clauses)?;
     let effects = Effects::of(scratch, &query.store_sql(&clauses))?;
     let refers = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"table\" = ?1 COLLATE NOCASE";
     let mut batched = Batched {

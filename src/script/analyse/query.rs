@@ -5,7 +5,6 @@
 
 use rusqlite::Connection;
 
-use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Affinity, KeyKind, Pick, ScanKey, Table};
 use crate::function::Calls;
@@ -45,6 +44,8 @@ pub(crate) struct Query {
     pub keeps_last: bool,
     /// Whether all rows come in the order of `SQLite`'s own plan, which is not that of the driver.
     pub follows_plan: bool,
+    /// For an `INSERT` into a table of sqlite-vec, the function that gives each value its subtype, if it needs one.
+    pub subtypes: Vec<Option<&'static str>>,
     /// Where it calls the user's functions.
     pub calls: Calls,
 }
@@ -271,7 +272,14 @@ impl Query {
             Body::Insert { columns, upsert, .. } => {
                 let alias = clauses.alias.as_ref().map(|name| format!("AS {}", ident(name)));
                 let with = if upsert.is_empty() { "" } else { &clauses.with };
-                let (alias, values) = (alias.unwrap_or_default(), parameters(self.widths.len()));
+                let value = |i: usize| match self.subtypes.get(i - 1) {
+                    Some(Some(function)) => {
+                        format!("iif(typeof(?{i}) = 'blob', {function}(?{i}), ?{i})")
+                    }
+                    _ => format!("?{i}"),
+                };
+                let (alias, values) =
+                    (alias.unwrap_or_default(), list((1..=self.widths.len()).map(value)));
                 format!(
                     "{with} INSERT {conflict}INTO {table} {alias} {columns} VALUES ({values}) {upsert}"
                 )

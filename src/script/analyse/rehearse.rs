@@ -65,8 +65,10 @@ pub(crate) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connec
     for (name, sql) in conn.all(what, sql, [], |row| <(String, String)>::try_from(row))? {
         // A virtual table makes its own inner tables, or needs a module that only the application has. A statement
         // that uses what is missing here is refused.
-        if is_application_trigger(&name) {
-            let _ = db::absent::imitate(&scratch, &sql);
+        if is_application_trigger(&name)
+            && let Err(error) = db::absent::imitate(&scratch, &sql)
+        {
+            super::explain::note_missing_module(&scratch, &name, &error).doing(what)?;
         }
     }
     if db::has_table(conn, "sqlite_sequence")? {

@@ -419,7 +419,9 @@ impl Walk<'_> {
     }
 
     fn grain(&self) -> u64 {
-        self.grain.load(Ordering::Relaxed).min(self.grain_max.load(Ordering::Relaxed)).max(1)
+        let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max.load(Ordering::Relaxed));
+        let batch_rows = self.batched.query.calls.batch_rows();
+        (grain - grain % batch_rows).max(batch_rows)
     }
 }
 
