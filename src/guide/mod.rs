@@ -41,7 +41,10 @@ macro_rules! pages {
 pages! {
     sql: "run a SQL file online: statements, guarantees, rollback",
     rebuilds: "change a type, key or constraint, or build an index, without locking writers out",
-    recipes: "Django, Alembic, Node.js, deploy scripts and Litestream",
+    django: "one app makes `manage.py migrate` run online",
+    alembic: "one call makes `alembic upgrade` run online",
+    python: "the Python package: commands as functions, results and exceptions",
+    recipes: "Node.js, deploy scripts and Litestream",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
     functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",
     indexes: "build and verify an index",

@@ -1,4 +1,4 @@
-//! `tools/release` packs a binary. The archive and the wheel work in a folder that knows nothing of the checkout.
+//! `tools/release` packs a binary. The archive and the packages work in a folder that knows nothing of the checkout.
 
 use std::process::Command;
 
@@ -20,18 +20,30 @@ fn the_wheel_and_the_archive_run_a_migration() {
         .output()
         .unwrap();
     assert!(packed.status.success(), "{packed:?}");
-    assert_eq!(shell(&folder, "cd dist; sha256sum -c SHA256SUMS").lines().count(), 2);
+    assert_eq!(shell(&folder, "cd dist; sha256sum -c SHA256SUMS").lines().count(), 3);
 
     shell(
         &folder,
         "python3 -m venv --without-pip env
          python3 -m pip --python env/bin/python install --quiet --no-index dist/*.whl
+         grep -q 'Meta Platforms' env/lib/*/site-packages/dotfill-*/licenses/LICENSES-THIRD-PARTY
+         test -f env/lib/*/site-packages/dotfill/py.typed -a -f env/lib/*/site-packages/dotfill/django/apps.py
          test -s env/share/man/man1/dotfill-run.1
          PATH= env/bin/dotfill run m.toml --db t.db",
     );
     assert_eq!(folder.number("SELECT count(*) FROM t WHERE label = 'l-' || a"), 100);
     let code = shell(&folder, "PATH= env/bin/python -m dotfill run other --db t.db || echo $?");
     assert_eq!(code, "2\n", "the launcher passes the exit code on");
+    let status =
+        "PATH= env/bin/python -c 'import dotfill; print(dotfill.status(db=\"t.db\").outcome)'";
+    assert_eq!(shell(&folder, status), "done\n");
+
+    shell(
+        &folder,
+        "echo {} > package.json; npm install --offline --no-audit --no-fund --silent --cache cache ./dist/*.tgz
+         test -s node_modules/dotfill/LICENSES-THIRD-PARTY
+         node_modules/.bin/dotfill verify m.toml --db t.db",
+    );
 
     shell(
         &folder,
@@ -39,6 +51,7 @@ fn the_wheel_and_the_archive_run_a_migration() {
          test -s local/share/man/man1/dotfill.1
          test -s local/share/bash-completion/completions/dotfill
          test -s local/share/doc/dotfill/LICENSE-MIT
+         grep -q '^rusqlite .*: MIT' local/share/doc/dotfill/LICENSES-THIRD-PARTY
          PATH= local/bin/dotfill close m.toml --db t.db",
     );
     assert_eq!(folder.status()["phase"], "closed");

@@ -54,7 +54,7 @@ macro_rules! pages {
 }
 
 pages! {
-    clusters columns deltas design development files fleets functions glossary indexes measurements modes operations rebuilds recipes results
+    alembic clusters columns deltas design development django files fleets functions glossary indexes measurements modes operations python rebuilds recipes results
     servers sets sql trust tuning upgrading
 }
 

@@ -27,7 +27,9 @@ pub fn play(file: &str, lines_max: usize) {
     let text = fs::read_to_string(&path).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert!(lines.len() <= lines_max, "{file} has {} lines, and may have {lines_max}", lines.len());
-    let reader = Reader::new(text.contains("django-admin"));
+    let reader = Reader::new(
+        ["import dotfill", "dotfill.django", "import numpy"].iter().any(|line| text.contains(line)),
+    );
     let mut printed = None;
     let mut differing = Vec::new();
     for block in blocks(&lines) {
@@ -89,7 +91,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(needs_django: bool) -> Self {
+    fn new(needs_packages: bool) -> Self {
         let home = TempDir::new().unwrap();
         let (folder, programs) = (home.path().join("try"), home.path().join("bin"));
         fs::create_dir(&folder).unwrap();
@@ -97,7 +99,7 @@ impl Reader {
         symlink(env!("CARGO_BIN_EXE_dotfill"), programs.join("dotfill")).unwrap();
         symlink(env!("CARGO_MANIFEST_DIR"), home.path().join("dotfill")).unwrap();
         let mut path = format!("{}:{}", programs.display(), std::env::var("PATH").unwrap());
-        if needs_django {
+        if needs_packages {
             let tool = concat!(env!("CARGO_MANIFEST_DIR"), "/tools/recipes");
             let output = Command::new(tool).output().unwrap();
             assert!(output.status.success(), "{output:?}");

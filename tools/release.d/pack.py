@@ -1,8 +1,9 @@
-"""Packs dotfill for this machine's platform: a release archive and a Python wheel.
+"""Packs dotfill for this machine's platform: a release archive, a Python wheel and an npm package.
 
 The archive contains the binary, man pages and shell completions, laid out like /usr/local. The wheel
-installs the binary into a Python environment. Both are reproducible: the same binary gives the same
-bytes. Prints the path of each file that it writes, and publishes nothing.
+has the binary and the Python package, and the npm package the binary. Each carries the licences of
+what the binary includes, and is reproducible: the same binary gives the same bytes. On Linux the
+binary is built for glibc 2.28. Prints the path of each file that it writes, and publishes nothing.
 """
 
 import argparse
@@ -13,7 +14,6 @@ import io
 import json
 import os
 import platform
-import re
 import struct
 import subprocess
 import sys
@@ -24,8 +24,9 @@ import zipfile
 from pathlib import Path
 from typing import NamedTuple
 
-HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
+import notices
+from toolchain import ROOT, build, newest_glibc, output_of
+
 LICENSES = ["LICENSE-APACHE", "LICENSE-MIT"]
 COMPLETIONS = {
     "bash": "share/bash-completion/completions/dotfill",
@@ -45,17 +46,27 @@ class Entry(NamedTuple):
     mode: int = 0o644
 
 
-def output_of(*command: str | Path) -> bytes:
-    return subprocess.run(command, check=True, stdout=subprocess.PIPE, cwd=ROOT).stdout
+class Contents(NamedTuple):
+    """What the packages are made from."""
+
+    version: str
+    binary: bytes
+    #: Man pages and completions.
+    shared: list[Entry]
+    licenses: list[Entry]
 
 
-def build() -> Path:
-    """Builds the optimised binary, and returns its path."""
-    messages = output_of(
-        "cargo", "build", "--release", "--locked", "--message-format=json-render-diagnostics"
-    )
-    paths = (json.loads(line).get("executable") for line in messages.splitlines())
-    return Path(next(path for path in paths if path))
+def manifest() -> dict[str, str]:
+    package: dict[str, str] = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["package"]
+    return package
+
+
+def files_of(folder: Path, *names: str) -> list[Entry]:
+    return [Entry(name, (folder / name).read_bytes()) for name in names]
+
+
+def below(folder: str, entries: list[Entry]) -> list[Entry]:
+    return [entry._replace(name=f"{folder}/{entry.name}") for entry in entries]
 
 
 def wheel_platform(binary: bytes) -> str:
@@ -63,8 +74,8 @@ def wheel_platform(binary: bytes) -> str:
     machine = platform.machine()
     if sys.platform == "darwin":
         return f"macosx_{macos_minimum(binary)}_{machine}"
-    minors = [int(minor) for minor in re.findall(rb"\0GLIBC_2\.(\d+)", binary)]
-    return f"manylinux_2_{max(minors)}_{machine}" if minors else f"linux_{machine}"
+    minor = newest_glibc(binary)
+    return f"manylinux_2_{minor}_{machine}" if minor else f"linux_{machine}"
 
 
 def macos_minimum(binary: bytes) -> str:
@@ -93,33 +104,62 @@ def shared_files(binary: Path) -> list[Entry]:
         return entries + [Entry(f"share/man/man1/{page.name}", page.read_bytes()) for page in pages]
 
 
-def write_archive(out: Path, version: str, binary: bytes, shared: list[Entry]) -> Path:
-    name = f"dotfill-{version}-{platform.machine()}-{sys.platform}"
-    documents = [
-        Entry(f"share/doc/dotfill/{file}", (ROOT / file).read_bytes())
-        for file in ["README.md", "CHANGELOG.md", *LICENSES]
-    ]
-    path = out / f"{name}.tar.gz"
+def write_tar(path: Path, entries: list[Entry]) -> Path:
     with (
         gzip.GzipFile(path, "wb", COMPRESSION_LEVEL, mtime=TIMESTAMP) as compressed,
         tarfile.open(fileobj=compressed, mode="w") as archive,
     ):
-        for entry in [Entry("bin/dotfill", binary, 0o755), *shared, *documents]:
-            info = tarfile.TarInfo(f"{name}/{entry.name}")
+        for entry in entries:
+            info = tarfile.TarInfo(entry.name)
             info.size, info.mode, info.mtime = len(entry.data), entry.mode, TIMESTAMP
             archive.addfile(info, io.BytesIO(entry.data))
     return path
 
 
-def wheel_metadata(version: str) -> bytes:
-    package = tomllib.loads((ROOT / "Cargo.toml").read_text("utf-8"))["package"]
+def write_archive(out: Path, contents: Contents) -> Path:
+    name = f"dotfill-{contents.version}-{platform.machine()}-{sys.platform}"
+    documents = below("share/doc/dotfill", files_of(ROOT, "README.md", "CHANGELOG.md") + contents.licenses)
+    entries = [Entry("bin/dotfill", contents.binary, 0o755), *contents.shared, *documents]
+    return write_tar(out / f"{name}.tar.gz", below(name, entries))
+
+
+def write_npm_package(out: Path, contents: Contents) -> Path:
+    """npm links the binary itself into node_modules/.bin, so no script runs at installation."""
+    cpu = {"x86_64": "x64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
+    package = {
+        "name": "dotfill",
+        "version": contents.version,
+        "description": manifest()["description"],
+        "license": manifest()["license"],
+        "bin": {"dotfill": "bin/dotfill"},
+        "os": [sys.platform],
+        "cpu": [cpu],
+        **({"libc": ["glibc"]} if newest_glibc(contents.binary) else {}),
+    }
+    entries = [
+        Entry("package.json", json.dumps(package, indent=2).encode() + b"\n"),
+        Entry("bin/dotfill", contents.binary, 0o755),
+        *files_of(ROOT, "README.md"),
+        *contents.licenses,
+    ]
+    return write_tar(out / f"dotfill-{contents.version}-{sys.platform}-{cpu}.tgz", below("package", entries))
+
+
+def python_package() -> list[Entry]:
+    source = ROOT / "src/python"
+    paths = sorted([*source.glob("dotfill/**/*.py"), source / "dotfill/py.typed"])
+    return files_of(source, *(str(path.relative_to(source)) for path in paths))
+
+
+def wheel_metadata(version: str, licenses: list[Entry]) -> bytes:
+    package = manifest()
     headers = [
         "Metadata-Version: 2.4",
         "Name: dotfill",
         f"Version: {version}",
         f"Summary: {package['description']}",
         f"License-Expression: {package['license']}",
-        *(f"License-File: {file}" for file in LICENSES),
+        *(f"License-File: {entry.name}" for entry in licenses),
         "Requires-Python: >=3.8",
         "Description-Content-Type: text/markdown",
     ]
@@ -131,17 +171,17 @@ def record_line(entry: Entry) -> str:
     return f"{entry.name},sha256={digest.decode()},{len(entry.data)}\n"
 
 
-def write_wheel(out: Path, version: str, binary: bytes, shared: list[Entry]) -> Path:
+def write_wheel(out: Path, contents: Contents) -> Path:
+    version, binary, shared, licenses = contents
     name, tag = f"dotfill-{version}", f"py3-none-{wheel_platform(binary)}"
     info = f"{name}.dist-info"
     wheel = f"Wheel-Version: 1.0\nGenerator: dotfill\nRoot-Is-Purelib: false\nTag: {tag}\n"
     entries = [
-        Entry("dotfill/__init__.py", b""),
-        Entry("dotfill/__main__.py", (HERE / "launcher.py").read_bytes()),
+        *python_package(),
         Entry(f"{name}.data/scripts/dotfill", binary, 0o755),
         *(Entry(f"{name}.data/data/{e.name}", e.data) for e in shared if e.name.endswith(".1")),
-        *(Entry(f"{info}/licenses/{file}", (ROOT / file).read_bytes()) for file in LICENSES),
-        Entry(f"{info}/METADATA", wheel_metadata(version)),
+        *below(f"{info}/licenses", licenses),
+        Entry(f"{info}/METADATA", wheel_metadata(version, licenses)),
         Entry(f"{info}/WHEEL", wheel.encode()),
     ]
     record = "".join(map(record_line, entries)) + f"{info}/RECORD,,\n"
@@ -164,18 +204,18 @@ def write_checksums(out: Path, files: list[Path]) -> Path:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="tools/release", description=__doc__)
     parser.add_argument("--binary", type=Path, help="pack this binary instead of building one")
+    parser.add_argument("--own-glibc", action="store_true", help="build for this machine's glibc, without Zig")
     parser.add_argument(
         "--out", type=Path, default=ROOT / "target/dist", help="output folder (target/dist)"
     )
     arguments = parser.parse_args()
     try:
-        path = (arguments.binary or build()).resolve()
+        path = (arguments.binary or build(arguments.own_glibc)).resolve()
         version = output_of(path, "--version").decode().split()[1]
-        binary, shared = path.read_bytes(), shared_files(path)
+        licenses = [*files_of(ROOT, *LICENSES), Entry("LICENSES-THIRD-PARTY", notices.collect().encode())]
+        contents = Contents(version, path.read_bytes(), shared_files(path), licenses)
         os.makedirs(arguments.out, exist_ok=True)
-        files = [
-            write(arguments.out, version, binary, shared) for write in (write_archive, write_wheel)
-        ]
+        files = [write(arguments.out, contents) for write in (write_archive, write_wheel, write_npm_package)]
         print(*files, write_checksums(arguments.out, files), sep="\n")
     except (OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"error: {error}")

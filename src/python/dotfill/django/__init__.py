@@ -1,0 +1,5 @@
+"""Add "dotfill.django" to INSTALLED_APPS, and `manage.py migrate` runs online. See `dotfill guide django`."""
+
+from .operations import Backfill
+
+__all__ = ["Backfill"]

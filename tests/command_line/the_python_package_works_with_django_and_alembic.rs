@@ -1,0 +1,39 @@
+//! Runs the tests in `tests/python`, with the real tools.
+
+use std::path::Path;
+use std::process::Command;
+
+/// A `PATH` with this build of dotfill, and a Python that has the packages of `tools/recipes`.
+pub fn path() -> String {
+    let output =
+        Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tools/recipes")).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let python = String::from_utf8(output.stdout).unwrap();
+    let ours = Path::new(env!("CARGO_BIN_EXE_dotfill")).parent().unwrap().display();
+    format!("{}:{ours}:{}", python.trim_end(), std::env::var("PATH").unwrap())
+}
+
+fn unittest(module: &str) {
+    let output = Command::new("python")
+        .args(["-B", "-m", "unittest", module])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/python"))
+        .env("PATH", path())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+}
+
+#[test]
+fn package() {
+    unittest("test_package");
+}
+
+#[test]
+fn django() {
+    unittest("test_django");
+}
+
+#[test]
+fn alembic() {
+    unittest("test_alembic");
+}

@@ -1,0 +1,94 @@
+"""A project in a temporary folder, with two copies of its database: one for dotfill, one for the tool alone."""
+
+import contextlib
+import multiprocessing
+import os
+import runpy
+import shutil
+import signal
+import sqlite3
+import sys
+import tempfile
+import textwrap
+import time
+import unittest
+from pathlib import Path
+
+import dotfill
+
+
+class Scene(unittest.TestCase):
+    def setUp(self):
+        self.folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
+
+    def write(self, name, text):
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(textwrap.dedent(text))
+
+    def start(self, *words, **variables):
+        """As `python WORDS`, in a fork: that saves importing the tools for each command."""
+        process = multiprocessing.get_context("fork").Process(target=self.main, args=(words, variables))
+        process.start()
+        return process
+
+    def main(self, words, variables):
+        os.setsid()
+        os.chdir(self.folder)
+        os.environ.update({"DB": "online.db", **variables})
+        log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        for descriptor in (1, 2):
+            os.dup2(log, descriptor)
+        sys.path.insert(0, str(self.folder))
+        sys.dont_write_bytecode = True
+        dotfill.binary.cache_clear()
+        is_module = words[0] == "-m"
+        sys.argv = list(words[is_module:])
+        (runpy.run_module if is_module else runpy.run_path)(sys.argv[0], run_name="__main__")
+
+    def python(self, *words, code=0, **variables):
+        process = self.start(*words, **variables)
+        process.join(200)
+        process.kill()
+        output = (self.folder / "log").read_text()
+        self.assertEqual(process.exitcode, code, output)
+        return output
+
+    def kill_when(self, query, process):
+        """Kills the tool and its dotfill as soon as the query has a row."""
+        deadline = time.monotonic() + 100
+        while not self.rows(query):
+            self.assertLess(time.monotonic(), deadline)
+            if not process.is_alive():
+                self.fail((self.folder / "log").read_text())
+            time.sleep(0.05)
+        os.killpg(process.pid, signal.SIGKILL)
+        process.join()
+
+    def rows(self, sql, db="online.db"):
+        with contextlib.closing(sqlite3.connect(self.folder / db, isolation_level=None, timeout=30)) as connection:
+            return connection.execute(sql).fetchall()
+
+    def make_twin(self):
+        self.rows("PRAGMA wal_checkpoint(TRUNCATE)")
+        shutil.copy(self.folder / "online.db", self.folder / "alone.db")
+
+    def dump(self, db):
+        schema = self.rows("SELECT type, name, sql FROM sqlite_master ORDER BY name", db)
+        columns = {"django_migrations": "app, name"}
+        tables = [name for kind, name, _ in schema if kind == "table" and name != "sqlite_sequence"]
+        return schema, {t: self.rows(f'SELECT {columns.get(t, "*")} FROM "{t}" ORDER BY 1', db) for t in tables}
+
+    def assert_same_as_alone(self):
+        self.maxDiff = None
+        self.assertEqual(self.dump("online.db"), self.dump("alone.db"))
+
+    def spy(self):
+        """Variables with which every file that dotfill is given is appended to `files`."""
+        script = f'for last; do :; done; [ ! -f "$last" ] || cat "$last" >>files; exec {shutil.which("dotfill")} "$@"'
+        self.write("spy/dotfill", f"#!/bin/sh\n{script}\n")
+        (self.folder / "spy/dotfill").chmod(0o755)
+        return {"PATH": f"{self.folder / 'spy'}:{os.environ['PATH']}"}
+
+    def files(self):
+        return (self.folder / "files").read_text()
