@@ -370,6 +370,7 @@ fn begin() -> Vec<Command> {
                 user_triggers(),
             ])
             .args(ways())
+            .arg(deny())
             .args(functions::args())
             .args(application_sqlite())
             .after_help(PLAN_HELP),
@@ -410,6 +411,16 @@ fn ways() -> [Arg; 6] {
         arg!(--"double-quoted-text" "Read \"word\" as a text if no column has that name"),
     ]
     .map(|arg| arg.help_heading("SQL files"))
+}
+
+fn deny() -> Arg {
+    let names = crate::script::Concern::ALL.map(crate::script::Concern::as_str);
+    arg!(--deny <WARNINGS> "Exit with 6 if the file has one of these warnings: all, or names such as dropped-column")
+        .value_parser(PossibleValuesParser::new(["all"].into_iter().chain(names)))
+        .hide_possible_values(true)
+        .value_delimiter(',')
+        .action(ArgAction::Append)
+        .help_heading("SQL files")
 }
 
 fn sql_files() -> [Arg; 5] {

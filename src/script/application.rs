@@ -5,6 +5,7 @@ use rusqlite::Connection;
 
 use super::analyse::Refusal;
 use super::analyse::rehearse::{Step, place, refused};
+use super::warning::Concern;
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::effects::TableWrites;
@@ -51,7 +52,12 @@ pub(super) fn check(
         if mismatch.is_refused {
             return Err(refused(migration, &step.statement, Refusal(mismatch.message())));
         }
-        step.warnings.push(mismatch.message());
+        let line = step.statement.line;
+        step.warnings.push(Concern::ApplicationSqlite.warning(
+            line,
+            mismatch.problem,
+            mismatch.remedy,
+        ));
     }
     Ok(())
 }

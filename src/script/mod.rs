@@ -31,6 +31,7 @@ mod rebuild;
 mod run;
 mod selection;
 mod undo;
+mod warning;
 
 pub(crate) use analyse::calls::bottleneck;
 pub(crate) use check::{check, check_unedited};
@@ -43,3 +44,4 @@ pub(crate) use plan::plan_in_order;
 pub(crate) use run::{report, run};
 pub(crate) use undo::kept::has_kept_records;
 pub(crate) use undo::rollback::rollback;
+pub(crate) use warning::Concern;

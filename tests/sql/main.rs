@@ -17,6 +17,7 @@ mod files_run_as_in_sqlite;
 mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;
+mod plan_reviews_a_file;
 mod random_files_end_as_in_one_go;
 mod random_writes_reach_a_rebuilt_table;
 mod scene;

@@ -48,7 +48,9 @@ pub use crate::replica::epoch::{AdvanceOptions, AdvanceReport, BackReport, advan
 pub use crate::replica::epoch::{HeldSettled, HeldVerdict, settle_held};
 
 pub use crate::derived::kind::contents::Held;
-pub use crate::derived::plan::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan};
+pub use crate::derived::plan::{
+    FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
+};
 pub use crate::exchange::segment::SegmentSize;
 pub use crate::job::options::{RunOptions, SqlOptions};
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};

@@ -1,5 +1,7 @@
 //! What `plan` prints of a SQL file, and how it exits.
 
+use std::collections::BTreeSet;
+
 use super::{rows, with_functions};
 use crate::api::engine::{self, SampleRow, ScriptPlan, StatementPlan};
 use crate::cli::outcome::{Ending, Outcome};
@@ -48,10 +50,35 @@ pub(in crate::cli) fn tell_plan(context: &Context, plan: &ScriptPlan) -> Result<
             shown(one.failure.as_deref().unwrap_or_default())
         )
     });
-    let outcome = if reason.is_some() { Outcome::Failed } else { Outcome::Done };
+    let (outcome, reason) = match (reason, denied(context, plan)) {
+        (Some(reason), _) => (Outcome::Failed, Some(reason)),
+        (None, Some(reason)) => (Outcome::Blocked, Some(reason)),
+        (None, None) => (Outcome::Done, None),
+    };
     context.tell(&Ending::new(&plan.migration, outcome, reason.as_deref()), plan, || {
         planned(plan, context)
     })
+}
+
+/// Why `--deny` fails the command, if it does.
+fn denied(context: &Context, plan: &ScriptPlan) -> Option<String> {
+    let denied: Vec<String> = context.cli.all("deny");
+    let is_denied = |name: &&str| denied.iter().any(|one| one == name || one == "all");
+    let names = plan.warnings.iter().map(|warning| warning.name.as_str()).filter(is_denied);
+    let names = Vec::from_iter(names.collect::<BTreeSet<_>>()).join(", ");
+    (!names.is_empty()).then(|| {
+        format!("--deny forbids these warnings; if they are intended, add the line `-- dotfill: allow {names}` to the file")
+    })
+}
+
+/// The warnings, each with its name and its remedy.
+fn review(plan: &ScriptPlan) -> String {
+    let lines = plan.warnings.iter().flat_map(|one| {
+        let warning = format!("line {}, {}: {}", one.line, one.name, shown(&one.message));
+        [("warning", warning), ("remedy", shown(&one.remedy))]
+    });
+    let lines: Vec<_> = lines.collect();
+    if lines.is_empty() { String::new() } else { format!("\nreview\n{}", output::aligned(&lines)) }
 }
 
 fn planned(plan: &ScriptPlan, context: &Context) -> String {
@@ -122,6 +149,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
             "FAILS",
             format!("at line {}: correct the statement or the data before the run", failing.line),
         )),
+        None if let Some(why) = denied(context, plan) => lines.push(("DENIED", why)),
         None => lines.extend(output::next(with_functions(context, "run"), "runs it")),
     }
     let statements: String = plan
@@ -129,7 +157,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         .iter()
         .map(|one| planned_statement(one, context.get("replicas").unwrap_or(1)))
         .collect();
-    format!("{head}{statements}\nin all\n{}", output::aligned(&lines))
+    format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
 }
 
 fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
@@ -172,7 +200,6 @@ fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
             .iter()
             .map(|why| ("method", format!("evaluated before the first write: {why}"))),
     );
-    lines.extend(plan.warnings.iter().map(|warning| ("warning", shown(warning))));
     lines.extend(plan.triggers.iter().map(|trigger| ("trigger", shown(trigger))));
     lines.extend(plan.cascades.iter().map(|cascade| ("cascade", shown(cascade))));
     lines.extend(

@@ -25,5 +25,5 @@ pub(crate) use index::rough_build_cost;
 pub use index::{BuildCost, IndexPlan, build_cost};
 pub use preview::Example;
 pub use schema::{SchemaStatement, schema};
-pub use script::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan};
+pub use script::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning};
 pub use set::SetPlan;

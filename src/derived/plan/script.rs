@@ -31,6 +31,28 @@ pub struct ScriptPlan {
     pub point_of_no_return: Option<usize>,
     /// Whether a run switches the database to WAL mode.
     pub switches_to_wal: bool,
+    /// The warnings about all statements, without those that a comment in the file allows.
+    pub warnings: Vec<Warning>,
+}
+
+/// What the author of a SQL file should know before it runs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Warning {
+    /// What it is about, such as `dropped-column`. Names stay the same in later releases; [`crate::guide::sql`] lists them.
+    pub name: String,
+    /// The line on which the statement begins.
+    pub line: usize,
+    /// What happens, and to what.
+    pub message: String,
+    /// What avoids it.
+    pub remedy: String,
+}
+
+impl std::fmt::Display for Warning {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}; {}", self.message, self.remedy)
+    }
 }
 
 /// What one statement will do.

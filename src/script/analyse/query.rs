@@ -172,6 +172,25 @@ impl Query {
         !self.filter.order.is_empty()
     }
 
+    /// Whether each row of the driver gives at least one proposal.
+    pub fn takes_every_row(&self) -> bool {
+        let is_left_join = |tokens: Tokens<'_>| {
+            let mut joins = tokens.outer(tokens.all()).filter(|at| tokens.is_any(*at, "join ,"));
+            joins.all(|at| tokens.is_any(at.wrapping_sub(1), "left outer"))
+        };
+        let has_limit = |tokens: Tokens<'_>| tokens.find(tokens.all(), "limit").is_some();
+        self.filter.condition.is_none()
+            && Tokens::new(&self.joins).is_ok_and(is_left_join)
+            && !Tokens::new(&self.filter.order).is_ok_and(has_limit)
+    }
+
+    /// Whether its result columns name `column`, or all columns.
+    pub fn selects(&self, column: &str) -> bool {
+        let Ok(tokens) = Tokens::new(&self.columns) else { return false };
+        tokens.items(tokens.all()).iter().any(|item| tokens.is(item.end - 1, "*"))
+            || tokens.all().any(|at| tokens.name(at).eq_ignore_ascii_case(column))
+    }
+
     /// The number of columns of the key.
     pub fn key_width(&self) -> usize {
         self.driver.as_ref().map_or(0, |driver| driver.scan.terms.len())

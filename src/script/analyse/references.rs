@@ -9,7 +9,8 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident};
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Statement};
+use crate::migration::script::{Action, Ddl, Statement, Temporary};
+use crate::script::warning::Concern;
 
 /// A foreign key that refers to a dropped table at the end of the file.
 #[derive(Clone, Debug)]
@@ -30,6 +31,46 @@ pub(super) fn mark_dangling(scratch: &Connection, steps: &mut [Step]) -> Result<
                 Ok(Dangling { child: row.get(0)?, columns: db::json_column(row, 1)? })
             })?;
         }
+    }
+    Ok(())
+}
+
+/// The other tables whose rows `SQLite` would delete or change for `statement`, if it drops a table.
+pub(super) fn cascading_children(
+    scratch: &Connection,
+    statement: &Statement,
+) -> Result<Vec<String>, DbError> {
+    let Action::Schema(Ddl::Drop { kind, name }) = &statement.action else { return Ok(Vec::new()) };
+    if kind != "table" || !statement.foreign_keys || statement.temporary == Temporary::Target {
+        return Ok(Vec::new());
+    }
+    let sql = "SELECT DISTINCT t.name FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k \
+               WHERE t.type = 'table' AND k.\"table\" = ?1 COLLATE NOCASE AND t.name <> ?1 COLLATE NOCASE \
+               AND k.on_delete NOT IN ('NO ACTION', 'RESTRICT')";
+    scratch.all("list foreign keys", sql, [name], |row| row.get(0))
+}
+
+/// Warns that the `DROP TABLE` of `step` leaves `children` alone, unless they are gone or dangle at the end of the file.
+pub(super) fn warn_of_cascade(
+    scratch: &Connection,
+    step: &mut Step,
+    children: &[String],
+) -> Result<(), DbError> {
+    let mut kept = Vec::new();
+    for child in
+        children.iter().filter(|child| step.dangling.iter().all(|key| key.child != **child))
+    {
+        kept.extend(db::relation(scratch, child)?.map(|_| ident(child)));
+    }
+    if let Some(table) = step.dropped_table().filter(|_| !kept.is_empty()) {
+        let message = format!(
+            "dotfill keeps the rows of {} that refer to {}; with foreign keys on, a plain DROP TABLE would cascade to them",
+            kept.join(", "),
+            ident(table)
+        );
+        let remedy =
+            "begin the file with PRAGMA foreign_keys = OFF, so that other tools keep them too";
+        step.warnings.push(Concern::DropWouldCascade.warning(step.statement.line, message, remedy));
     }
     Ok(())
 }

@@ -118,11 +118,13 @@ pub(crate) fn rehearse(
             None => error.into(),
         }
     };
+    let mut cascades = Vec::new();
     for position in first..all.len() {
         let statement = prepared(scratch, (all, position), ledger, options)?;
         if !statement.settings.writable_schema {
             edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
         }
+        cascades.push(references::cascading_children(scratch, &statement)?);
         let step =
             rehearse_one(scratch, functions, position, &statement, has_begun && position == first);
         let mut step = step.map_err(|refusal| {
@@ -140,6 +142,9 @@ pub(crate) fn rehearse(
     edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
     settings::drop_temporary_objects(scratch)?;
     references::mark_dangling(scratch, &mut steps)?;
+    for (step, children) in steps.iter_mut().zip(cascades) {
+        references::warn_of_cascade(scratch, step, &children)?;
+    }
     crate::script::rebuild::mark(&mut steps, has_begun, options.sql.online_indexes);
     Ok(steps)
 }

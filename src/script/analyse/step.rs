@@ -33,7 +33,7 @@ pub(crate) struct Step {
     /// Its part in an online rebuild.
     pub rebuild: Option<crate::script::rebuild::Part>,
     /// What the user should know before it runs.
-    pub warnings: Vec<String>,
+    pub warnings: Vec<crate::derived::plan::Warning>,
 }
 
 /// How a statement runs in place.

@@ -1,6 +1,7 @@
 //! What a SQL file will do and cost: runs it on a [`Sample`] of the rows, and scales the result. Writes nothing.
 
 mod advice;
+mod review;
 pub(crate) mod sample;
 mod trial;
 mod wasteful;
@@ -12,21 +13,25 @@ use rusqlite::Connection;
 
 use self::trial::{scaled, try_batched, try_plain};
 pub(super) use self::wasteful::warning_if_wasteful;
-use super::analyse::rehearse::{How, Step, cut};
+use super::analyse::rehearse::{How, Step, cut, scratch};
+use super::analyse::schema_edits::SchemaEdits;
+use super::analyse::settings;
 use super::check::judge;
 use super::in_place::propose::row_error;
 use super::in_place::replicated;
 use super::ledger::Ledger;
+use super::locked::{counts, estimate};
 use super::plan::sample::Sample;
+use super::warning::Concern;
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Table, used_bytes};
-use crate::derived::plan::{SampleRow, ScriptPlan, StatementPlan};
+use crate::derived::plan::{SampleRow, ScriptPlan, StatementPlan, Warning};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::{Action, Ddl};
+use crate::migration::script::{Action, Statement, Temporary};
 
 /// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
 ///
@@ -64,8 +69,14 @@ pub(crate) fn plan_in_order(
     if let Some((first, _)) = files.first() {
         let steps: Vec<&Step> = files.iter().flat_map(|(_, steps)| steps).collect();
         let mut sample = Sample::take(&conn, db, &steps, &first.equipment(options), is_exact)?;
+        let schema = scratch(&conn, &first.equipment(options))?;
         for ((ledger, steps), migration) in files.into_iter().zip(migrations) {
-            plans.push(plan_file(&conn, &mut sample, (ledger, &steps), options).map(|plan| {
+            let reviewed = review::review(&schema, &steps)?;
+            plans.push(plan_file(&conn, &mut sample, (ledger, &steps), options).map(|mut plan| {
+                plan.warnings.extend(reviewed);
+                plan.warnings.sort_by_key(|warning| warning.line);
+                let allowed = super::warning::allowed(migration);
+                plan.warnings.retain(|warning| !allowed.contains(&warning.name.as_str()));
                 ScriptPlan {
                     migration: migration.id.to_string(),
                     database: db.display().to_string(),
@@ -86,24 +97,44 @@ fn plan_file(
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
-    for step in steps {
+    let locks = estimated_locks(conn, steps)?;
+    let mut edits = SchemaEdits::default();
+    for (step, lock) in steps.iter().zip(locks) {
         let mut planned = describe(step);
+        edits.before(&sample.conn, step)?;
         planned.not_undone = not_undone(&sample.conn, &mut ledger, step)?;
-        planned.warnings.extend(
-            planned.not_undone.iter().map(|what| format!("`rollback` does not undo {what}")),
-        );
-        planned.warnings.extend(warning(&sample.conn, &mut ledger, steps, step));
-        let created = step.batched().map(|batched| Ddl::Create {
-            kind: "table".to_owned(),
-            name: batched.clauses.table.clone(),
-        });
-        if let Some(ddl) = step.ddl().or(created.as_ref()).filter(|_| step.is_effective)
+        let line = step.statement.line;
+        let mut warnings = step.warnings.clone();
+        warnings.extend(planned.not_undone.iter().map(|what| {
+            let message = format!("`rollback` does not undo {what}");
+            Concern::NotUndone.warning(
+                line,
+                message,
+                "keep a backup if you may need the old contents",
+            )
+        }));
+        warnings.extend(warning(&sample.conn, &mut ledger, steps, step));
+        if let Some(upkeep) = step.upkeep() {
+            let ignored = super::afterwards::why_ignored(conn, upkeep)?;
+            warnings.extend(ignored.map(|why| {
+                Concern::IgnoredPragma.warning(line, why, "correct or remove the line")
+            }));
+        }
+        if step.is_locked_only() {
+            ledger.dropped_at.get_or_insert(line);
+        }
+        if let Some(ddl) = &step.schema_change().filter(|_| step.is_effective)
             && ledger.note_schema_change(ddl, step.statement.line, 0)
             && step.rebuild.is_some()
         {
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
-        try_step(conn, sample, step, options, &mut planned)?;
+        try_step(conn, sample, step, options, (&mut planned, &mut warnings))?;
+        planned.warnings = warnings.iter().map(Warning::to_string).collect();
+        plan.warnings.extend(warnings);
+        if let Some(seconds) = lock {
+            (planned.seconds, planned.lock_seconds) = (seconds, seconds);
+        }
         plan.seconds += planned.seconds;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
@@ -111,7 +142,20 @@ fn plan_file(
         plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
         plan.statements.push(planned);
     }
+    edits.finish(&sample.conn)?;
+    settings::drop_temporary_objects(&sample.conn)?;
     Ok(ScriptPlan { point_of_no_return: ledger.dropped_at, ..plan })
+}
+
+/// For each of `steps` that goes through rows which no sample has, the seconds for which it holds the lock.
+fn estimated_locks(conn: &Connection, steps: &[Step]) -> Result<Vec<Option<f64>>, DbError> {
+    let is_estimated =
+        |step: &Step| step.upkeep().is_some() || estimate::is_search_command(&step.sql);
+    if !steps.iter().any(is_estimated) {
+        return Ok(vec![None; steps.len()]);
+    }
+    let each = steps.iter().zip(estimate::each(conn, steps)?);
+    Ok(each.map(|(step, time)| is_estimated(step).then_some(time.as_secs_f64())).collect())
 }
 
 fn try_step(
@@ -119,21 +163,26 @@ fn try_step(
     sample: &mut Sample,
     step: &Step,
     options: &RunOptions,
-    planned: &mut StatementPlan,
+    (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
 ) -> Result<()> {
     // The sample has no rows for triggers to read, and enforces no foreign keys.
     sample.is_faithful &=
         planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
+    sample.is_faithful &= counts::first_call(&step.sql).is_none();
     let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
+    let statement = Statement { foreign_keys: false, ..step.statement.clone() };
+    settings::set_up(&sample.conn, &statement)?;
     let tried = match &step.how {
         How::Batched { batched, create } => {
             let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
-            try_batched(sample, (batched, create.as_deref()), options, planned)
-                .map(|written| planned.warnings.extend(written.advice(true).filter(|_| may_copy)))
+            try_batched(sample, (batched, create.as_deref()), options, planned).map(|written| {
+                warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy))
+            })
         }
         How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
         How::Afterwards => Ok(()),
     };
+    settings::restore(&sample.conn, &statement)?;
     match tried {
         Err(RunError::Db(error)) => drop(planned.failure.get_or_insert(row_error(error)?)),
         other => other?,
@@ -173,8 +222,11 @@ fn not_undone(
     ledger: &mut Ledger,
     step: &Step,
 ) -> Result<Option<String>, DbError> {
-    if step.statement.action != Action::Rows {
+    if step.statement.action != Action::Rows || step.statement.temporary == Temporary::Target {
         return Ok(None);
+    }
+    if counts::reads_own_rowids(step) {
+        return Ok(Some("an INSERT of several rows that calls last_insert_rowid()".to_owned()));
     }
     let relation = db::relation(conn, &cut(&step.sql).table)?;
     let unrecorded =
@@ -184,11 +236,17 @@ fn not_undone(
 }
 
 /// How a write of the application can stop `step`, or escape it.
-fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) -> Option<String> {
+fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) -> Option<Warning> {
+    let warning =
+        |message, remedy| Concern::ConcurrentWrite.warning(step.statement.line, message, remedy);
     if let Some(part) = &step.rebuild {
         let table = Table::read_to_index(conn, &part.table).ok().filter(|_| part.copies)?;
         return crate::script::copy::has_blobs(&table).then(|| {
-            "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost; see `dotfill guide rebuilds`".to_owned()
+            warning(
+                "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost"
+                    .to_owned(),
+                "see `dotfill guide rebuilds`",
+            )
         });
     }
     let table = step.dropped_table().filter(|table| ledger.created_mut(table).is_none())?;
@@ -196,10 +254,11 @@ fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) 
     let mut read =
         earlier.filter_map(Step::batched).flat_map(|batched| batched.reads().into_keys());
     read.any(|name| name.eq_ignore_ascii_case(table)).then(|| {
-        format!(
-            "this is not an online rebuild (see `dotfill guide rebuilds`): the run stops here if the application writes rows of {} that were already read",
+        let message = format!(
+            "this is not an online rebuild: the run stops here if the application writes rows of {} that were already read",
             ident(table)
-        )
+        );
+        warning(message, "see `dotfill guide rebuilds`")
     })
 }
 
@@ -216,7 +275,6 @@ fn describe(step: &Step) -> StatementPlan {
         line: step.statement.line,
         sql: step.statement.summary(),
         is_exact: true,
-        warnings: step.warnings.clone(),
         ..StatementPlan::default()
     };
     let Some(effects) = step.effects() else { return planned };

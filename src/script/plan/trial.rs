@@ -13,9 +13,9 @@ use crate::derived::plan::{IndexWays, SampleRow, StatementPlan};
 use crate::function::AskOptions;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::migration::script::Ddl;
+use crate::migration::script::{Action, Ddl, Temporary};
 use crate::script::analyse::query::Rows;
-use crate::script::analyse::rehearse::{Step, run_to_end};
+use crate::script::analyse::rehearse::{Step, cut, run_to_end};
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
 use crate::script::copy::{Rebuild, try_copy};
@@ -39,10 +39,11 @@ pub(super) fn try_plain(
     options: &RunOptions,
     planned: &mut StatementPlan,
 ) -> Result<(), DbError> {
-    sample
-        .conn
-        .pragma_update(None, "legacy_alter_table", step.statement.legacy_alter_table)
-        .doing("try a statement")?;
+    if step.calls_functions {
+        // Only a statement that runs in batches is tried with the user's functions.
+        sample.is_faithful = false;
+        return Ok(());
+    }
     let online = match (indexed_table(step).filter(|_| step.is_effective), step.ddl()) {
         (Some(table), Some(Ddl::Create { name, .. })) => {
             let rebuild = Rebuild::adding_index(&sample.conn, &table, name, &step.sql);
@@ -61,8 +62,13 @@ pub(super) fn try_plain(
         }
         _ => indexed_table(step).or(step.dropped_table().map(str::to_owned)),
     };
-    let (seconds, scale) =
-        (began.elapsed().as_secs_f64(), table.map_or(1.0, |table| sample.scale(&table)));
+    let seconds = began.elapsed().as_secs_f64();
+    let widest = step.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
+    let scale = table.map_or(widest, |table| sample.scale(&table));
+    if step.statement.temporary == Temporary::Target && step.statement.action == Action::Rows {
+        let table = cut(&step.sql).table;
+        sample.set_scale(&table, scale.max(sample.scale(&table)));
+    }
     planned.seconds = seconds * scale;
     planned.lock_seconds = planned.seconds;
     let index_bytes = scaled(used_bytes(&sample.conn)?.saturating_sub(before), scale);

@@ -45,7 +45,7 @@ pub(in crate::script) fn warning_if_wasteful<T>(
         sample.conn.progress_handler(10_000, Some(gives_up)).doing("limit an estimate")?;
         let written =
             try_batched(&mut sample, (batched, None), options, &mut StatementPlan::default())?;
-        if let Some(advice) = written.advice(has_neighbour) {
+        if let Some(advice) = written.advice(step.statement.line, has_neighbour) {
             monitor.warn(&format!("{at}: {advice}. To change over, interrupt this run and use `dotfill rollback` first"));
         }
         Ok(())

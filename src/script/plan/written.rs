@@ -17,10 +17,12 @@ use rusqlite::Connection;
 use super::sample::Sample;
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Sql, Table};
+use crate::derived::plan::Warning;
 use crate::job::throttle::{Politeness, Tuning};
 use crate::script::analyse::{Batched, Verb};
 use crate::script::in_place::proposal::Key;
 use crate::script::undo::block::Block;
+use crate::script::warning::Concern;
 
 /// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
 const ROW_SECONDS: f64 = 1e-6;
@@ -51,7 +53,7 @@ pub(super) struct Written {
 
 impl Written {
     /// The advice to use `--atomic`, if that saves most of the writes. Other writers count if they `may_be_there`.
-    pub fn advice(self, may_be_there: bool) -> Option<String> {
+    pub fn advice(self, line: usize, may_be_there: bool) -> Option<Warning> {
         let (multiple, least) = WASTEFUL;
         let limit = (multiple * self.table).max(least).max(2 * self.by_copy);
         let (bytes, when) = match self.alone {
@@ -62,13 +64,15 @@ impl Written {
             }
             _ => return None,
         };
-        Some(format!(
+        let message = format!(
             "in place{when}, this writes about {} MiB, {} times its table, because each batch changes index pages all over \
-             the file; with --atomic, a copy writes about {} MiB",
+             the file",
             bytes >> 20,
             bytes / self.table.max(1),
-            self.by_copy.div_ceil(1 << 20),
-        ))
+        );
+        let remedy =
+            format!("with --atomic, a copy writes about {} MiB", self.by_copy.div_ceil(1 << 20));
+        Some(Concern::WriteAmplification.warning(line, message, remedy))
     }
 }
 

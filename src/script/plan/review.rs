@@ -1,0 +1,177 @@
+//! Reviews a file by the schema alone, so the warnings are the same with and without rows.
+
+mod shape;
+mod table;
+
+use rusqlite::Connection;
+
+use self::shape::{Shape, children, dependents};
+use self::table::{Change, Finding, subject};
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing};
+use crate::derived::plan::Warning;
+use crate::migration::script::{Action, Ddl, Upkeep};
+use crate::script::analyse::connection::enforce_foreign_keys;
+use crate::script::analyse::rehearse::{How, Step, run_to_end, split_creation};
+use crate::script::analyse::schema_edits::SchemaEdits;
+use crate::script::analyse::settings;
+use crate::script::warning::Concern;
+
+const WHAT: &str = "review the file";
+
+/// The warnings about `steps`. `schema` is an empty database with the schema that
+/// they find, and afterwards has the one that they leave.
+pub(super) fn review(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>, DbError> {
+    let mut names: Vec<String> =
+        steps.iter().filter_map(subject).map(|name| name.to_ascii_lowercase()).collect();
+    names.sort();
+    names.dedup();
+    let removes = |step: &&Step| {
+        matches!(
+            step.ddl(),
+            Some(Ddl::Drop { .. } | Ddl::RenameTable { .. } | Ddl::DropColumn { .. })
+        )
+    };
+    let removal = steps.iter().rfind(removes);
+    let mut before = Vec::new();
+    for name in &names {
+        let Some(shape) = Shape::read(schema, name)? else { continue };
+        before.push((shape, removal.map_or(Ok(Vec::new()), |_| children(schema, name))?));
+    }
+    enforce_foreign_keys(schema, false)?;
+    let compiled = removal.map(|_| dependents(schema)).transpose()?.unwrap_or_default();
+    let existed =
+        |table: &str| before.iter().any(|(shape, _)| shape.name.eq_ignore_ascii_case(table));
+    let mut found = replay(schema, steps, &existed)?;
+    for (shape, referring) in &before {
+        let change = Change::new(shape, steps);
+        let exists = |name: &str| db::relation(schema, name).is_ok_and(|found| found.is_some());
+        if !exists(&shape.name) {
+            found.extend(change.gone(exists));
+        }
+        let Some(after) = Shape::read(schema, &shape.name)? else { continue };
+        found.extend(change.columns(&after));
+        found.extend(change.constraints(&after));
+        // A view may stand in for a renamed table, which keeps all that it had.
+        if after.is_view == shape.is_view {
+            found.extend(change.losses(&after));
+            found.extend(
+                change.children(referring, |name| children(schema, name).unwrap_or_default()),
+            );
+        }
+    }
+    found.extend(steps.iter().flat_map(|step| dangling(step, &found)).collect::<Vec<_>>());
+    if let Some(step) = removal {
+        for (what, failure) in dependents(schema)? {
+            let Some(failure) = failure.filter(|_| compiled.get(&what).is_none_or(Option::is_none))
+            else {
+                continue;
+            };
+            // Only the application has its own functions, and a view is writable only through its triggers.
+            if failure.starts_with("no such table") || failure.contains("column") {
+                let remedy = "drop it, or create it again for the new schema".to_owned();
+                found.push((
+                    step,
+                    Concern::BrokenDependent,
+                    format!("{what} no longer compiles: {failure}"),
+                    remedy,
+                ));
+            }
+        }
+    }
+    let warning = |(step, concern, message, remedy): Finding<'_>| {
+        concern.warning(step.statement.line, message, remedy)
+    };
+    Ok(found.into_iter().map(warning).collect())
+}
+
+/// Makes the changes of `steps` to `schema`. Returns the warnings about single statements.
+fn replay<'s>(
+    schema: &Connection,
+    steps: &'s [Step],
+    existed: &dyn Fn(&str) -> bool,
+) -> Result<Vec<Finding<'s>>, DbError> {
+    let (mut found, mut edits) = (Vec::new(), SchemaEdits::default());
+    db::fire_triggers(schema, true)?;
+    for step in steps {
+        edits.before(schema, step)?;
+        found.extend(blocks_writers(step));
+        let sql = match (&step.how, &step.statement.action) {
+            (How::Batched { create, .. }, _) => create.clone(),
+            (_, Action::Schema(_)) => Some(step.sql.clone()),
+            _ if step.is_locked_only() => Some(step.sql.clone()),
+            _ if step.calls_functions => None,
+            _ => step
+                .begins_with("create")
+                .then(|| split_creation(&step.statement.text))
+                .flatten()
+                .map(|(_, create, _)| create),
+        };
+        let Some(sql) = sql else { continue };
+        settings::with(schema, &step.statement, || {
+            if let Some(Ddl::AddColumn { table, .. }) = step.ddl()
+                && existed(table)
+            {
+                found.extend(fails_with_rows(schema, step, table)?);
+            }
+            // The rehearsal has judged it. Here it can fail only for a table that functions would have filled.
+            let _ = run_to_end(schema, &sql);
+            Ok::<_, DbError>(())
+        })?;
+    }
+    edits.finish(schema)?;
+    settings::drop_temporary_objects(schema)?;
+    enforce_foreign_keys(schema, false).map(|()| found)
+}
+
+/// The error with which `SQLite` would end an `ADD COLUMN` at the table's first row. Its program has the message.
+fn fails_with_rows<'s>(
+    schema: &Connection,
+    step: &'s Step,
+    table: &str,
+) -> Result<Option<Finding<'s>>, DbError> {
+    let Ok(mut program) = schema.prepare(&format!("EXPLAIN {}", step.sql)) else { return Ok(None) };
+    let operands = program.query_map([], |row| Ok(row.get::<_, String>("p4").unwrap_or_default()));
+    let operands: Vec<String> = operands.and_then(Iterator::collect).doing(WHAT)?;
+    let error =
+        operands.into_iter().find(|text| text.to_ascii_lowercase().starts_with("cannot add a "));
+    Ok(error.map(|error| {
+        let message = format!("this fails if {} has any row: {error}", ident(table));
+        let remedy =
+            "add the column with a constant default or none and fill it, or rebuild the table";
+        (step, Concern::FailsWithRows, message, remedy.to_owned())
+    }))
+}
+
+fn blocks_writers(step: &Step) -> Option<Finding<'_>> {
+    let (what, remedy) = match step.upkeep()? {
+        Upkeep::Vacuum => {
+            ("VACUUM", "pass a --max-lock that allows it, or use PRAGMA incremental_vacuum")
+        }
+        Upkeep::Reindex => ("REINDEX", "drop the index and create it again, which is done online"),
+        Upkeep::Analyze if !step.statement.settings.is_on("analysis_limit") => {
+            ("ANALYZE", "use PRAGMA optimize, or set PRAGMA analysis_limit first")
+        }
+        _ => return None,
+    };
+    let message = format!(
+        "{what} has no online way, and blocks writers for a time that grows with the database"
+    );
+    Some((step, Concern::BlocksWriters, message, remedy.to_owned()))
+}
+
+/// The tables that still refer to the one that `step` drops, unless `found` says so of them already.
+fn dangling<'s>(step: &'s Step, found: &[Finding<'s>]) -> Vec<Finding<'s>> {
+    let table = ident(step.dropped_table().unwrap_or_default());
+    let finding = |child: &str| {
+        let follows = format!("table {} follows the rename, and refers to {table} ", ident(child));
+        let message = format!(
+            "table {} still refers to {table}, so writing it fails while foreign keys are on",
+            ident(child)
+        );
+        let remedy = "rebuild that table without the foreign key".to_owned();
+        let is_known = found.iter().any(|(_, _, message, _)| message.starts_with(&follows));
+        (!is_known).then_some((step, Concern::LostChildren, message, remedy))
+    };
+    step.dangling.iter().filter_map(|key| finding(&key.child)).collect()
+}

@@ -1,0 +1,341 @@
+//! Compares one table before and after a file: what breaks the running version, and what a rebuild loses.
+
+use super::shape::{Index, Shape};
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::{ident, list};
+use crate::migration::script::Ddl;
+use crate::script::analyse::Verb;
+use crate::script::analyse::rehearse::Step;
+use crate::script::plan::sample::indexed_table;
+use crate::script::warning::Concern;
+
+/// A warning, with the statement that it is about.
+pub(super) type Finding<'s> = (&'s Step, Concern, String, String);
+
+const LATER: &str = "deploy a version that does not use it first, and drop it in a later migration";
+
+/// One table or view that exists before the file, and the statements that change it under any of its names.
+pub(super) struct Change<'s> {
+    before: &'s Shape,
+    /// Its name, the names that it gets, and those of the tables that get its name.
+    names: Vec<String>,
+    steps: Vec<&'s Step>,
+    all: &'s [Step],
+}
+
+fn same(a: &str, b: &str) -> bool {
+    a.eq_ignore_ascii_case(b)
+}
+
+/// The table or view whose definition `step` creates, changes or drops.
+pub(super) fn subject(step: &Step) -> Option<String> {
+    match step.schema_change().filter(|_| step.is_effective)? {
+        Ddl::Create { kind, name } | Ddl::Drop { kind, name }
+            if kind == "table" || kind == "view" =>
+        {
+            Some(name)
+        }
+        ddl => ddl.changed_table().map(str::to_owned).or_else(|| indexed_table(step)),
+    }
+}
+
+impl<'s> Change<'s> {
+    pub fn new(before: &'s Shape, all: &'s [Step]) -> Self {
+        let mut names = vec![before.name.clone()];
+        for ddl in all.iter().filter_map(Step::ddl) {
+            match ddl {
+                Ddl::RenameTable { from, to } if same(from, &before.name) => names.push(to.clone()),
+                Ddl::RenameTable { from, to } if same(to, &before.name) => names.push(from.clone()),
+                _ => {}
+            }
+        }
+        let is_about = |step: &&Step| {
+            subject(step).is_some_and(|name| names.iter().any(|own| same(own, &name)))
+        };
+        Self { before, steps: all.iter().filter(is_about).collect(), names, all }
+    }
+
+    /// The first of its statements whose change of the schema `matches`.
+    fn find(&self, matches: impl Fn(&Ddl) -> bool) -> Option<&'s Step> {
+        self.steps.iter().copied().find(|step| step.ddl().is_some_and(&matches))
+    }
+
+    /// The statement that takes the name away from the original.
+    fn replacement(&self) -> Option<&'s Step> {
+        self.find(|ddl| match ddl {
+            Ddl::Drop { name, .. } | Ddl::RenameTable { from: name, .. } => {
+                same(name, &self.before.name)
+            }
+            _ => false,
+        })
+    }
+
+    /// The statement to blame for what happens to `column`.
+    fn author(&self, column: &str) -> &'s Step {
+        let own = self.find(|ddl| match ddl {
+            Ddl::AddColumn { column: name, .. }
+            | Ddl::DropColumn { column: name, .. }
+            | Ddl::RenameColumn { from: name, .. } => same(name, column),
+            _ => false,
+        });
+        let definition = || {
+            self.find(|ddl| {
+                matches!(ddl, Ddl::Create { kind, .. } if kind != "index")
+                    || matches!(ddl, Ddl::Alter { .. })
+            })
+        };
+        own.or_else(definition).or_else(|| self.steps.first().copied()).unwrap_or(&self.all[0])
+    }
+
+    /// The name, in lower case, that an original column has after the file's `RENAME COLUMN`s.
+    fn renamed(&self, column: &str) -> String {
+        let ddls = self.steps.iter().filter_map(|step| step.ddl());
+        let name = ddls.fold(column, |name, ddl| match ddl {
+            Ddl::RenameColumn { from, to, .. } if same(from, name) => to,
+            _ => name,
+        });
+        name.to_ascii_lowercase()
+    }
+
+    fn drops(&self, kind: &str, name: &str) -> bool {
+        let mut ddls = self.all.iter().filter_map(Step::ddl);
+        ddls.any(|ddl| matches!(ddl, Ddl::Drop { kind: own, name: dropped } if own == kind && same(dropped, name)))
+    }
+
+    /// The warning for a name that no longer exists. `exists` tells which names do.
+    pub fn gone(&self, exists: impl Fn(&str) -> bool) -> Option<Finding<'s>> {
+        let (step, name) = (self.replacement()?, ident(&self.before.name));
+        let kind = if self.before.is_view { "view" } else { "table" };
+        Some(match step.ddl() {
+            Some(Ddl::RenameTable { to, .. }) if exists(to) => (
+                step,
+                Concern::RenamedTable,
+                format!("table {name} becomes {}, so statements of the running version that name it fail", ident(to)),
+                "create a view with the old name, or use --prepare and switch while no version runs".to_owned(),
+            ),
+            _ => (
+                step,
+                Concern::DroppedTable,
+                format!("{kind} {name} is dropped, so statements of the running version that name it fail"),
+                LATER.to_owned(),
+            ),
+        })
+    }
+
+    /// Columns that are gone, or that now need a value.
+    pub fn columns(&self, after: &Shape) -> Vec<Finding<'s>> {
+        let (table, mut found) = (ident(&self.before.name), Vec::new());
+        for old in self.before.columns.iter().filter(|old| after.column(&old.name).is_none()) {
+            let (step, name) =
+                (self.author(&old.name), format!("column {table}.{}", ident(&old.name)));
+            let harm = "so statements of the running version that name it fail";
+            found.push(match after.column(&self.renamed(&old.name)) {
+                Some(new) => (
+                    step,
+                    Concern::RenamedColumn,
+                    format!("{name} becomes {}, {harm}", ident(&new.name)),
+                    "add and fill the new column now and drop the old one later, or use --prepare and switch while no version runs".to_owned(),
+                ),
+                None => (step, Concern::DroppedColumn, format!("{name} is dropped, {harm}"), LATER.to_owned()),
+            });
+        }
+        for new in after.columns.iter().filter(|new| new.is_not_null) {
+            let (step, name) =
+                (self.author(&new.name), format!("column {table}.{}", ident(&new.name)));
+            let old = self.before.column(&new.name);
+            let old = old.or_else(|| {
+                self.before.columns.iter().find(|old| same(&self.renamed(&old.name), &new.name))
+            });
+            if new.is_required && !old.is_some_and(|old| old.is_required) {
+                found.push((
+                    step,
+                    Concern::NotNullWithoutDefault,
+                    format!("{name} is NOT NULL without a default, so an INSERT of the running version that omits it fails"),
+                    "give it a default, or add NOT NULL once every version writes it".to_owned(),
+                ));
+            } else if old.is_some_and(|old| !old.is_not_null) {
+                found.push(new_constraint(step, &format!("NOT NULL on {name}")));
+            }
+        }
+        found
+    }
+
+    /// Unique keys, foreign keys and checks that existing columns get.
+    pub fn constraints(&self, after: &Shape) -> Vec<Finding<'s>> {
+        let (table, mut found) = (ident(&self.before.name), Vec::new());
+        let old: Vec<String> =
+            self.before.columns.iter().map(|column| self.renamed(&column.name)).collect();
+        let is_old = |name: &String| name.is_empty() || old.contains(name);
+        for new in
+            after.indexes.iter().filter(|new| new.is_unique && new.columns.iter().all(is_old))
+        {
+            let implies = |index: &Index| {
+                index.is_unique
+                    && (new.is_partial || !index.is_partial)
+                    && index.columns.iter().all(|name| new.columns.contains(&self.renamed(name)))
+            };
+            if !self.before.indexes.iter().any(implies) {
+                let creates = |ddl: &Ddl| matches!(ddl, Ddl::Create { name, .. } if new.name.as_deref().is_some_and(|own| same(own, name)));
+                let step = self.find(creates).unwrap_or_else(|| self.author(""));
+                found.push(new_constraint(
+                    step,
+                    &format!("the unique key ({}) of {table}", names(&new.columns)),
+                ));
+            }
+        }
+        for new in
+            after.foreign_keys.iter().filter(|new| new.columns.iter().all(|(name, _)| is_old(name)))
+        {
+            if !self
+                .before
+                .foreign_keys
+                .iter()
+                .any(|key| self.key_columns(key) == self.key_columns(new))
+            {
+                let columns = names(&self.key_columns(new));
+                found.push(new_constraint(
+                    self.author(""),
+                    &format!("the foreign key ({columns}) of {table}"),
+                ));
+            }
+        }
+        let renamed =
+            |check: &Vec<String>| check.iter().map(|word| self.renamed(word)).collect::<Vec<_>>();
+        for new in after.checks.iter().filter(|new| new.iter().any(|word| old.contains(word))) {
+            if !self.before.checks.iter().any(|check| renamed(check) == renamed(new)) {
+                let column = new
+                    .iter()
+                    .find(|word| old.contains(word))
+                    .map(|name| ident(name))
+                    .unwrap_or_default();
+                found
+                    .push(new_constraint(self.author(""), &format!("a CHECK on {table}.{column}")));
+            }
+        }
+        found
+    }
+
+    fn key_columns(&self, key: &ForeignKey) -> Vec<String> {
+        key.columns.iter().map(|(name, _)| self.renamed(name)).collect()
+    }
+
+    /// The indexes, triggers and foreign keys that go with the original, although the file does not drop them.
+    pub fn losses(&self, after: &Shape) -> Vec<Finding<'s>> {
+        let Some(step) = self.replacement() else { return Vec::new() };
+        let (table, mut found) = (ident(&self.before.name), Vec::new());
+        let remain = |columns: &[String]| {
+            columns.iter().all(|name| name.is_empty() || after.column(name).is_some())
+        };
+        let mut lose = |concern, what: String, remedy: &str| {
+            found.push((step, concern, format!("the new {table} lacks {what}"), remedy.to_owned()));
+        };
+        let again = "create it again, or drop it by name if it should go";
+        for old in &self.before.indexes {
+            let columns: Vec<String> = old.columns.iter().map(|name| self.renamed(name)).collect();
+            let is_kept = after.indexes.iter().any(|new| {
+                old.name
+                    .as_deref()
+                    .zip(new.name.as_deref())
+                    .is_some_and(|(old, new)| same(old, new))
+                    || new.columns == columns
+                        && new.is_unique >= old.is_unique
+                        && new.is_partial <= old.is_partial
+            });
+            match &old.name {
+                _ if is_kept || !remain(&columns) => {}
+                Some(name) if self.drops("index", name) => {}
+                Some(name) => lose(Concern::LostIndex, format!("index {}", ident(name)), again),
+                None => lose(
+                    Concern::LostIndex,
+                    format!("the unique key ({})", names(&columns)),
+                    "declare it in the new table",
+                ),
+            }
+        }
+        for name in &self.before.triggers {
+            if !after.triggers.iter().any(|new| same(new, name)) && !self.drops("trigger", name) {
+                lose(Concern::LostTrigger, format!("trigger {}", ident(name)), again);
+            }
+        }
+        for old in &self.before.foreign_keys {
+            let columns = self.key_columns(old);
+            if remain(&columns)
+                && !after.foreign_keys.iter().any(|new| self.key_columns(new) == columns)
+            {
+                let what =
+                    format!("the foreign key ({}) to {}", names(&columns), ident(&old.parent));
+                lose(Concern::LostForeignKey, what, "declare it in the new table");
+            }
+        }
+        found
+    }
+
+    /// The tables that referred to the original, `before`, and may not find their parents in the table that replaces it.
+    /// `children` lists the keys that refer to a table after the file.
+    pub fn children(
+        &self,
+        before: &[ForeignKey],
+        children: impl Fn(&str) -> Vec<ForeignKey>,
+    ) -> Vec<Finding<'s>> {
+        let Some(step) = self.replacement() else { return Vec::new() };
+        let (table, mut found) = (ident(&self.before.name), Vec::new());
+        let was_child = |key: &ForeignKey| before.iter().any(|old| same(&old.child, &key.child));
+        for name in &self.names[1..] {
+            for key in children(name).iter().filter(|key| was_child(key) && !same(&key.child, name))
+            {
+                found.push((
+                    step,
+                    Concern::LostChildren,
+                    format!("table {} follows the rename, and refers to {} instead of the new {table}", ident(&key.child), ident(name)),
+                    "create the new table under another name, drop the old one, and then rename the new one".to_owned(),
+                ));
+            }
+        }
+        for key in children(&self.before.name).iter().filter(|key| was_child(key)) {
+            let old = before.iter().find(|old| same(&old.child, &key.child)).unwrap_or(key);
+            if !self.all.iter().any(|step| self.copies_every_key(step, old)) {
+                found.push((
+                    step,
+                    Concern::LostChildren,
+                    format!("no statement copies the key of every row of {table}, so rows of {} may lose their parent", ident(&key.child)),
+                    "copy all keys, or delete or correct those rows in this file".to_owned(),
+                ));
+            }
+        }
+        found
+    }
+
+    /// Whether `step` inserts a row for each row of the original, and reads the columns to which `key` refers.
+    fn copies_every_key(&self, step: &Step, key: &ForeignKey) -> bool {
+        let Some(batched) = step.batched().filter(|batched| batched.query.takes_every_row()) else {
+            return false;
+        };
+        batched.verb == Verb::Insert
+            && batched
+                .clauses
+                .conflict
+                .as_deref()
+                .is_none_or(|word| word != "IGNORE" && word != "REPLACE")
+            && batched
+                .driver()
+                .is_some_and(|driver| self.names.iter().any(|name| same(name, &driver.name)))
+            && key.columns.iter().all(|(_, parent)| batched.query.selects(parent))
+    }
+}
+
+fn names(columns: &[String]) -> String {
+    list(
+        columns
+            .iter()
+            .map(|name| if name.is_empty() { "an expression".to_owned() } else { ident(name) }),
+    )
+}
+
+fn new_constraint<'s>(step: &'s Step, what: &str) -> Finding<'s> {
+    (
+        step,
+        Concern::NewConstraint,
+        format!("{what} is new, so writes of the running version that violate it fail"),
+        "deploy a version that satisfies it first".to_owned(),
+    )
+}

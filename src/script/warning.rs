@@ -1,0 +1,64 @@
+//! The warnings about a SQL file, and their names. Scripts depend on the names, so none is ever renamed.
+
+use crate::derived::plan::Warning;
+use crate::migration::Migration;
+
+words! {
+    /// What a warning is about. The guide describes each.
+    pub enum Concern {
+        /// A table or a view is gone.
+        DroppedTable = "dropped-table",
+        /// A table has another name.
+        RenamedTable = "renamed-table",
+        /// A column is gone.
+        DroppedColumn = "dropped-column",
+        /// A column has another name.
+        RenamedColumn = "renamed-column",
+        /// An `INSERT` must now give a column a value.
+        NotNullWithoutDefault = "not-null-without-default",
+        /// Existing columns get a constraint.
+        NewConstraint = "new-constraint",
+        /// `SQLite` accepts the statement only on an empty table.
+        FailsWithRows = "fails-with-rows",
+        /// A rebuild does not create an index or a unique key again.
+        LostIndex = "lost-index",
+        /// A rebuild does not create a trigger again.
+        LostTrigger = "lost-trigger",
+        /// A rebuild does not declare a foreign key again.
+        LostForeignKey = "lost-foreign-key",
+        /// Rows of other tables may lose their parent.
+        LostChildren = "lost-children",
+        /// A plain `DROP TABLE` would cascade.
+        DropWouldCascade = "drop-would-cascade",
+        /// A view or a trigger no longer compiles.
+        BrokenDependent = "broken-dependent",
+        /// A statement has no online way.
+        BlocksWriters = "blocks-writers",
+        /// In place, a statement writes many times the size of its table.
+        WriteAmplification = "write-amplification",
+        /// A pragma has no effect.
+        IgnoredPragma = "ignored-pragma",
+        /// `rollback` does not undo a write.
+        NotUndone = "not-undone",
+        /// A write of the application can stop the run, or escape it.
+        ConcurrentWrite = "concurrent-write",
+        /// The application's `SQLite` may not be able to use the result.
+        ApplicationSqlite = "application-sqlite",
+    }
+}
+
+impl Concern {
+    /// A warning about the statement in `line`.
+    pub fn warning(self, line: usize, message: String, remedy: impl Into<String>) -> Warning {
+        Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() }
+    }
+}
+
+/// The names in the file's comments of the form `-- dotfill: allow NAME, NAME`.
+pub(super) fn allowed(migration: &Migration) -> Vec<&str> {
+    let lists = migration.text.lines().filter_map(|line| {
+        let comment = line.trim_start().strip_prefix("--")?.trim_start();
+        comment.strip_prefix("dotfill:")?.trim_start().strip_prefix("allow ")
+    });
+    lists.flat_map(|names| names.split([',', ' ', '\t'])).collect()
+}

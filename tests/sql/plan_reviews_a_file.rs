@@ -1,0 +1,125 @@
+//! `plan` warns of what a file breaks or loses, by the schema alone.
+
+use dotfill::engine::{self, ScriptPlan};
+
+use crate::scene::{HUNDRED, Scene};
+
+const SCHEMA: &str = "
+    CREATE TABLE p (id INTEGER PRIMARY KEY, code TEXT NOT NULL UNIQUE, n CHECK (n > 0), o REFERENCES other);
+    CREATE INDEX p_n ON p (n);
+    CREATE TABLE other (id INTEGER PRIMARY KEY, x);
+    CREATE TABLE log (what);
+    CREATE TRIGGER g AFTER DELETE ON p BEGIN INSERT INTO log VALUES (old.id); END;
+    CREATE TABLE c (p REFERENCES p ON DELETE CASCADE);
+    CREATE TABLE lone (a);
+    CREATE VIEW v AS SELECT a FROM lone;";
+
+const COLUMNS: &str = "id INTEGER PRIMARY KEY, code TEXT NOT NULL UNIQUE, \"n\" CHECK ((\"n\" > 0)), o REFERENCES other";
+const AGAIN: &str =
+    "CREATE INDEX p_n ON p (n); CREATE TRIGGER g AFTER DELETE ON p BEGIN SELECT 1; END;";
+
+fn plan(schema: &str, sql: &str) -> ScriptPlan {
+    let scene = Scene::new(schema, sql);
+    engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect(sql)
+}
+
+fn rebuild(columns: &str, select: &str, more: &str) -> String {
+    format!(
+        "PRAGMA foreign_keys = OFF; CREATE TABLE new ({columns}); INSERT INTO new SELECT {select};
+         DROP TABLE p; ALTER TABLE new RENAME TO p; {more}"
+    )
+}
+
+#[test]
+fn each_warning_has_its_name() {
+    let faithful = rebuild(COLUMNS, "* FROM p", AGAIN);
+    for (sql, expected) in [
+        (
+            "ALTER TABLE p ADD z NOT NULL DEFAULT 0; ALTER TABLE p ADD y; CREATE UNIQUE INDEX i ON p (y); UPDATE p SET z = 1",
+            "",
+        ),
+        (
+            "CREATE TABLE k (a NOT NULL, b); ALTER TABLE k DROP b; DROP TABLE k; DROP INDEX p_n; DROP TRIGGER g",
+            "",
+        ),
+        ("ALTER TABLE other DROP x", "dropped-column"),
+        ("-- dotfill: allow lost-index, dropped-column\nALTER TABLE other DROP x", ""),
+        ("ALTER TABLE p RENAME n TO m", "renamed-column"),
+        ("ALTER TABLE c RENAME TO d", "renamed-table"),
+        ("ALTER TABLE c RENAME TO d; CREATE VIEW c AS SELECT * FROM d", ""),
+        ("DROP VIEW v", "dropped-table"),
+        ("DROP TABLE lone", "broken-dependent dropped-table"),
+        ("DROP TABLE log", "broken-dependent dropped-table"),
+        ("DROP TABLE other", "dropped-table lost-children"),
+        ("ALTER TABLE other ADD z NOT NULL", "fails-with-rows not-null-without-default"),
+        ("ALTER TABLE other ADD z DEFAULT CURRENT_TIMESTAMP", "fails-with-rows"),
+        ("CREATE UNIQUE INDEX i ON other (x)", "new-constraint"),
+        ("CREATE UNIQUE INDEX i ON other (x, id)", ""),
+        ("REINDEX; PRAGMA foreign_key = off", "blocks-writers ignored-pragma"),
+        (&faithful, ""),
+        (&faithful.replace("OFF", "ON"), "drop-would-cascade"),
+        (&rebuild(COLUMNS, "* FROM p", ""), "lost-index lost-trigger"),
+        (&format!("DROP INDEX p_n; DROP TRIGGER g; {}", rebuild(COLUMNS, "* FROM p", "")), ""),
+        (&rebuild(COLUMNS, "* FROM p WHERE n > 5", AGAIN), "lost-children"),
+        (&rebuild(COLUMNS, "NULL, code, n, o FROM p", AGAIN), "lost-children"),
+        (
+            &rebuild("id INTEGER PRIMARY KEY, code, n, o", "* FROM p", AGAIN),
+            "lost-foreign-key lost-index",
+        ),
+        (&rebuild(&COLUMNS.replace("> 0", "> 1"), "* FROM p", AGAIN), "new-constraint"),
+        (&rebuild(&format!("{COLUMNS} NOT NULL"), "* FROM p", AGAIN), "not-null-without-default"),
+        (
+            &format!(
+                "ALTER TABLE p RENAME TO old; CREATE TABLE p ({COLUMNS}); INSERT INTO p SELECT * FROM old; DROP TABLE old; {AGAIN}"
+            ),
+            "lost-children",
+        ),
+    ] {
+        let plan = plan(SCHEMA, sql);
+        let mut names: Vec<&str> = plan.warnings.iter().map(|one| one.name.as_str()).collect();
+        names.sort_unstable();
+        assert_eq!(names.join(" "), expected, "{sql}\n{:#?}", plan.warnings);
+    }
+}
+
+#[test]
+fn a_denied_warning_fails_the_command() {
+    let scene = Scene::new(SCHEMA, "UPDATE other SET x = 1;\nALTER TABLE other DROP x");
+    let plan = |denied: &str| {
+        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_dotfill"));
+        command
+            .arg("plan")
+            .arg(&scene.file)
+            .arg("--db")
+            .arg(&scene.db)
+            .args(["--json", "--deny", denied]);
+        let output = command.output().expect("dotfill");
+        (
+            output.status.code(),
+            serde_json::from_slice::<serde_json::Value>(&output.stdout).unwrap_or_default(),
+        )
+    };
+    let (code, json) = plan("lost-index,dropped-column");
+    assert_eq!((code, &json["warnings"][0]["line"]), (Some(6), &2.into()), "{json}");
+    assert_eq!(json["warnings"][0]["name"], "dropped-column");
+    assert_eq!(
+        [plan("all").0, plan("lost-index").0, plan("droped-column").0],
+        [Some(6), Some(0), Some(2)]
+    );
+}
+
+#[test]
+fn a_search_index_is_not_rebuilt_in_an_instant() {
+    let schema = format!("{HUNDRED} UPDATE t SET note = hex(zeroblob(5000));");
+    let sql = "CREATE VIRTUAL TABLE f USING fts5(note, content='t', content_rowid='id'); INSERT INTO f (f) VALUES ('rebuild')";
+    assert!(plan(&schema, sql).statements[1].seconds > 0.01);
+}
+
+#[test]
+fn temporary_tables_and_pragmas_are_tried() {
+    let sql = "PRAGMA user_version = 2; CREATE TEMP TABLE x AS SELECT id FROM t WHERE n < 4;
+               DELETE FROM t WHERE id IN (SELECT id FROM x); PRAGMA optimize";
+    let plan = plan(HUNDRED, sql);
+    assert!(plan.statements.iter().all(|one| one.failure.is_none()), "{plan:?}");
+    assert_eq!(plan.statements[2].rows_matching, 3);
+}
