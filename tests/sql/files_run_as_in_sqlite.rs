@@ -31,7 +31,7 @@ fn the_result_is_sqlites_and_can_be_rolled_back() {
         "BEGIN; UPDATE c SET p = p + 10; UPDATE p SET id = id + 10; COMMIT",
         "PRAGMA case_sensitive_like = ON; UPDATE p SET more = name LIKE 'b%'",
         "CREATE TABLE k (a CHECK (a > 50)); PRAGMA ignore_check_constraints = 1; INSERT INTO k SELECT n FROM t;
-         PRAGMA ignore_check_constraints = 0; DELETE FROM k WHERE a <= 50",
+         UPDATE p SET more = (SELECT count(*) FROM k); DROP TABLE k",
         "PRAGMA cache_size = -2000; PRAGMA synchronous = OFF; PRAGMA journal_mode = WAL; PRAGMA table_info(t); PRAGMA nonsense = 1;
          UPDATE t SET n = 1; ANALYZE; REINDEX; PRAGMA optimize; PRAGMA integrity_check; PRAGMA wal_checkpoint(TRUNCATE)",
         "CREATE TABLE b (id INTEGER PRIMARY KEY, name); INSERT INTO b (name) SELECT name FROM p",
