@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::{ToSqlOutput, ValueRef};
 
-use super::sql_tokens::{items, tokens};
+use super::sql_tokens::{Token, items, tokens};
 use super::{DbError, Doing};
 
 /// The date functions, with the first of their arguments that is a time, and the first modifier.
@@ -29,6 +29,23 @@ const GUARDS: [(&str, &[&str]); 2] = [
     ("_dotfill_time", &["now", "subsec", "subsecond"]),
     ("_dotfill_modifier", &["localtime", "utc"]),
 ];
+
+/// Whether a date function among `tokens` reads the clock whatever the row holds: it has no time, or a constant that
+/// [`guarded`] would refuse as a value.
+pub(crate) fn is_read_by_constant(tokens: &[Token]) -> bool {
+    let is_refused = |argument: &&[Token]| {
+        let text = if let [(only, _)] = argument { only.trim_matches('\'') } else { "" };
+        let mut refused = GUARDS.iter().flat_map(|(_, texts)| texts.iter());
+        argument.is_empty() || refused.any(|one| one.eq_ignore_ascii_case(text))
+    };
+    tokens.windows(2).enumerate().any(|(at, pair)| {
+        let clock = CLOCKS.iter().find(|(name, ..)| *name == pair[0].0 && pair[1].0 == "(");
+        clock.is_some_and(|(_, time, _)| {
+            let arguments = items(&tokens[at..]).0;
+            arguments.len() <= *time || arguments.iter().any(is_refused)
+        })
+    })
+}
 
 /// `expression`, which fails for a row that has a date function read the clock.
 pub fn guarded(expression: &str) -> String {

@@ -64,5 +64,5 @@ pub(crate) use sql::{Sql, cells, each_row, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{
-    Column, KeyColumn, KeyKind, ScanKey, ScanTerm, definition, has_table, relation, rows_of,
+    Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table, relation, rows_of,
 };

@@ -133,7 +133,7 @@ pub struct Table {
 }
 
 /// The names of the rowid, unless a column has them.
-pub(super) const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
+pub(crate) const ROWID: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 impl Table {
     /// Reads the description of `name`, whatever its case.

@@ -1,12 +1,37 @@
 //! Builds and drops whole b-trees without a long lock. It knows the job, but none of its engines.
-
+//!
+//! ```text
+//! table --scan, sort--> runs --merge--> holder      other threads; the writer appends in small transactions
+//!       --triggers--> old values -----> holder      only if the application writes the table
+//!       <-----------compare-----------> holder      in one snapshot
+//!                                       holder ---> index, by an edit of `sqlite_schema`
+//! ```
+//! A drop goes the other way: the b-tree becomes a [`holder`], which is emptied in key order.
+//!
+//! # State (version 1)
+//! `_dotfill_btrees(n, migration, name, digest, stage, loaded, has_nulls)` has one row for each holder, and exists only
+//! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the triggers.
+//! `stage` is `loading`, `loaded` or `dropping`, and `loaded` is the sort key of the last entry that was loaded. `n` names the
+//! table `_dotfill_btree_<n>`, its index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
 #![allow(dead_code)]
 
+mod batch;
+mod build;
+mod compare;
+mod definition;
+mod entry;
+mod holder;
+mod layout;
+mod load;
+mod remove;
+mod runs;
 pub(crate) mod schema;
+mod sort;
+mod write_log;
 
-use crate::db::{Doing, quote};
-use crate::job::Job;
-use crate::job::error::Result;
+pub(crate) use build::{build, build_recorded};
+pub(crate) use holder::{forget, is_building, is_recording_writes};
+pub(crate) use remove::{LargeIndex, abandon, drop_index, drop_table, finish_drops};
 
 /// An index to build.
 #[derive(Debug, Clone)]
@@ -22,36 +47,4 @@ pub(crate) struct NewIndex {
 pub(crate) enum Writers {
     Nobody,
     Application,
-}
-
-/// Builds those of `indexes` that do not exist.
-pub(crate) fn build(job: &mut Job<'_>, indexes: &[NewIndex], _writers: Writers) -> Result<()> {
-    for index in indexes {
-        if crate::db::definition(job.conn(), "index", &index.name)?.is_none() {
-            run(job, &index.sql)?;
-        }
-    }
-    Ok(())
-}
-
-/// Drops a table of ours, if it exists.
-pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
-    run(job, &format!("DROP TABLE IF EXISTS {}", quote::ident(name)))
-}
-
-/// Drops an index, if it exists.
-pub(crate) fn drop_index(job: &mut Job<'_>, name: &str) -> Result<()> {
-    run(job, &format!("DROP INDEX IF EXISTS {}", quote::ident(name)))
-}
-
-/// Removes the half-built and half-dropped b-trees of the job's migration.
-pub(crate) fn abandon(_job: &mut Job<'_>) -> Result<()> {
-    Ok(())
-}
-
-fn run(job: &mut Job<'_>, sql: &str) -> Result<()> {
-    job.turn()?;
-    let done = job.session.transact_again(|conn| Ok(conn.execute_batch(sql).doing(sql)?))?;
-    job.pace.after_share(done, 0);
-    Ok(())
 }

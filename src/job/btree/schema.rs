@@ -31,6 +31,12 @@ impl Object {
         conn.first(WHAT, &sql, [name], Self::read)
     }
 
+    /// As [`Self::named`], of one that must exist.
+    pub fn existing(conn: &Connection, name: &str) -> Result<Self, DbError> {
+        let found = Self::named(conn, name)?.ok_or(rusqlite::Error::QueryReturnedNoRows);
+        found.doing(format!("find {name} in the schema"))
+    }
+
     /// A table and then its indexes.
     pub fn of_table(conn: &Connection, table: &str) -> Result<Vec<Self>, DbError> {
         let sql = format!(
@@ -52,6 +58,17 @@ pub(crate) fn write(conn: &Connection, objects: &[Object]) -> Result<(), DbError
             let update = "UPDATE main.sqlite_schema SET type = ?2, name = ?3, tbl_name = ?4, rootpage = ?5, sql = ?6 \
                           WHERE rowid = ?1";
             conn.execute(update, (rowid, kind, name, table, root_page, sql)).map(drop)
+        })
+    })
+}
+
+/// As [`write`], and moves the rows to the end of the schema, in this order.
+pub(crate) fn write_last(conn: &Connection, objects: &[Object]) -> Result<(), DbError> {
+    edit(conn, || {
+        objects.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {
+            let insert = "INSERT INTO main.sqlite_schema VALUES (?1, ?2, ?3, ?4, ?5)";
+            conn.execute(insert, (kind, name, table, root_page, sql))?;
+            conn.execute("DELETE FROM main.sqlite_schema WHERE rowid = ?1", [rowid]).map(drop)
         })
     })
 }

@@ -1,0 +1,263 @@
+//! Joins the stages of a build: threads that sort, and the writer that loads, catches up and publishes each index in turn.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crossbeam::channel::{Receiver, bounded};
+use rusqlite::Connection;
+
+use super::compare::{Expected, compare};
+use super::definition::Definition;
+use super::holder::{Holder, Stage};
+use super::layout::{Layout, close_imposters};
+use super::load::{Inserter, load};
+use super::schema::{self, Object};
+use super::sort::{self, Sorted, Sorter};
+use super::write_log::{self, WriteLog};
+use super::{NewIndex, Writers, batch, remove};
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql, threads};
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::job::wal::checkpointing;
+
+const WHAT: &str = "build an index";
+
+/// The pages of a table whose index is built by its statement, in about the time of a batch.
+const SMALL_PAGES: u64 = 32;
+/// Threads that sort, at most.
+const THREADS_MAX: usize = 8;
+/// Chunks that wait for the writer.
+const CHUNKS_AHEAD: usize = 64;
+/// How often an index is built that turns out to differ from its table.
+const TRIES: u32 = 3;
+
+/// Runs in the transaction in which an index appears. It must call its second argument, which makes it appear.
+pub(crate) type Record<'r> = &'r mut dyn FnMut(&Connection, &mut dyn FnMut() -> Result<()>) -> Result<()>;
+
+/// Builds those of `indexes` that do not exist, and continues where an earlier run has stopped.
+///
+/// # Errors
+/// [`RunError::Index`] naming rows that an index does not allow; nothing is left of the unfinished indexes then.
+/// [`RunError::SchemaChanged`] if somebody else has changed the schema: accept it and call again, which loses no work.
+pub(crate) fn build(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers) -> Result<()> {
+    build_recorded(job, indexes, writers, &mut |_, create| create())
+}
+
+/// As [`build`], for a caller that records each index in the transaction that creates it.
+pub(crate) fn build_recorded(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers, record: Record<'_>) -> Result<()> {
+    let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
+    sort::equip(job.conn())?;
+    let built = checkpointing(&db, &kicked, || {
+        let built = build_until_equal(job, indexes, writers, record);
+        if let Err(RunError::Index { .. }) = built {
+            for index in indexes {
+                remove::discard(job, &|holder| holder.name.eq_ignore_ascii_case(&index.name))?;
+            }
+        }
+        built
+    });
+    close_imposters(job.conn())?;
+    match built {
+        // A reader may meet the new schema before the writer does.
+        Err(RunError::Db(_)) if job.session.schema_changed()? => Err(RunError::SchemaChanged),
+        built => built,
+    }
+}
+
+fn build_until_equal(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers, record: Record<'_>) -> Result<()> {
+    for attempt in 1.. {
+        let mut pending = Vec::new();
+        for index in indexes {
+            pending.extend(begin(job, index, writers, record)?);
+        }
+        let (definitions, mut holders): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
+        let Some(differing) = build_all(job, (&definitions, &mut holders), writers, record)? else { break };
+        let index = &definitions[differing];
+        if attempt == TRIES {
+            return Err(index.problem(
+                "the table is written without triggers, for example through BLOB handles; nothing was built: pause \
+                 those writes, then repeat the command"
+                    .to_owned(),
+            ));
+        }
+        job.monitor.note(&format!("index {} differs from its table: it is built again", ident(&index.name)));
+        remove::discard(job, &|holder| holder.name == index.name)?;
+    }
+    Ok(())
+}
+
+/// Returns the holder in which `index` is to be built; `None` if the index exists by then.
+fn begin(job: &mut Job<'_>, index: &NewIndex, writers: Writers, record: Record<'_>) -> Result<Option<(Definition, Holder)>> {
+    let is_its = |holder: &Holder| holder.name.eq_ignore_ascii_case(&index.name);
+    if db::definition(job.conn(), "index", &index.name)?.is_some() {
+        return remove::discard(job, &is_its).map(|()| None);
+    }
+    let table = Object::named(job.conn(), &index.table)?.map_or_else(String::new, |table| table.name);
+    let is_small = batch::count_pages(job.conn(), &table, SMALL_PAGES)? < SMALL_PAGES;
+    if is_small {
+        match run_statement(job, index, record) {
+            // The build in batches names the rows.
+            Err(RunError::Db(error)) if error.is_row_error() => {}
+            done => return done.and_then(|()| remove::discard(job, &is_its)).map(|()| None),
+        }
+    }
+    let Some(definition) = define(job, index)? else {
+        if !is_small {
+            job.monitor.warn(&format!(
+                "index {} cannot be built in batches, because it reads the rowid or needs a function or a collation \
+                 that SQLite does not have: other connections cannot write until it is built",
+                ident(&index.name)
+            ));
+        }
+        remove::discard(job, &is_its)?;
+        return run_statement(job, index, record).map(|()| None);
+    };
+    let digest = digest(job.conn(), &definition, writers)?;
+    for holder in Holder::all(job.conn(), job.id())? {
+        if holder.digest == digest && is_intact(job.conn(), (&definition, &holder), writers)? {
+            return Ok(Some((definition, holder)));
+        }
+    }
+    remove::discard(job, &is_its)?;
+    let id = job.id();
+    let holder = batch::transact(job, |conn, _| {
+        let holder = Holder::insert(conn, id, (&definition.name, &digest), Stage::Loading)?;
+        let mut statements = vec![definition.layout.table(&holder.table()), holder.index_sql(&definition.layout)];
+        if writers == Writers::Application {
+            statements.push(write_log::table(conn, &definition, &holder.write_log())?);
+            let triggers = write_log::triggers(conn, &definition, &holder.write_log())?;
+            statements.extend(triggers.into_iter().map(|(_, sql)| sql));
+        }
+        statements.iter().try_for_each(|sql| conn.execute_batch(sql)).doing(WHAT)?;
+        Ok(holder)
+    })?;
+    Ok(Some((definition, holder)))
+}
+
+fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Result<()> {
+    let what = format!("build index {}", ident(&index.name));
+    batch::transact(job, |conn, _| record(conn, &mut || Ok(conn.execute_batch(&index.sql).doing(&what)?)))
+}
+
+fn define(job: &Job<'_>, index: &NewIndex) -> Result<Option<Definition>> {
+    let Some(definition) = Definition::read(job.conn(), index)? else { return Ok(None) };
+    let fits = job.pace.readers.read(|conn| {
+        sort::equip(conn)?;
+        Ok(definition.can_be_evaluated(conn)?)
+    })?;
+    Ok(fits.then_some(definition))
+}
+
+fn digest(conn: &Connection, index: &Definition, writers: Writers) -> Result<String, DbError> {
+    let table = db::definition(conn, "table", &index.table.name)?.unwrap_or_default();
+    let is_logged = u8::from(writers == Writers::Application);
+    Ok(blake3::hash(format!("{table}\0{}\0{is_logged}", index.sql).as_bytes()).to_hex().to_string())
+}
+
+/// Whether the objects of `holder` exist, and its triggers record every write.
+fn is_intact(conn: &Connection, (index, holder): (&Definition, &Holder), writers: Writers) -> Result<bool, DbError> {
+    let log = holder.write_log();
+    let is_logged = || Ok::<_, DbError>(db::has_table(conn, &log)? && holder.triggers(conn)? == write_log::triggers(conn, index, &log)?);
+    Ok(holder.stage != Stage::Dropping
+        && Object::named(conn, &holder.index())?.is_some()
+        && (writers == Writers::Nobody || is_logged()?))
+}
+
+/// Builds the indexes in turn, while the next ones are sorted. Stops at one that differs from its table, and returns it.
+fn build_all(job: &mut Job<'_>, (indexes, holders): (&[Definition], &mut [Holder]), writers: Writers, record: Record<'_>) -> Result<Option<usize>> {
+    let (readers, db, leave) = (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
+    let folder = db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let threads = job.threads().min(THREADS_MAX);
+    let workers = threads.min(indexes.len()).max(1);
+    let sorter = Sorter { readers: &readers, folder, scanners: threads / workers, threads, leave: &leave };
+    let (mut tasks, mut receivers) = (vec![Vec::new(); workers], Vec::new());
+    for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {
+        let (out, sorted) = bounded(CHUNKS_AHEAD);
+        if holder.stage == Stage::Loading {
+            tasks[at % workers].push((index, holder.loaded.clone(), out));
+        }
+        receivers.push(sorted);
+    }
+    std::thread::scope(|scope| {
+        let work = || {
+            for tasks in tasks.into_iter().filter(|tasks| !tasks.is_empty()) {
+                threads::spawn(scope, move || {
+                    for (index, loaded, out) in tasks {
+                        if let Err(error) = sorter.sort(index, &loaded, &out) {
+                            // Nobody listens if the writer has failed first.
+                            let _ = out.send(Err(error));
+                        }
+                    }
+                })?;
+            }
+            for (at, (holder, sorted)) in holders.iter_mut().zip(receivers).enumerate() {
+                if !build_one(job, (&indexes[at], holder), &sorted, writers, record)? {
+                    return Ok(Some(at));
+                }
+            }
+            Ok(None)
+        };
+        let done = work();
+        leave.store(true, Ordering::Relaxed);
+        done
+    })
+}
+
+/// Returns false, and has published nothing, if the entries differ from the table.
+fn build_one(job: &mut Job<'_>, (index, holder): (&Definition, &mut Holder), sorted: &Receiver<Result<Sorted>>, writers: Writers, record: Record<'_>) -> Result<bool> {
+    let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
+    let mut expected = Expected::Table(log.as_ref());
+    if holder.stage == Stage::Loading {
+        let scanned = load(job, index, holder, sorted, log.is_some())?;
+        if log.is_none() {
+            expected = Expected::Scanned(scanned);
+        }
+    }
+    let mut inserter = Inserter::new(index);
+    if let Some(log) = &log {
+        while !batch::transact(job, |conn, budget| {
+            inserter.open(conn, holder)?;
+            log.apply(conn, holder, &mut inserter, budget)
+        })? {}
+    }
+    let Some(entries) = compare(job, index, holder, expected)? else { return Ok(false) };
+    let mut had_entries = entries > 0;
+    loop {
+        let published = batch::transact(job, |conn, budget| {
+            inserter.open(conn, holder)?;
+            let any = format!("SELECT 1 FROM {}", inserter.table);
+            // REINDEX empties a holder with NULLs, and does not change the schema's version.
+            if had_entries && !conn.has(WHAT, &any, [])? {
+                return Ok(Some(false));
+            }
+            if let Some(log) = &log
+                && !log.apply(conn, holder, &mut inserter, budget)?
+            {
+                had_entries = conn.has(WHAT, &any, [])?;
+                return Ok(None);
+            }
+            record(conn, &mut || publish(conn, index, holder))?;
+            Ok(Some(true))
+        })?;
+        if let Some(published) = published {
+            return Ok(published);
+        }
+    }
+}
+
+/// Makes the holder's b-tree the index, inside the caller's transaction.
+fn publish(conn: &Connection, index: &Definition, holder: &mut Holder) -> Result<()> {
+    if let Some(other) = Object::named(conn, &index.name)? {
+        return Err(index.problem(format!("there is already a {} of that name; rename one of the two", other.kind)));
+    }
+    let held = Layout::read(conn, &holder.table())?;
+    let [table, entries] = holder.with_entries_in_index(conn)?;
+    let (name, sql) = (index.name.clone(), Some(index.sql.clone()));
+    schema::write_last(conn, &[table, Object { name, table: index.table.name.clone(), sql, ..entries }])?;
+    if Layout::read(conn, &index.name)? != held {
+        return Err(index.problem("SQLite orders it differently than expected; nothing was built: please report this".to_owned()));
+    }
+    Ok(holder.remove(conn)?)
+}

@@ -1,0 +1,221 @@
+//! What an index holds for each row of its table, as SQL that any of our connections can run.
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Params, params_from_iter};
+
+use super::NewIndex;
+use super::entry::{self, Encoding};
+use super::layout::Layout;
+use crate::db::quote::{all, ident, list, shown};
+use crate::db::sql_tokens::{Token, items, tokens};
+use crate::db::{self, DbError, Doing, Position, Range, Sql, Table, clock};
+use crate::job::error::{Result, RunError};
+
+const WHAT: &str = "read the entries of an index";
+
+/// An index that can be built in batches.
+#[derive(Debug)]
+pub(super) struct Definition {
+    pub name: String,
+    pub table: Table,
+    /// The statement as `sqlite_schema` stores it.
+    pub sql: String,
+    pub layout: Layout,
+    pub encoding: Encoding,
+    /// How many fields must differ between rows; 0 unless the index is unique.
+    pub unique: usize,
+    /// The columns on which an entry depends.
+    pub reads: Vec<String>,
+    /// The SQL of each field.
+    values: Vec<String>,
+    filter: String,
+    /// For each term of the table's order, the field that holds it.
+    row_key: Vec<usize>,
+}
+
+impl Definition {
+    /// Returns `None` if only the statement itself can build the index, or can say what is wrong with it.
+    pub fn read(conn: &Connection, index: &NewIndex) -> Result<Option<Self>, DbError> {
+        let table = match Table::read_to_index(conn, &index.table) {
+            Err(DbError::Unusable { .. }) => return Ok(None),
+            table => table?,
+        };
+        let scratch = Connection::open_in_memory().doing(WHAT)?;
+        let create = db::definition(conn, "table", &table.name)?.unwrap_or_default();
+        if [&create, &index.sql].into_iter().any(|sql| db::absent::imitate(&scratch, sql).is_err()) {
+            return Ok(None);
+        }
+        let stored = super::schema::Object::existing(&scratch, &index.name)?;
+        let sql = stored.sql.unwrap_or_default();
+        let words = tokens(&sql);
+        let (terms, rest) = items(&words);
+        let layout = Layout::read(&scratch, &index.name)?;
+        let Some(layout) = layout.filter(|_| depends_on_columns_only(&table, &terms, rest)) else {
+            return Ok(None);
+        };
+        let fields = "SELECT cid, name FROM pragma_index_xinfo(?1) ORDER BY seqno";
+        let fields: Vec<(i64, Option<String>)> =
+            scratch.all(WHAT, fields, [&index.name], |row| row.try_into())?;
+        let mut reads: Vec<String> = fields.iter().filter_map(|(_, name)| name.clone()).collect();
+        let mut render =
+            |part: &[Token]| clock::guarded(&db::replace::expression(&table, &sql, part, &mut reads));
+        // Only a WHERE clause can follow the terms.
+        let filter = rest.get(1..).map_or_else(|| "1".to_owned(), &mut render);
+        let value = |(at, field): (usize, &(i64, Option<String>))| match (field, terms.get(at)) {
+            ((_, Some(column)), _) => ident(column),
+            ((-2, _), Some(term)) => render(without_direction(term)),
+            _ => table.scan.terms[0].sql.clone(),
+        };
+        let values: Vec<String> = fields.iter().enumerate().map(value).collect();
+        let field_of = |sql: &String| values.iter().rposition(|value| value == sql);
+        let row_key = table.scan.terms.iter().map(|term| field_of(&term.sql));
+        let Some(row_key) = row_key.collect() else { return Ok(None) };
+        let unique = if words.get(1).is_some_and(|(word, _)| word == "unique") { terms.len() } else { 0 };
+        Ok(Some(Self {
+            name: stored.name,
+            encoding: Encoding::of(conn)?,
+            reads: table.with_bases(&reads),
+            table,
+            sql,
+            layout,
+            unique,
+            values,
+            filter,
+            row_key,
+        }))
+    }
+
+    /// Whether `reader` has every function and collation that the entries need, and [`Self::reads`] every column.
+    pub fn can_be_evaluated(&self, reader: &Connection) -> Result<bool, DbError> {
+        let table = self.table.sql();
+        let key = self.table.scan.terms.iter().map(|term| term.sql.clone());
+        let rows = format!("(SELECT {} FROM {table}) AS {table}", self.name_columns(key, |_, name| ident(name)));
+        let sql = self.select(&rows, "1");
+        match reader.prepare(&sql) {
+            Err(error) if db::is_row_error(&error) => Ok(false),
+            prepared => prepared.map(|_| true).doing(WHAT),
+        }
+    }
+
+    /// The result columns of a subquery that stands for the table, from the SQL for its `key` and for each of [`Self::reads`].
+    pub fn name_columns(&self, key: impl Iterator<Item = String>, read: impl Fn(usize, &str) -> String) -> String {
+        let reads = self.reads.iter().enumerate().map(|(at, name)| (read(at, name), ident(name)));
+        let key = key.zip(self.table.scan.terms.iter().map(|term| term.sql.clone()));
+        let key = key.filter(|(_, name)| !self.reads.iter().any(|read| ident(read) == *name));
+        list(reads.chain(key).map(|(value, name)| format!("{value} AS {name}")))
+    }
+
+    /// Selects the entries of the rows of `from` that meet `condition`.
+    pub fn select(&self, from: &str, condition: &str) -> String {
+        let values = list(self.values.iter().map(|value| self.encoding.read(value)));
+        format!("SELECT {values} FROM {from} WHERE {condition} AND {}", self.filter)
+    }
+
+    /// Selects the entries that an imposter holds.
+    pub fn select_held(&self, imposter: &str) -> String {
+        let values = self.layout.columns().map(|name| self.encoding.read(&name));
+        format!("SELECT {} FROM {imposter}", list(values))
+    }
+
+    /// Hands the entry of each row in `range` to `take`.
+    ///
+    /// # Errors
+    /// [`RunError::Index`] naming the row for which an expression fails.
+    pub fn scan(&self, conn: &Connection, range: &Range, take: &mut dyn FnMut(&[u8])) -> Result<()> {
+        let from = format!("{} NOT INDEXED", self.table.sql());
+        let (sql, mut entry) = (self.select(&from, &self.table.scan.within(range)), Vec::new());
+        let scanned = db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
+            entry.clear();
+            entry::push_row(row, self.layout.fields, &mut entry)?;
+            take(&entry);
+            Ok(true)
+        });
+        if scanned.as_ref().is_err_and(DbError::is_row_error) {
+            let mut ranges = db::Splitter::new(&self.table, 1, range.after.clone());
+            while let Some(row) = ranges.next_range(conn)? {
+                let sql = self.select(&self.table.sql(), &self.table.scan.is_at());
+                let found = self.first(conn, &sql, params_from_iter(&row.through.0));
+                found.map_err(|error| self.blame_row(conn, &row.through, error))?;
+            }
+        }
+        Ok(scanned?)
+    }
+
+    /// The first entry that `sql` selects.
+    pub fn first(&self, conn: &Connection, sql: &str, values: impl Params) -> Result<Option<Vec<u8>>, DbError> {
+        conn.first(WHAT, sql, values, |row| {
+            let mut entry = Vec::new();
+            entry::push_row(row, self.layout.fields, &mut entry).map(|()| entry)
+        })
+    }
+
+    /// Whether `entry` is the one that its row has now.
+    pub fn is_current(&self, conn: &Connection, entry: &[u8]) -> Result<bool> {
+        let terms = self.table.scan.terms.iter().zip(1..);
+        let is_at = all(terms.map(|(term, at)| {
+            format!("{}{} = {}", term.sql, term.collate, self.encoding.parameter(at))
+        }));
+        let key = params_from_iter(self.key_values(entry).map(ToSqlOutput::Borrowed));
+        let found = self.first(conn, &self.select(&self.table.sql(), &is_at), key);
+        let found = found.map_err(|error| self.blame_row(conn, &self.row_of(entry), error))?;
+        Ok(found.is_some_and(|current| current == entry))
+    }
+
+    fn key_values<'e>(&self, entry: &'e [u8]) -> impl Iterator<Item = ValueRef<'e>> {
+        self.row_key.iter().filter_map(|at| entry::values(entry).nth(*at))
+    }
+
+    fn row_of(&self, entry: &[u8]) -> Position {
+        Position(self.key_values(entry).map(|value| self.encoding.restore(value)).collect())
+    }
+
+    /// Whether no other row may have the terms of `entry`.
+    pub fn must_be_unique(&self, entry: &[u8]) -> bool {
+        self.unique > 0 && entry::values(entry).take(self.unique).all(|value| value != ValueRef::Null)
+    }
+
+    /// The error for two entries with equal terms.
+    pub fn duplicate(&self, conn: &Connection, one: &[u8], other: &[u8]) -> Result<RunError> {
+        let terms = entry::values(one).take(self.unique).map(|value| self.encoding.restore(value));
+        let key = |entry| self.row_of(entry).key(conn, &self.table);
+        let example = format!("({}) in rows ({}) and ({})", Position(terms.collect()), key(one)?, key(other)?);
+        Ok(self.problem(format!(
+            "UNIQUE constraint failed: several rows have the same ({}), for example {}; nothing was built: correct the \
+             rows, then repeat the command",
+            self.values[..self.unique].join(", "),
+            shown(&example)
+        )))
+    }
+
+    /// Names the row in an error of one of its expressions.
+    pub fn blame_row(&self, conn: &Connection, row: &Position, error: DbError) -> RunError {
+        match (&error, row.key(conn, &self.table)) {
+            (DbError::Sql { source, .. }, Ok(key)) if error.is_row_error() => self.problem(format!(
+                "row ({}): {}; correct the row or the expression, then repeat the command",
+                shown(&key.to_string()),
+                db::expr::plain(source)
+            )),
+            _ => error.into(),
+        }
+    }
+
+    pub fn problem(&self, problem: String) -> RunError {
+        RunError::Index { index: self.name.clone(), table: self.table.name.clone(), problem }
+    }
+}
+
+fn without_direction(term: &[Token]) -> &[Token] {
+    match term {
+        [rest @ .., (last, _)] if last == "asc" || last == "desc" => rest,
+        _ => term,
+    }
+}
+
+/// Whether the terms and the condition read neither a hidden rowid nor, through a constant, the clock. `SQLite` refuses the
+/// clock in an index but not in a query; [`clock::guarded`] covers values that come from a row.
+fn depends_on_columns_only(table: &Table, terms: &[&[Token]], condition: &[Token]) -> bool {
+    let is_rowid = |word: &str| db::ROWID.contains(&word) && table.column(word).is_none();
+    terms.iter().copied().chain([condition]).all(|part| {
+        !part.iter().any(|(word, _)| is_rowid(word)) && !clock::is_read_by_constant(part)
+    })
+}

@@ -1,0 +1,124 @@
+//! How a b-tree orders its records, and the imposter table through which one connection reads and writes them.
+//!
+//! An index has the format of a `WITHOUT ROWID` table whose key is the index's terms and then the row's key. An imposter is
+//! such a table that exists only in one connection's copy of the schema; unlike a real one, it accepts NULL in its key.
+//! `SQLite`'s RBU extension writes indexes in the same way.
+
+use rusqlite::{Connection, ffi};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::db::quote::list;
+use crate::db::{DbError, Doing, Sql};
+
+const WHAT: &str = "open the b-tree of an index";
+
+words! {
+    /// The collations that every connection has.
+    pub enum Collation {
+        /// Compares bytes.
+        Binary = "BINARY",
+        /// Ignores the case of ASCII letters.
+        NoCase = "NOCASE",
+        /// Ignores spaces at the end.
+        RTrim = "RTRIM",
+    }
+}
+
+impl Collation {
+    /// `None` for a collation that only the application has.
+    pub fn named(name: &str) -> Option<Self> {
+        let all = [Self::Binary, Self::NoCase, Self::RTrim];
+        all.into_iter().find(|one| one.as_str().eq_ignore_ascii_case(name))
+    }
+}
+
+/// One field of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Field {
+    pub collation: Collation,
+    pub descending: bool,
+}
+
+/// The records of a b-tree, whose fields are called `c0, c1, ..`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Layout {
+    /// Empty if the key is a rowid.
+    pub key: Vec<Field>,
+    /// All fields, including those of the key.
+    pub fields: usize,
+}
+
+impl Layout {
+    /// That of a table or an index; `None` if its order needs a collation that only the application has.
+    pub fn read(conn: &Connection, name: &str) -> Result<Option<Self>, DbError> {
+        let sql = "SELECT count(*) FROM pragma_table_xinfo(?1) WHERE hidden <> 2";
+        let columns: usize = conn.value(WHAT, sql, [name])?;
+        let sql = "SELECT coll, \"desc\" FROM pragma_index_xinfo(?1) WHERE key OR ?2 = 0 ORDER BY seqno";
+        let key = conn.all(WHAT, sql, (name, columns), |row| {
+            let (name, descending): (String, bool) = row.try_into()?;
+            Ok(Collation::named(&name).map(|collation| Field { collation, descending }))
+        })?;
+        // A key may have a column twice, with two collations.
+        let sql = "SELECT count(*) FROM pragma_index_xinfo(?1)";
+        let fields = columns.max(conn.value(WHAT, sql, [name])?);
+        Ok(key.into_iter().collect::<Option<_>>().map(|key| Self { key, fields }))
+    }
+
+    /// The names of the fields of the key.
+    pub fn columns(&self) -> impl Iterator<Item = String> + use<> {
+        (0..self.key.len()).map(|at| format!("c{at}"))
+    }
+
+    /// The key, as `ORDER BY` takes it.
+    pub fn order(&self) -> String {
+        let terms = self.columns().zip(&self.key);
+        list(terms.map(|(name, field)| name + if field.descending { " DESC" } else { "" }))
+    }
+
+    /// The statement that creates a table with this layout.
+    pub fn table(&self, name: &str) -> String {
+        let columns = list((0..self.fields).map(|at| match self.key.get(at) {
+            Some(field) => format!("c{at} COLLATE {}", field.collation),
+            None => format!("c{at}"),
+        }));
+        if self.key.is_empty() {
+            return format!("CREATE TABLE {name} ({columns})");
+        }
+        format!("CREATE TABLE {name} ({columns}, PRIMARY KEY ({})) WITHOUT ROWID", self.order())
+    }
+
+    /// Returns the name of an imposter for the b-tree at `root_page`, which the caller has read in its open transaction.
+    /// The imposter lasts until the connection reads the schema again; see [`close_imposters`].
+    #[expect(unsafe_code, reason = "SQLite makes an imposter through its C interface only")]
+    pub fn open(&self, conn: &Connection, root_page: i64) -> Result<String, DbError> {
+        let name = format!("_dotfill_imposter_{root_page}_{:x}", xxh3_64(self.table("").as_bytes()));
+        if conn.table_exists(Some("main"), name.as_str()).doing(WHAT)? {
+            return Ok(name);
+        }
+        let root_page = u32::try_from(root_page).map_err(|_| rusqlite::Error::InvalidQuery);
+        let root_page = root_page.doing(WHAT)?.cast_signed();
+        let control = |is_on: i32, root_page: i32| {
+            // SAFETY: this operation takes an open connection, the name of a schema and two ints.
+            unsafe {
+                let operation = ffi::SQLITE_TESTCTRL_IMPOSTER;
+                ffi::sqlite3_test_control(operation, conn.handle(), c"main".as_ptr(), is_on, root_page);
+            }
+        };
+        control(1, root_page);
+        let created = conn.execute_batch(&self.table(&name));
+        control(0, 0);
+        created.doing(WHAT)?;
+        // A build of SQLite without that operation has created a real table.
+        if conn.has(WHAT, "SELECT 1 FROM main.sqlite_schema WHERE name = ?1", [&name])? {
+            let problem = "this build of SQLite cannot write an index in batches";
+            let remedy = "build dotfill without SQLITE_UNTESTABLE";
+            return Err(DbError::unusable(conn.path().unwrap_or_default(), problem, remedy));
+        }
+        Ok(name)
+    }
+}
+
+/// Removes the imposters of a connection. That is due before a root page can be freed or moved.
+pub(super) fn close_imposters(conn: &Connection) -> Result<(), DbError> {
+    conn.execute_batch("PRAGMA writable_schema = RESET").doing(WHAT)
+}

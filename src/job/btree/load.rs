@@ -1,0 +1,117 @@
+//! The writer's side of a sort: appends the entries to the holder, many with one statement.
+
+use std::time::Duration;
+
+use crossbeam::channel::{Receiver, RecvTimeoutError};
+use rusqlite::Connection;
+
+use super::batch;
+use super::definition::Definition;
+use super::entry::{self, Checksum};
+use super::holder::{Holder, Stage};
+use super::sort::{Chunk, Sorted};
+use crate::db::quote::list;
+use crate::db::{DbError, Doing};
+use crate::job::error::{Result, RunError};
+use crate::job::{Job, monitor};
+
+/// The entries of one statement, and its parameters at most.
+const STATEMENT_ENTRIES: usize = 128;
+const PARAMETERS_MAX: usize = 2048;
+/// How often the job listens to the operator while it waits for entries.
+const LISTEN_EVERY: Duration = Duration::from_millis(50);
+
+/// Inserts entries into one holder.
+pub(super) struct Inserter<'i> {
+    index: &'i Definition,
+    /// The imposter, and the statements for one entry and for [`Self::many`].
+    pub table: String,
+    sql: [String; 2],
+}
+
+impl<'i> Inserter<'i> {
+    pub fn new(index: &'i Definition) -> Self {
+        Self { index, table: String::new(), sql: Default::default() }
+    }
+
+    fn many(&self) -> usize {
+        (PARAMETERS_MAX / self.index.layout.fields).clamp(1, STATEMENT_ENTRIES)
+    }
+
+    /// Is called first in each transaction.
+    pub fn open(&mut self, conn: &Connection, holder: &Holder) -> Result<(), DbError> {
+        let Definition { layout, encoding, .. } = self.index;
+        let table = holder.open(conn, layout)?;
+        if table != self.table {
+            let row = |at: usize| list((1..=layout.fields).map(|field| encoding.parameter(at * layout.fields + field)));
+            let rows = |count| list((0..count).map(|at| format!("({})", row(at))));
+            self.sql = [1, self.many()].map(|count| format!("INSERT OR IGNORE INTO {table} VALUES {}", rows(count)));
+            self.table = table;
+        }
+        Ok(())
+    }
+
+    /// Inserts those of `count` entries that the holder does not have.
+    pub fn insert(&mut self, conn: &Connection, holder: &mut Holder, (entries, count, has_null): (&[u8], usize, bool)) -> Result<(), DbError> {
+        if has_null && !holder.has_nulls {
+            holder.admit_nulls(conn)?;
+            self.open(conn, holder)?;
+        }
+        let what = "load the entries of an index";
+        let mut values = entry::values(entries);
+        for (sql, times) in [(&self.sql[1], count / self.many()), (&self.sql[0], count % self.many())] {
+            if times > 0 {
+                let mut statement = conn.prepare_cached(sql).doing(what)?;
+                for _ in 0..times {
+                    entry::bind(&mut statement, &mut values).and_then(|()| statement.raw_execute()).doing(what)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Loads all that `sorted` delivers. Returns the checksum of the entries that were read from the table.
+///
+/// With `counts_rows`, each entry counts as a row for the job's limits.
+pub(super) fn load(job: &mut Job<'_>, index: &Definition, holder: &mut Holder, sorted: &Receiver<Result<Sorted>>, counts_rows: bool) -> Result<Checksum> {
+    job.pace.stage(monitor::Stage::Building, 0, 0);
+    let (mut inserter, mut checksum) = (Inserter::new(index), Checksum::default());
+    while holder.stage == Stage::Loading {
+        let mut next = match sorted.recv_timeout(LISTEN_EVERY) {
+            Ok(Ok(Sorted::Scanned(all))) => {
+                checksum = all;
+                job.pace.total(all.entries);
+                continue;
+            }
+            Ok(message) => Some(message?),
+            Err(RecvTimeoutError::Timeout) => {
+                job.pace.idle(&mut job.session, Duration::from_micros(1))?;
+                continue;
+            }
+            Err(RecvTimeoutError::Disconnected) => return Err(RunError::Panicked { doing: "sorting" }),
+        };
+        let passed = batch::transact(job, |conn, budget| {
+            inserter.open(conn, holder)?;
+            let mut passed = 0;
+            while let Some(message) = next.take() {
+                let Sorted::Chunk(Chunk { entries, count, skipped, last_key, has_null }) = message else {
+                    holder.stage = Stage::Loaded;
+                    break;
+                };
+                inserter.insert(conn, holder, (&entries, count, has_null))?;
+                passed += skipped + count as u64;
+                if count > 0 {
+                    holder.loaded = last_key;
+                }
+                if budget.spend(if counts_rows { count as u64 } else { 0 }, entries.len() as u64) {
+                    next = sorted.recv_timeout(budget.time / 16).ok().transpose()?;
+                }
+            }
+            holder.save(conn)?;
+            Ok(passed)
+        })?;
+        job.pace.passed(passed);
+    }
+    Ok(checksum)
+}

@@ -1,0 +1,274 @@
+//! Drops tables and indexes without a long lock.
+//!
+//! Deleting a table's rows dirties a page of each index for each row. So one short transaction turns every b-tree into a
+//! holder of its own, and each of those is emptied from its first key on. `DROP` frees pages without writing them, and is
+//! used as soon as it delays nobody.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::batch::{self, count_pages};
+use super::holder::{Holder, Stage};
+use super::layout::{Field, Layout, close_imposters};
+use super::schema::{self, Object};
+use crate::db::crdt::reader;
+use crate::db::quote::{all, ident, list};
+use crate::db::{self, Datum, DbError, Doing, Sql};
+use crate::job::Job;
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
+use crate::job::wal::checkpointing;
+
+const WHAT: &str = "drop a table or an index";
+
+/// The bytes that one `DROP` may free while others use the database, which takes a few milliseconds.
+const DROP_BYTES: u64 = 8 << 20;
+/// The same with `secure_delete`, which writes every page that is freed.
+const SECURE_DROP_BYTES: u64 = 256 << 10;
+/// How often a drop continues after somebody else has changed the schema.
+const RESTARTS: u32 = 1000;
+
+/// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
+pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
+    repeat_on_schema_change(job, &mut |job| {
+        let objects = Object::of_table(job.conn(), name)?;
+        if objects.is_empty() {
+            return Ok(());
+        }
+        let (id, large) = (job.id(), Large::find(job, &objects)?);
+        batch::transact(job, |conn, _| match &large {
+            Some(large) => Ok(detach(conn, id, large)?),
+            None => Ok(conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?),
+        })
+    })?;
+    finish_drops(job)
+}
+
+/// Drops an index, if it exists.
+pub(crate) fn drop_index(job: &mut Job<'_>, name: &str) -> Result<()> {
+    repeat_on_schema_change(job, &mut |job| {
+        let (id, large) = (job.id(), LargeIndex::find(job, name)?);
+        batch::transact(job, |conn, _| match &large {
+            Some(large) => Ok(large.detach(conn, id)?),
+            None => Ok(conn.execute_batch(&format!("DROP INDEX IF EXISTS {}", ident(name))).doing(WHAT)?),
+        })
+    })?;
+    finish_drops(job)
+}
+
+/// Frees the pages of the b-trees that the job's migration has detached.
+pub(crate) fn finish_drops(job: &mut Job<'_>) -> Result<()> {
+    repeat_on_schema_change(job, &mut |job| discard(job, &|holder| holder.stage == Stage::Dropping))
+}
+
+/// Removes the half-built and half-dropped b-trees of the job's migration.
+pub(crate) fn abandon(job: &mut Job<'_>) -> Result<()> {
+    repeat_on_schema_change(job, &mut |job| discard(job, &|_| true))
+}
+
+fn repeat_on_schema_change(job: &mut Job<'_>, work: &mut dyn FnMut(&mut Job<'_>) -> Result<()>) -> Result<()> {
+    for _ in 0..RESTARTS {
+        match work(job) {
+            Err(RunError::SchemaChanged) => job.session.accept_schema()?,
+            done => return done,
+        }
+    }
+    Err(RunError::SchemaChanged)
+}
+
+/// An index whose `DROP INDEX` would hold the write lock for long.
+pub(crate) struct LargeIndex(Vec<Large>);
+
+impl LargeIndex {
+    /// `None` if there is no such index, or its statement is the better way.
+    pub fn find(job: &mut Job<'_>, name: &str) -> Result<Option<Self>> {
+        let index = Object::named(job.conn(), name)?;
+        let Some(index) = index.filter(|index| index.kind == "index" && index.sql.is_some()) else { return Ok(None) };
+        Ok(Large::find(job, &[index])?.map(Self))
+    }
+
+    /// Drops it for all other connections, inside a transaction of the migration `id` on the schema in which it was found.
+    /// [`finish_drops`] frees its pages.
+    pub fn detach(&self, conn: &Connection, id: &str) -> Result<(), DbError> {
+        detach(conn, id, &self.0)
+    }
+}
+
+/// A b-tree that is to become a holder.
+struct Large {
+    name: String,
+    is_table: bool,
+    layout: Layout,
+    has_nulls: bool,
+}
+
+impl Large {
+    /// `None` if `objects` are dropped at once: that delays nobody, or only the application can compare their keys.
+    fn find(job: &mut Job<'_>, objects: &[Object]) -> Result<Option<Vec<Self>>> {
+        job.turn()?;
+        if fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))?.is_none() {
+            return Ok(None);
+        }
+        let mut found = Vec::new();
+        for Object { name, kind, .. } in objects {
+            let Some(layout) = Layout::read(job.conn(), name)? else { return Ok(None) };
+            let is_table = kind == "table";
+            let has_nulls = !is_table && has_nulls(job, name, &layout)?;
+            found.push(Self { name: name.clone(), is_table, layout, has_nulls });
+        }
+        Ok(Some(found))
+    }
+}
+
+/// Returns `None` if one transaction may drop these b-trees, and otherwise how many pages it may drop.
+fn fit_one_drop<'n>(job: &Job<'_>, names: impl IntoIterator<Item = &'n str>) -> Result<Option<u64>, DbError> {
+    let is_secure = job.conn().setting::<i64>("secure_delete")? == 1;
+    if !is_secure && !job.pace.has_company() {
+        return Ok(None);
+    }
+    let limit = if is_secure { SECURE_DROP_BYTES } else { DROP_BYTES } / job.pace.wal.bytes(1);
+    let mut left = limit;
+    for name in names {
+        left -= count_pages(job.conn(), name, left)?;
+    }
+    Ok((left == 0).then_some(limit))
+}
+
+fn has_nulls(job: &mut Job<'_>, index: &str, layout: &Layout) -> Result<bool> {
+    let db = job.db.clone();
+    run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |watch| {
+        let mut conn = reader(&db)?;
+        watch.guard(&mut conn)?;
+        let conn = conn.transaction().doing("begin a snapshot")?;
+        let Some(index) = Object::named(&conn, index)? else { return Err(RunError::SchemaChanged) };
+        let is_null: Vec<String> = layout.columns().map(|name| format!("+{name} IS NULL")).collect();
+        let sql = format!("SELECT 1 FROM {} WHERE {}", layout.open(&conn, index.root_page)?, is_null.join(" OR "));
+        Ok(conn.has(WHAT, &sql, [])?)
+    })
+}
+
+/// Gives each b-tree to a new holder, and removes what `SQLite` keeps under its name.
+fn detach(conn: &Connection, id: &str, trees: &[Large]) -> Result<(), DbError> {
+    let mut holders = Vec::new();
+    for tree in trees {
+        let holder = Holder { has_nulls: tree.has_nulls, ..Holder::insert(conn, id, ("", ""), Stage::Dropping)? };
+        holder.save(conn)?;
+        if !tree.is_table {
+            conn.execute_batch(&tree.layout.table(&holder.table())).doing(WHAT)?;
+        }
+        let records = [("sqlite_stat1", "tbl", "idx"), ("sqlite_stat4", "tbl", "idx"), ("sqlite_sequence", "name", "NULL")];
+        for (table, of_table, of_index) in records {
+            if db::has_table(conn, table)? {
+                let column = if tree.is_table { of_table } else { of_index };
+                conn.run(WHAT, &format!("DELETE FROM {table} WHERE {column} = ?1"), [&tree.name])?;
+            }
+        }
+        holders.push(holder);
+    }
+    let mut rows = Vec::new();
+    for (tree, holder) in trees.iter().zip(holders) {
+        let old = Object { table: holder.table(), ..Object::existing(conn, &tree.name)? };
+        if tree.is_table {
+            rows.push(Object { name: holder.table(), sql: Some(tree.layout.table(&holder.table())), ..old });
+            continue;
+        }
+        let mut table = Object::existing(conn, &holder.table())?;
+        let mut index = Object { name: holder.index(), sql: Some(holder.index_sql(&tree.layout)), ..old };
+        if !tree.has_nulls {
+            std::mem::swap(&mut table.root_page, &mut index.root_page);
+        }
+        rows.extend([table, index]);
+    }
+    schema::write_last(conn, &rows)
+}
+
+/// Empties and drops those holders of the job's migration that are `chosen`.
+pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Result<()> {
+    let mut holders = Holder::all(job.conn(), job.id())?;
+    holders.retain(chosen);
+    if holders.is_empty() {
+        return Ok(());
+    }
+    batch::transact(job, |conn, _| Ok(holders.iter_mut().try_for_each(|holder| holder.give_up(conn))?))?;
+    let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
+    let discarded = checkpointing(&db, &kicked, || {
+        holders.iter_mut().try_for_each(|holder| {
+            let log = holder.write_log();
+            shrink(job, &log, &Layout { key: Vec::new(), fields: 0 }, &|_| Ok(log.clone()))?;
+            if let Some(layout) = Layout::read(job.conn(), &holder.table())? {
+                shrink(job, &holder.owner(), &layout, &|conn| holder.open(conn, &layout))?;
+            }
+            batch::transact(job, |conn, _| Ok(holder.remove(conn)?))
+        })
+    });
+    close_imposters(job.conn())?;
+    discarded
+}
+
+/// Deletes the first records of the b-tree of `owner` until one transaction may drop the rest.
+fn shrink(job: &mut Job<'_>, owner: &str, layout: &Layout, open: &dyn Fn(&Connection) -> Result<String, DbError>) -> Result<()> {
+    let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
+    while let Some(limit) = fit_one_drop(job, [owner])? {
+        // The pages are counted again once as many are freed as were counted.
+        let mut freed = 0;
+        while freed < limit {
+            let has_more = batch::transact(job, |conn, budget| {
+                let table = open(conn)?;
+                loop {
+                    let (began, free) = (Instant::now(), conn.setting::<u64>("freelist_count")?);
+                    if delete_first(conn, &table, layout, step)? == 0 {
+                        return Ok(false);
+                    }
+                    let pages = conn.setting::<u64>("freelist_count")?.saturating_sub(free);
+                    freed += pages;
+                    let is_short = began.elapsed() < budget.time / 6 && pages < 32;
+                    step = if is_short { step + step.div_ceil(2) } else { (step * 3 / 4).max(1) };
+                    if !budget.spend(0, pages * page_bytes) {
+                        return Ok(true);
+                    }
+                }
+            })?;
+            if !has_more {
+                return Ok(());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the first `count` records of `table`. Returns how many it has deleted.
+fn delete_first(conn: &Connection, table: &str, layout: &Layout, count: u64) -> Result<u64, DbError> {
+    if layout.key.is_empty() {
+        let sql = format!("SELECT rowid FROM {table} ORDER BY rowid LIMIT 1 OFFSET ?1");
+        return match conn.first(WHAT, &sql, [count], |row| row.get::<_, i64>(0))? {
+            Some(bound) => conn.run(WHAT, &format!("DELETE FROM {table} WHERE rowid < ?1"), [bound]),
+            None => conn.run(WHAT, &format!("DELETE FROM {table}"), []),
+        };
+    }
+    let sql = format!("SELECT {} FROM {table} ORDER BY {} LIMIT 1 OFFSET ?1", list(layout.columns()), layout.order());
+    let Some(bound) = conn.first(WHAT, &sql, [count], db::cells)? else {
+        return conn.run(WHAT, &format!("DELETE FROM {table}"), []);
+    };
+    let mut deleted = 0;
+    for (at, (field, value)) in layout.key.iter().zip(&bound).enumerate() {
+        for (precedes, takes_value) in preceding(*field, value) {
+            let same = (0..at).map(|before| format!("c{before} IS ?"));
+            let sql = format!("DELETE FROM {table} WHERE {}", all(same.chain([format!("c{at} {precedes}")])));
+            deleted += conn.run(WHAT, &sql, params_from_iter(&bound[..at + usize::from(*takes_value)]))?;
+        }
+    }
+    Ok(deleted)
+}
+
+/// The conditions for the values of a field that come before `value`, each with whether it has a parameter. Every one is a
+/// range of the b-tree. NULL is the smallest value, and minus infinity the next.
+fn preceding(field: Field, value: &Datum) -> &'static [(&'static str, bool)] {
+    match (field.descending, value) {
+        (false, Datum::Null) => &[],
+        (false, _) => &[("IS NULL", false), ("< ?", true)],
+        (true, Datum::Null) => &[(">= -9e999", false)],
+        (true, _) => &[("> ?", true)],
+    }
+}

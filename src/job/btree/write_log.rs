@@ -1,0 +1,162 @@
+//! Records what the application writes to a table whose index is being built, and applies that to the holder.
+//!
+//! A record has a row's key and, unless the row is new, the old values of the columns that the index reads. The triggers
+//! evaluate nothing of the index, so they cannot fail. Applying a record deletes the entry of the old values, and inserts
+//! that of the row as it is now. Whichever version of a row the scan has seen, it is either current or in a record.
+
+use std::ffi::CStr;
+
+use rusqlite::types::ToSqlOutput;
+use rusqlite::{Connection, params_from_iter};
+
+use super::batch::Budget;
+use super::definition::Definition;
+use super::entry;
+use super::holder::Holder;
+use super::layout::Collation;
+use super::load::Inserter;
+use crate::db::quote::{all, ident, list};
+use crate::db::replace::Collisions;
+use crate::db::{self, Affinity, DbError, Doing, KeyKind, Position, Sql};
+use crate::job::error::Result;
+
+const WHAT: &str = "apply the application's writes to an index";
+
+/// What one record is taken to write: a page for the old entry and one for the new.
+const RECORD_BYTES: u64 = 8 << 10;
+
+/// The statement that creates the table `log`. Its columns compare as those of the index's table do.
+pub(super) fn table(conn: &Connection, index: &Definition, log: &str) -> Result<String, DbError> {
+    let table = &index.table;
+    let mut columns = vec![table.scan_declarations('k')];
+    for (at, name) in index.reads.iter().enumerate() {
+        let (_, collation, ..) = conn.column_metadata(Some("main"), table.name.as_str(), name.as_str()).doing(WHAT)?;
+        let collation = collation.map(CStr::to_string_lossy).and_then(|name| Collation::named(&name));
+        let type_name = table.column(name).map_or("", |column| &column.type_name);
+        let affinity = Affinity::of(type_name, table.strict).declaration();
+        columns.push(format!("v{at} {affinity} COLLATE {}", collation.unwrap_or(Collation::Binary)));
+    }
+    Ok(format!("CREATE TABLE {log} (id INTEGER PRIMARY KEY, is_old, {})", list(columns)))
+}
+
+/// The names and texts of the triggers that fill `log`, ordered by name.
+pub(super) fn triggers(conn: &Connection, index: &Definition, log: &str) -> Result<Vec<(String, String)>, DbError> {
+    let (table, keys) = (&index.table, index.table.scan.over('k').columns());
+    let of_row = |row: &str| {
+        let key = table.scan.terms.iter().map(|term| term.sql.clone());
+        list(key.chain(index.reads.iter().map(|name| ident(name))).map(|name| format!("{row}{name}")))
+    };
+    let old = format!("INSERT INTO {log} VALUES (NULL, 1, {});", of_row("OLD."));
+    let new = format!("INSERT INTO {log} ({keys}) SELECT {}", table.scan.qualified("NEW").columns());
+    let stays = all(table.scan.terms.iter().map(|term| format!("OLD.{0} IS NEW.{0}{1}", term.sql, term.collate)));
+    let has_hidden_key = table.key_kind == KeyKind::Rowid;
+    let key = table.key.iter().map(|key| key.name.clone()).filter(|_| !has_hidden_key);
+    let update = table.update_of(&index.reads.iter().cloned().chain(key).collect::<Vec<_>>());
+    let mut triggers = vec![
+        ("insert", "AFTER INSERT".to_owned(), format!("{new};")),
+        ("update", format!("AFTER {update}"), format!("{old} {new} WHERE NOT ({stays});")),
+        ("delete", "AFTER DELETE".to_owned(), old),
+    ];
+    let values = format!("NULL, 1, {}", of_row(""));
+    let replaced = Collisions::all(conn, table)?.triggers(table, &format!("INSERT INTO {log}"), &values);
+    triggers.extend(replaced.into_iter().map(|trigger| (trigger.name, trigger.event, trigger.body)));
+    triggers.sort();
+    let named = |(what, mut event, body): (&str, String, String)| {
+        if has_hidden_key && event.contains("UPDATE OF") {
+            event += if event.ends_with(' ') { "" } else { ", " };
+            event += &db::ROWID.join(", ");
+        }
+        let name = format!("{log}_{what}");
+        let sql = format!("CREATE TRIGGER {name} {event} ON {} BEGIN /* version 1 */ {body} END", table.sql());
+        (name, sql)
+    };
+    Ok(triggers.into_iter().map(named).collect())
+}
+
+/// The records of one index.
+pub(super) struct WriteLog<'l> {
+    index: &'l Definition,
+    name: String,
+    /// Select the entry of a record's old values, and that of its row now.
+    old: String,
+    current: String,
+}
+
+/// The old entry and the current one, where there is one.
+pub(super) type Entries = [Option<Vec<u8>>; 2];
+
+impl<'l> WriteLog<'l> {
+    pub fn new(index: &'l Definition, holder: &Holder) -> Self {
+        let (name, table) = (holder.write_log(), &index.table);
+        let key = (1..).map(|at| format!("k{at}"));
+        let columns = index.name_columns(key.clone(), |at, _| format!("v{at}"));
+        let old = format!("(SELECT {columns} FROM {name} WHERE id = ?1 AND is_old) AS {}", table.sql());
+        let is_at = all(table.scan.terms.iter().zip(key).map(|(term, key)| {
+            format!("{}{} = (SELECT {key} FROM {name} WHERE id = ?1)", term.sql, term.collate)
+        }));
+        Self { index, old: index.select(&old, "1"), current: index.select(&table.sql(), &is_at), name }
+    }
+
+    /// The first record after number `after`.
+    pub fn next(&self, conn: &Connection, after: i64) -> Result<Option<(i64, Entries)>> {
+        let sql = format!("SELECT id, {} FROM {} WHERE id > ?1 ORDER BY id LIMIT 1", self.index.table.scan.over('k').columns(), self.name);
+        let record = conn.first(WHAT, &sql, [after], |row| Ok((row.get::<_, i64>(0)?, db::cells(row)?.split_off(1))))?;
+        let Some((id, key)) = record else { return Ok(None) };
+        let old = match self.index.first(conn, &self.old, [id]) {
+            // Values for which an expression fails never had an entry.
+            Err(error) if error.is_row_error() => None,
+            old => old?,
+        };
+        let current = self.index.first(conn, &self.current, [id]);
+        let current = current.map_err(|error| self.index.blame_row(conn, &Position(key), error))?;
+        Ok(Some((id, [old, current])))
+    }
+
+    /// Applies records until `budget` is spent. Returns whether none is left.
+    ///
+    /// # Errors
+    /// [`crate::job::error::RunError::Index`] naming rows that the index does not allow.
+    pub fn apply(&self, conn: &Connection, holder: &mut Holder, inserter: &mut Inserter<'_>, budget: &mut Budget) -> Result<bool> {
+        // The pages of records are scattered, so the commit takes as long as the statements.
+        budget.time = budget.time * 2 / 3;
+        let (mut last, mut fits) = (0, true);
+        while fits && let Some((id, [old, current])) = self.next(conn, last)? {
+            if let Some(old) = old.filter(|old| Some(old) != current.as_ref()) {
+                let sql = format!("DELETE FROM {} WHERE {}", inserter.table, self.equal(self.index.layout.fields));
+                conn.run(WHAT, &sql, params_from_iter(entry::values(&old).map(ToSqlOutput::Borrowed)))?;
+            }
+            if let Some(current) = current {
+                inserter.insert(conn, holder, (&current, 1, entry::has_null(&current)))?;
+                self.check_unique(conn, &inserter.table, &current)?;
+            }
+            (last, fits) = (id, budget.spend(0, RECORD_BYTES));
+        }
+        conn.run(WHAT, &format!("DELETE FROM {} WHERE id <= ?1", self.name), [last])?;
+        Ok(!conn.has(WHAT, &format!("SELECT 1 FROM {}", self.name), [])?)
+    }
+
+    /// The condition that the first `fields` of an entry equal the parameters.
+    fn equal(&self, fields: usize) -> String {
+        all((0..fields).map(|at| format!("c{at} IS {}", self.index.encoding.parameter(at + 1))))
+    }
+
+    /// An equal entry that is not current has a record still to come, which checks its row again.
+    fn check_unique(&self, conn: &Connection, imposter: &str, current: &[u8]) -> Result<()> {
+        let index = self.index;
+        if !index.must_be_unique(current) {
+            return Ok(());
+        }
+        let sql = format!("{} WHERE {}", index.select_held(imposter), self.equal(index.unique));
+        let terms = entry::values(current).take(index.unique).map(ToSqlOutput::Borrowed);
+        let equal = conn.all(WHAT, &sql, params_from_iter(terms), |row| {
+            let mut other = Vec::new();
+            entry::push_row(row, index.layout.fields, &mut other).map(|()| other)
+        })?;
+        for other in equal.iter().filter(|other| *other != current) {
+            if index.is_current(conn, other)? {
+                return Err(index.duplicate(conn, other, current)?);
+            }
+        }
+        Ok(())
+    }
+}
