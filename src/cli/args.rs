@@ -390,7 +390,7 @@ fn begin() -> Vec<Command> {
 }
 
 fn online_indexes() -> Arg {
-    arg!(--"online-indexes" "Build each index by a copy of its table, so that writers do not wait for it")
+    arg!(--"online-indexes" "Build each index in batches, even if its lock would be within --max-lock")
 }
 
 fn left() -> Arg {

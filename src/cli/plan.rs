@@ -40,37 +40,23 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         plan.changes.iter_mut().for_each(|change| change.triggers.clear());
     }
     context.tell(&Ending::done(&plan.migration), &plan, || {
-        render(&plan) + &online_indexes(&plan, context, &run)
+        render(&plan) + &online_indexes(&plan, &run)
     })
 }
 
-/// What `--online-indexes` would cost for each new index whose columns exist.
-fn online_indexes(plan: &Plan, context: &Context, options: &RunOptions) -> String {
-    let options = RunOptions { sql: engine::SqlOptions::default(), ..options.clone() };
+/// What each new index costs online, and whether a run builds it that way.
+fn online_indexes(plan: &Plan, options: &RunOptions) -> String {
     let ways = |index: &IndexPlan| {
-        let file =
-            crate::migration::Migration::parse(&index.sql, "dotfill plan of an index.sql".as_ref())
-                .ok()?;
-        let ways = engine::plan_script(&context.db, &file, &options, false)
-            .ok()?
-            .statements
-            .pop()?
-            .index_ways?;
-        let [_, online, advice] = super::script::index_ways(&engine::IndexWays {
-            locking_seconds: index.cost.lock_seconds,
-            ..ways
-        });
-        Some(format!(
-            "\nindex {} with --online-indexes\n{}",
+        let ways =
+            engine::IndexWays::estimate(index.cost.lock_seconds, index.cost.file_bytes, options);
+        let [_, online, advice] = super::script::index_ways(&ways);
+        format!(
+            "\nindex {} without the lock\n{}",
             ident(&index.name),
             output::aligned(&[online, advice])
-        ))
+        )
     };
-    plan.indexes
-        .iter()
-        .filter(|index| !index.exists && !index.replicated)
-        .filter_map(ways)
-        .collect()
+    plan.indexes.iter().filter(|index| !index.exists).map(ways).collect()
 }
 
 /// The options of the run that is planned. `plan` lacks the flags of `run`, so it refuses only what

@@ -250,7 +250,12 @@ fn definition_of(conn: &Connection, index: &str) -> Result<String, DbError> {
 /// Returns `part` of the statement `create` as an expression on one line, and adds the columns
 /// that it names to `reads`. A string in double quotes gets single quotes, because a connection
 /// may accept the former in an index and reject it in a trigger.
-pub(crate) fn expression(table: &Table, create: &str, part: &[Token], reads: &mut Vec<String>) -> String {
+pub(crate) fn expression(
+    table: &Table,
+    create: &str,
+    part: &[Token],
+    reads: &mut Vec<String>,
+) -> String {
     let mut words = Vec::new();
     for (at, (token, place)) in part.iter().enumerate() {
         let written = &create[place.clone()];

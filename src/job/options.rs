@@ -66,7 +66,7 @@ pub struct SqlOptions {
     pub run_again: bool,
     /// Drops a table or a column although it holds writes that the file has not carried over.
     pub drop_anyway: bool,
-    /// Builds each index by a copy of its table, so that other writers do not wait for it. Also for TOML files.
+    /// Builds each index in batches, even if its lock would be within `max_lock`. Also for TOML files.
     pub online_indexes: bool,
     /// Records the file in the history table of the application's own migration tool.
     pub history: Option<crate::migration::HistoryRow>,

@@ -150,6 +150,7 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
 /// Drops what a file, or a rebuild, has in the database. The caller holds a write transaction.
 pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
     crate::script::copy::forget(conn, id)?;
+    crate::job::btree::forget(conn, id)?;
     super::history::forget(conn, id)?;
     Ledger::read(conn, id)?.map_or(Ok(()), |ledger| ledger.remove(conn))
 }

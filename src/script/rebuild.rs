@@ -35,7 +35,7 @@ pub(super) struct Part {
     pub table: String,
     /// The position of the rebuild's first statement.
     pub first: usize,
-    /// Whether this is the statement whose rows are copied: the `INSERT`, or a `CREATE INDEX`.
+    /// Whether this is the statement whose rows are copied.
     pub copies: bool,
 }
 
@@ -101,19 +101,14 @@ fn recognise(steps: &[Step]) -> Option<(String, usize, usize)> {
     (is_dropped && is_fresh && batched.selection.is_some()).then(|| (table.clone(), copy, end))
 }
 
-/// Gives the statements of each rebuild their part; with `online_indexes`, each other `CREATE INDEX` too.
-pub(super) fn mark(steps: &mut [Step], has_begun: bool, online_indexes: bool) {
+/// Gives the statements of each rebuild their part.
+pub(super) fn mark(steps: &mut [Step], has_begun: bool) {
     let mut at = usize::from(has_begun);
     while at < steps.len() {
-        let index = || {
-            indexed_table(&steps[at])
-                .filter(|_| online_indexes && steps[at].is_effective)
-                .map(|table| (table, 0, 1))
-        };
         let found = if is_incidental(&steps[at], true)
             && !matches!(steps[at].ddl(), Some(Ddl::Drop { .. }))
         {
-            index()
+            None
         } else {
             recognise(&steps[at..])
         };

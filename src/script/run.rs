@@ -13,7 +13,6 @@ use super::ledger::Ledger;
 use super::undo::capture;
 use super::undo::schema_undo::Inverse;
 use crate::db::{self, DbError};
-use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::report::RunReport;
 use crate::job::report::{ScriptReport, StatementReport};
@@ -21,6 +20,7 @@ use crate::job::restart;
 use crate::job::session::Committed;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::job::{Job, btree};
 use crate::migration::Migration;
 
 /// A job that works on a SQL file.
@@ -135,6 +135,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         }
         self.watch_and_count(&steps)?;
         crate::script::copy::clean_up(self.job, false)?;
+        btree::finish_drops(self.job)?;
         let mut rest = steps.as_slice();
         while let Some(step) = rest.first() {
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
@@ -149,6 +150,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             rest = &rest[taken..];
         }
         crate::script::copy::clean_up(self.job, true)?;
+        btree::abandon(self.job)?;
         self.record_proof()
     }
 

@@ -1,4 +1,4 @@
-//! The twelve steps, and `--online-indexes`: the application writes throughout, and the end is as if the file had run after
+//! The twelve steps: the application writes throughout, and the end is as if the file had run after
 //! its last write.
 
 use dotfill::engine::{self, RunOptions};
@@ -53,13 +53,8 @@ fn sequence(db: &std::path::Path) -> String {
 
 #[test]
 fn every_form_carries_writes_over() {
-    for (sql, online_indexes) in FORMS
-        .map(|sql| (sql, false))
-        .into_iter()
-        .chain([("CREATE INDEX by_note ON t (lower(note), n)", true)])
-    {
-        let mut scene = Scene::new(&format!("{HUNDRED} {AROUND}"), sql);
-        scene.options.sql.online_indexes = online_indexes;
+    for sql in FORMS {
+        let scene = Scene::new(&format!("{HUNDRED} {AROUND}"), sql);
         let (before, copy) = (contents(&scene.db), scene.folder.path().join("plain.db"));
         std::fs::copy(&scene.db, &copy).expect("a copy");
         engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect("a plan");
@@ -287,31 +282,6 @@ fn an_older_sqlite_keeps_its_connection_across_the_swap() {
         "2001|2"
     );
     older.assert_sound();
-}
-
-#[test]
-fn an_index_change_is_built_online_and_rolled_back() {
-    let mut scene = Scene::new(&format!("{HUNDRED} {AROUND}"), "");
-    let file = |columns: &str| {
-        let text = format!(
-            "id = \"i\"\n[[change]]\nkind = \"index\"\ntable = \"t\"\nname = \"i\"\nunique = true\ncolumns = [{columns}]"
-        );
-        Migration::parse(&text, "i.toml".as_ref()).expect("a file")
-    };
-    scene.options.sql.online_indexes = true;
-    let before = contents(&scene.db);
-    let error = engine::run(&scene.db, &file("\"note\""), &scene.options, &Quiet)
-        .expect_err("duplicates")
-        .to_string();
-    assert!(error.contains("row (20)") && contents(&scene.db) == before, "{error}");
-    engine::forget(&scene.db, "i").expect("forgotten");
-    let report =
-        engine::run(&scene.db, &file("\"note\", \"n\""), &scene.options, &Quiet).expect("an index");
-    assert_eq!(report.changes[0].index.as_ref().map(|index| index.entries), Some(100));
-    assert!(report.batches > 10 && contents(&scene.db).len() == before.len() + 1);
-    engine::rollback(&scene.db, &file("\"note\", \"n\""), &scene.options, &Quiet)
-        .expect("rolled back");
-    assert_eq!(contents(&scene.db), before);
 }
 
 #[test]

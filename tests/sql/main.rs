@@ -10,6 +10,7 @@ mod a_file_is_followed;
 mod a_replicated_table_gets_change_records;
 mod a_rollback_keeps_later_writes;
 mod a_table_is_rebuilt_online;
+mod an_index_is_built_online;
 mod bad_files_are_refused;
 mod bytes_written_are_counted_and_limited;
 mod every_command_takes_a_sql_file;

@@ -78,7 +78,7 @@ impl Options {
         self
     }
 
-    /// Builds each index by a copy of its table, so that other writers do not wait for it.
+    /// Builds each index in batches, even if its lock would be within `max_lock`.
     pub fn online_indexes(mut self, online_indexes: bool) -> Self {
         self.run.sql.online_indexes = online_indexes;
         self

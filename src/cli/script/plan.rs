@@ -230,10 +230,7 @@ fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
     format!("\nline {}: {}\n{}", plan.line, plan.sql, output::aligned(&lines))
 }
 
-/// The longest lock, in seconds, that most applications will not notice.
-const LOCK_SECONDS_SHORT: f64 = 0.1;
-
-/// Both ways to build an index, and which is advisable.
+/// Both ways to build an index, and which one a run takes.
 pub(in crate::cli) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, String); 3] {
     let (locking, index) = (units::seconds(ways.locking_seconds), units::bytes(ways.index_bytes));
     let (online, disk, wal) = (
@@ -241,10 +238,10 @@ pub(in crate::cli) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, St
         units::bytes(ways.online_bytes),
         units::bytes(ways.online_wal_bytes),
     );
-    let advice = if ways.locking_seconds > LOCK_SECONDS_SHORT {
-        "use --online-indexes unless writers can wait that long"
+    let advice = if ways.is_online {
+        "`run` builds it online, because of --online-indexes or a lock above --max-lock"
     } else {
-        "the lock is short: --online-indexes is not needed"
+        "`run` builds it under the lock; --online-indexes avoids that"
     };
     [
         (
@@ -256,7 +253,7 @@ pub(in crate::cli) fn index_ways(ways: &engine::IndexWays) -> [(&'static str, St
         (
             "online",
             format!(
-                "at least {online}, locks of milliseconds; {disk} of disk meanwhile, up to {wal} of WAL"
+                "about {online} or more, locks of milliseconds; {disk} of disk meanwhile, up to {wal} of WAL"
             ),
         ),
         ("advice", advice.to_owned()),

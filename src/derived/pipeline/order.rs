@@ -100,6 +100,7 @@ impl Order {
         Ok(Self {
             changes,
             fires_triggers: is_read
+                || crate::job::btree::is_recording_writes(conn)?
                 || values.any(|one| one.as_column().is_some_and(Target::fires_triggers)),
         })
     }

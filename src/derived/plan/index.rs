@@ -171,18 +171,18 @@ fn to_do(resolved: &ResolvedIndex, exists: bool, cost: &BuildCost) -> Vec<String
     let said = [
         (
             !exists,
-            "CREATE INDEX is one transaction: while it runs, other connections can read but not \
+            "unless it is built online, CREATE INDEX is one transaction: while it runs, other connections can read but not \
              write, and --hold-ms cannot limit it; --window, --pause-when and `dotfill pause` \
              delay its start, and a signal ends it with nothing written",
         ),
         (
             cost.wal_bytes > Tuning::default().wal_bytes_max,
-            "the WAL grows beyond --wal-bytes-max (64 MiB by default): one transaction cannot be \
+            "unless it is built online, the WAL grows beyond --wal-bytes-max (64 MiB by default): one transaction cannot be \
              checkpointed before its commit",
         ),
         (
             cost.temp_bytes > 0,
-            "the entries are sorted in temporary files, in the folder that SQLITE_TMPDIR or TMPDIR names",
+            "the entries are sorted in temporary files, in the folder that SQLITE_TMPDIR or TMPDIR names; online, beside the database",
         ),
         (
             resolved.target.unique,

@@ -1,8 +1,12 @@
 //! The plan of a SQL file. [`crate::api::engine::plan_script`] makes it.
 
+use std::time::Duration;
+
 use serde::Serialize;
 
 use crate::db::Datum;
+use crate::job::btree;
+use crate::job::options::RunOptions;
 
 /// What a SQL file will do, also the JSON of `plan --json`.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -109,7 +113,7 @@ pub struct StatementPlan {
     pub fleet: Option<FleetCost>,
 }
 
-/// The cost of an index that is built in one transaction, and of one that is built with `--online-indexes`.
+/// The cost of an index that is built in one transaction, and of one that is built online.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
 pub struct IndexWays {
@@ -119,10 +123,30 @@ pub struct IndexWays {
     pub index_bytes: u64,
     /// The time of the online build without other users of the database.
     pub online_seconds: f64,
-    /// The size of the copy of the table with all its indexes.
+    /// The disk that the online build needs: the index, and its sorted entries.
     pub online_bytes: u64,
     /// The limit of the WAL during the online build.
     pub online_wal_bytes: u64,
+    /// Whether a run with these options builds it online.
+    pub is_online: bool,
+}
+
+impl IndexWays {
+    /// How many times as long as its statement an online build takes without other users of the database.
+    const ONLINE_SLOWDOWN: f64 = 1.5;
+
+    /// Both ways, from the cost of the statement.
+    pub(crate) fn estimate(locking_seconds: f64, index_bytes: u64, options: &RunOptions) -> Self {
+        let lock = Duration::try_from_secs_f64(locking_seconds).unwrap_or(Duration::MAX);
+        Self {
+            locking_seconds,
+            index_bytes,
+            online_seconds: locking_seconds * Self::ONLINE_SLOWDOWN,
+            online_bytes: index_bytes.saturating_mul(3),
+            online_wal_bytes: options.tuning.wal_bytes_max.min(index_bytes),
+            is_online: btree::prefers_online(&options.sql, lock),
+        }
+    }
 }
 
 /// One row before and after a statement.

@@ -27,29 +27,33 @@ impl Budget {
         let step = now - std::mem::replace(&mut self.step_began, now);
         self.rows += rows;
         self.bytes_left = self.bytes_left.saturating_sub(bytes);
-        now - self.began + step / 2 < self.time && self.rows < self.rows_max && bytes < self.bytes_left
+        now - self.began + step / 2 < self.time
+            && self.rows < self.rows_max
+            && bytes < self.bytes_left
     }
 }
 
 /// Waits for the job's turn, runs `body` in a transaction, and leaves the others their gap.
-pub(super) fn transact<T>(job: &mut Job<'_>, body: impl FnOnce(&Connection, &mut Budget) -> Result<T>) -> Result<T> {
+pub(super) fn transact<T>(
+    job: &mut Job<'_>,
+    body: impl FnOnce(&Connection, &mut Budget) -> Result<T>,
+) -> Result<T> {
     job.turn()?;
-    let (share, bytes_left) = (job.pace.share(), job.pace.wal.next_batch_bytes());
+    let (share, bytes_left) =
+        (job.pace.share(), job.pace.wal.next_batch_bytes(job.pace.has_neighbour()));
     // The commit takes the rest.
     let time = share.time * 3 / 4;
     let mut rows = 0;
     let done = job.session.transact_interruptible(|conn| {
         let began = Instant::now();
-        let mut budget = Budget { time, rows_max: share.rows, bytes_left, began, step_began: began, rows };
+        let mut budget =
+            Budget { time, rows_max: share.rows, bytes_left, began, step_began: began, rows };
         let value = body(conn, &mut budget)?;
         rows = budget.rows;
         Ok(value)
     });
-    match done {
-        Ok(done) => Ok(job.pace.after_share(done, rows)),
-        // A signal interrupts the statement that is running.
-        Err(error) => Err(job.pace.asked_to_stop().map_or(error, crate::job::error::RunError::Stopped)),
-    }
+    let done = done.map_err(|error| job.explain_interruption(error))?;
+    Ok(job.pace.after_share(done, rows))
 }
 
 /// The pages of a table or an index, counted up to `limit`.

@@ -3,23 +3,26 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
 use super::compare::{Expected, compare};
 use super::definition::Definition;
-use super::holder::{Holder, Stage};
+use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
 use super::load::{Inserter, load};
 use super::schema::{self, Object};
 use super::sort::{self, Sorted, Sorter};
 use super::write_log::{self, WriteLog};
 use super::{NewIndex, Writers, batch, remove};
+use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, threads};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::options::SqlOptions;
 use crate::job::wal::checkpointing;
 
 const WHAT: &str = "build an index";
@@ -34,7 +37,8 @@ const CHUNKS_AHEAD: usize = 64;
 const TRIES: u32 = 3;
 
 /// Runs in the transaction in which an index appears. It must call its second argument, which makes it appear.
-pub(crate) type Record<'r> = &'r mut dyn FnMut(&Connection, &mut dyn FnMut() -> Result<()>) -> Result<()>;
+pub(crate) type Record<'r> =
+    &'r mut dyn FnMut(&Connection, &mut dyn FnMut() -> Result<()>) -> Result<()>;
 
 /// Builds those of `indexes` that do not exist, and continues where an earlier run has stopped.
 ///
@@ -46,7 +50,12 @@ pub(crate) fn build(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers) -
 }
 
 /// As [`build`], for a caller that records each index in the transaction that creates it.
-pub(crate) fn build_recorded(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers, record: Record<'_>) -> Result<()> {
+pub(crate) fn build_recorded(
+    job: &mut Job<'_>,
+    indexes: &[NewIndex],
+    writers: Writers,
+    record: Record<'_>,
+) -> Result<()> {
     let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
     sort::equip(job.conn())?;
     let built = checkpointing(&db, &kicked, || {
@@ -66,14 +75,21 @@ pub(crate) fn build_recorded(job: &mut Job<'_>, indexes: &[NewIndex], writers: W
     }
 }
 
-fn build_until_equal(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers, record: Record<'_>) -> Result<()> {
+fn build_until_equal(
+    job: &mut Job<'_>,
+    indexes: &[NewIndex],
+    writers: Writers,
+    record: Record<'_>,
+) -> Result<()> {
     for attempt in 1.. {
         let mut pending = Vec::new();
         for index in indexes {
             pending.extend(begin(job, index, writers, record)?);
         }
         let (definitions, mut holders): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
-        let Some(differing) = build_all(job, (&definitions, &mut holders), writers, record)? else { break };
+        let Some(differing) = build_all(job, (&definitions, &mut holders), writers, record)? else {
+            break;
+        };
         let index = &definitions[differing];
         if attempt == TRIES {
             return Err(index.problem(
@@ -82,20 +98,27 @@ fn build_until_equal(job: &mut Job<'_>, indexes: &[NewIndex], writers: Writers, 
                     .to_owned(),
             ));
         }
-        job.monitor.note(&format!("index {} differs from its table: it is built again", ident(&index.name)));
+        job.monitor.note(&format!(
+            "index {} differs from its table: it is built again",
+            ident(&index.name)
+        ));
         remove::discard(job, &|holder| holder.name == index.name)?;
     }
     Ok(())
 }
 
 /// Returns the holder in which `index` is to be built; `None` if the index exists by then.
-fn begin(job: &mut Job<'_>, index: &NewIndex, writers: Writers, record: Record<'_>) -> Result<Option<(Definition, Holder)>> {
+fn begin(
+    job: &mut Job<'_>,
+    index: &NewIndex,
+    writers: Writers,
+    record: Record<'_>,
+) -> Result<Option<(Definition, Holder)>> {
     let is_its = |holder: &Holder| holder.name.eq_ignore_ascii_case(&index.name);
     if db::definition(job.conn(), "index", &index.name)?.is_some() {
         return remove::discard(job, &is_its).map(|()| None);
     }
-    let table = Object::named(job.conn(), &index.table)?.map_or_else(String::new, |table| table.name);
-    let is_small = batch::count_pages(job.conn(), &table, SMALL_PAGES)? < SMALL_PAGES;
+    let is_small = is_small(job.conn(), &index.table)?;
     if is_small {
         match run_statement(job, index, record) {
             // The build in batches names the rows.
@@ -105,11 +128,7 @@ fn begin(job: &mut Job<'_>, index: &NewIndex, writers: Writers, record: Record<'
     }
     let Some(definition) = define(job, index)? else {
         if !is_small {
-            job.monitor.warn(&format!(
-                "index {} cannot be built in batches, because it reads the rowid or needs a function or a collation \
-                 that SQLite does not have: other connections cannot write until it is built",
-                ident(&index.name)
-            ));
+            warn_of_lock(job, index);
         }
         remove::discard(job, &is_its)?;
         return run_statement(job, index, record).map(|()| None);
@@ -124,11 +143,11 @@ fn begin(job: &mut Job<'_>, index: &NewIndex, writers: Writers, record: Record<'
     let id = job.id();
     let holder = batch::transact(job, |conn, _| {
         let holder = Holder::insert(conn, id, (&definition.name, &digest), Stage::Loading)?;
-        let mut statements = vec![definition.layout.table(&holder.table()), holder.index_sql(&definition.layout)];
+        let mut statements =
+            vec![definition.layout.table(&holder.table()), holder.index_sql(&definition.layout)];
         if writers == Writers::Application {
             statements.push(write_log::table(conn, &definition, &holder.write_log())?);
-            let triggers = write_log::triggers(conn, &definition, &holder.write_log())?;
-            statements.extend(triggers.into_iter().map(|(_, sql)| sql));
+            statements.push(write_log::triggers(conn, &definition, &holder.write_log())?.sql());
         }
         statements.iter().try_for_each(|sql| conn.execute_batch(sql)).doing(WHAT)?;
         Ok(holder)
@@ -136,9 +155,53 @@ fn begin(job: &mut Job<'_>, index: &NewIndex, writers: Writers, record: Record<'
     Ok(Some((definition, holder)))
 }
 
+fn is_small(conn: &Connection, table: &str) -> Result<bool, DbError> {
+    let Some(table) = Object::named(conn, table)? else { return Ok(true) };
+    Ok(batch::count_pages(conn, &table.name, SMALL_PAGES)? < SMALL_PAGES)
+}
+
+fn warn_of_lock(job: &Job<'_>, index: &NewIndex) {
+    job.monitor.warn(&format!(
+        "index {} cannot be built online, because it reads the rowid or needs a function or a collation that SQLite \
+         does not have: other connections cannot write until it is built",
+        ident(&index.name)
+    ));
+}
+
+/// Whether an index whose statement would hold the write lock for `lock` is to be built online.
+pub(crate) fn prefers_online(options: &SqlOptions, lock: Duration) -> bool {
+    let has_limit = options.max_lock.is_some() || !Release::Third.is_selected();
+    options.online_indexes || has_limit && lock > options.effective_max_lock()
+}
+
+/// Whether a job builds `index` of an application's table by [`build`], and not by its statement. `lock` estimates how long
+/// that would take.
+pub(crate) fn takes_online_way(
+    job: &Job<'_>,
+    index: &NewIndex,
+    lock: impl FnOnce() -> Result<Duration>,
+) -> Result<bool> {
+    if is_building(job.conn(), job.id(), &index.name)? {
+        return Ok(true);
+    }
+    let options = &job.options.sql;
+    if is_small(job.conn(), &index.table)?
+        || !(options.online_indexes || prefers_online(options, lock()?))
+    {
+        return Ok(false);
+    }
+    let can_be_built = define(job, index)?.is_some();
+    if !can_be_built {
+        warn_of_lock(job, index);
+    }
+    Ok(can_be_built)
+}
+
 fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Result<()> {
     let what = format!("build index {}", ident(&index.name));
-    batch::transact(job, |conn, _| record(conn, &mut || Ok(conn.execute_batch(&index.sql).doing(&what)?)))
+    batch::transact(job, |conn, _| {
+        record(conn, &mut || Ok(conn.execute_batch(&index.sql).doing(&what)?))
+    })
 }
 
 fn define(job: &Job<'_>, index: &NewIndex) -> Result<Option<Definition>> {
@@ -157,21 +220,38 @@ fn digest(conn: &Connection, index: &Definition, writers: Writers) -> Result<Str
 }
 
 /// Whether the objects of `holder` exist, and its triggers record every write.
-fn is_intact(conn: &Connection, (index, holder): (&Definition, &Holder), writers: Writers) -> Result<bool, DbError> {
+fn is_intact(
+    conn: &Connection,
+    (index, holder): (&Definition, &Holder),
+    writers: Writers,
+) -> Result<bool, DbError> {
     let log = holder.write_log();
-    let is_logged = || Ok::<_, DbError>(db::has_table(conn, &log)? && holder.triggers(conn)? == write_log::triggers(conn, index, &log)?);
+    let is_logged = || {
+        Ok::<_, DbError>(
+            db::has_table(conn, &log)?
+                && write_log::triggers(conn, index, &log)?.lost(conn)?.is_empty(),
+        )
+    };
     Ok(holder.stage != Stage::Dropping
         && Object::named(conn, &holder.index())?.is_some()
         && (writers == Writers::Nobody || is_logged()?))
 }
 
 /// Builds the indexes in turn, while the next ones are sorted. Stops at one that differs from its table, and returns it.
-fn build_all(job: &mut Job<'_>, (indexes, holders): (&[Definition], &mut [Holder]), writers: Writers, record: Record<'_>) -> Result<Option<usize>> {
-    let (readers, db, leave) = (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
-    let folder = db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+fn build_all(
+    job: &mut Job<'_>,
+    (indexes, holders): (&[Definition], &mut [Holder]),
+    writers: Writers,
+    record: Record<'_>,
+) -> Result<Option<usize>> {
+    let (readers, db, leave) =
+        (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
+    let folder =
+        db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let threads = job.threads().min(THREADS_MAX);
     let workers = threads.min(indexes.len()).max(1);
-    let sorter = Sorter { readers: &readers, folder, scanners: threads / workers, threads, leave: &leave };
+    let sorter =
+        Sorter { readers: &readers, folder, scanners: threads / workers, threads, leave: &leave };
     let (mut tasks, mut receivers) = (vec![Vec::new(); workers], Vec::new());
     for (at, (index, holder)) in indexes.iter().zip(holders.iter()).enumerate() {
         let (out, sorted) = bounded(CHUNKS_AHEAD);
@@ -206,7 +286,13 @@ fn build_all(job: &mut Job<'_>, (indexes, holders): (&[Definition], &mut [Holder
 }
 
 /// Returns false, and has published nothing, if the entries differ from the table.
-fn build_one(job: &mut Job<'_>, (index, holder): (&Definition, &mut Holder), sorted: &Receiver<Result<Sorted>>, writers: Writers, record: Record<'_>) -> Result<bool> {
+fn build_one(
+    job: &mut Job<'_>,
+    (index, holder): (&Definition, &mut Holder),
+    sorted: &Receiver<Result<Sorted>>,
+    writers: Writers,
+    record: Record<'_>,
+) -> Result<bool> {
     let log = (writers == Writers::Application).then(|| WriteLog::new(index, holder));
     let mut expected = Expected::Table(log.as_ref());
     if holder.stage == Stage::Loading {
@@ -250,14 +336,23 @@ fn build_one(job: &mut Job<'_>, (index, holder): (&Definition, &mut Holder), sor
 /// Makes the holder's b-tree the index, inside the caller's transaction.
 fn publish(conn: &Connection, index: &Definition, holder: &mut Holder) -> Result<()> {
     if let Some(other) = Object::named(conn, &index.name)? {
-        return Err(index.problem(format!("there is already a {} of that name; rename one of the two", other.kind)));
+        return Err(index.problem(format!(
+            "there is already a {} of that name; rename one of the two",
+            other.kind
+        )));
     }
     let held = Layout::read(conn, &holder.table())?;
     let [table, entries] = holder.with_entries_in_index(conn)?;
     let (name, sql) = (index.name.clone(), Some(index.sql.clone()));
-    schema::write_last(conn, &[table, Object { name, table: index.table.name.clone(), sql, ..entries }])?;
+    schema::write_last(
+        conn,
+        &[table, Object { name, table: index.table.name.clone(), sql, ..entries }],
+    )?;
     if Layout::read(conn, &index.name)? != held {
-        return Err(index.problem("SQLite orders it differently than expected; nothing was built: please report this".to_owned()));
+        return Err(index.problem(
+            "SQLite orders it differently than expected; nothing was built: please report this"
+                .to_owned(),
+        ));
     }
     Ok(holder.remove(conn)?)
 }

@@ -34,7 +34,12 @@ pub(super) enum Expected<'e> {
 }
 
 /// Returns the number of entries if they are those of the table, and `None` if they differ.
-pub(super) fn compare(job: &mut Job<'_>, index: &Definition, holder: &Holder, expected: Expected<'_>) -> Result<Option<u64>> {
+pub(super) fn compare(
+    job: &mut Job<'_>,
+    index: &Definition,
+    holder: &Holder,
+    expected: Expected<'_>,
+) -> Result<Option<u64>> {
     let leave = Arc::<AtomicBool>::default();
     let open = || -> Result<Connection> {
         let mut conn = reader(&job.db)?;
@@ -64,7 +69,9 @@ pub(super) fn compare(job: &mut Job<'_>, index: &Definition, holder: &Holder, ex
         std::thread::scope(|scope| {
             let table = threads::spawn(scope, move || {
                 let mut checksum = Checksum::default();
-                index.scan(&of_table, &Range::beyond(None), &mut |entry| add(&mut checksum, entry, pending))?;
+                index.scan(&of_table, &Range::beyond(None), &mut |entry| {
+                    add(&mut checksum, entry, pending)
+                })?;
                 Ok::<_, RunError>(checksum)
             })?;
             let held = read_holder(&of_holder, (index, holder), pending, watch)?;
@@ -91,7 +98,12 @@ fn read_log(conn: &Connection, log: &WriteLog<'_>) -> Result<HashSet<u128>> {
     Ok(pending)
 }
 
-fn read_holder(conn: &Connection, (index, holder): (&Definition, &Holder), pending: &HashSet<u128>, watch: &Watch<'_>) -> Result<Checksum> {
+fn read_holder(
+    conn: &Connection,
+    (index, holder): (&Definition, &Holder),
+    pending: &HashSet<u128>,
+    watch: &Watch<'_>,
+) -> Result<Checksum> {
     let sql = index.select_held(&holder.open(conn, &index.layout)?);
     let (mut checksum, mut entry, mut read) = (Checksum::default(), Vec::new(), 0);
     db::each_row(conn, (WHAT, &sql), [], &mut |row| {

@@ -40,9 +40,11 @@ impl Definition {
             Err(DbError::Unusable { .. }) => return Ok(None),
             table => table?,
         };
-        let scratch = Connection::open_in_memory().doing(WHAT)?;
+        let scratch = db::open_private(":memory:").doing(WHAT)?;
+        db::math::register(&scratch)?;
         let create = db::definition(conn, "table", &table.name)?.unwrap_or_default();
-        if [&create, &index.sql].into_iter().any(|sql| db::absent::imitate(&scratch, sql).is_err()) {
+        if [&create, &index.sql].into_iter().any(|sql| db::absent::imitate(&scratch, sql).is_err())
+        {
             return Ok(None);
         }
         let stored = super::schema::Object::existing(&scratch, &index.name)?;
@@ -57,8 +59,9 @@ impl Definition {
         let fields: Vec<(i64, Option<String>)> =
             scratch.all(WHAT, fields, [&index.name], |row| row.try_into())?;
         let mut reads: Vec<String> = fields.iter().filter_map(|(_, name)| name.clone()).collect();
-        let mut render =
-            |part: &[Token]| clock::guarded(&db::replace::expression(&table, &sql, part, &mut reads));
+        let mut render = |part: &[Token]| {
+            clock::guarded(&db::replace::expression(&table, &sql, part, &mut reads))
+        };
         // Only a WHERE clause can follow the terms.
         let filter = rest.get(1..).map_or_else(|| "1".to_owned(), &mut render);
         let value = |(at, field): (usize, &(i64, Option<String>))| match (field, terms.get(at)) {
@@ -70,7 +73,8 @@ impl Definition {
         let field_of = |sql: &String| values.iter().rposition(|value| value == sql);
         let row_key = table.scan.terms.iter().map(|term| field_of(&term.sql));
         let Some(row_key) = row_key.collect() else { return Ok(None) };
-        let unique = if words.get(1).is_some_and(|(word, _)| word == "unique") { terms.len() } else { 0 };
+        let unique =
+            if words.get(1).is_some_and(|(word, _)| word == "unique") { terms.len() } else { 0 };
         Ok(Some(Self {
             name: stored.name,
             encoding: Encoding::of(conn)?,
@@ -89,7 +93,10 @@ impl Definition {
     pub fn can_be_evaluated(&self, reader: &Connection) -> Result<bool, DbError> {
         let table = self.table.sql();
         let key = self.table.scan.terms.iter().map(|term| term.sql.clone());
-        let rows = format!("(SELECT {} FROM {table}) AS {table}", self.name_columns(key, |_, name| ident(name)));
+        let rows = format!(
+            "(SELECT {} FROM {table}) AS {table}",
+            self.name_columns(key, |_, name| ident(name))
+        );
         let sql = self.select(&rows, "1");
         match reader.prepare(&sql) {
             Err(error) if db::is_row_error(&error) => Ok(false),
@@ -98,7 +105,11 @@ impl Definition {
     }
 
     /// The result columns of a subquery that stands for the table, from the SQL for its `key` and for each of [`Self::reads`].
-    pub fn name_columns(&self, key: impl Iterator<Item = String>, read: impl Fn(usize, &str) -> String) -> String {
+    pub fn name_columns(
+        &self,
+        key: impl Iterator<Item = String>,
+        read: impl Fn(usize, &str) -> String,
+    ) -> String {
         let reads = self.reads.iter().enumerate().map(|(at, name)| (read(at, name), ident(name)));
         let key = key.zip(self.table.scan.terms.iter().map(|term| term.sql.clone()));
         let key = key.filter(|(_, name)| !self.reads.iter().any(|read| ident(read) == *name));
@@ -121,15 +132,21 @@ impl Definition {
     ///
     /// # Errors
     /// [`RunError::Index`] naming the row for which an expression fails.
-    pub fn scan(&self, conn: &Connection, range: &Range, take: &mut dyn FnMut(&[u8])) -> Result<()> {
+    pub fn scan(
+        &self,
+        conn: &Connection,
+        range: &Range,
+        take: &mut dyn FnMut(&[u8]),
+    ) -> Result<()> {
         let from = format!("{} NOT INDEXED", self.table.sql());
         let (sql, mut entry) = (self.select(&from, &self.table.scan.within(range)), Vec::new());
-        let scanned = db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
-            entry.clear();
-            entry::push_row(row, self.layout.fields, &mut entry)?;
-            take(&entry);
-            Ok(true)
-        });
+        let scanned =
+            db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
+                entry.clear();
+                entry::push_row(row, self.layout.fields, &mut entry)?;
+                take(&entry);
+                Ok(true)
+            });
         if scanned.as_ref().is_err_and(DbError::is_row_error) {
             let mut ranges = db::Splitter::new(&self.table, 1, range.after.clone());
             while let Some(row) = ranges.next_range(conn)? {
@@ -142,7 +159,12 @@ impl Definition {
     }
 
     /// The first entry that `sql` selects.
-    pub fn first(&self, conn: &Connection, sql: &str, values: impl Params) -> Result<Option<Vec<u8>>, DbError> {
+    pub fn first(
+        &self,
+        conn: &Connection,
+        sql: &str,
+        values: impl Params,
+    ) -> Result<Option<Vec<u8>>, DbError> {
         conn.first(WHAT, sql, values, |row| {
             let mut entry = Vec::new();
             entry::push_row(row, self.layout.fields, &mut entry).map(|()| entry)
@@ -171,14 +193,20 @@ impl Definition {
 
     /// Whether no other row may have the terms of `entry`.
     pub fn must_be_unique(&self, entry: &[u8]) -> bool {
-        self.unique > 0 && entry::values(entry).take(self.unique).all(|value| value != ValueRef::Null)
+        self.unique > 0
+            && entry::values(entry).take(self.unique).all(|value| value != ValueRef::Null)
     }
 
     /// The error for two entries with equal terms.
     pub fn duplicate(&self, conn: &Connection, one: &[u8], other: &[u8]) -> Result<RunError> {
         let terms = entry::values(one).take(self.unique).map(|value| self.encoding.restore(value));
         let key = |entry| self.row_of(entry).key(conn, &self.table);
-        let example = format!("({}) in rows ({}) and ({})", Position(terms.collect()), key(one)?, key(other)?);
+        let example = format!(
+            "({}) in rows ({}) and ({})",
+            Position(terms.collect()),
+            key(one)?,
+            key(other)?
+        );
         Ok(self.problem(format!(
             "UNIQUE constraint failed: several rows have the same ({}), for example {}; nothing was built: correct the \
              rows, then repeat the command",
@@ -190,11 +218,13 @@ impl Definition {
     /// Names the row in an error of one of its expressions.
     pub fn blame_row(&self, conn: &Connection, row: &Position, error: DbError) -> RunError {
         match (&error, row.key(conn, &self.table)) {
-            (DbError::Sql { source, .. }, Ok(key)) if error.is_row_error() => self.problem(format!(
-                "row ({}): {}; correct the row or the expression, then repeat the command",
-                shown(&key.to_string()),
-                db::expr::plain(source)
-            )),
+            (DbError::Sql { source, .. }, Ok(key)) if error.is_row_error() => {
+                self.problem(format!(
+                    "row ({}): {}; correct the row or the expression, then repeat the command",
+                    shown(&key.to_string()),
+                    db::expr::plain(source)
+                ))
+            }
             _ => error.into(),
         }
     }

@@ -74,7 +74,11 @@ impl Encoding {
     }
 }
 
-#[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, reason = "the rest is kept")]
+#[expect(
+    clippy::cast_precision_loss,
+    clippy::cast_possible_truncation,
+    reason = "the rest is kept"
+)]
 fn push_value(value: ValueRef<'_>, collation: Collation, key: &mut Vec<u8>) {
     match value {
         ValueRef::Null => key.push(0),

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::layout::{Layout, close_imposters};
 use super::schema::{self, Object};
 use crate::db::{self, DbError, Doing, Sql};
+use crate::job::track;
 
 const WHAT: &str = "record the state of an index";
 const STATE: &str = "_dotfill_btrees";
@@ -50,14 +51,26 @@ impl Holder {
     }
 
     /// Records a new one, for which the caller provides the table.
-    pub fn insert(conn: &Connection, id: &str, (name, digest): (&str, &str), stage: Stage) -> Result<Self, DbError> {
+    pub fn insert(
+        conn: &Connection,
+        id: &str,
+        (name, digest): (&str, &str),
+        stage: Stage,
+    ) -> Result<Self, DbError> {
         let table = "CREATE TABLE IF NOT EXISTS _dotfill_btrees (/* version 1 */ n INTEGER PRIMARY KEY, migration TEXT, \
                      name TEXT, digest TEXT, stage TEXT, loaded BLOB, has_nulls INTEGER)";
         conn.execute_batch(table).doing(WHAT)?;
         let insert = "INSERT INTO _dotfill_btrees VALUES (NULL, ?1, ?2, ?3, ?4, x'', 0)";
         conn.run(WHAT, insert, (id, name, digest, stage))?;
         let (name, digest) = (name.to_owned(), digest.to_owned());
-        Ok(Self { n: conn.last_insert_rowid(), name, digest, stage, loaded: Vec::new(), has_nulls: false })
+        Ok(Self {
+            n: conn.last_insert_rowid(),
+            name,
+            digest,
+            stage,
+            loaded: Vec::new(),
+            has_nulls: false,
+        })
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
@@ -112,17 +125,9 @@ impl Holder {
         Ok([table, index])
     }
 
-    /// The names and texts of its triggers.
-    pub fn triggers(&self, conn: &Connection) -> Result<Vec<(String, String)>, DbError> {
-        let sql = "SELECT name, sql FROM sqlite_schema WHERE type = 'trigger' AND name GLOB ?1 ORDER BY name";
-        conn.all("list triggers", sql, [self.table() + "_*"], |row| row.try_into())
-    }
-
     /// Stops recording the application's writes, after which the holder can only be dropped.
     pub fn give_up(&mut self, conn: &Connection) -> Result<(), DbError> {
-        for (name, _) in self.triggers(conn)? {
-            conn.execute_batch(&format!("DROP TRIGGER {}", db::quote::ident(&name))).doing(WHAT)?;
-        }
+        track::drop_all(conn, &(self.table() + "_"))?;
         self.stage = Stage::Dropping;
         self.save(conn)
     }
@@ -155,6 +160,5 @@ pub(crate) fn is_building(conn: &Connection, id: &str, name: &str) -> Result<boo
 
 /// Whether an index is being built that needs triggers to fire for every write to its table.
 pub(crate) fn is_recording_writes(conn: &Connection) -> Result<bool, DbError> {
-    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_btree_*'";
-    conn.has("list triggers", sql, [])
+    Ok(!track::names(conn, "_dotfill_btree_")?.is_empty())
 }

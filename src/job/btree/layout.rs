@@ -26,7 +26,7 @@ words! {
 
 impl Collation {
     /// `None` for a collation that only the application has.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn known(name: &str) -> Option<Self> {
         let all = [Self::Binary, Self::NoCase, Self::RTrim];
         all.into_iter().find(|one| one.as_str().eq_ignore_ascii_case(name))
     }
@@ -53,10 +53,11 @@ impl Layout {
     pub fn read(conn: &Connection, name: &str) -> Result<Option<Self>, DbError> {
         let sql = "SELECT count(*) FROM pragma_table_xinfo(?1) WHERE hidden <> 2";
         let columns: usize = conn.value(WHAT, sql, [name])?;
-        let sql = "SELECT coll, \"desc\" FROM pragma_index_xinfo(?1) WHERE key OR ?2 = 0 ORDER BY seqno";
+        let sql =
+            "SELECT coll, \"desc\" FROM pragma_index_xinfo(?1) WHERE key OR ?2 = 0 ORDER BY seqno";
         let key = conn.all(WHAT, sql, (name, columns), |row| {
             let (name, descending): (String, bool) = row.try_into()?;
-            Ok(Collation::named(&name).map(|collation| Field { collation, descending }))
+            Ok(Collation::known(&name).map(|collation| Field { collation, descending }))
         })?;
         // A key may have a column twice, with two collations.
         let sql = "SELECT count(*) FROM pragma_index_xinfo(?1)";
@@ -91,7 +92,8 @@ impl Layout {
     /// The imposter lasts until the connection reads the schema again; see [`close_imposters`].
     #[expect(unsafe_code, reason = "SQLite makes an imposter through its C interface only")]
     pub fn open(&self, conn: &Connection, root_page: i64) -> Result<String, DbError> {
-        let name = format!("_dotfill_imposter_{root_page}_{:x}", xxh3_64(self.table("").as_bytes()));
+        let name =
+            format!("_dotfill_imposter_{root_page}_{:x}", xxh3_64(self.table("").as_bytes()));
         if conn.table_exists(Some("main"), name.as_str()).doing(WHAT)? {
             return Ok(name);
         }
@@ -101,7 +103,13 @@ impl Layout {
             // SAFETY: this operation takes an open connection, the name of a schema and two ints.
             unsafe {
                 let operation = ffi::SQLITE_TESTCTRL_IMPOSTER;
-                ffi::sqlite3_test_control(operation, conn.handle(), c"main".as_ptr(), is_on, root_page);
+                ffi::sqlite3_test_control(
+                    operation,
+                    conn.handle(),
+                    c"main".as_ptr(),
+                    is_on,
+                    root_page,
+                );
             }
         };
         control(1, root_page);

@@ -43,27 +43,41 @@ impl<'i> Inserter<'i> {
         let Definition { layout, encoding, .. } = self.index;
         let table = holder.open(conn, layout)?;
         if table != self.table {
-            let row = |at: usize| list((1..=layout.fields).map(|field| encoding.parameter(at * layout.fields + field)));
+            let row = |at: usize| {
+                list(
+                    (1..=layout.fields).map(|field| encoding.parameter(at * layout.fields + field)),
+                )
+            };
             let rows = |count| list((0..count).map(|at| format!("({})", row(at))));
-            self.sql = [1, self.many()].map(|count| format!("INSERT OR IGNORE INTO {table} VALUES {}", rows(count)));
+            self.sql = [1, self.many()]
+                .map(|count| format!("INSERT OR IGNORE INTO {table} VALUES {}", rows(count)));
             self.table = table;
         }
         Ok(())
     }
 
     /// Inserts those of `count` entries that the holder does not have.
-    pub fn insert(&mut self, conn: &Connection, holder: &mut Holder, (entries, count, has_null): (&[u8], usize, bool)) -> Result<(), DbError> {
+    pub fn insert(
+        &mut self,
+        conn: &Connection,
+        holder: &mut Holder,
+        (entries, count, has_null): (&[u8], usize, bool),
+    ) -> Result<(), DbError> {
         if has_null && !holder.has_nulls {
             holder.admit_nulls(conn)?;
             self.open(conn, holder)?;
         }
         let what = "load the entries of an index";
         let mut values = entry::values(entries);
-        for (sql, times) in [(&self.sql[1], count / self.many()), (&self.sql[0], count % self.many())] {
+        for (sql, times) in
+            [(&self.sql[1], count / self.many()), (&self.sql[0], count % self.many())]
+        {
             if times > 0 {
                 let mut statement = conn.prepare_cached(sql).doing(what)?;
                 for _ in 0..times {
-                    entry::bind(&mut statement, &mut values).and_then(|()| statement.raw_execute()).doing(what)?;
+                    entry::bind(&mut statement, &mut values)
+                        .and_then(|()| statement.raw_execute())
+                        .doing(what)?;
                 }
             }
         }
@@ -74,7 +88,13 @@ impl<'i> Inserter<'i> {
 /// Loads all that `sorted` delivers. Returns the checksum of the entries that were read from the table.
 ///
 /// With `counts_rows`, each entry counts as a row for the job's limits.
-pub(super) fn load(job: &mut Job<'_>, index: &Definition, holder: &mut Holder, sorted: &Receiver<Result<Sorted>>, counts_rows: bool) -> Result<Checksum> {
+pub(super) fn load(
+    job: &mut Job<'_>,
+    index: &Definition,
+    holder: &mut Holder,
+    sorted: &Receiver<Result<Sorted>>,
+    counts_rows: bool,
+) -> Result<Checksum> {
     job.pace.stage(monitor::Stage::Building, 0, 0);
     let (mut inserter, mut checksum) = (Inserter::new(index), Checksum::default());
     while holder.stage == Stage::Loading {
@@ -89,13 +109,16 @@ pub(super) fn load(job: &mut Job<'_>, index: &Definition, holder: &mut Holder, s
                 job.pace.idle(&mut job.session, Duration::from_micros(1))?;
                 continue;
             }
-            Err(RecvTimeoutError::Disconnected) => return Err(RunError::Panicked { doing: "sorting" }),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(RunError::Panicked { doing: "sorting" });
+            }
         };
         let passed = batch::transact(job, |conn, budget| {
             inserter.open(conn, holder)?;
             let mut passed = 0;
             while let Some(message) = next.take() {
-                let Sorted::Chunk(Chunk { entries, count, skipped, last_key, has_null }) = message else {
+                let Sorted::Chunk(Chunk { entries, count, skipped, last_key, has_null }) = message
+                else {
                     holder.stage = Stage::Loaded;
                     break;
                 };

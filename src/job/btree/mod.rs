@@ -13,7 +13,7 @@
 //! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the triggers.
 //! `stage` is `loading`, `loaded` or `dropping`, and `loaded` is the sort key of the last entry that was loaded. `n` names the
 //! table `_dotfill_btree_<n>`, its index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
-#![allow(dead_code)]
+#![allow(dead_code, unused_imports)]
 
 mod batch;
 mod build;
@@ -29,9 +29,9 @@ pub(crate) mod schema;
 mod sort;
 mod write_log;
 
-pub(crate) use build::{build, build_recorded};
+pub(crate) use build::{build, build_recorded, prefers_online, takes_online_way};
 pub(crate) use holder::{forget, is_building, is_recording_writes};
-pub(crate) use remove::{LargeIndex, abandon, drop_index, drop_table, finish_drops};
+pub(crate) use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};
 
 /// An index to build.
 #[derive(Debug, Clone)]

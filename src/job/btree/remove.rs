@@ -27,103 +27,107 @@ const WHAT: &str = "drop a table or an index";
 const DROP_BYTES: u64 = 8 << 20;
 /// The same with `secure_delete`, which writes every page that is freed.
 const SECURE_DROP_BYTES: u64 = 256 << 10;
-/// How often a drop continues after somebody else has changed the schema.
-const RESTARTS: u32 = 1000;
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
-    repeat_on_schema_change(job, &mut |job| {
+    job.retry_after_schema_change(|job| {
         let objects = Object::of_table(job.conn(), name)?;
         if objects.is_empty() {
             return Ok(());
         }
         let (id, large) = (job.id(), Large::find(job, &objects)?);
-        batch::transact(job, |conn, _| match &large {
-            Some(large) => Ok(detach(conn, id, large)?),
-            None => Ok(conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?),
+        batch::transact(job, |conn, _| {
+            take_records(conn, id, &large)?;
+            Ok(conn.execute_batch(&format!("DROP TABLE {}", ident(name))).doing(WHAT)?)
         })
     })?;
-    finish_drops(job)
+    job.retry_after_schema_change(finish_drops)
 }
 
 /// Drops an index, if it exists.
 pub(crate) fn drop_index(job: &mut Job<'_>, name: &str) -> Result<()> {
-    repeat_on_schema_change(job, &mut |job| {
-        let (id, large) = (job.id(), LargeIndex::find(job, name)?);
-        batch::transact(job, |conn, _| match &large {
-            Some(large) => Ok(large.detach(conn, id)?),
-            None => Ok(conn.execute_batch(&format!("DROP INDEX IF EXISTS {}", ident(name))).doing(WHAT)?),
+    job.retry_after_schema_change(|job| {
+        let (id, large) = (job.id(), LargeIndexes::find(job, [name])?);
+        batch::transact(job, |conn, _| {
+            large.take_entries(conn, id, name)?;
+            Ok(conn.execute_batch(&format!("DROP INDEX IF EXISTS {}", ident(name))).doing(WHAT)?)
         })
     })?;
-    finish_drops(job)
+    job.retry_after_schema_change(finish_drops)
 }
 
-/// Frees the pages of the b-trees that the job's migration has detached.
+/// Frees the pages of the b-trees that the job's migration has taken from dropped tables and indexes. As [`super::build`], it leaves a change of
+/// the schema to its caller.
 pub(crate) fn finish_drops(job: &mut Job<'_>) -> Result<()> {
-    repeat_on_schema_change(job, &mut |job| discard(job, &|holder| holder.stage == Stage::Dropping))
+    discard(job, &|holder| holder.stage == Stage::Dropping)
 }
 
 /// Removes the half-built and half-dropped b-trees of the job's migration.
 pub(crate) fn abandon(job: &mut Job<'_>) -> Result<()> {
-    repeat_on_schema_change(job, &mut |job| discard(job, &|_| true))
+    job.retry_after_schema_change(|job| discard(job, &|_| true))
 }
 
-fn repeat_on_schema_change(job: &mut Job<'_>, work: &mut dyn FnMut(&mut Job<'_>) -> Result<()>) -> Result<()> {
-    for _ in 0..RESTARTS {
-        match work(job) {
-            Err(RunError::SchemaChanged) => job.session.accept_schema()?,
-            done => return done,
+/// Indexes whose `DROP INDEX` would hold the write lock for long.
+pub(crate) struct LargeIndexes(Vec<Large>);
+
+impl LargeIndexes {
+    /// Those of `names` that are.
+    pub fn find<'n>(job: &mut Job<'_>, names: impl IntoIterator<Item = &'n str>) -> Result<Self> {
+        let mut found = Vec::new();
+        for name in names {
+            if let Some(index) = Object::named(job.conn(), name)?.filter(|one| one.kind == "index")
+            {
+                found.extend(Large::find(job, &[index])?);
+            }
         }
-    }
-    Err(RunError::SchemaChanged)
-}
-
-/// An index whose `DROP INDEX` would hold the write lock for long.
-pub(crate) struct LargeIndex(Vec<Large>);
-
-impl LargeIndex {
-    /// `None` if there is no such index, or its statement is the better way.
-    pub fn find(job: &mut Job<'_>, name: &str) -> Result<Option<Self>> {
-        let index = Object::named(job.conn(), name)?;
-        let Some(index) = index.filter(|index| index.kind == "index" && index.sql.is_some()) else { return Ok(None) };
-        Ok(Large::find(job, &[index])?.map(Self))
+        Ok(Self(found))
     }
 
-    /// Drops it for all other connections, inside a transaction of the migration `id` on the schema in which it was found.
-    /// [`finish_drops`] frees its pages.
-    pub fn detach(&self, conn: &Connection, id: &str) -> Result<(), DbError> {
-        detach(conn, id, &self.0)
+    /// If the index `name` is one of them, gives its entries to a holder of the migration `id`. The caller's next statement
+    /// must drop the index, which is empty by then, or else its transaction be rolled back. [`finish_drops`] frees the pages.
+    pub fn take_entries(&self, conn: &Connection, id: &str, name: &str) -> Result<(), DbError> {
+        let Some(index) = self.0.iter().find(|index| index.name.eq_ignore_ascii_case(name)) else {
+            return Ok(());
+        };
+        // The transaction may have given the name to another index.
+        let is_index = Object::named(conn, name)?.is_some_and(|now| now.kind == "index");
+        if is_index && Layout::read(conn, name)?.as_ref() == Some(&index.layout) {
+            take_records(conn, id, std::slice::from_ref(index))?;
+        }
+        Ok(())
     }
 }
 
-/// A b-tree that is to become a holder.
+/// A b-tree that is to be emptied in batches.
 struct Large {
     name: String,
-    is_table: bool,
     layout: Layout,
     has_nulls: bool,
 }
 
 impl Large {
-    /// `None` if `objects` are dropped at once: that delays nobody, or only the application can compare their keys.
-    fn find(job: &mut Job<'_>, objects: &[Object]) -> Result<Option<Vec<Self>>> {
+    /// Returns none if one statement may drop all `objects`. Leaves out those whose keys only the application can compare.
+    fn find(job: &mut Job<'_>, objects: &[Object]) -> Result<Vec<Self>> {
         job.turn()?;
-        if fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))?.is_none() {
-            return Ok(None);
-        }
         let mut found = Vec::new();
-        for Object { name, kind, .. } in objects {
-            let Some(layout) = Layout::read(job.conn(), name)? else { return Ok(None) };
-            let is_table = kind == "table";
-            let has_nulls = !is_table && has_nulls(job, name, &layout)?;
-            found.push(Self { name: name.clone(), is_table, layout, has_nulls });
+        if fit_one_drop(job, objects.iter().map(|object| object.name.as_str()))?.is_none() {
+            return Ok(found);
         }
-        Ok(Some(found))
+        for Object { name, kind, .. } in objects {
+            if let Some(layout) = Layout::read(job.conn(), name)? {
+                let has_nulls = kind == "index" && has_nulls(job, name, &layout)?;
+                found.push(Self { name: name.clone(), layout, has_nulls });
+            }
+        }
+        Ok(found)
     }
 }
 
 /// Returns `None` if one transaction may drop these b-trees, and otherwise how many pages it may drop.
-fn fit_one_drop<'n>(job: &Job<'_>, names: impl IntoIterator<Item = &'n str>) -> Result<Option<u64>, DbError> {
+fn fit_one_drop<'n>(
+    job: &Job<'_>,
+    names: impl IntoIterator<Item = &'n str>,
+) -> Result<Option<u64>, DbError> {
     let is_secure = job.conn().setting::<i64>("secure_delete")? == 1;
     if !is_secure && !job.pace.has_company() {
         return Ok(None);
@@ -143,45 +147,40 @@ fn has_nulls(job: &mut Job<'_>, index: &str, layout: &Layout) -> Result<bool> {
         watch.guard(&mut conn)?;
         let conn = conn.transaction().doing("begin a snapshot")?;
         let Some(index) = Object::named(&conn, index)? else { return Err(RunError::SchemaChanged) };
-        let is_null: Vec<String> = layout.columns().map(|name| format!("+{name} IS NULL")).collect();
-        let sql = format!("SELECT 1 FROM {} WHERE {}", layout.open(&conn, index.root_page)?, is_null.join(" OR "));
+        let is_null: Vec<String> =
+            layout.columns().map(|name| format!("+{name} IS NULL")).collect();
+        let sql = format!(
+            "SELECT 1 FROM {} WHERE {}",
+            layout.open(&conn, index.root_page)?,
+            is_null.join(" OR ")
+        );
         Ok(conn.has(WHAT, &sql, [])?)
     })
 }
 
-/// Gives each b-tree to a new holder, and removes what `SQLite` keeps under its name.
-fn detach(conn: &Connection, id: &str, trees: &[Large]) -> Result<(), DbError> {
-    let mut holders = Vec::new();
+/// Exchanges each b-tree with the empty one of a new holder.
+fn take_records(conn: &Connection, id: &str, trees: &[Large]) -> Result<(), DbError> {
+    let mut owners = Vec::new();
     for tree in trees {
-        let holder = Holder { has_nulls: tree.has_nulls, ..Holder::insert(conn, id, ("", ""), Stage::Dropping)? };
+        let holder = Holder {
+            has_nulls: tree.has_nulls,
+            ..Holder::insert(conn, id, ("", ""), Stage::Dropping)?
+        };
         holder.save(conn)?;
-        if !tree.is_table {
-            conn.execute_batch(&tree.layout.table(&holder.table())).doing(WHAT)?;
+        conn.execute_batch(&tree.layout.table(&holder.table())).doing(WHAT)?;
+        if tree.has_nulls {
+            conn.execute_batch(&holder.index_sql(&tree.layout)).doing(WHAT)?;
         }
-        let records = [("sqlite_stat1", "tbl", "idx"), ("sqlite_stat4", "tbl", "idx"), ("sqlite_sequence", "name", "NULL")];
-        for (table, of_table, of_index) in records {
-            if db::has_table(conn, table)? {
-                let column = if tree.is_table { of_table } else { of_index };
-                conn.run(WHAT, &format!("DELETE FROM {table} WHERE {column} = ?1"), [&tree.name])?;
-            }
-        }
-        holders.push(holder);
+        owners.push(holder.owner());
     }
     let mut rows = Vec::new();
-    for (tree, holder) in trees.iter().zip(holders) {
-        let old = Object { table: holder.table(), ..Object::existing(conn, &tree.name)? };
-        if tree.is_table {
-            rows.push(Object { name: holder.table(), sql: Some(tree.layout.table(&holder.table())), ..old });
-            continue;
-        }
-        let mut table = Object::existing(conn, &holder.table())?;
-        let mut index = Object { name: holder.index(), sql: Some(holder.index_sql(&tree.layout)), ..old };
-        if !tree.has_nulls {
-            std::mem::swap(&mut table.root_page, &mut index.root_page);
-        }
-        rows.extend([table, index]);
+    for (tree, owner) in trees.iter().zip(owners) {
+        let (mut full, mut empty) =
+            (Object::existing(conn, &tree.name)?, Object::existing(conn, &owner)?);
+        std::mem::swap(&mut full.root_page, &mut empty.root_page);
+        rows.extend([full, empty]);
     }
-    schema::write_last(conn, &rows)
+    if rows.is_empty() { Ok(()) } else { schema::write(conn, &rows) }
 }
 
 /// Empties and drops those holders of the job's migration that are `chosen`.
@@ -191,7 +190,9 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
     if holders.is_empty() {
         return Ok(());
     }
-    batch::transact(job, |conn, _| Ok(holders.iter_mut().try_for_each(|holder| holder.give_up(conn))?))?;
+    batch::transact(job, |conn, _| {
+        Ok(holders.iter_mut().try_for_each(|holder| holder.give_up(conn))?)
+    })?;
     let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
     let discarded = checkpointing(&db, &kicked, || {
         holders.iter_mut().try_for_each(|holder| {
@@ -208,7 +209,12 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
 }
 
 /// Deletes the first records of the b-tree of `owner` until one transaction may drop the rest.
-fn shrink(job: &mut Job<'_>, owner: &str, layout: &Layout, open: &dyn Fn(&Connection) -> Result<String, DbError>) -> Result<()> {
+fn shrink(
+    job: &mut Job<'_>,
+    owner: &str,
+    layout: &Layout,
+    open: &dyn Fn(&Connection) -> Result<String, DbError>,
+) -> Result<()> {
     let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
     while let Some(limit) = fit_one_drop(job, [owner])? {
         // The pages are counted again once as many are freed as were counted.
@@ -239,15 +245,26 @@ fn shrink(job: &mut Job<'_>, owner: &str, layout: &Layout, open: &dyn Fn(&Connec
 }
 
 /// Deletes the first `count` records of `table`. Returns how many it has deleted.
-fn delete_first(conn: &Connection, table: &str, layout: &Layout, count: u64) -> Result<u64, DbError> {
+fn delete_first(
+    conn: &Connection,
+    table: &str,
+    layout: &Layout,
+    count: u64,
+) -> Result<u64, DbError> {
     if layout.key.is_empty() {
         let sql = format!("SELECT rowid FROM {table} ORDER BY rowid LIMIT 1 OFFSET ?1");
         return match conn.first(WHAT, &sql, [count], |row| row.get::<_, i64>(0))? {
-            Some(bound) => conn.run(WHAT, &format!("DELETE FROM {table} WHERE rowid < ?1"), [bound]),
+            Some(bound) => {
+                conn.run(WHAT, &format!("DELETE FROM {table} WHERE rowid < ?1"), [bound])
+            }
             None => conn.run(WHAT, &format!("DELETE FROM {table}"), []),
         };
     }
-    let sql = format!("SELECT {} FROM {table} ORDER BY {} LIMIT 1 OFFSET ?1", list(layout.columns()), layout.order());
+    let sql = format!(
+        "SELECT {} FROM {table} ORDER BY {} LIMIT 1 OFFSET ?1",
+        list(layout.columns()),
+        layout.order()
+    );
     let Some(bound) = conn.first(WHAT, &sql, [count], db::cells)? else {
         return conn.run(WHAT, &format!("DELETE FROM {table}"), []);
     };
@@ -255,8 +272,12 @@ fn delete_first(conn: &Connection, table: &str, layout: &Layout, count: u64) -> 
     for (at, (field, value)) in layout.key.iter().zip(&bound).enumerate() {
         for (precedes, takes_value) in preceding(*field, value) {
             let same = (0..at).map(|before| format!("c{before} IS ?"));
-            let sql = format!("DELETE FROM {table} WHERE {}", all(same.chain([format!("c{at} {precedes}")])));
-            deleted += conn.run(WHAT, &sql, params_from_iter(&bound[..at + usize::from(*takes_value)]))?;
+            let sql = format!(
+                "DELETE FROM {table} WHERE {}",
+                all(same.chain([format!("c{at} {precedes}")]))
+            );
+            deleted +=
+                conn.run(WHAT, &sql, params_from_iter(&bound[..at + usize::from(*takes_value)]))?;
         }
     }
     Ok(deleted)

@@ -39,7 +39,14 @@ pub(super) struct Runs<'r> {
 
 impl<'r> Runs<'r> {
     pub fn new(folder: &'r Path, push_key: PushKey<'r>) -> Self {
-        Self { folder, push_key, bytes: Vec::new(), slots: Vec::new(), file: None, written: Vec::new() }
+        Self {
+            folder,
+            push_key,
+            bytes: Vec::new(),
+            slots: Vec::new(),
+            file: None,
+            written: Vec::new(),
+        }
     }
 
     pub fn push(&mut self, entry: &[u8]) {
@@ -67,6 +74,7 @@ impl<'r> Runs<'r> {
         let mut out = BufWriter::with_capacity(READ_BYTES.1, file);
         let start = self.written.last().map_or(0, |run| run.end);
         let length = self.drain(&mut out)?;
+        crate::db::written::add_temporary(usize::try_from(length).unwrap_or(usize::MAX));
         self.written.push(start..start + length);
         self.file = Some(out.into_inner().map_err(io::IntoInnerError::into_error)?);
         Ok(())
@@ -74,7 +82,8 @@ impl<'r> Runs<'r> {
 
     fn drain(&mut self, out: &mut impl Write) -> io::Result<u64> {
         let key = |slot: &Slot| &self.bytes[slot.key..slot.entry];
-        self.slots.sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix).then_with(|| key(a).cmp(key(b))));
+        self.slots
+            .sort_unstable_by(|a, b| a.prefix.cmp(&b.prefix).then_with(|| key(a).cmp(key(b))));
         let mut written = 0;
         for slot in self.slots.drain(..) {
             let length = (slot.end - slot.entry) as u64;
@@ -105,7 +114,8 @@ struct Section<'f>(&'f File, Range<u64>);
 
 impl Read for Section<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let left = usize::try_from(self.1.end - self.1.start).unwrap_or(usize::MAX).min(buffer.len());
+        let left =
+            usize::try_from(self.1.end - self.1.start).unwrap_or(usize::MAX).min(buffer.len());
         self.0.read_exact_at(&mut buffer[..left], self.1.start)?;
         self.1.start += left as u64;
         Ok(left)
@@ -133,11 +143,16 @@ impl<'m> Merge<'m> {
         for one in sorted {
             runs.push(Box::new(one.last.as_slice()));
             if let Some(file) = &one.file {
-                runs.extend(one.written.iter().map(|run| Box::new(Section(file, run.clone())) as Box<dyn Read>));
+                runs.extend(
+                    one.written
+                        .iter()
+                        .map(|run| Box::new(Section(file, run.clone())) as Box<dyn Read>),
+                );
             }
         }
         let capacity = (MERGE_BYTES / runs.len().max(1)).clamp(READ_BYTES.0, READ_BYTES.1);
-        let mut runs: Vec<_> = runs.into_iter().map(|run| BufReader::with_capacity(capacity, run)).collect();
+        let mut runs: Vec<_> =
+            runs.into_iter().map(|run| BufReader::with_capacity(capacity, run)).collect();
         let mut heads = BinaryHeap::new();
         for (run, reader) in runs.iter_mut().enumerate() {
             let mut head = Head { run, ..Head::default() };
@@ -171,7 +186,8 @@ impl Head {
         }
         let mut length = [0; 8];
         run.read_exact(&mut length)?;
-        self.entry.resize(usize::try_from(u64::from_le_bytes(length)).map_err(io::Error::other)?, 0);
+        self.entry
+            .resize(usize::try_from(u64::from_le_bytes(length)).map_err(io::Error::other)?, 0);
         run.read_exact(&mut self.entry)?;
         self.key.clear();
         push_key(&self.entry, &mut self.key);

@@ -60,9 +60,17 @@ impl Sorter<'_> {
     ///
     /// # Errors
     /// [`RunError::Index`] naming rows that the index does not allow.
-    pub fn sort(self, index: &Definition, loaded: &[u8], out: &Sender<Result<Sorted>>) -> Result<()> {
-        let send = |message| out.send(Ok(message)).map_err(|_| RunError::Stopped(Stop::Interrupted));
-        let push_key = |entry: &[u8], key: &mut Vec<u8>| index.encoding.push_key(&index.layout.key, entry, key);
+    pub fn sort(
+        self,
+        index: &Definition,
+        loaded: &[u8],
+        out: &Sender<Result<Sorted>>,
+    ) -> Result<()> {
+        let send =
+            |message| out.send(Ok(message)).map_err(|_| RunError::Stopped(Stop::Interrupted));
+        let push_key = |entry: &[u8], key: &mut Vec<u8>| {
+            index.encoding.push_key(&index.layout.key, entry, key)
+        };
         let (sorted, checksum) = self.scan_in_parallel(index, &push_key)?;
         send(Sorted::Scanned(checksum))?;
         let failed = DbError::io(self.folder, "read the sorted entries of an index");
@@ -95,19 +103,29 @@ impl Sorter<'_> {
     }
 
     fn check_leave(self) -> Result<()> {
-        if self.leave.load(Ordering::Relaxed) { Err(RunError::Stopped(Stop::Interrupted)) } else { Ok(()) }
+        if self.leave.load(Ordering::Relaxed) {
+            Err(RunError::Stopped(Stop::Interrupted))
+        } else {
+            Ok(())
+        }
     }
 
-    fn scan_in_parallel(self, index: &Definition, push_key: PushKey<'_>) -> Result<(Vec<SortedRuns>, Checksum)> {
+    fn scan_in_parallel(
+        self,
+        index: &Definition,
+        push_key: PushKey<'_>,
+    ) -> Result<(Vec<SortedRuns>, Checksum)> {
         let ranges = Mutex::new(Some(Splitter::new(&index.table, RANGE_ROWS, None)));
         let scan = || self.scan(index, &ranges, push_key).inspect_err(|_| *ranges.lock() = None);
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
-            let others: Vec<_> = (1..self.scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
+            let others: Vec<_> =
+                (1..self.scanners).flat_map(|_| threads::spawn(scope, scan)).collect();
             let (own, mut checksum) = scan()?;
             let mut sorted = vec![own];
             for other in others {
-                let (runs, more) = other.join().map_err(|_| RunError::Panicked { doing: "sorting" })??;
+                let (runs, more) =
+                    other.join().map_err(|_| RunError::Panicked { doing: "sorting" })??;
                 sorted.push(runs);
                 checksum.add(more);
             }
@@ -115,7 +133,12 @@ impl Sorter<'_> {
         })
     }
 
-    fn scan(self, index: &Definition, ranges: &Mutex<Option<Splitter<'_>>>, push_key: PushKey<'_>) -> Result<(SortedRuns, Checksum)> {
+    fn scan(
+        self,
+        index: &Definition,
+        ranges: &Mutex<Option<Splitter<'_>>>,
+        push_key: PushKey<'_>,
+    ) -> Result<(SortedRuns, Checksum)> {
         let failed = DbError::io(self.folder, "write the sorted entries of an index");
         let run_bytes = (SORT_BYTES / self.threads).min(RUN_BYTES_MAX);
         let (mut runs, mut checksum) = (Runs::new(self.folder, push_key), Checksum::default());

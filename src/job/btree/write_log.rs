@@ -19,6 +19,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, Position, Sql};
 use crate::job::error::Result;
+use crate::job::track::Triggers;
 
 const WHAT: &str = "apply the application's writes to an index";
 
@@ -30,47 +31,61 @@ pub(super) fn table(conn: &Connection, index: &Definition, log: &str) -> Result<
     let table = &index.table;
     let mut columns = vec![table.scan_declarations('k')];
     for (at, name) in index.reads.iter().enumerate() {
-        let (_, collation, ..) = conn.column_metadata(Some("main"), table.name.as_str(), name.as_str()).doing(WHAT)?;
-        let collation = collation.map(CStr::to_string_lossy).and_then(|name| Collation::named(&name));
+        let (_, collation, ..) =
+            conn.column_metadata(Some("main"), table.name.as_str(), name.as_str()).doing(WHAT)?;
+        let collation =
+            collation.map(CStr::to_string_lossy).and_then(|name| Collation::known(&name));
         let type_name = table.column(name).map_or("", |column| &column.type_name);
         let affinity = Affinity::of(type_name, table.strict).declaration();
-        columns.push(format!("v{at} {affinity} COLLATE {}", collation.unwrap_or(Collation::Binary)));
+        columns
+            .push(format!("v{at} {affinity} COLLATE {}", collation.unwrap_or(Collation::Binary)));
     }
     Ok(format!("CREATE TABLE {log} (id INTEGER PRIMARY KEY, is_old, {})", list(columns)))
 }
 
-/// The names and texts of the triggers that fill `log`, ordered by name.
-pub(super) fn triggers(conn: &Connection, index: &Definition, log: &str) -> Result<Vec<(String, String)>, DbError> {
+/// The triggers that fill `log`.
+pub(super) fn triggers(
+    conn: &Connection,
+    index: &Definition,
+    log: &str,
+) -> Result<Triggers, DbError> {
     let (table, keys) = (&index.table, index.table.scan.over('k').columns());
     let of_row = |row: &str| {
         let key = table.scan.terms.iter().map(|term| term.sql.clone());
-        list(key.chain(index.reads.iter().map(|name| ident(name))).map(|name| format!("{row}{name}")))
+        list(
+            key.chain(index.reads.iter().map(|name| ident(name)))
+                .map(|name| format!("{row}{name}")),
+        )
     };
     let old = format!("INSERT INTO {log} VALUES (NULL, 1, {});", of_row("OLD."));
-    let new = format!("INSERT INTO {log} ({keys}) SELECT {}", table.scan.qualified("NEW").columns());
-    let stays = all(table.scan.terms.iter().map(|term| format!("OLD.{0} IS NEW.{0}{1}", term.sql, term.collate)));
+    let new =
+        format!("INSERT INTO {log} ({keys}) SELECT {}", table.scan.qualified("NEW").columns());
+    let stays = all(table
+        .scan
+        .terms
+        .iter()
+        .map(|term| format!("OLD.{0} IS NEW.{0}{1}", term.sql, term.collate)));
     let has_hidden_key = table.key_kind == KeyKind::Rowid;
     let key = table.key.iter().map(|key| key.name.clone()).filter(|_| !has_hidden_key);
     let update = table.update_of(&index.reads.iter().cloned().chain(key).collect::<Vec<_>>());
-    let mut triggers = vec![
-        ("insert", "AFTER INSERT".to_owned(), format!("{new};")),
-        ("update", format!("AFTER {update}"), format!("{old} {new} WHERE NOT ({stays});")),
-        ("delete", "AFTER DELETE".to_owned(), old),
-    ];
-    let values = format!("NULL, 1, {}", of_row(""));
-    let replaced = Collisions::all(conn, table)?.triggers(table, &format!("INSERT INTO {log}"), &values);
-    triggers.extend(replaced.into_iter().map(|trigger| (trigger.name, trigger.event, trigger.body)));
-    triggers.sort();
-    let named = |(what, mut event, body): (&str, String, String)| {
-        if has_hidden_key && event.contains("UPDATE OF") {
-            event += if event.ends_with(' ') { "" } else { ", " };
-            event += &db::ROWID.join(", ");
+    // A statement may also set a hidden rowid.
+    let with_rowid = |event: &str| match event.split_once("UPDATE OF ").filter(|_| has_hidden_key) {
+        Some((when, columns)) => {
+            let names = db::ROWID.into_iter().chain((!columns.is_empty()).then_some(columns));
+            format!("{when}UPDATE OF {}", list(names.map(str::to_owned)))
         }
-        let name = format!("{log}_{what}");
-        let sql = format!("CREATE TRIGGER {name} {event} ON {} BEGIN /* version 1 */ {body} END", table.sql());
-        (name, sql)
+        None => event.to_owned(),
     };
-    Ok(triggers.into_iter().map(named).collect())
+    let (mut triggers, on) = (Triggers::new(format!("{log}_")), table.sql());
+    triggers.add("insert", "AFTER INSERT", &on, &[], &format!("{new};"));
+    let both = format!("{old} {new} WHERE NOT ({stays});");
+    triggers.add("update", &with_rowid(&format!("AFTER {update}")), &on, &[], &both);
+    triggers.add("delete", "AFTER DELETE", &on, &[], &old);
+    let (insert, values) = (format!("INSERT INTO {log}"), format!("NULL, 1, {}", of_row("")));
+    for trigger in Collisions::all(conn, table)?.triggers(table, &insert, &values) {
+        triggers.add(trigger.name, &with_rowid(&trigger.event), &on, &[], &trigger.body);
+    }
+    Ok(triggers)
 }
 
 /// The records of one index.
@@ -90,17 +105,29 @@ impl<'l> WriteLog<'l> {
         let (name, table) = (holder.write_log(), &index.table);
         let key = (1..).map(|at| format!("k{at}"));
         let columns = index.name_columns(key.clone(), |at, _| format!("v{at}"));
-        let old = format!("(SELECT {columns} FROM {name} WHERE id = ?1 AND is_old) AS {}", table.sql());
+        let old =
+            format!("(SELECT {columns} FROM {name} WHERE id = ?1 AND is_old) AS {}", table.sql());
         let is_at = all(table.scan.terms.iter().zip(key).map(|(term, key)| {
             format!("{}{} = (SELECT {key} FROM {name} WHERE id = ?1)", term.sql, term.collate)
         }));
-        Self { index, old: index.select(&old, "1"), current: index.select(&table.sql(), &is_at), name }
+        Self {
+            index,
+            old: index.select(&old, "1"),
+            current: index.select(&table.sql(), &is_at),
+            name,
+        }
     }
 
     /// The first record after number `after`.
     pub fn next(&self, conn: &Connection, after: i64) -> Result<Option<(i64, Entries)>> {
-        let sql = format!("SELECT id, {} FROM {} WHERE id > ?1 ORDER BY id LIMIT 1", self.index.table.scan.over('k').columns(), self.name);
-        let record = conn.first(WHAT, &sql, [after], |row| Ok((row.get::<_, i64>(0)?, db::cells(row)?.split_off(1))))?;
+        let sql = format!(
+            "SELECT id, {} FROM {} WHERE id > ?1 ORDER BY id LIMIT 1",
+            self.index.table.scan.over('k').columns(),
+            self.name
+        );
+        let record = conn.first(WHAT, &sql, [after], |row| {
+            Ok((row.get::<_, i64>(0)?, db::cells(row)?.split_off(1)))
+        })?;
         let Some((id, key)) = record else { return Ok(None) };
         let old = match self.index.first(conn, &self.old, [id]) {
             // Values for which an expression fails never had an entry.
@@ -116,14 +143,28 @@ impl<'l> WriteLog<'l> {
     ///
     /// # Errors
     /// [`crate::job::error::RunError::Index`] naming rows that the index does not allow.
-    pub fn apply(&self, conn: &Connection, holder: &mut Holder, inserter: &mut Inserter<'_>, budget: &mut Budget) -> Result<bool> {
+    pub fn apply(
+        &self,
+        conn: &Connection,
+        holder: &mut Holder,
+        inserter: &mut Inserter<'_>,
+        budget: &mut Budget,
+    ) -> Result<bool> {
         // The pages of records are scattered, so the commit takes as long as the statements.
         budget.time = budget.time * 2 / 3;
         let (mut last, mut fits) = (0, true);
         while fits && let Some((id, [old, current])) = self.next(conn, last)? {
             if let Some(old) = old.filter(|old| Some(old) != current.as_ref()) {
-                let sql = format!("DELETE FROM {} WHERE {}", inserter.table, self.equal(self.index.layout.fields));
-                conn.run(WHAT, &sql, params_from_iter(entry::values(&old).map(ToSqlOutput::Borrowed)))?;
+                let sql = format!(
+                    "DELETE FROM {} WHERE {}",
+                    inserter.table,
+                    self.equal(self.index.layout.fields)
+                );
+                conn.run(
+                    WHAT,
+                    &sql,
+                    params_from_iter(entry::values(&old).map(ToSqlOutput::Borrowed)),
+                )?;
             }
             if let Some(current) = current {
                 inserter.insert(conn, holder, (&current, 1, entry::has_null(&current)))?;

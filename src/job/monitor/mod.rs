@@ -75,7 +75,7 @@ words! {
         Scanning = "scanning",
         /// Filling rows.
         Filling = "filling",
-        /// Building an index, in one transaction.
+        /// Building an index.
         Building = "building",
         /// Deriving dirty rows again.
         Deriving = "deriving",

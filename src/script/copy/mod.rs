@@ -1,4 +1,4 @@
-//! Rebuilds a table without locking the application out: for a new definition, or for a new index.
+//! Rebuilds a table without locking the application out.
 //!
 //! ```text
 //! table --copy in batches--> shadow      triggers note the keys that the application writes;
@@ -20,9 +20,7 @@
 mod compare;
 mod copy;
 mod definition;
-mod estimate;
 mod ignored;
-mod index;
 mod parents;
 mod plan;
 mod shadow;
@@ -30,7 +28,5 @@ mod state;
 mod swap;
 
 pub(crate) use copy::copy;
-pub(crate) use estimate::try_copy;
-pub(crate) use index::build_index;
 pub(crate) use plan::{Conflicts, Rebuild, Selection, check, has_blobs};
 pub(crate) use state::{clean_up, forget, rebuilt_by_other};

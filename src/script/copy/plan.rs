@@ -115,20 +115,6 @@ impl Rebuild {
         let text: String = texts.into_iter().flat_map(|text| [text.as_str(), "\0"]).collect();
         Ok(blake3::hash(text.as_bytes()).to_hex().to_string())
     }
-
-    /// The rebuild that adds the index `name`, whose statement is `create`, to a table.
-    pub fn adding_index(
-        conn: &Connection,
-        table: &str,
-        name: &str,
-        create: &str,
-    ) -> Result<Self, DbError> {
-        let source = Table::read_to_index(conn, table)?;
-        let selection = Selection::unchanged(&source);
-        let mut rebuild = Self::new(source, conn, selection, false)?;
-        rebuild.indexes.push((name.to_owned(), create.to_owned()));
-        Ok(rebuild)
-    }
 }
 
 /// Whether a table declares a BLOB column that the application could write through a BLOB handle.

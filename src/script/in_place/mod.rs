@@ -3,6 +3,7 @@
 pub(crate) mod batches;
 pub(crate) mod feed;
 pub(crate) mod follow;
+pub(crate) mod index;
 pub(crate) mod plain;
 pub(crate) mod proposal;
 pub(crate) mod propose;

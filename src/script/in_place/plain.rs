@@ -5,6 +5,7 @@ use rusqlite::Connection;
 use super::replicated::Route;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
@@ -48,6 +49,9 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     if !matches!(runner.route, Route::Local) {
         return run_replicated(runner, &steps[0]).map(|()| 1);
     }
+    if super::index::build_online(runner, steps)? {
+        return Ok(1);
+    }
     let is_local = |step: &&Step| {
         step.rebuild.is_none()
             && super::replicated::written(runner.job.conn(), step)
@@ -60,12 +64,17 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;
+    let dropped = group.iter().filter_map(super::index::dropped_index);
+    let large = LargeIndexes::find(runner.job, dropped)?;
     let (mut running, mut began) = (&group[0], std::time::Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
         began = std::time::Instant::now();
         locked::apply(conn, ledger, group, &mut |step, ledger| {
             running = step;
-            check_drop(conn, (migration, options), ledger, step)
+            check_drop(conn, (migration, options), ledger, step)?;
+            let dropped = super::index::dropped_index(step);
+            Ok(dropped
+                .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
         })?;
         Ok(ledger.watch_all(conn, &wanted)?)
     });
@@ -73,7 +82,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     if let Some(warning) = locked::overrun(began.elapsed(), options) {
         runner.job.monitor.warn(&format!("{}: {warning}", place(migration, &group[0].statement)));
     }
-    Ok(group.len())
+    btree::finish_drops(runner.job).map(|()| group.len())
 }
 
 /// Stops before `step` drops writes that the file has not seen, or a table to which rows refer.

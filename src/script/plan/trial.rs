@@ -18,7 +18,6 @@ use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::{Step, cut, run_to_end};
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
-use crate::script::copy::{Rebuild, try_copy};
 use crate::script::in_place::feed::Feed;
 use crate::script::in_place::proposal::{Proposal, Proposals, bind, values};
 use crate::script::in_place::propose::{Evaluation, row_error};
@@ -44,13 +43,6 @@ pub(super) fn try_plain(
         sample.is_faithful = false;
         return Ok(());
     }
-    let online = match (indexed_table(step).filter(|_| step.is_effective), step.ddl()) {
-        (Some(table), Some(Ddl::Create { name, .. })) => {
-            let rebuild = Rebuild::adding_index(&sample.conn, &table, name, &step.sql);
-            rebuild.and_then(|rebuild| try_copy(&sample.conn, rebuild)).ok()
-        }
-        _ => None,
-    };
     let (before, began) = (used_bytes(&sample.conn)?, Instant::now());
     tolerating_search_index(run_to_end(&sample.conn, &step.sql), ()).doing("try a statement")?;
     // These go through every row of their table.
@@ -78,22 +70,18 @@ pub(super) fn try_plain(
     };
     planned.bytes_written = written::at_once(sample, index_bytes, rewritten)?;
     planned.bytes_written_beside_writers = planned.bytes_written;
-    let ways = online.map(|(online_seconds, bytes)| IndexWays {
-        locking_seconds: planned.seconds,
-        index_bytes,
-        online_seconds: online_seconds * scale,
-        online_bytes: scaled(bytes, scale),
-        online_wal_bytes: options.tuning.wal_bytes_max.min(scaled(bytes, scale)),
-    });
-    match &step.rebuild {
-        None => planned.index_ways = ways,
+    if step.rebuild.is_some() {
         // In the swap it runs on an empty table.
-        Some(part) => {
-            (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
-            if let Some(ways) = ways.filter(|_| part.copies) {
-                (planned.seconds, planned.copy_bytes) = (ways.online_seconds, ways.online_bytes);
-            }
+        (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
+    } else if step.is_effective && indexed_table(step).is_some() {
+        let ways = IndexWays::estimate(planned.seconds, index_bytes, options);
+        if ways.is_online {
+            (planned.seconds, planned.lock_seconds) = (ways.online_seconds, seconds.min(0.01));
+            // The sorted entries are written once more.
+            planned.bytes_written += index_bytes;
+            planned.bytes_written_beside_writers = planned.bytes_written;
         }
+        planned.index_ways = Some(ways);
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use super::schema_undo::{Applied, Inverse};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Doing, Sql};
+use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
@@ -52,18 +53,23 @@ struct Replay<'r> {
     obstacle: Option<String>,
     /// The tables that have got old values without a check of their foreign keys.
     unchecked: BTreeSet<String>,
+    large: LargeIndexes,
 }
 
 /// Undoes the whole log, and adds the rows that it restores to `restored`.
 pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
     let (id, conn) = (runner.job.id(), runner.job.conn());
-    let replacements = replacements(&Inverse::all(conn, &runner.ledger)?);
+    let inverses = Inverse::all(conn, &runner.ledger)?;
+    let replacements = replacements(&inverses);
     let is_atomic = !replacements.is_empty()
         && matches!(runner.route, Route::Local)
         && !runner.ledger.has_kept(conn)?;
     let (restorer, unchecked) = (Restorer::new(conn)?, BTreeSet::new());
-    let mut replay = Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked };
     let total = ChangeRow::rows_written(conn, id)?;
+    let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
+    let large = LargeIndexes::find(runner.job, indexes)?;
+    let mut replay =
+        Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked, large };
     runner.marks.clear();
     runner.job.pace.stage(Stage::Clearing, 0, total);
     let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
@@ -75,7 +81,11 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         }
         crate::script::end::empty_in_batches(runner, &runner.ledger.table("staged"))?;
         crate::script::copy::clean_up(runner.job, true)?;
-        if is_atomic { Ok(()) } else { replay.undo_in_batches(runner, restored) }
+        btree::abandon(runner.job)?;
+        if !is_atomic {
+            replay.undo_in_batches(runner, restored)?;
+        }
+        btree::finish_drops(runner.job)
     })?;
     let orphans = "SELECT count(*) FROM pragma_foreign_key_check(?1)";
     for table in &replay.unchecked {
@@ -246,6 +256,9 @@ impl Replay<'_> {
                 serde_json::from_slice(data).map_err(|_| self.damaged(&record))?;
             set_foreign_keys(conn, false)?;
             save(conn, ledger, &record, 0, 0)?;
+            if let Some(name) = inverse.dropped_index() {
+                self.large.take_entries(conn, self.id, name)?;
+            }
             match inverse.apply(conn)? {
                 Applied::Done => {
                     ledger.adapt_kept(conn, &inverse)?;

@@ -130,6 +130,14 @@ impl Inverse {
         Ok(all)
     }
 
+    /// The index that it drops.
+    pub fn dropped_index(&self) -> Option<&str> {
+        match self {
+            Self::Drop { kind, name } if kind == "index" => Some(name),
+            _ => None,
+        }
+    }
+
     /// What it renames.
     pub fn rename(&self) -> Option<Rename> {
         let Self::Execute(statements) = self else { return None };

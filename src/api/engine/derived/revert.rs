@@ -95,6 +95,7 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
 pub(super) fn revert(job: &mut DerivedJob<'_>) -> Result<()> {
     for change in outstanding(job.conn(), job.migration)?.into_iter().rev() {
         crate::script::copy::clean_up(job, true)?;
+        crate::job::btree::abandon(job)?;
         let mut cleared = Cleared::default();
         let mut subject = job.resolved[change.position].values().cloned();
         if change.phase != Phase::RolledBack || subject.is_none() {

@@ -48,6 +48,7 @@ pub(super) fn roll_back(job: &mut DerivedJob<'_>, cleared: &mut Cleared) -> Resu
     job.session
         .transact_again(|conn| Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?))?;
     crate::script::copy::clean_up(job, true)?;
+    crate::job::btree::abandon(job)?;
     for change in known.iter().rev().filter(|change| change.phase != Phase::RolledBack) {
         match job.resolved[change.position] {
             ResolvedChange::Gone => cleared.kept.push(gone::give_up(job, change)?),

@@ -217,10 +217,8 @@ impl Run<'_, '_> {
         let ready = match ready {
             Ready::Values(ready) => ready,
             Ready::Index(ready) => {
-                let is_online = self.job.options.sql.online_indexes;
-                let swapped = if is_online { rebuild::build_index(self.job, ready)? } else { None };
                 rebuild::clean_up(self.job, true)?;
-                let build_seconds = index::fill(self.job, ready)?.or(swapped);
+                let build_seconds = index::fill(self.job, ready)?;
                 report.index = Some(IndexReport { build_seconds, entries: 0 });
                 return Ok(None);
             }

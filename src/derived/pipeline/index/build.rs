@@ -1,5 +1,4 @@
-//! Building one index: looked at first, paused by the same signals as a batch, told how long it will
-//! hold the write lock, and built in one transaction.
+//! Builds one index: online if that is asked for or the lock would be long, and otherwise in one announced transaction.
 
 use std::fmt::Write;
 use std::time::{Duration, Instant};
@@ -11,6 +10,7 @@ use crate::db::{Doing, Sql};
 use crate::derived::kind::index::resolve::Found;
 use crate::derived::plan::rough_build_cost;
 use crate::job::Job;
+use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::session::{Committed, Session};
@@ -43,6 +43,23 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
             Found::Same => return adopt(job, ready),
             Found::Other(differences) => return Err(taken(job, ready, &differences)),
             Found::Absent => {}
+        }
+        let target = &ready.target;
+        let index = NewIndex {
+            name: target.name.clone(),
+            table: target.table.name.clone(),
+            sql: target.create(),
+        };
+        // Without an estimate, the lock may be long.
+        let lock = || {
+            let cost = rough_build_cost(job.conn(), target, target.table.count_rows(job.conn())?);
+            Ok(cost.map_or(Duration::MAX, |cost| Duration::from_secs_f64(cost.lock_seconds)))
+        };
+        if btree::takes_online_way(job, &index, lock)? {
+            match build_online(job, ready, index) {
+                Err(RunError::SchemaChanged) => continue,
+                built => return built.map(Some),
+            }
         }
         // Alone on the database, a build that fails delays nobody: the rows are examined only after it has.
         let examine = last.is_some() || job.pace.has_neighbour();
@@ -77,8 +94,28 @@ pub(crate) fn fill(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Optio
     }
 }
 
+/// Returns the seconds for which the transaction that made the index appear held the write lock.
+fn build_online(job: &mut Job<'_>, ready: &mut PreparedIndex, index: NewIndex) -> Result<f64> {
+    let (mut after, mut seconds) = (ready.clone(), 0.0);
+    after.change.rows_total = ready.target.table.count_rows(job.conn())?;
+    (after.change.filled, after.made.made) = (true, true);
+    btree::build_recorded(job, &[index], Writers::Application, &mut |conn, create| {
+        let began = Instant::now();
+        create()?;
+        after.made.save(conn)?;
+        after.change.save(conn)?;
+        seconds = began.elapsed().as_secs_f64();
+        Ok(())
+    })?;
+    *ready = after;
+    Ok(seconds)
+}
+
 /// One that is there with that definition is not built again; whose it is stays as it is recorded.
 fn adopt(job: &mut Job<'_>, ready: &mut PreparedIndex) -> Result<Option<f64>> {
+    if btree::is_building(job.conn(), job.id(), &ready.target.name)? {
+        btree::abandon(job)?;
+    }
     if !ready.change.filled {
         let mut after = ready.change.clone();
         after.filled = true;

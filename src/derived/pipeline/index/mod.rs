@@ -1,9 +1,7 @@
 //! The data path of an index: rows looked at, built, verified, taken back. The SQL is elsewhere.
 //!
-//! `CREATE INDEX` is one statement and one transaction, so nothing of it can be resumed and no limit
-//! can interrupt it: what can be found wrong is found before it, from reads that hold no lock, and
-//! the signals that pause a job hold it before it begins. Its commit brings the index and the record
-//! that we have built it, or neither.
+//! Whether it is built by `CREATE INDEX` or by [`crate::job::btree`], one commit brings the index and the record that we
+//! have built it, or neither.
 
 pub(crate) mod build;
 pub(crate) mod look;
@@ -14,6 +12,7 @@ use crate::db::{Doing, Table};
 use crate::derived::kind::index::IndexTarget;
 use crate::derived::kind::index::resolve::Found;
 use crate::job::Job;
+use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::Result;
 use crate::job::state::{self, ChangeKind, ChangeRow, IndexRow, Phase};
 
@@ -56,18 +55,24 @@ pub fn prepare(job: &mut Job<'_>, target: IndexTarget, position: usize) -> Resul
 /// Drops the index if we built it and it is still the one that we built; says what became of it.
 pub fn take_back(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<String> {
     let PreparedIndex { target, change, made } = ready;
-    let done = job.session.transact_again(|conn| {
-        IndexRow { made: false, ..made.clone() }.save(conn)?;
-        ChangeRow { phase: Phase::RolledBack, ..change.clone() }.save(conn)?;
-        Ok(match Found::look(conn, target)? {
-            Found::Same if made.made => {
-                conn.execute_batch(&target.drop()).doing("drop dotfill's index")?;
-                "was dropped"
-            }
-            Found::Same => "stays: it existed before the migration",
-            Found::Absent => "is not there",
-            Found::Other(_) => "stays: another connection has recreated it",
+    let done = job.retry_after_schema_change(|job| {
+        let id = job.id();
+        let large = LargeIndexes::find(job, made.made.then_some(target.name.as_str()))?;
+        job.session.transact(|conn| {
+            IndexRow { made: false, ..made.clone() }.save(conn)?;
+            ChangeRow { phase: Phase::RolledBack, ..change.clone() }.save(conn)?;
+            Ok(match Found::look(conn, target)? {
+                Found::Same if made.made => {
+                    large.take_entries(conn, id, &target.name)?;
+                    conn.execute_batch(&target.drop()).doing("drop dotfill's index")?;
+                    "was dropped"
+                }
+                Found::Same => "stays: it existed before the migration",
+                Found::Absent => "is not there",
+                Found::Other(_) => "stays: another connection has recreated it",
+            })
         })
     })?;
+    job.retry_after_schema_change(btree::finish_drops)?;
     Ok(format!("index {} {}", ident(&target.name), done.value))
 }

@@ -1,0 +1,62 @@
+//! `CREATE INDEX` and `DROP INDEX` of a file that runs in place, where the statement would hold the write lock for long.
+
+use super::plain::{change_schema, failure};
+use crate::job::btree::{self, NewIndex, Writers};
+use crate::job::error::{Result, RunError};
+use crate::migration::script::Ddl;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::conflicts::rules::RowStates;
+use crate::script::conflicts::write_log;
+use crate::script::locked;
+use crate::script::plan::sample::indexed_table;
+use crate::script::run::Runner;
+
+/// Runs the first of `steps` if it creates an index that is to be built online. Returns whether it has.
+pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {
+    let step = &steps[0];
+    let (Some(Ddl::Create { name, .. }), Some(table), true) =
+        (step.ddl(), indexed_table(step), step.is_effective)
+    else {
+        return Ok(false);
+    };
+    // An earlier release may have left a copy of the table for this index.
+    crate::script::copy::clean_up(runner.job, true)?;
+    let index = NewIndex { name: name.clone(), table, sql: step.sql.clone() };
+    let conn = runner.job.conn();
+    let lock = || Ok(locked::estimate(conn, &steps[..1])?);
+    if !btree::takes_online_way(runner.job, &index, lock)? {
+        return Ok(false);
+    }
+    let (mut ledger, wanted) = (runner.ledger.clone(), write_log::wanted(steps));
+    let built =
+        btree::build_recorded(runner.job, &[index], Writers::Application, &mut |conn, create| {
+            ledger.clone_from(&runner.ledger);
+            // A unique index changes the triggers that look for the rows that REPLACE removes.
+            ledger.watches.iter().try_for_each(|watch| watch.drop_triggers(conn))?;
+            change_schema(conn, &mut ledger, step, None, &|_| Ok(()))?;
+            create()?;
+            ledger.done.push(step.statement.digest.clone());
+            ledger.verified = ledger.last_record(conn)?;
+            ledger.watch_all(conn, &wanted)?;
+            Ok(ledger.save(conn)?)
+        });
+    let migration = runner.job.migration;
+    built.map_err(|error| match error {
+        RunError::Index { .. } => RunError::Statement {
+            at: place(migration, &step.statement),
+            problem: error.to_string(),
+        },
+        error => failure(migration, step, error),
+    })?;
+    runner.marks = RowStates::all(runner.job.conn(), &ledger)?;
+    runner.ledger = ledger;
+    Ok(true)
+}
+
+/// The index that `step` drops.
+pub(super) fn dropped_index(step: &Step) -> Option<&str> {
+    match step.ddl() {
+        Some(Ddl::Drop { kind, name }) if kind == "index" && step.is_effective => Some(name),
+        _ => None,
+    }
+}
