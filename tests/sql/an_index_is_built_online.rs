@@ -38,7 +38,7 @@ const TERMS: [&str; 14] = [
     "u",
     "lower(b)",
     "a = 'X'",
-    "r || ''",
+    "typeof(r)",
     "b = 'X' COLLATE NOCASE",
     "date(r, 'unixepoch') DESC",
 ];
@@ -100,6 +100,7 @@ fn random_write(dice: &mut Dice, has_rowid: bool) -> String {
 fn options() -> RunOptions {
     let mut options = RunOptions::default();
     options.sql.online_indexes = true;
+    options.sql.ignore_sqlite_version = true;
     options.tuning.batch_rows_max = 100;
     options
 }

@@ -15,7 +15,7 @@ use super::layout::{Layout, close_imposters};
 use super::load::{Inserter, load};
 use super::schema::{self, Object};
 use super::sort::{self, Sorted, Sorter};
-use super::write_log::{self, WriteLog};
+use super::write_log::{self, Stride, WriteLog};
 use super::{NewIndex, Writers, batch, remove};
 use crate::compat::Release;
 use crate::db::quote::ident;
@@ -35,6 +35,8 @@ const THREADS_MAX: usize = 8;
 const CHUNKS_AHEAD: usize = 64;
 /// How often an index is built that turns out to differ from its table.
 const TRIES: u32 = 3;
+/// Transactions in a row after which the log has grown, before the user hears of it.
+const LOSSES_BEFORE_WARNING: u32 = 20;
 
 /// Runs in the transaction in which an index appears. It must call its second argument, which makes it appear.
 pub(crate) type Record<'r> =
@@ -302,11 +304,14 @@ fn build_one(
         }
     }
     let mut inserter = Inserter::new(index);
+    let mut stride = Stride::new(job.options.sql.effective_max_lock());
     if let Some(log) = &log {
         while !batch::transact(job, |conn, budget| {
             inserter.open(conn, holder)?;
-            log.apply(conn, holder, &mut inserter, budget)
-        })? {}
+            log.apply(conn, holder, &mut inserter, (budget, &mut stride))
+        })? {
+            warn_if_outpaced(job, index, &stride);
+        }
     }
     let Some(entries) = compare(job, index, holder, expected)? else { return Ok(false) };
     let mut had_entries = entries > 0;
@@ -319,7 +324,7 @@ fn build_one(
                 return Ok(Some(false));
             }
             if let Some(log) = &log
-                && !log.apply(conn, holder, &mut inserter, budget)?
+                && !log.apply(conn, holder, &mut inserter, (budget, &mut stride))?
             {
                 had_entries = conn.has(WHAT, &any, [])?;
                 return Ok(None);
@@ -330,6 +335,18 @@ fn build_one(
         if let Some(published) = published {
             return Ok(published);
         }
+        warn_if_outpaced(job, index, &stride);
+    }
+}
+
+fn warn_if_outpaced(job: &Job<'_>, index: &Definition, stride: &Stride) {
+    if stride.losses == LOSSES_BEFORE_WARNING {
+        job.monitor.warn(&format!(
+            "the application writes table {} faster than index {} catches up: it is built once those writes slow down, \
+             or with a larger --max-lock",
+            index.table.sql(),
+            ident(&index.name)
+        ));
     }
 }
 

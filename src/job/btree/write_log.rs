@@ -5,6 +5,7 @@
 //! that of the row as it is now. Whichever version of a row the scan has seen, it is either current or in a record.
 
 use std::ffi::CStr;
+use std::time::Duration;
 
 use rusqlite::types::ToSqlOutput;
 use rusqlite::{Connection, params_from_iter};
@@ -88,6 +89,34 @@ pub(super) fn triggers(
     Ok(triggers)
 }
 
+/// How long a transaction applies records. That is a batch's time, and longer while the log does not shrink.
+pub(super) struct Stride {
+    time: Duration,
+    time_max: Duration,
+    /// The records that the last transaction has left.
+    left: u64,
+    /// Transactions in a row that had the longest time, and left more than the one before.
+    pub losses: u32,
+}
+
+impl Stride {
+    pub fn new(max_lock: Duration) -> Self {
+        // The pages of records are scattered, so the commit takes as long as the statements.
+        let time_max = (max_lock / 4).max(Duration::from_millis(10));
+        Self { time: Duration::ZERO, time_max, left: u64::MAX, losses: 0 }
+    }
+
+    fn time(&self, of_batch: Duration) -> Duration {
+        self.time.max(of_batch * 2 / 3)
+    }
+
+    fn learn(&mut self, left: u64, time: Duration) {
+        let has_lost = left >= std::mem::replace(&mut self.left, left);
+        self.losses = if has_lost && time >= self.time_max { self.losses + 1 } else { 0 };
+        self.time = if has_lost { (time * 3 / 2).min(self.time_max) } else { time * 9 / 10 };
+    }
+}
+
 /// The records of one index.
 pub(super) struct WriteLog<'l> {
     index: &'l Definition,
@@ -148,10 +177,9 @@ impl<'l> WriteLog<'l> {
         conn: &Connection,
         holder: &mut Holder,
         inserter: &mut Inserter<'_>,
-        budget: &mut Budget,
+        (budget, stride): (&mut Budget, &mut Stride),
     ) -> Result<bool> {
-        // The pages of records are scattered, so the commit takes as long as the statements.
-        budget.time = budget.time * 2 / 3;
+        budget.time = stride.time(budget.time);
         let (mut last, mut fits) = (0, true);
         while fits && let Some((id, [old, current])) = self.next(conn, last)? {
             if let Some(old) = old.filter(|old| Some(old) != current.as_ref()) {
@@ -173,7 +201,10 @@ impl<'l> WriteLog<'l> {
             (last, fits) = (id, budget.spend(0, RECORD_BYTES));
         }
         conn.run(WHAT, &format!("DELETE FROM {} WHERE id <= ?1", self.name), [last])?;
-        Ok(!conn.has(WHAT, &format!("SELECT 1 FROM {}", self.name), [])?)
+        let sql = format!("SELECT coalesce(max(id) - ?1, 0) FROM {}", self.name);
+        let left = conn.value(WHAT, &sql, [last])?;
+        stride.learn(left, budget.time);
+        Ok(left == 0)
     }
 
     /// The condition that the first `fields` of an entry equal the parameters.
