@@ -96,7 +96,7 @@ pub(super) fn load(
     counts_rows: bool,
 ) -> Result<Checksum> {
     job.pace.stage(monitor::Stage::Building, 0, 0);
-    let (mut inserter, mut checksum) = (Inserter::new(index), Checksum::default());
+    let (mut inserter, mut checksum, mut done) = (Inserter::new(index), Checksum::default(), 0);
     while holder.stage == Stage::Loading {
         let mut next = match sorted.recv_timeout(LISTEN_EVERY) {
             Ok(Ok(Sorted::Scanned(all))) => {
@@ -135,6 +135,15 @@ pub(super) fn load(
             Ok(passed)
         })?;
         job.pace.passed(passed);
+        done += passed;
+        // Only an index that was asked to be built online is a stage of its own.
+        if counts_rows
+            && job.options.sql.online_indexes
+            && holder.stage == Stage::Loading
+            && done < checksum.entries
+        {
+            job.pace.end_after_stage(done, checksum.entries);
+        }
     }
     Ok(checksum)
 }
