@@ -49,6 +49,21 @@ pub(crate) fn set_real_digits(conn: &Connection, digits: u8) -> Result<(), DbErr
     })
 }
 
+/// What [`set_real_digits`] has set, or the default.
+pub(crate) fn real_digits(conn: &Connection) -> Result<u8, DbError> {
+    let mut digits: c_int = 0;
+    // SAFETY: as above. With 0 the option changes nothing, and writes its value to the pointer.
+    checked(unsafe {
+        ffi::sqlite3_db_config(
+            conn.handle(),
+            ffi::SQLITE_DBCONFIG_FP_DIGITS,
+            0_i32,
+            &raw mut digits,
+        )
+    })?;
+    Ok(u8::try_from(digits).unwrap_or(u8::MAX))
+}
+
 fn checked(code: c_int) -> Result<(), DbError> {
     let failure = || Err(rusqlite::Error::SqliteFailure(ffi::Error::new(code), None));
     if code == ffi::SQLITE_OK { Ok(()) } else { failure().doing("configure the connection") }

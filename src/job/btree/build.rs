@@ -14,7 +14,7 @@ use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
 use super::load::{Inserter, load};
 use super::schema::{self, Object};
-use super::sort::{self, Sorted, Sorter};
+use super::sort::{Sorted, Sorter};
 use super::write_log::{self, Stride, WriteLog};
 use super::{NewIndex, Writers, batch, remove};
 use crate::compat::Release;
@@ -59,7 +59,6 @@ pub(crate) fn build_recorded(
     record: Record<'_>,
 ) -> Result<()> {
     let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
-    sort::equip(job.conn())?;
     let built = checkpointing(&db, &kicked, || {
         let built = build_until_equal(job, indexes, writers, record);
         if let Err(RunError::Index { .. }) = built {
@@ -208,8 +207,9 @@ fn run_statement(job: &mut Job<'_>, index: &NewIndex, record: Record<'_>) -> Res
 
 fn define(job: &Job<'_>, index: &NewIndex) -> Result<Option<Definition>> {
     let Some(definition) = Definition::read(job.conn(), index)? else { return Ok(None) };
+    definition.equip(job.conn())?;
     let fits = job.pace.readers.read(|conn| {
-        sort::equip(conn)?;
+        definition.equip(conn)?;
         Ok(definition.can_be_evaluated(conn)?)
     })?;
     Ok(fits.then_some(definition))

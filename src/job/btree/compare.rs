@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicBool;
 
 use rusqlite::Connection;
 
+use super::batch;
 use super::definition::Definition;
 use super::entry::{self, Checksum};
 use super::holder::Holder;
 use super::write_log::WriteLog;
-use super::{batch, sort};
 use crate::db::crdt::reader;
 use crate::db::{self, Doing, Range, Sql, threads};
 use crate::job::Job;
@@ -43,7 +43,7 @@ pub(super) fn compare(
     let leave = Arc::<AtomicBool>::default();
     let open = || -> Result<Connection> {
         let mut conn = reader(&job.db)?;
-        sort::equip(&conn)?;
+        index.equip(&conn)?;
         listen(&mut conn, Some(&leave))?;
         Ok(conn)
     };

@@ -6,6 +6,7 @@ use rusqlite::{Connection, Params, params_from_iter};
 use super::NewIndex;
 use super::entry::{self, Encoding};
 use super::layout::Layout;
+use crate::db::application::settings::{real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::sql_tokens::{Token, items, tokens};
 use crate::db::{self, DbError, Doing, Position, Range, Sql, Table, clock};
@@ -31,6 +32,8 @@ pub(super) struct Definition {
     filter: String,
     /// For each term of the table's order, the field that holds it.
     row_key: Vec<usize>,
+    /// The digits of a REAL as text on the job's connection, which are those of the application.
+    real_digits: u8,
 }
 
 impl Definition {
@@ -70,6 +73,14 @@ impl Definition {
             _ => table.scan.terms[0].sql.clone(),
         };
         let values: Vec<String> = fields.iter().enumerate().map(value).collect();
+        let reads = table.with_bases(&reads);
+        let is_generated =
+            |name: &String| table.column(name).is_some_and(|column| column.generated);
+        let generated = if reads.iter().any(is_generated) { tokens(&create) } else { Vec::new() };
+        let evaluated = terms.iter().copied().chain([rest, &generated]);
+        if calls_replaced_function(conn, evaluated)? {
+            return Ok(None);
+        }
         let field_of = |sql: &String| values.iter().rposition(|value| value == sql);
         let row_key = table.scan.terms.iter().map(|term| field_of(&term.sql));
         let Some(row_key) = row_key.collect() else { return Ok(None) };
@@ -78,7 +89,7 @@ impl Definition {
         Ok(Some(Self {
             name: stored.name,
             encoding: Encoding::of(conn)?,
-            reads: table.with_bases(&reads),
+            reads,
             table,
             sql,
             layout,
@@ -86,7 +97,16 @@ impl Definition {
             values,
             filter,
             row_key,
+            real_digits: real_digits(conn)?,
         }))
+    }
+
+    /// Makes `conn` compute entries as the job's connection does.
+    pub fn equip(&self, conn: &Connection) -> Result<(), DbError> {
+        if conn.prepare_cached("SELECT ceil(0)").is_err() {
+            db::math::register(conn)?;
+        }
+        set_real_digits(conn, self.real_digits)
     }
 
     /// Whether `reader` has every function and collation that the entries need, and [`Self::reads`] every column.
@@ -232,6 +252,20 @@ impl Definition {
     pub fn problem(&self, problem: String) -> RunError {
         RunError::Index { index: self.name.clone(), table: self.table.name.clone(), problem }
     }
+}
+
+/// Whether `parts` call a function that may differ between `conn` and a reader: one of `SQLite` that an extension has
+/// replaced, or `log`, which follows the application's version.
+fn calls_replaced_function<'t>(
+    conn: &Connection,
+    mut parts: impl Iterator<Item = &'t [Token]>,
+) -> Result<bool, DbError> {
+    let sql = "SELECT name FROM pragma_function_list WHERE name NOT GLOB 'current_*' GROUP BY name \
+               HAVING min(builtin) < max(builtin) UNION SELECT 'log'";
+    let replaced: Vec<String> = conn.all(WHAT, sql, [], |row| row.get(0))?;
+    let is_call =
+        |pair: &[Token]| replaced.contains(&pair[0].0) && (pair[1].0 == "(" || pair[0].0 == "like");
+    Ok(parts.any(|part| part.windows(2).any(is_call)))
 }
 
 fn without_direction(term: &[Token]) -> &[Token] {

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::definition::Definition;
 use super::entry::{self, Checksum};
 use super::runs::{Merge, PushKey, Runs, SortedRuns};
-use crate::db::{self, DbError, Doing, Splitter, threads};
+use crate::db::{DbError, Doing, Splitter, threads};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::readers::Readers;
 
@@ -149,7 +149,7 @@ impl Sorter<'_> {
             has_more = self.readers.read(|conn| {
                 let next = ranges.lock().as_mut().map(|ranges| ranges.next_range(conn));
                 let Some(range) = next.transpose()?.flatten() else { return Ok(false) };
-                equip(conn)?;
+                index.equip(conn)?;
                 index.scan(conn, &range, &mut |entry| {
                     checksum.add(Checksum::of(entry));
                     if spilled.is_ok() {
@@ -171,11 +171,6 @@ impl Sorter<'_> {
     }
 }
 
-/// Gives a connection the functions that an index may use, unless it has them.
-pub(super) fn equip(conn: &rusqlite::Connection) -> Result<(), DbError> {
-    if conn.prepare_cached("SELECT ceil(0)").is_ok() { Ok(()) } else { db::math::register(conn) }
-}
-
 /// The last entry of a unique index that was merged, with the key of its terms.
 #[derive(Default)]
 struct Previous {
@@ -192,7 +187,7 @@ impl Previous {
         index.encoding.push_key(&index.layout.key[..index.unique], entry, &mut self.next_terms);
         let stays = self.next_terms == self.terms
             && readers.read(|conn| {
-                equip(conn)?;
+                index.equip(conn)?;
                 let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
                 let is_current = index.is_current(&conn, &self.entry)?;
                 if is_current && index.is_current(&conn, entry)? {
