@@ -22,6 +22,7 @@ pub(crate) mod marker;
 pub(crate) mod notes;
 pub(crate) mod options;
 pub(crate) mod paths;
+pub(crate) mod rebuilds;
 mod release;
 mod rows;
 pub(crate) mod self_view;

@@ -46,6 +46,16 @@ pub fn name_collations(conn: &Connection) -> rusqlite::Result<()> {
     Ok(())
 }
 
+/// Lets a private database name any collation. If it compares by one that is missing, [`has_compared`] tells.
+pub fn refuse_collations(conn: &Connection) -> rusqlite::Result<()> {
+    conn.collation_needed(|conn, name| {
+        conn.create_collation(name, |a: &str, b: &str| {
+            HAS_COMPARED.set(true);
+            a.cmp(b)
+        })
+    })
+}
+
 /// True if a statement of this thread has compared by such a collation since the last call.
 pub fn has_compared() -> bool {
     HAS_COMPARED.replace(false)

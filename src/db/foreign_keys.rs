@@ -11,23 +11,44 @@ pub(crate) struct ForeignKey {
     pub parent: String,
     /// Its columns in pairs: the child's and the parent's.
     pub columns: Vec<(String, String)>,
-    /// Whether it has `ON UPDATE CASCADE`.
-    pub cascades_updates: bool,
+    pub on_update: Action,
+    pub on_delete: Action,
+}
+
+/// What happens to the children of a parent key that goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// `NO ACTION` or `RESTRICT`: the statement fails if there are any.
+    Check,
+    Cascade,
+    /// `SET NULL` or `SET DEFAULT`.
+    Set,
+}
+
+impl Action {
+    fn named(name: &str) -> Self {
+        match name {
+            "CASCADE" => Self::Cascade,
+            "SET NULL" | "SET DEFAULT" => Self::Set,
+            _ => Self::Check,
+        }
+    }
 }
 
 impl ForeignKey {
     /// The foreign keys of all tables, but for those whose parent key cannot be told.
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
         let sql = "SELECT t.name, k.\"table\", k.seq, k.\"from\", coalesce(k.\"to\", \
-                   (SELECT c.name FROM pragma_table_info(k.\"table\") AS c WHERE c.pk = k.seq + 1)), k.on_update = 'CASCADE' \
+                   (SELECT c.name FROM pragma_table_info(k.\"table\") AS c WHERE c.pk = k.seq + 1)), k.on_update, k.on_delete \
                    FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k WHERE t.type = 'table' \
                    ORDER BY t.name, k.id, k.seq";
-        let parts: Vec<(String, String, u32, String, Option<String>, bool)> =
+        let parts: Vec<(String, String, u32, String, Option<String>, String, String)> =
             conn.all("list foreign keys", sql, [], |row| row.try_into())?;
         let mut keys: Vec<Self> = Vec::new();
-        for (child, parent, seq, from, to, cascades_updates) in parts {
+        for (child, parent, seq, from, to, on_update, on_delete) in parts {
             if seq == 0 {
-                keys.push(Self { child, parent, columns: Vec::new(), cascades_updates });
+                let (on_update, on_delete) = (Action::named(&on_update), Action::named(&on_delete));
+                keys.push(Self { child, parent, columns: Vec::new(), on_update, on_delete });
             }
             if let Some((key, to)) = keys.last_mut().zip(to) {
                 key.columns.push((from, to));

@@ -56,7 +56,7 @@ pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};
 pub(crate) use open::{
-    begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
+    attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
 };
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};

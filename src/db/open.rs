@@ -101,6 +101,18 @@ pub(crate) fn open_private(path: impl AsRef<Path>) -> rusqlite::Result<Connectio
     open_with_our_vfs(path.as_ref(), OpenFlags::default())
 }
 
+/// Attaches the database at `path` to a private one, so that its rows can be read there.
+pub(crate) fn attach_to_read(
+    conn: &mut Connection,
+    path: &Path,
+    schema: &str,
+) -> Result<(), DbError> {
+    conn.busy_handler(Some(begin::wait_for_lock)).doing(opening(path))?;
+    conn.execute(&format!("ATTACH ?1 AS {schema}"), [file::file_uri(path, "mode=ro")])
+        .doing(opening(path))?;
+    names::check_pinned(path)
+}
+
 fn open_with_our_vfs(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     match vfs::name() {
         Some(ours) => Connection::open_with_flags_and_vfs(path, flags, ours),

@@ -289,6 +289,12 @@ impl Table {
         }
     }
 
+    /// Whether it declares a BLOB column that the application could write through a BLOB handle.
+    pub(crate) fn has_blobs(&self) -> bool {
+        let is_blob = |column: &Column| column.type_name.to_ascii_uppercase().contains("BLOB");
+        self.key_kind != KeyKind::WithoutRowid && self.columns.iter().any(is_blob)
+    }
+
     /// The table's name, quoted.
     pub fn sql(&self) -> String {
         ident(&self.name)

@@ -154,6 +154,12 @@ impl Default for RunOptions {
 const LEASE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_hours(1));
 
 impl RunOptions {
+    /// Whether the updates of a SQL file are applied again to rows that the application writes. With `prepare`, following
+    /// means that the copies keep catching up.
+    pub(crate) fn follows_rows(&self) -> bool {
+        (self.follow || self.sql.tracks_writes) && !self.sql.prepare
+    }
+
     pub(crate) fn check(&self) -> Result<()> {
         self.tuning.validate()?;
         if self.sql.in_place && self.sql.is_atomic() {

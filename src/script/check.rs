@@ -43,6 +43,7 @@ pub(super) fn judge(
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
     let equipment = ledger.equipment(options);
+    let found = schema.as_ref().map(|schema| scratch(schema, &equipment)).transpose()?;
     let schema = match schema {
         Some(schema) => schema,
         None => schema.insert(exact_scratch(conn, &equipment)?),
@@ -53,13 +54,17 @@ pub(super) fn judge(
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {
-        super::rebuild::check(conn, migration, &ledger, step)?;
         super::in_place::replicated::check(conn, step, options)
             .map_err(|refusal| refused(migration, &step.statement, refusal))?;
     }
-    if options.follow || options.sql.tracks_writes || ledger.follows {
+    if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
     }
+    let choice = super::way::choose((conn, found.as_ref()), migration, &ledger, &steps, options)?;
+    if choice.way == super::way::Way::InPlace && found.is_none() {
+        super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
+    }
+    ledger.way = Some(choice.recorded());
     Ok((ledger, steps))
 }
 
@@ -243,9 +248,18 @@ pub(super) fn check_is_free(
         );
         used.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
     }
+    let others =
+        Ledger::unpacked(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str());
+    let others: Vec<(String, Ledger)> = others.collect();
     for table in &used {
+        let copies = |(_, ledger): &&(String, Ledger)| {
+            let open = ledger.cutover.iter().filter(|state| state.is_open());
+            open.flat_map(|state| &state.tables).any(|other| other.eq_ignore_ascii_case(table))
+        };
+        let earlier =
+            crate::compat::rebuilds::rebuilt_by_other(conn, migration.id.as_str(), table)?;
         if let Some(other) =
-            crate::script::copy::rebuilt_by_other(conn, migration.id.as_str(), table)?
+            earlier.or_else(|| others.iter().find(copies).map(|(id, _)| id.clone()))
         {
             return Err(RunError::refused(
                 migration.id.as_str(),
@@ -256,9 +270,7 @@ pub(super) fn check_is_free(
             ));
         }
     }
-    for (other, ledger) in
-        Ledger::unpacked(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str())
-    {
+    for (other, ledger) in others {
         let is_shared = |watch: &&WriteLog| {
             let is_same = |table: &String| table.eq_ignore_ascii_case(&watch.table);
             watch.is_written && used.iter().any(is_same) || written.iter().any(is_same)
@@ -353,7 +365,7 @@ pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         // A file that is finished keeps its undo log.
         ledger.keeps_undo &= !options.sql.no_undo || is_finished;
         ledger.adopt(conn, id, options)?;
-        ledger.follows |= options.follow || options.sql.tracks_writes;
+        ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
         ledger.save(conn)?;
         super::history::begin(conn, id, options)?;
         let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";

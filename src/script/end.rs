@@ -41,6 +41,7 @@ pub(super) fn empty_in_batches(runner: &mut Runner<'_, '_>, table: &str) -> Resu
 
 /// Deletes the undo log.
 pub(super) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    super::cutover::discard(runner)?;
     empty_in_batches(runner, &runner.ledger.table("undo"))?;
     runner.transact(|_, ledger| {
         ledger.verified = 0;
@@ -149,7 +150,7 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
 
 /// Drops what a file, or a rebuild, has in the database. The caller holds a write transaction.
 pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
-    crate::script::copy::forget(conn, id)?;
+    crate::compat::rebuilds::forget(conn, id)?;
     crate::job::btree::forget(conn, id)?;
     super::history::forget(conn, id)?;
     Ledger::read(conn, id)?.map_or(Ok(()), |ledger| ledger.remove(conn))

@@ -55,6 +55,12 @@ pub(super) struct Ledger {
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
     pub watches: Vec<WriteLog>,
+    /// How it runs, and why.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub way: Option<super::way::Recorded>,
+    /// Its cut-over, once one has begun.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover: Option<super::cutover::State>,
     /// The last block whose rows were read back.
     pub verified: i64,
     /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
@@ -217,9 +223,15 @@ impl Ledger {
     /// Drops its row, its tables and its triggers, whatever is left of them.
     pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "drop dotfill's tables";
+        super::cutover::forget(conn, self)?;
         self.watches.iter().try_for_each(|watch| watch.remove(conn))?;
         if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
         conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
+    }
+
+    /// Whether the whole file has copies that wait for its switch.
+    pub fn is_cutting_over(&self) -> bool {
+        self.cutover.as_ref().is_some_and(|state| state.is_open() && !state.is_part)
     }
 
     /// Whether the file keeps an undo log, and has not passed its point of no return.

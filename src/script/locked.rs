@@ -147,7 +147,7 @@ pub(crate) fn apply<'s>(
 }
 
 /// Whether the file can still be rolled back once `steps` have run. If not, their rows need no undo records.
-fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
+pub(crate) fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
     let mut after = ledger.clone();
     for step in steps.iter().filter(|step| step.is_effective) {
         if let Some(ddl) = step.schema_change() {

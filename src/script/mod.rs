@@ -3,12 +3,13 @@
 //! | part | what it does |
 //! |---|---|
 //! | [`analyse`] | runs the file on an empty copy of the schema, and finds out what each statement reads and writes |
+//! | [`way`] | chooses how a file runs |
+//! | [`cutover`] | builds the result beside the application's tables, and switches to it at one moment |
 //! | [`in_place`] | runs a statement on the application's tables, in batches |
 //! | [`locked`] | runs statements as written, in one transaction |
 //! | [`afterwards`] | runs checks and maintenance once the file has taken effect |
 //! | [`conflicts`] | records the application's writes meanwhile, and decides what they mean for each row |
 //! | [`undo`] | the undo log, and `rollback` |
-//! | [`copy`] | copies of tables that take the place of their originals |
 //! | [`history`] | the file's row in the history table of the application's own tool |
 //! | [`ledger`] | what the database keeps of a file |
 //!
@@ -19,7 +20,7 @@ mod analyse;
 mod application;
 mod check;
 mod conflicts;
-pub(crate) mod copy;
+mod cutover;
 mod end;
 pub(crate) mod history;
 mod in_place;
@@ -27,11 +28,10 @@ mod ledger;
 mod locked;
 mod packed;
 mod plan;
-mod rebuild;
 mod run;
-mod selection;
 mod undo;
 mod warning;
+mod way;
 
 pub(crate) use analyse::calls::bottleneck;
 pub(crate) use check::{check, check_unedited};
@@ -41,7 +41,7 @@ pub(crate) use in_place::follow::has_pending_rows;
 pub(crate) use in_place::verify::verify_record;
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;
-pub(crate) use run::{report, run};
+pub(crate) use run::{report, run, take_over};
 pub(crate) use undo::kept::has_kept_records;
 pub(crate) use undo::rollback::rollback;
 pub(crate) use warning::Concern;

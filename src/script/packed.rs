@@ -58,7 +58,14 @@ pub(super) fn source(what: &str, n: i64) -> String {
 impl Ledger {
     /// Whether the file tracks nothing any more, and has few enough records to move them in one short transaction.
     pub fn can_pack(&self, conn: &Connection) -> Result<bool, DbError> {
-        if self.is_packed || self.follows || !self.watches.is_empty() || self.current.is_some() {
+        let has_copies =
+            self.cutover.as_ref().is_some_and(crate::script::cutover::State::has_tables);
+        if self.is_packed
+            || has_copies
+            || self.follows
+            || !self.watches.is_empty()
+            || self.current.is_some()
+        {
             return Ok(false);
         }
         let [undo, left] = KEPT.map(|(name, _)| self.table(name));

@@ -1,23 +1,30 @@
 //! Runs the statements of a file in order, each verified before the next, and records the result.
 
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
 use rusqlite::Connection;
 
 use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
 use super::check::{check_intact, start};
 use super::conflicts::rules::{Pass, RowStates, drain_all};
 use super::conflicts::write_log;
-use super::end;
 use super::in_place::replicated::Route;
-use super::in_place::{batches, follow, plain, replicated};
+use super::in_place::{batches, follow, plain, rebuild, replicated};
 use super::ledger::Ledger;
 use super::undo::capture;
 use super::undo::schema_undo::Inverse;
-use crate::db::{self, DbError};
+use super::way::{self, Way};
+use super::{cutover, end};
+use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
 use crate::job::report::RunReport;
 use crate::job::report::{ScriptReport, StatementReport};
 use crate::job::restart;
 use crate::job::session::Committed;
+use crate::job::state::lease::Holder;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::{Job, btree};
@@ -126,21 +133,39 @@ impl<'r, 'a> Runner<'r, 'a> {
         let mut scratch = scratch(self.job.conn(), &ledger.equipment(self.job.options))?;
         let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
-        if steps.iter().any(|step| step.not_in_place.is_some() || step.prefers_one_transaction)
-            && !self.job.options.sql.in_place
-            && super::locked::can_run(self.job.conn(), &self.ledger, &steps)?
-        {
-            let _ = super::locked::run(self, &steps, None)?;
-            return self.record_proof();
+        let (conn, options) = (self.job.conn(), self.job.options);
+        let choice = way::choose((conn, None), migration, ledger, &steps, options)?;
+        if !steps.is_empty() {
+            self.ledger.way = self
+                .ledger
+                .way
+                .take()
+                .filter(|old| old.way == choice.way.as_str())
+                .or(Some(choice.recorded()));
         }
-        self.watch_and_count(&steps)?;
-        crate::script::copy::clean_up(self.job, false)?;
+        if steps.is_empty() || self.ledger.cutover.as_ref().is_some_and(cutover::State::is_open) {
+            cutover::tidy(self)?;
+        } else {
+            // The undo records of these statements come after those of an earlier switch.
+            cutover::complete_log(self)?;
+        }
         btree::finish_drops(self.job)?;
-        let mut rest = steps.as_slice();
+        match choice.way {
+            Way::InPlace => self.run_in_place(&steps)?,
+            Way::CutOver | Way::Locked => way::run_at_one_moment(self, &steps, choice)?,
+        }
+        crate::compat::rebuilds::discard(self.job)?;
+        btree::abandon(self.job)?;
+        self.record_proof()
+    }
+
+    fn run_in_place(&mut self, steps: &[Step]) -> Result<()> {
+        self.watch_and_count(steps)?;
+        let mut rest = steps;
         while let Some(step) = rest.first() {
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
             let taken = match &step.how {
-                _ if let Some(part) = &step.rebuild => super::rebuild::run(self, rest, part),
+                _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
                 }
@@ -149,15 +174,29 @@ impl<'r, 'a> Runner<'r, 'a> {
             }?;
             rest = &rest[taken..];
         }
-        crate::script::copy::clean_up(self.job, true)?;
-        btree::abandon(self.job)?;
-        self.record_proof()
+        Ok(())
     }
 
     /// Watches the tables that `steps` need, and gives each statement that runs in batches its row of counters.
     fn watch_and_count(&mut self, steps: &[Step]) -> Result<()> {
         let (id, conn) = (self.job.id(), self.job.conn());
         let begun = self.ledger.done.len() + usize::from(self.ledger.current.is_some());
+        // A rebuild that has begun keeps its counters.
+        let copying = self
+            .ledger
+            .cutover
+            .iter()
+            .filter(|state| state.is_open())
+            .flat_map(|_| steps.first()?.rebuild.as_ref());
+        let copying = copying.map(|part| {
+            steps
+                .iter()
+                .take_while(|step| {
+                    step.rebuild.as_ref().is_some_and(|other| other.first == part.first)
+                })
+                .count()
+        });
+        let begun = begun + copying.sum::<usize>();
         let mut changes = Vec::new();
         for step in steps.iter().filter(|step| step.position >= begun) {
             let (table, verb, driver) = match (step.batched(), &step.rebuild) {
@@ -253,7 +292,7 @@ pub(crate) fn run(job: &mut Job<'_>, rows_written: &mut u64) -> Result<()> {
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
         runner.run_statements()?;
-        follow::catch_up(runner, runner.job.options.follow)?;
+        follow::catch_up(runner, runner.job.options.follow && runner.ledger.follows)?;
         match runner.job.options {
             options if options.close => end::close_verified(runner),
             options if options.sql.is_part_of_history() => end::pack(runner),
@@ -276,6 +315,33 @@ pub(crate) fn run(job: &mut Job<'_>, rows_written: &mut u64) -> Result<()> {
     done
 }
 
+/// Asks a run that only prepares this file to stop, and waits until it has given its lease back.
+pub(crate) fn take_over(db: &Path, migration: &Migration, options: &RunOptions) -> Result<()> {
+    let (id, conn, began) =
+        (migration.id.as_str(), db::open(db, db::Access::Read)?, Instant::now());
+    let preparing = Ledger::read(&conn, id)?
+        .and_then(|ledger| ledger.cutover?.preparing_token)
+        .filter(|_| !options.sql.prepare);
+    let is_held = || {
+        Ok::<_, DbError>(
+            Holder::read(&conn, id)?
+                .is_some_and(|holder| Some(holder.token) == preparing && !holder.is_free()),
+        )
+    };
+    if preparing.is_some() && is_held()? {
+        let sql = "UPDATE _dotfill_lease SET stop = 1 WHERE migration = ?1 AND token = ?2";
+        db::open(db, db::Access::Write)?.run("take over from --prepare", sql, (id, preparing))?;
+        // One that does not answer is dealt with as any silent holder is.
+        while is_held()?
+            && began.elapsed() < options.lease
+            && !options.cancel.load(Ordering::Relaxed)
+        {
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+    Ok(())
+}
+
 fn summarise(
     conn: &Connection,
     migration: &Migration,
@@ -286,6 +352,14 @@ fn summarise(
         can_roll_back: ledger.can_roll_back(),
         dropped_at_line: ledger.dropped_at,
         is_followed: ledger.follows,
+        way: ledger.way.as_ref().map(|recorded| recorded.way.clone()),
+        way_reason: ledger.way.as_ref().map(|recorded| recorded.reason.clone()),
+        prepared: ledger
+            .cutover
+            .as_ref()
+            .is_some_and(|state| state.stage == cutover::Stage::Prepared),
+        switch_seconds: ledger.cutover.as_ref().and_then(|state| state.switch_seconds),
+        switched_at: ledger.cutover.as_ref().and_then(|state| state.switched_at.clone()),
         ..ScriptReport::default()
     };
     for (position, statement) in statements(migration).iter().enumerate() {

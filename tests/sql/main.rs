@@ -20,6 +20,7 @@ mod older;
 mod plain_rows_are_stored_by_sets;
 mod plan_reviews_a_file;
 mod random_files_end_as_in_one_go;
+mod random_files_take_effect_at_one_moment;
 mod random_writes_reach_a_rebuilt_table;
 mod scene;
 mod statements_end_as_in_one_go;

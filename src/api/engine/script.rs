@@ -42,6 +42,7 @@ impl Engine for ScriptEngine {
         for warning in script::check(call.db, call.migration, call.options)? {
             call.monitor.warn(&warning);
         }
+        script::take_over(call.db, call.migration, call.options)?;
         Ok(None)
     }
 

@@ -24,6 +24,16 @@ pub struct ScriptReport {
     pub dropped_at_line: Option<usize>,
     /// Whether its updates are applied again to rows that the application writes.
     pub is_followed: bool,
+    /// `in place`, `cut-over` or `locked`; `None` for a file that an earlier release has run.
+    pub way: Option<String>,
+    /// Why it runs that way: a clause that follows "because".
+    pub way_reason: Option<String>,
+    /// Whether only the switch of its cut-over is left.
+    pub prepared: bool,
+    /// For how long the switch has held the write lock; while it is prepared, its rehearsal.
+    pub switch_seconds: Option<f64>,
+    /// When it has switched, in UTC.
+    pub switched_at: Option<String>,
     /// Whether the file was finished before this run began, so that this run has changed no row.
     pub ran_earlier: bool,
 }

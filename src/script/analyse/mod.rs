@@ -32,7 +32,6 @@ use crate::function::{Calls, Functions};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::script::conflicts::pins::Pins;
-use crate::script::copy::Selection;
 
 /// Columns by table, as the schema spells them. A table may be read without any of its columns.
 pub(crate) type Reads = BTreeMap<String, BTreeSet<String>>;
@@ -75,8 +74,6 @@ pub(crate) struct Batched {
     pub pins: Arc<Pins>,
     /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
     pub defers_foreign_keys: bool,
-    /// How it makes its rows, if it can be the copy of an online rebuild.
-    pub selection: Option<Selection>,
 }
 
 impl From<rusqlite::Error> for Refusal {
@@ -157,7 +154,6 @@ fn analyse_clauses(
     let mut batched = Batched {
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
         is_repeatable: !is_random(sql),
-        selection: None,
         pins: Arc::default(),
         own_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
@@ -169,7 +165,6 @@ fn analyse_clauses(
     };
     batched.separate_own_reads(scratch)?;
     batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
-    batched.selection = super::selection::of(scratch, &batched);
     Ok(Some(batched))
 }
 
@@ -300,7 +295,10 @@ impl Batched {
         if self.verb != Verb::Update || self.may_replace() {
             return Ok(writes);
         }
-        for key in ForeignKey::all(conn)?.iter().filter(|key| key.cascades_updates) {
+        for key in ForeignKey::all(conn)?
+            .iter()
+            .filter(|key| key.on_update == crate::db::foreign_keys::Action::Cascade)
+        {
             let is_own = |column: &String| {
                 key.child.eq_ignore_ascii_case(&self.clauses.table)
                     && self.query.sets.contains(column)

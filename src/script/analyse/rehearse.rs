@@ -145,7 +145,7 @@ pub(crate) fn rehearse(
     for (step, children) in steps.iter_mut().zip(cascades) {
         references::warn_of_cascade(scratch, step, &children)?;
     }
-    crate::script::rebuild::mark(&mut steps, has_begun);
+    crate::script::in_place::rebuild::mark(&mut steps, has_begun);
     Ok(steps)
 }
 

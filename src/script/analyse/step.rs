@@ -30,8 +30,8 @@ pub(crate) struct Step {
     pub calls_functions: bool,
     /// The foreign keys that still refer to the table that it drops when the file ends.
     pub dangling: Vec<Dangling>,
-    /// Its part in an online rebuild.
-    pub rebuild: Option<crate::script::rebuild::Part>,
+    /// Its part in a rebuild, if the file runs in place.
+    pub rebuild: Option<crate::script::in_place::rebuild::Part>,
     /// What the user should know before it runs.
     pub warnings: Vec<crate::derived::plan::Warning>,
 }

@@ -20,7 +20,7 @@ pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Resul
         return Ok(false);
     };
     // An earlier release may have left a copy of the table for this index.
-    crate::script::copy::clean_up(runner.job, true)?;
+    crate::compat::rebuilds::discard(runner.job)?;
     let index = NewIndex { name: name.clone(), table, sql: step.sql.clone() };
     let conn = runner.job.conn();
     let lock = || Ok(locked::estimate(conn, &steps[..1])?);

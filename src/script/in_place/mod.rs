@@ -7,6 +7,7 @@ pub(crate) mod index;
 pub(crate) mod plain;
 pub(crate) mod proposal;
 pub(crate) mod propose;
+pub(crate) mod rebuild;
 pub(crate) mod recheck;
 pub(crate) mod relay;
 pub(crate) mod replicated;

@@ -241,7 +241,7 @@ fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) 
         |message, remedy| Concern::ConcurrentWrite.warning(step.statement.line, message, remedy);
     if let Some(part) = &step.rebuild {
         let table = Table::read_to_index(conn, &part.table).ok().filter(|_| part.copies)?;
-        return crate::script::copy::has_blobs(&table).then(|| {
+        return table.has_blobs().then(|| {
             warning(
                 "a write through a BLOB handle (sqlite3_blob_write) during the copy can be lost"
                     .to_owned(),

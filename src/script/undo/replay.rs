@@ -80,7 +80,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
             runner.transact(|conn, ledger| begin(conn, ledger, id))?;
         }
         crate::script::end::empty_in_batches(runner, &runner.ledger.table("staged"))?;
-        crate::script::copy::clean_up(runner.job, true)?;
+        crate::compat::rebuilds::discard(runner.job)?;
         btree::abandon(runner.job)?;
         if !is_atomic {
             replay.undo_in_batches(runner, restored)?;

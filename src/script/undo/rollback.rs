@@ -107,6 +107,10 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     crate::script::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
+        if runner.ledger.cutover.is_some() {
+            runner.retry_on_schema_change(crate::script::cutover::complete_log)?;
+            check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
+        }
         // Refused before the first write if it cannot be replicated.
         runner.route(
             ChangeRow::of(runner.job.conn(), id)?

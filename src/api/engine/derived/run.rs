@@ -30,7 +30,6 @@ use crate::replica::epoch::Follower;
 use crate::replica::replicas::export::Destination;
 use crate::replica::replicas::fed;
 use crate::replica::replicas::ship::{self, Ship};
-use crate::script::copy as rebuild;
 
 /// As [`crate::api::engine::run()`] if nobody else has the lease, and exports the values once they are verified: the folder
 /// or stream has every managed cell when the run is complete. A folder is continued where an earlier run was
@@ -217,7 +216,7 @@ impl Run<'_, '_> {
         let ready = match ready {
             Ready::Values(ready) => ready,
             Ready::Index(ready) => {
-                rebuild::clean_up(self.job, true)?;
+                crate::compat::rebuilds::discard(self.job)?;
                 let build_seconds = index::fill(self.job, ready)?;
                 report.index = Some(IndexReport { build_seconds, entries: 0 });
                 return Ok(None);

@@ -98,7 +98,13 @@ fn foreign_keys(
     );
     conn.all(WHAT, &sql, [table], |row| {
         let (child, parent, columns) = (row.get(0)?, row.get(1)?, db::json_column(row, 2)?);
-        Ok(ForeignKey { child, parent, columns, cascades_updates: false })
+        Ok(ForeignKey {
+            child,
+            parent,
+            columns,
+            on_update: crate::db::foreign_keys::Action::Check,
+            on_delete: crate::db::foreign_keys::Action::Check,
+        })
     })
 }
 

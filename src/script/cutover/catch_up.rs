@@ -1,0 +1,587 @@
+//! Brings the copies up to date: computes again the slices that the application's writes affect.
+//!
+//! A round removes its images from the log only after it has stored all that they affect, and storing a slice twice does
+//! no harm. So a kill at any moment only repeats work.
+
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::copy::Failure;
+use super::flow::{Ids, Selection, is_indexed};
+use super::lineage::SHARED_ROWS_MAX;
+use super::plan::Copy;
+use super::rows::{self, Change, Rows};
+use super::run::{Cutover, Site};
+use super::shadow::{Applied, Shadow};
+use super::slice::{Input, Limit, Workshop};
+use super::state::prefix;
+use super::unique::FOUND_MAX;
+use super::write_log::{self, Dirty, WriteLog};
+use crate::db::quote::ident;
+use crate::db::{self, Datum, Doing, Range};
+use crate::job::btree::{self, NewIndex, Writers};
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
+use crate::script::analyse::rehearse::place;
+
+/// The images of one log in a round, and the values of a facet in a slice.
+const ROUND_IMAGES: u64 = 4096;
+const SLICE_VALUES: usize = 512;
+/// What the last round may take on, which runs under the write lock.
+const LAST_IMAGES: u64 = 256;
+const LAST_TIME: Duration = Duration::from_millis(40);
+
+/// How many of the newest rows with BLOB columns it compares again.
+const BLOB_ROWS: u64 = 256;
+const BLOB_BYTES: u64 = 4 << 20;
+
+/// What one round has done.
+#[derive(Default)]
+pub(super) struct Round {
+    /// The images that the logs had when it began.
+    pub backlog: u64,
+    /// Whether it has computed a copy whole.
+    pub was_whole: bool,
+}
+
+/// The first images of each log that has any, and what they affect in each copy.
+type Affected<'s, 'p> = (Vec<(&'s WriteLog<'p>, i64)>, Vec<Dirty>);
+
+impl<'p> Site<'p> {
+    pub fn backlog(&self, conn: &Connection) -> Result<u64> {
+        Ok(self.logs.iter().map(|log| log.backlog(conn)).sum::<Result<u64, _>>()?)
+    }
+
+    fn affected(
+        &self,
+        conn: &Connection,
+        shop: &Workshop<'_>,
+        limit: u64,
+    ) -> Result<Affected<'_, 'p>> {
+        let mut logs = Vec::new();
+        for log in &self.logs {
+            logs.extend(log.last_of_first(conn, limit)?.map(|last| (log, last)));
+        }
+        let dirty = self
+            .shadows
+            .iter()
+            .map(|shadow| write_log::dirty(conn, &shop.plan.sources, shadow.copy, &logs));
+        let mut dirty = dirty.collect::<Result<Vec<_>, _>>()?;
+        // Copies that can only be computed whole may share random values, so they are always computed together.
+        if self
+            .shadows
+            .iter()
+            .zip(&dirty)
+            .any(|(shadow, dirty)| shadow.copy.flow.is_whole() && matches!(dirty, Dirty::All))
+        {
+            self.shadows
+                .iter()
+                .zip(&mut dirty)
+                .filter(|(shadow, _)| shadow.copy.flow.is_whole())
+                .for_each(|(_, one)| *one = Dirty::All);
+        }
+        Ok((logs, dirty))
+    }
+
+    /// Applies one change to a copy, and notes what may be a duplicate now.
+    pub fn apply(
+        &self,
+        conn: &Connection,
+        at: usize,
+        change: &Change,
+        has_indexes: bool,
+    ) -> Result<()> {
+        let shadow = &self.shadows[at];
+        match shadow.apply(conn, change)? {
+            Applied::Stored(key) if has_indexes => self.probe(conn, &shadow.name, &key),
+            Applied::Collides(row) => {
+                Ok(self.suspects.add_collision(conn, at, &shadow.facet_of(row))?)
+            }
+            Applied::Stored(_) | Applied::Deleted => Ok(()),
+        }
+    }
+
+    fn probe(&self, conn: &Connection, table: &str, key: &[u8]) -> Result<()> {
+        for (number, unique) in
+            self.uniques.iter().enumerate().filter(|(_, unique)| unique.stored_in == table)
+        {
+            if let Some(values) = unique.probe(conn, key)? {
+                self.suspects.add_duplicate(conn, number, &values)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes at most `limit` images that a round has dealt with. Returns whether any of those is left.
+    fn remove_images(
+        &self,
+        conn: &Connection,
+        (log, last): (&WriteLog<'_>, i64),
+        limit: u64,
+    ) -> Result<bool> {
+        let keys = log.remove(conn, last, limit)?;
+        keys.iter().try_for_each(|key| self.probe(conn, &log.source.table.name, key))?;
+        // Once the log is empty, its numbers begin again.
+        Ok(log.last_of_first(conn, 1)?.is_some_and(|first| first <= last))
+    }
+
+    /// The last round, inside the caller's transaction. Returns false if that would take too long; else the copies have
+    /// every write.
+    ///
+    /// # Errors
+    /// [`RunError::Statement`] for a row that the file refuses.
+    pub fn settle(&self, conn: &Connection, shop: &Workshop<'_>, skips: bool) -> Result<bool> {
+        if self.backlog(conn)? > LAST_IMAGES {
+            return Ok(false);
+        }
+        let limit = Limit { deadline: Some(Instant::now() + LAST_TIME), ..Limit::default() };
+        let is_settled = match self.last_round(conn, shop, skips, &limit) {
+            Err(RunError::Db(db::DbError::Sql { source, .. }))
+                if limit.is_over()
+                    && source.sqlite_error_code()
+                        == Some(rusqlite::ErrorCode::OperationInterrupted) =>
+            {
+                false
+            }
+            settled => settled?,
+        };
+        if is_settled {
+            self.judge_duplicates(conn, shop)?;
+        }
+        Ok(is_settled)
+    }
+
+    fn last_round(
+        &self,
+        conn: &Connection,
+        shop: &Workshop<'_>,
+        skips: bool,
+        limit: &Limit,
+    ) -> Result<bool> {
+        let (logs, dirty) =
+            shop.read_within(limit, |reader| self.affected(reader, shop, LAST_IMAGES))?;
+        let is_light = |(shadow, dirty): (&Shadow<'_>, &Dirty)| match dirty {
+            Dirty::Values(values) => values.len() <= SLICE_VALUES,
+            Dirty::All => shadow
+                .copy
+                .flow
+                .nodes
+                .iter()
+                .all(|node| shop.plan.sources[node.source].rows <= SHARED_ROWS_MAX),
+        };
+        if !self.shadows.iter().zip(&dirty).all(is_light) {
+            return Ok(false);
+        }
+        let mut whole = Vec::new();
+        for (at, dirty) in dirty.iter().enumerate() {
+            let Dirty::Values(values) = dirty else {
+                whole.push(at);
+                continue;
+            };
+            if !self.replace(conn, shop, (at, values), skips, limit)? {
+                return Ok(false);
+            }
+        }
+        if !whole.is_empty() {
+            let copies: Vec<_> = whole.iter().map(|at| self.shadows[*at].copy).collect();
+            let slice = match shop.compute(Input::All(&copies, false), false, limit) {
+                // The next round names the row.
+                Err(RunError::Statement { .. }) => return Ok(false),
+                slice => slice?,
+            };
+            for at in whole {
+                let (shadow, all) = (&self.shadows[at], Range::beyond(None));
+                let (old, new) = (
+                    shadow.read_range(conn, &shadow.name, &all)?,
+                    shadow.read_range(&slice.conn, &shadow.in_slice(), &all)?,
+                );
+                rows::difference(&old, &new, shadow.key, false)
+                    .iter()
+                    .try_for_each(|change| self.apply(conn, at, change, true))?;
+            }
+        }
+        for at in 0..self.shadows.len() {
+            let newest = newest_blobs(conn, shop, self.shadows[at].copy)?;
+            if !newest.is_empty()
+                && !self.replace(conn, shop, (at, &newest), skips, &Limit::default())?
+                && !skips
+            {
+                return Ok(false);
+            }
+        }
+        self.retry_collisions(conn, shop, skips)?;
+        logs.into_iter()
+            .try_for_each(|log| self.remove_images(conn, log, LAST_IMAGES).map(drop))?;
+        Ok(true)
+    }
+
+    /// Computes and stores some values of a facet. Returns false if a round outside of the lock must deal with them.
+    fn replace(
+        &self,
+        conn: &Connection,
+        shop: &Workshop<'_>,
+        (at, values): (usize, &Rows),
+        skips: bool,
+        limit: &Limit,
+    ) -> Result<bool> {
+        let shadow = &self.shadows[at];
+        let Some(computed) =
+            shop.rows_for(shadow, values, skips, limit)?.filter(|one| one.skipped.is_empty())
+        else {
+            return Ok(false);
+        };
+        computed
+            .changes(conn, shadow, values)?
+            .iter()
+            .try_for_each(|change| self.apply(conn, at, change, true))?;
+        Ok(true)
+    }
+
+    /// Stores the rows whose keys were taken by rows that have gone since.
+    fn retry_collisions(&self, conn: &Connection, shop: &Workshop<'_>, skips: bool) -> Result<()> {
+        for (at, value) in self.suspects.take(conn, false)? {
+            if !self.replace(
+                conn,
+                shop,
+                (at, &Rows::from_iter([&value[..]])),
+                skips,
+                &Limit::default(),
+            )? {
+                self.suspects.add_collision(conn, at, &value)?;
+            }
+        }
+        let Some((at, value)) = self.suspects.take(conn, false)?.pop() else { return Ok(()) };
+        let (copy, key) = (self.shadows[at].copy, &self.shadows[at].copy.shape.table.key);
+        let message = format!(
+            "UNIQUE constraint failed: {}",
+            db::quote::list(key.iter().map(|one| format!("{}.{}", copy.name, one.name)))
+        );
+        let at = place(shop.migration, &shop.steps[shop.plan.last_step(copy)].statement);
+        Err(Failure {
+            at,
+            table: copy.name.clone(),
+            key: Some(shop.described(copy, &value)),
+            message,
+        }
+        .into())
+    }
+
+    fn judge_duplicates(&self, conn: &Connection, shop: &Workshop<'_>) -> Result<()> {
+        for (number, values) in self.suspects.take(conn, true)? {
+            let unique = &self.uniques[number];
+            if let Some([first, second]) = unique.duplicates(conn, &values)? {
+                let at = place(shop.migration, &shop.steps[unique.step].statement);
+                let message = format!(
+                    "{}, as row ({}) has the same value",
+                    unique.message(),
+                    db::quote::shown(&first.to_string())
+                );
+                return Err(Failure {
+                    at,
+                    table: unique.table.name.clone(),
+                    key: Some(second.to_string()),
+                    message,
+                }
+                .into());
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The keys of the newest rows of a table with BLOB columns. Applications insert such a row empty and then fill it through
+/// a BLOB handle, which fires no trigger.
+fn newest_blobs(conn: &Connection, shop: &Workshop<'_>, copy: &Copy) -> Result<Rows> {
+    let mut keys = Rows::default();
+    let Some(table) =
+        copy.flow.keeps_keys.then(|| shop.root_table(copy)).filter(|table| table.has_blobs())
+    else {
+        return Ok(keys);
+    };
+    let bytes: Vec<String> = table
+        .stored_columns()
+        .map(|column| format!("coalesce(octet_length({}), 0)", ident(&column.name)))
+        .collect();
+    let (key, bytes) = (table.scan.columns(), db::quote::list(bytes));
+    let sql =
+        format!("SELECT {key}, {bytes} FROM {} ORDER BY {key} DESC LIMIT {BLOB_ROWS}", table.sql());
+    let mut total = 0;
+    db::each_row(conn, ("read the newest rows", &sql), [], &mut |row| {
+        total += (1..row.as_ref().column_count())
+            .map(|at| row.get::<_, u64>(at))
+            .sum::<rusqlite::Result<u64>>()?;
+        if total <= BLOB_BYTES {
+            keys.push(&db::encoded(&[Datum::Integer(row.get(0)?)]));
+        }
+        Ok(total <= BLOB_BYTES)
+    })?;
+    Ok(keys)
+}
+
+/// The rows of a copy for some values of its facet. Those that may have any rowid have NULL.
+#[derive(Default)]
+struct Computed {
+    rows: Rows,
+    skipped: Vec<Failure>,
+}
+
+impl Computed {
+    fn changes(
+        &self,
+        conn: &Connection,
+        shadow: &Shadow<'_>,
+        values: &Rows,
+    ) -> Result<Vec<Change>> {
+        let old = shadow.read_matching(conn, &shadow.name, values)?;
+        Ok(rows::difference(&old, &self.rows, shadow.key, shadow.copy.flow.ids == Ids::Assigned))
+    }
+}
+
+impl Workshop<'_> {
+    /// Reads in one snapshot, until `limit`.
+    fn read_within<T>(
+        &self,
+        limit: &Limit,
+        work: impl FnOnce(&Connection) -> Result<T>,
+    ) -> Result<T> {
+        self.readers.read_long(|conn| {
+            self.equipment.equip(conn)?;
+            self.limit(conn, limit)?;
+            let done = work(&*conn.unchecked_transaction().doing("begin a snapshot")?)?;
+            conn.progress_handler(0, None::<fn() -> bool>).doing("configure the connection")?;
+            Ok(done)
+        })
+    }
+
+    /// Computes the rows for some values of a facet. `None` if only all rows together can tell whether they fail.
+    fn rows_for(
+        &self,
+        shadow: &Shadow<'_>,
+        values: &Rows,
+        skips: bool,
+        limit: &Limit,
+    ) -> Result<Option<Computed>> {
+        let (copy, mut computed, mut waiting) =
+            (shadow.copy, Computed::default(), vec![values.clone()]);
+        while let Some(values) = waiting.pop().filter(|values| !values.is_empty()) {
+            let input = Input::Part(copy, Selection::Values, &values);
+            let slice = match self.compute(input, false, limit) {
+                Err(RunError::Statement { .. }) if self.may_fail_falsely(copy) && !skips => {
+                    return Ok(None);
+                }
+                Err(RunError::Statement { .. }) if values.len() > 1 => {
+                    waiting.extend([
+                        values.iter().skip(values.len() / 2).collect(),
+                        values.iter().take(values.len() / 2).collect(),
+                    ]);
+                    continue;
+                }
+                Err(RunError::Statement { at, problem }) => {
+                    let (table, key) = if copy.flow.keeps_keys {
+                        let table = self.root_table(copy);
+                        (&table.name, self.shown(table, &rows::position(values.get(0)))?)
+                    } else {
+                        (&copy.name, self.described(copy, values.get(0)))
+                    };
+                    let failure =
+                        Failure { at, table: table.clone(), key: Some(key), message: problem };
+                    if !skips || !copy.flow.keeps_keys {
+                        return Err(failure.into());
+                    }
+                    computed.skipped.push(failure);
+                    self.compute(input, true, limit)?
+                }
+                slice => slice?,
+            };
+            let null = db::encoded(&[Datum::Null]);
+            for row in shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?.iter() {
+                let is_given = |id| copy.flow.ids == Ids::Given || slice.given.contains(&id);
+                match db::decode(row) {
+                    Some((rusqlite::types::ValueRef::Integer(id), rest)) if !is_given(id) => {
+                        computed.rows.push(&[&null, rest].concat())
+                    }
+                    _ => computed.rows.push(row),
+                }
+            }
+        }
+        Ok(Some(computed))
+    }
+
+    /// A value of a facet, for people.
+    fn described(&self, copy: &Copy, value: &[u8]) -> String {
+        let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
+        let pairs = copy.flow.facet.iter().zip(values);
+        db::quote::list(
+            pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)),
+        )
+    }
+}
+
+impl Cutover<'_, '_, '_> {
+    /// Deals with the first images of each log.
+    pub fn round(&mut self) -> Result<Round> {
+        let (site, shop) = (self.site, self.shop);
+        let mut round = Round { backlog: site.backlog(self.runner.job.conn())?, was_whole: false };
+        if round.backlog == 0 {
+            return Ok(round);
+        }
+        self.build_helpers()?;
+        let has_whole = site
+            .shadows
+            .iter()
+            .any(|shadow| shadow.copy.flow.is_whole() && !shadow.copy.flow.nodes.is_empty());
+        let images = if has_whole { round.backlog } else { ROUND_IMAGES };
+        let (logs, dirty) =
+            shop.read_within(&Limit::default(), |conn| site.affected(conn, shop, images))?;
+        let mut whole = Vec::new();
+        for (at, dirty) in dirty.iter().enumerate() {
+            if !matches!(dirty, Dirty::Values(values) if self.try_recompute(at, values)?) {
+                whole.push(at);
+            }
+        }
+        if !whole.is_empty() {
+            round.was_whole = true;
+            self.copy_whole(&whole, false)?;
+        }
+        for log in logs {
+            let is_probed =
+                site.uniques.iter().any(|unique| unique.stored_in == log.0.source.table.name);
+            while self
+                .paced(|conn| site.remove_images(conn, log, if is_probed { 64 } else { 1024 }))?
+            {
+            }
+        }
+        Ok(round)
+    }
+
+    /// Computes the rows of a copy for some values of its facet again, or else all of its rows.
+    pub fn recompute(&mut self, at: usize, values: &Rows) -> Result<()> {
+        if self.try_recompute(at, values)? { Ok(()) } else { self.copy_whole(&[at], false) }
+    }
+
+    fn try_recompute(&mut self, at: usize, values: &Rows) -> Result<bool> {
+        let (shadow, skips) = (&self.site.shadows[at], self.runner.job.options.sql.skip_errors);
+        for first in (0..values.len()).step_by(SLICE_VALUES) {
+            let values: Rows = values.iter().skip(first).take(SLICE_VALUES).collect();
+            let Some(computed) = self.shop.rows_for(shadow, &values, skips, &Limit::default())?
+            else {
+                return Ok(false);
+            };
+            self.check_skipped(&computed.skipped)?;
+            let changes = computed.changes(self.runner.job.conn(), shadow, &values)?;
+            self.store(at, &changes, false)?;
+            if !computed.skipped.is_empty() {
+                self.transact_copy(at, |conn, ledger, tally| {
+                    Ok(computed.skipped.iter().try_for_each(|one| tally.skip(conn, ledger, one))?)
+                })?;
+            }
+            // Other copies may have rows that wait for their keys, or that have moved.
+            if !changes.is_empty() && shadow.copy.flow.keeps_keys {
+                super::verify::check_same(
+                    self.runner.job.id(),
+                    shadow,
+                    &computed.changes(self.runner.job.conn(), shadow, &values)?,
+                )?;
+            }
+        }
+        Ok(true)
+    }
+
+    /// Applies changes to a copy at the job's pace. Only a first copy counts against a limit on rows.
+    pub fn store(&mut self, at: usize, mut changes: &[Change], is_first: bool) -> Result<()> {
+        let (site, has_indexes) = (self.site, self.has_indexes);
+        while !changes.is_empty() {
+            let rows = usize::try_from(self.turn()?).unwrap_or(usize::MAX).min(changes.len());
+            let fresh = |change: &Change| {
+                if let Change::Insert(row) = change { Some(row.clone()) } else { None }
+            };
+            let time = self.runner.job.pace.share().time / 2;
+            let done = self.runner.job.session.transact(|conn| {
+                if let Some(rows) = changes[..rows]
+                    .iter()
+                    .map(fresh)
+                    .collect::<Option<Vec<_>>>()
+                    .filter(|_| is_first && !has_indexes)
+                {
+                    site.shadows[at].append(conn, rows.iter().map(Vec::as_slice))?;
+                    return Ok(rows.len());
+                }
+                let (began, mut count) = (Instant::now(), 0);
+                while count < changes.len()
+                    && (count == 0 || began.elapsed() < time)
+                    && (!is_first || count < rows)
+                {
+                    site.apply(conn, at, &changes[count], has_indexes)?;
+                    count += 1;
+                }
+                Ok(count)
+            })?;
+            let (count, pace) = (done.value, &mut self.runner.job.pace);
+            changes = &changes[if is_first {
+                pace.after_batch(done, count as u64, 0)
+            } else {
+                pace.after_share(done, 0)
+            }..];
+        }
+        Ok(())
+    }
+
+    /// Builds the indexes without which each round would scan a large table. Nothing needs them until somebody writes.
+    pub fn build_helpers(&mut self) -> Result<()> {
+        if std::mem::replace(&mut self.has_helpers, true) {
+            return Ok(());
+        }
+        let sources = &self.shop.plan.sources;
+        let is_large = |source: usize| sources[source].rows > SHARED_ROWS_MAX;
+        for shadow in self.site.shadows.iter().filter(|shadow| !shadow.copy.flow.is_whole()) {
+            let flow = &shadow.copy.flow;
+            for (source, terms, _) in
+                flow.searches().into_iter().filter(|(source, ..)| is_large(*source))
+            {
+                self.build_helper(&sources[source].table.name, &terms, Writers::Application)?;
+            }
+            if flow.facet != shadow.copy.shape.key()
+                && flow.nodes.iter().any(|node| is_large(node.source))
+            {
+                self.build_helper(&shadow.name, &shadow.facet(), Writers::Nobody)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn build_helper(&mut self, table: &str, terms: &[String], writers: Writers) -> Result<()> {
+        if terms.is_empty() || is_indexed(self.runner.job.conn(), table, terms)? {
+            return Ok(());
+        }
+        let on = format!("{} ({})", ident(table), terms.join(", "));
+        let name = format!(
+            "{}helper_{}",
+            prefix(self.runner.ledger.n),
+            &blake3::hash(on.as_bytes()).to_hex()[..12]
+        );
+        let sql = format!("CREATE INDEX {name} ON {on}");
+        btree::build(self.runner.job, &[NewIndex { name, table: table.to_owned(), sql }], writers)
+    }
+
+    /// Searches every unique index for duplicates. Returns whether it has found all of them.
+    pub fn search_duplicates(&mut self) -> Result<bool> {
+        let (site, shop, limit) = (self.site, self.shop, Limit::default());
+        let mut has_all = true;
+        for (number, unique) in site.uniques.iter().enumerate() {
+            let search = |_: &crate::job::progress::Watch<'_>| {
+                shop.read_within(&limit, |conn| Ok(unique.search(conn)?))
+            };
+            let found = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), search)?;
+            has_all &= found.len() < FOUND_MAX;
+            if !found.is_empty() {
+                self.paced(|conn| {
+                    Ok(found
+                        .iter()
+                        .try_for_each(|values| site.suspects.add_duplicate(conn, number, values))?)
+                })?;
+            }
+        }
+        Ok(has_all)
+    }
+}

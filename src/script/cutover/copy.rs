@@ -1,0 +1,397 @@
+//! The first copy: range by range on all cores where rows keep their keys, and else whole, in key order.
+
+use std::sync::Arc;
+
+use super::flow::Selection;
+use super::lineage::Anchor;
+use super::plan::Copy;
+use super::rows::{self, Rows};
+use super::run::Cutover;
+use super::shadow::Shadow;
+use super::slice::{Input, Limit, Slice, Workshop};
+use super::state::{Progress, Stage};
+use crate::db::{Position, Range, Splitter, Table};
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
+use crate::job::monitor;
+use crate::job::ordered::{HandOut, ordered};
+
+/// The most rows of a slice. The splitter also bounds their bytes.
+const SLICE_ROWS: u64 = 8192;
+
+/// A row for which a statement fails.
+#[derive(Clone, Debug)]
+pub(super) struct Failure {
+    /// File and line.
+    pub at: String,
+    pub table: String,
+    /// The row's key as people know it, if one row is to blame.
+    pub key: Option<String>,
+    pub message: String,
+}
+
+/// The result of a range of the source.
+#[derive(Default)]
+pub(super) struct Piece {
+    pub rows: Rows,
+    /// For each step, the rows that it has written.
+    pub written: Vec<u64>,
+    /// The source rows that it covers, and the position of the last.
+    pub passed: u64,
+    pub through: Option<Position>,
+    pub skipped: Vec<Failure>,
+    /// The row after these, if it has failed.
+    pub failure: Option<Failure>,
+}
+
+impl Workshop<'_> {
+    /// The table of the one root of a copy that keeps its keys.
+    pub fn root_table(&self, copy: &Copy) -> &Table {
+        &self.plan.sources[copy.flow.nodes[0].source].table
+    }
+
+    /// Computes a range of a copy that keeps its keys, up to the first row that fails and is not skipped.
+    pub fn piece(
+        &self,
+        shadow: &Shadow<'_>,
+        range: &Range,
+        skips: bool,
+        limit: &Limit,
+    ) -> Result<Piece> {
+        let (mut piece, table) = (
+            Piece { written: vec![0; self.steps.len()], ..Piece::default() },
+            self.root_table(shadow.copy),
+        );
+        let (mut waiting, none) = (vec![range.clone()], Rows::default());
+        while let Some(range) = waiting.pop() {
+            let input = Input::Part(shadow.copy, Selection::Range(0, &range), &none);
+            let slice = match self.compute(input, false, limit) {
+                Err(RunError::Statement { at, problem }) => {
+                    let (rows, halves) = self.halves(table, &range)?;
+                    if let Some((first, second)) = halves {
+                        waiting.extend([second, first]);
+                        continue;
+                    }
+                    let key =
+                        rows.first().map(|row| self.shown(table, &row.through)).transpose()?;
+                    let failure = Failure { at, table: table.name.clone(), key, message: problem };
+                    if !skips || failure.key.is_none() {
+                        piece.failure = Some(failure);
+                        break;
+                    }
+                    piece.skipped.push(failure);
+                    self.compute(input, true, limit)?
+                }
+                slice => slice?,
+            };
+            let rows = shadow.read_range(&slice.conn, &shadow.in_slice(), &range)?;
+            if piece.rows.is_empty() {
+                piece.rows = rows;
+            } else {
+                rows.iter().for_each(|row| piece.rows.push(row));
+            }
+            piece
+                .written
+                .iter_mut()
+                .zip(slice.written)
+                .for_each(|(sum, rows)| *sum += rows.min(range.rows));
+            (piece.passed, piece.through) = (piece.passed + range.rows, Some(range.through));
+        }
+        Ok(piece)
+    }
+
+    /// The two halves of a range; or its row, if it has no two.
+    fn halves(&self, table: &Table, range: &Range) -> Result<(Vec<Range>, Option<(Range, Range)>)> {
+        self.readers.read(|conn| {
+            let rows = range.count(conn, table)?;
+            if rows > 1
+                && let (first, Some(second)) =
+                    (Range { rows, ..range.clone() }).cut(conn, table, rows / 2)?
+            {
+                return Ok((Vec::new(), Some((first, Range { rows: rows - rows / 2, ..second }))));
+            }
+            Ok((range.one_by_one(conn, table)?, None))
+        })
+    }
+
+    pub fn shown(&self, table: &Table, position: &Position) -> Result<String> {
+        self.readers.read(|conn| Ok(position.key(conn, table)?.to_string()))
+    }
+
+    /// Whether a slice may fail for a row that it only looks up, and whose own look-ups it therefore lacks.
+    pub fn may_fail_falsely(&self, copy: &Copy) -> bool {
+        let is_root =
+            |source: usize| copy.flow.roots().any(|root| copy.flow.nodes[root].source == source);
+        let is_written = |source: usize| {
+            self.plan.objects.iter().any(|one| one.source == Some(source) && !one.uses.is_empty())
+        };
+        copy.flow.nodes.iter().any(|node| {
+            node.anchor != Anchor::Root && (is_root(node.source) || is_written(node.source))
+        })
+    }
+
+    /// Looks for the first source row with which computing `copies` fails as the whole has.
+    fn blame(&self, copies: &[&Copy], mut failure: Failure, limit: &Limit) -> Result<Failure> {
+        let none = Rows::default();
+        for (copy, root) in
+            copies.iter().flat_map(|copy| copy.flow.roots().map(move |root| (*copy, root)))
+        {
+            let table = &self.plan.sources[copy.flow.nodes[root].source].table;
+            let fails = |range: &Range| match self.compute(
+                Input::Part(copy, Selection::Range(root, range), &none),
+                false,
+                limit,
+            ) {
+                Err(RunError::Statement { at, problem }) => {
+                    Ok((&at, &problem) == (&failure.at, &failure.message))
+                }
+                slice => slice.map(|_| false),
+            };
+            let all = self
+                .readers
+                .read(|conn| Ok(Range::all_of(conn, table, table.count_rows(conn)?)?))?;
+            let Some(mut range) = all.filter(|_| !copy.flow.is_whole()) else { continue };
+            if !fails(&range)? {
+                continue;
+            }
+            // Duplicates fail only together, so from then on each try begins where the last failing one did.
+            let mut start = None;
+            let row = loop {
+                let (mut rows, halves) = self.halves(table, &range)?;
+                let Some((first, second)) = halves else { break rows.pop() };
+                let after = start.clone().unwrap_or_else(|| first.after.clone());
+                if fails(&Range { after: after.clone(), ..first.clone() })? {
+                    range = first;
+                } else {
+                    start = (start.is_some() || !fails(&second)?).then_some(after);
+                    range = second;
+                }
+            };
+            failure.key = row.map(|row| self.shown(table, &row.through)).transpose()?;
+            failure.table.clone_from(&table.name);
+            break;
+        }
+        Ok(failure)
+    }
+}
+
+impl Cutover<'_, '_, '_> {
+    /// Fills every copy, from its checkpoint on.
+    pub fn copy_all(&mut self) -> Result<()> {
+        let (done, total) = self.state().rows();
+        self.runner.job.pace.stage(monitor::Stage::Filling, done, total);
+        let waiting = |this: &Self, by_ranges: bool| -> Vec<usize> {
+            let copies = this.state().copies.iter().enumerate();
+            copies
+                .filter(|(_, one)| !one.is_copied && one.by_ranges == by_ranges)
+                .map(|(at, _)| at)
+                .collect()
+        };
+        for at in waiting(self, true) {
+            self.copy_ranges(at)?;
+        }
+        let whole = waiting(self, false);
+        let asserts = !self.state().has_asserted && self.shop.plan.assertions().next().is_some();
+        if !whole.is_empty() || asserts {
+            self.copy_whole(&whole, true)?;
+        }
+        Ok(())
+    }
+
+    pub fn slice_rows(&self) -> u64 {
+        self.runner.job.pace.tuning().batch_rows_max.clamp(16, SLICE_ROWS)
+    }
+
+    fn copy_ranges(&mut self, at: usize) -> Result<()> {
+        let (shop, shadow, skips) =
+            (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
+        let after = self.state().copies[at].checkpoint.as_deref().and_then(Position::from_text);
+        let (rows, threads, limit) =
+            (self.slice_rows(), self.runner.job.threads(), Limit::default());
+        let cut = |hand_out: HandOut<'_, Range>| {
+            shop.readers
+                .split(
+                    Splitter::new(shop.root_table(shadow.copy), rows, after.clone()).weighing(8),
+                    hand_out,
+                )
+                .map(drop)
+        };
+        let work = |range: Range| shop.piece(shadow, &range, skips, &limit);
+        let failure = std::thread::scope(|scope| {
+            let mut pieces = ordered(scope, (threads, threads + 2), &cut, &work)?;
+            let stored = self.store_pieces(at, &mut pieces);
+            limit.leave.store(true, std::sync::atomic::Ordering::Relaxed);
+            stored
+        })?;
+        match failure {
+            None => self.advance(at, |progress| {
+                (progress.is_copied, progress.rows_total) = (true, progress.rows_done)
+            }),
+            Some(_) if shop.may_fail_falsely(shadow.copy) => {
+                self.advance(at, |progress| progress.by_ranges = false)
+            }
+            Some(failure) => Err(failure.into()),
+        }
+    }
+
+    fn store_pieces(
+        &mut self,
+        at: usize,
+        pieces: &mut crate::job::ordered::Ordered<Piece>,
+    ) -> Result<Option<Failure>> {
+        loop {
+            self.await_next(pieces)?;
+            let Some(piece) = pieces.next().transpose()? else { return Ok(None) };
+            self.check_skipped(&piece.skipped)?;
+            self.store_piece(at, &piece)?;
+            if piece.failure.is_some() {
+                return Ok(piece.failure);
+            }
+        }
+    }
+
+    /// Stores a piece in as many transactions as the pace asks for, each with its checkpoint.
+    fn store_piece(&mut self, at: usize, piece: &Piece) -> Result<()> {
+        let (shadow, total, mut first, mut credited) =
+            (&self.site.shadows[at], piece.rows.len(), 0, 0);
+        let Some(through) = &piece.through else { return Ok(()) };
+        loop {
+            let end =
+                total.min(first + usize::try_from(self.turn()?).unwrap_or(usize::MAX).min(total));
+            let rows = (first..end).map(|row| piece.rows.get(row));
+            let is_last = end == total;
+            let checkpoint = if is_last {
+                through.clone()
+            } else {
+                rows::position(rows::split(piece.rows.get(end - 1), shadow.key).0)
+            };
+            let passed =
+                if is_last { piece.passed } else { piece.passed * end as u64 / total as u64 }
+                    - credited;
+            let after = self.state().copies[at].checkpoint.as_deref().and_then(Position::from_text);
+            let done = self.transact_copy(at, |conn, ledger, tally| {
+                shadow.append(conn, rows.clone())?;
+                tally.progress.checkpoint = Some(checkpoint.to_text());
+                tally.progress.rows_done += passed;
+                if is_last {
+                    tally.written.clone_from(&piece.written);
+                    piece
+                        .skipped
+                        .iter()
+                        .try_for_each(|failure| tally.skip(conn, ledger, failure))?;
+                }
+                Ok(())
+            })?;
+            self.runner.job.pace.after_batch(done, (end - first) as u64, 0);
+            self.count_passed(passed);
+            if !self.is_repeatable(shadow.copy) {
+                let range = Range { after, through: checkpoint, rows: 0 };
+                self.read_back(shadow, &range, &rows.collect())?;
+            }
+            (first, credited) = (end, credited + passed);
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Computes some copies from all rows, and writes what differs, in key order. `is_first` unless it catches up.
+    pub fn copy_whole(&mut self, copies: &[usize], is_first: bool) -> Result<()> {
+        let shop = self.shop;
+        let all: Vec<&Copy> = copies.iter().map(|at| &shop.plan.copies[*at]).collect();
+        let limit = Limit::default();
+        let compute = |_: &crate::job::progress::Watch<'_>| match shop.compute(
+            Input::All(&all, is_first),
+            false,
+            &limit,
+        ) {
+            Err(RunError::Statement { at, problem }) => Err(shop
+                .blame(
+                    &all,
+                    Failure { at, table: String::new(), key: None, message: problem },
+                    &limit,
+                )?
+                .into()),
+            slice => slice,
+        };
+        let slice =
+            run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), compute)?;
+        for &at in copies {
+            self.synchronise(at, &slice, is_first)?;
+        }
+        if is_first {
+            self.update(|state| {
+                state.has_asserted = true;
+                copies.iter().for_each(|at| state.copies[*at].is_copied = true);
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Makes a copy equal to its table in `slice`.
+    fn synchronise(&mut self, at: usize, slice: &Slice, is_first: bool) -> Result<()> {
+        let shadow = &self.site.shadows[at];
+        let table = &shadow.copy.shape.table;
+        if is_first {
+            let rows = table.count_rows(&slice.conn)?;
+            self.advance(at, |progress| {
+                *progress = Progress { rows_total: rows, ..Progress::default() }
+            })?;
+            let (done, total) = self.state().rows();
+            self.runner.job.pace.stage(monitor::Stage::Filling, done, total);
+        }
+        let (mut splitter, mut after) =
+            (Splitter::new(table, self.slice_rows(), None).weighing(8), None);
+        loop {
+            let next = splitter.next_range(&slice.conn)?;
+            let range =
+                Range { after: after.take(), ..next.clone().unwrap_or(Range::beyond(None)) };
+            let new = shadow.read_range(&slice.conn, &shadow.in_slice(), &range)?;
+            let old = shadow.read_range(self.runner.job.conn(), &shadow.name, &range)?;
+            let changes = rows::difference(&old, &new, shadow.key, false);
+            self.store(at, &changes, is_first)?;
+            if !changes.is_empty() {
+                self.read_back(shadow, &range, &new)?;
+            }
+            if is_first {
+                let done = self.transact_copy(at, |_, _, tally| {
+                    tally.progress.rows_done += new.len() as u64;
+                    tally.total_written = next.is_none().then(|| slice.written.clone());
+                    Ok(())
+                })?;
+                self.runner.job.pace.after_share(done, 0);
+                self.count_passed(new.len() as u64);
+            }
+            let Some(next) = next else { return Ok(()) };
+            after = Some(next.through);
+        }
+    }
+
+    /// Builds the indexes of the copies, and those that the file creates on other tables.
+    pub fn load_indexes(&mut self) -> Result<()> {
+        use crate::job::btree::{self, Writers};
+        let own: Vec<_> = self.site.shadows.iter().flat_map(Shadow::indexes).collect();
+        let (own, prebuilt) = (self.missing(own)?, self.missing(self.site.prebuilt.clone())?);
+        if !own.is_empty() || !prebuilt.is_empty() {
+            self.enter(Stage::Loading)?;
+            btree::build(self.runner.job, &own, Writers::Nobody)?;
+            btree::build(self.runner.job, &prebuilt, Writers::Application)?;
+        }
+        self.has_indexes = true;
+        Ok(())
+    }
+}
+
+impl From<Failure> for RunError {
+    fn from(Failure { at, table, key, message }: Failure) -> Self {
+        use crate::db::quote::{ident, shown};
+        let row = key.map_or(String::new(), |key| {
+            format!("table {}, row ({}): ", ident(&table), shown(&key))
+        });
+        let message = crate::script::analyse::rehearse::with_foreign_key_hint(&message);
+        let problem = format!(
+            "{row}{message}; the application's tables are unchanged and the copy so far is kept: correct the row or the statement, and repeat the command"
+        );
+        Self::Statement { at, problem }
+    }
+}

@@ -1,0 +1,337 @@
+//! How the rows of one result are found from source rows and back, as SQL.
+//!
+//! A result is partitioned by its *facet*: some columns whose values are functions of a source row. The rows with one
+//! value of the facet are computed together, from the source rows that have it and those that these reach.
+
+use rusqlite::Connection;
+
+use super::lineage::{Anchor, Key, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Source};
+use crate::db::quote::{all, ident, list};
+use crate::db::{DbError, KeyKind, Range, Sql};
+
+/// The table that holds the values of the facet in a slice.
+pub(super) const VALUES: &str = "temp._dotfill_values";
+
+/// The most columns of a facet that is no key.
+const FACET_MAX: usize = 4;
+
+/// Who chooses the rowids of a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Ids {
+    Given,
+    /// `SQLite` does.
+    Assigned,
+    /// Rows of this source keep theirs, and `SQLite` numbers the others.
+    Mixed(usize),
+}
+
+/// Which root rows a slice has.
+#[derive(Clone, Copy)]
+pub(super) enum Selection<'s> {
+    /// A range of the table of one root.
+    Range(usize, &'s Range),
+    /// Those with the values in [`VALUES`].
+    Values,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct Flow {
+    /// The keys of a root say what the facet is in its table.
+    pub nodes: Vec<Node>,
+    /// The columns of the facet. Without any, the result can only be computed whole.
+    pub facet: Vec<usize>,
+    pub ids: Ids,
+    /// Whether each row has the key of its one root row, so that ranges of the source are ranges of the result.
+    pub keeps_keys: bool,
+}
+
+/// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
+/// `FROM`, and more conditions may follow it with `AND`.
+fn matching(table: &str, keys: &[Key], is_forward: bool, rows: &str) -> String {
+    let sides = keys
+        .iter()
+        .map(|key| if is_forward { (&key.to, &key.from, key) } else { (&key.from, &key.to, key) });
+    if let [(own, other, key)] = &sides.clone().collect::<Vec<_>>()[..]
+        && !key.is_null_equal
+    {
+        return format!(
+            "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
+            key.collation
+        );
+    }
+    let values =
+        list(sides.clone().zip(1..).map(|((_, other, key), n)| {
+            format!("{other} COLLATE {} AS _dotfill_v{n}", key.collation)
+        }));
+    let on = all(sides.zip(1..).map(|((own, _, key), n)| {
+        format!(
+            "{own} COLLATE {} {} _dotfill_v{n}",
+            key.collation,
+            if key.is_null_equal { "IS" } else { "=" }
+        )
+    }));
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
+}
+
+/// Whether an index finds the rows of `table` by these expressions, each with its collation.
+pub(super) fn is_indexed(
+    conn: &Connection,
+    table: &str,
+    terms: &[String],
+) -> Result<bool, DbError> {
+    let condition = all(terms.iter().map(|term| format!("{term} IS ?1")));
+    let sql = format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(table));
+    // A cached EXPLAIN does not notice a new index.
+    let plan = conn
+        .prepare(&sql)
+        .and_then(|mut explain| explain.query_row([0], |row| row.get::<_, String>(3)));
+    Ok(crate::db::Doing::doing(plan, "look for an index")?.starts_with("SEARCH"))
+}
+
+impl Flow {
+    /// The flow of a table that the file leaves. `is_shared` if it must be computed together with others.
+    pub fn new(
+        live: &Connection,
+        sources: &[Source],
+        object: &Object,
+        shape: &Shape,
+        is_shared: bool,
+    ) -> Result<Self, DbError> {
+        let mut flow =
+            Self { nodes: Vec::new(), facet: Vec::new(), ids: Ids::Given, keeps_keys: false };
+        let ids = ids(sources, &object.parts, shape).filter(|_| !is_shared);
+        flow.ids = ids.unwrap_or(Ids::Given);
+        flow.facet = ids.map(|ids| facet(sources, object, shape, ids)).unwrap_or_default();
+        for part in &object.parts {
+            flow.add(part, shape);
+        }
+        for node in flow.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
+            let source = &sources[node.source];
+            if node.reach == Reach::Any || source.rows <= SHARED_ROWS_MAX {
+                continue;
+            }
+            let rows =
+                format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
+            if node.filter.is_empty()
+                || live.has(
+                    "count rows",
+                    &format!("{rows} LIMIT 1 OFFSET {SHARED_ROWS_MAX}"),
+                    [],
+                )?
+            {
+                flow.facet.clear();
+            }
+        }
+        flow.keeps_keys = matches!(&object.parts[..], [part] if flow.facet == shape.key() && keeps_keys(sources, part, shape));
+        Ok(flow)
+    }
+
+    fn add(&mut self, part: &Part, shape: &Shape) {
+        let first = self.nodes.len();
+        for mut node in part.nodes.iter().cloned() {
+            match node.anchor {
+                Anchor::Node(anchor) => node.anchor = Anchor::Node(first + anchor),
+                Anchor::Root => {
+                    let key = |(at, n): (&usize, usize)| {
+                        let lineage = part.values[*at].rooted()?;
+                        Some(Key {
+                            from: format!("v{n}"),
+                            to: lineage.sql.clone(),
+                            collation: shape.key_collation(*at).to_owned(),
+                            is_null_equal: !shape.columns[*at].is_not_null,
+                            is_safe: lineage.is_safe,
+                        })
+                    };
+                    node.keys = self.facet.iter().zip(1..).filter_map(key).collect();
+                    node.filter.clone_from(&part.filter);
+                }
+                Anchor::Everywhere => {}
+            }
+            self.nodes.push(node);
+        }
+        // SQLite assigns an id in place of a NULL.
+        let id = shape.rowid().filter(|at| self.facet.contains(at)).map(|at| &part.values[at]);
+        if let Some((id, source)) =
+            id.filter(|id| !part.is_not_null(id)).and_then(|id| id.rooted()).zip(part.root())
+        {
+            let filter = [&part.filter[..], &[format!("({} IS NULL)", id.sql)]].concat();
+            self.nodes.push(Node {
+                source,
+                anchor: Anchor::Everywhere,
+                keys: Vec::new(),
+                filter,
+                reach: Reach::Veto,
+            });
+        }
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.facet.is_empty()
+    }
+
+    /// The numbers of its roots.
+    pub fn roots(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].anchor == Anchor::Root)
+    }
+
+    /// What follows `FROM` for the rows of node number `at` in a slice; `None` if it has none. The tables are in `schema`.
+    pub fn rows(
+        &self,
+        sources: &[Source],
+        schema: &str,
+        at: usize,
+        selection: Selection<'_>,
+    ) -> Option<String> {
+        let node = &self.nodes[at];
+        let source = &sources[node.source].table;
+        let table = format!("{schema}.{}", source.sql());
+        let rows = match (node.anchor, selection) {
+            _ if node.reach == Reach::Veto => return None,
+            (Anchor::Root, Selection::Range(root, range)) => {
+                return (root == at)
+                    .then(|| format!("{table} WHERE {}", source.scan.within(range)));
+            }
+            (Anchor::Root, Selection::Values) => matching(&table, &node.keys, true, VALUES),
+            (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
+            (Anchor::Node(anchor), _) => {
+                let rows = self.rows(sources, schema, anchor, selection)?;
+                match &node.keys[..] {
+                    [Key { from, to, collation, .. }] if node.reach == Reach::Ancestors => format!(
+                        "{table} WHERE {to} COLLATE {collation} IN (WITH RECURSIVE _dotfill_up (_dotfill_v) AS (SELECT {from} FROM {rows} \
+                         UNION SELECT {from} FROM _dotfill_up CROSS JOIN {table} WHERE {to} COLLATE {collation} = _dotfill_v) \
+                         SELECT _dotfill_v FROM _dotfill_up)"
+                    ),
+                    keys => matching(&table, keys, true, &rows),
+                }
+            }
+        };
+        // The plus sign keeps SQLite from searching by the filter instead of the key.
+        Some(format!("{rows} AND {}", filter(node, "+")))
+    }
+
+    /// What depends on `rows`, which are rows of node number `at`, or old and new images of them.
+    pub fn dependents(&self, sources: &[Source], at: usize, rows: &str) -> Dependents {
+        let node = &self.nodes[at];
+        match node.anchor {
+            Anchor::Root => {
+                let values = list(node.keys.iter().map(|key| format!("{} COLLATE BINARY", key.to)));
+                Dependents::Values(format!("SELECT DISTINCT {values} FROM {rows}"))
+            }
+            Anchor::Everywhere => {
+                Dependents::All(format!("SELECT 1 FROM {rows} AND {}", filter(node, "")))
+            }
+            Anchor::Node(anchor) => {
+                let table = format!("main.{}", sources[self.nodes[anchor].source].table.sql());
+                self.dependents(sources, anchor, &matching(&table, &node.keys, false, rows))
+            }
+        }
+    }
+
+    /// The searches that slices make: the source, the terms, and whether they lead away from a root. Leaves out those on
+    /// expressions that no index should have.
+    pub fn searches(&self) -> Vec<(usize, Vec<String>, bool)> {
+        let mut all = Vec::new();
+        for node in self.nodes.iter().filter(|node| !node.keys.is_empty()) {
+            let terms = |side: fn(&Key) -> &String| -> Vec<String> {
+                let indexable = node.keys.iter().filter(|key| {
+                    key.is_safe && (side(key).contains('"') || side(key).contains("rowid"))
+                });
+                indexable.map(|key| format!("{} COLLATE {}", side(key), key.collation)).collect()
+            };
+            all.push((node.source, terms(|key| &key.to), node.anchor != Anchor::Root));
+            if let Anchor::Node(anchor) = node.anchor {
+                all.push((self.nodes[anchor].source, terms(|key| &key.from), false));
+            }
+        }
+        all
+    }
+}
+
+/// A query for the rows of a result that some source rows affect.
+pub(super) enum Dependents {
+    /// It selects their values of the facet.
+    Values(String),
+    /// If it selects anything, they affect all.
+    All(String),
+}
+
+pub(super) fn filter(node: &Node, prefix: &str) -> String {
+    all(std::iter::once("1".to_owned())
+        .chain(node.filter.iter().map(|sql| format!("{prefix}({sql})"))))
+}
+
+/// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
+fn ids(sources: &[Source], parts: &[Part], shape: &Shape) -> Option<Ids> {
+    let Some(rowid) = shape.rowid() else { return Some(Ids::Given) };
+    let given: Vec<&Part> = parts.iter().filter(|part| !part.values[rowid].is_assigned).collect();
+    match given[..] {
+        _ if given.len() == parts.len() => Some(Ids::Given),
+        [] => Some(Ids::Assigned),
+        [part] if keeps_keys(sources, part, shape) => part.root().map(Ids::Mixed),
+        _ => None,
+    }
+}
+
+fn keeps_keys(sources: &[Source], part: &Part, shape: &Shape) -> bool {
+    let Some(source) = part.root().map(|root| &sources[root].table) else { return false };
+    let (own, theirs) = (&shape.table.scan.terms, &source.scan.terms);
+    let is_same = |((at, own), theirs): ((usize, &crate::db::ScanTerm), &crate::db::ScanTerm)| {
+        part.values[at].rooted().is_some_and(|lineage| lineage.sql == theirs.sql)
+            && (&own.collate, own.descending) == (&theirs.collate, theirs.descending)
+    };
+    (source.key_kind == KeyKind::WithoutRowid) == (shape.table.key_kind == KeyKind::WithoutRowid)
+        && own.len() == theirs.len()
+        && shape.key().into_iter().zip(own).zip(theirs).all(is_same)
+}
+
+/// The columns that cut a result into the smallest partitions; none if it cannot be cut.
+fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<usize> {
+    let rooted: Vec<(usize, &Part)> =
+        object.parts.iter().filter_map(|part| Some((part.root()?, part))).collect();
+    let lineages = |at: usize| rooted.iter().map(move |(_, part)| part.values[at].rooted());
+    let is_candidate = |at: &usize| {
+        let column = &shape.columns[*at];
+        !column.is_generated
+            && (ids == Ids::Given || shape.rowid() != Some(*at))
+            && ["BINARY", "NOCASE", "RTRIM"].contains(&column.collation.as_str())
+            && lineages(*at).all(|lineage| lineage.is_some())
+    };
+    let candidates: Vec<usize> = (0..shape.columns.len()).filter(is_candidate).collect();
+    let names_root = |at: &usize| {
+        rooted.iter().all(|(root, part)| {
+            let sql =
+                part.values[*at].rooted().map(|lineage| lineage.sql.clone()).unwrap_or_default();
+            let key = Key {
+                from: sql.clone(),
+                to: sql,
+                collation: "BINARY".into(),
+                is_null_equal: false,
+                is_safe: true,
+            };
+            part.is_not_null(&part.values[*at]) && sources[*root].is_same_row(&[key])
+        })
+    };
+    let varies = |at: &usize| lineages(*at).flatten().any(|lineage| lineage.node.is_some());
+    let is_safe = |at: &usize| lineages(*at).flatten().all(|lineage| lineage.is_safe);
+    let some = |keep: &dyn Fn(&usize) -> bool| {
+        candidates.iter().copied().filter(varies).filter(keep).take(FACET_MAX).collect()
+    };
+    let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
+    let mut choices = vec![shape.key()];
+    // Only the rowid of a search index finds its rows.
+    if matches!(object.kind, super::lineage::Kind::Table) {
+        choices.extend(candidates.iter().copied().filter(names_root).map(|at| vec![at]));
+        choices.extend(
+            shape.plain_unique_keys().filter(is_required).chain([some(&is_safe), some(&|_| true)]),
+        );
+    }
+    let cuts = |choice: &Vec<usize>| {
+        let cuts_part = |(_, part): &(usize, &Part)| {
+            choice.iter().any(|at| part.values[*at].rooted().is_some_and(|one| one.node.is_some()))
+        };
+        !rooted.is_empty()
+            && choice.iter().all(|at| candidates.contains(at))
+            && rooted.iter().all(cuts_part)
+    };
+    choices.into_iter().find(cuts).unwrap_or_default()
+}

@@ -1,0 +1,377 @@
+//! Finds by which equalities the tables of a `FROM` clause, and subqueries, are reached from one row.
+
+use sqlite3_parser::ast::{
+    As, Expr, FromClause, FunctionCallOrder, JoinConstraint, JoinOperator, JoinType, Operator,
+    Select, SelectTable,
+};
+
+use super::Tracer;
+use super::part::{Link, Opaque, Part, Reach};
+use super::scope::{Binding, Found, Scope, operands, unquoted};
+use super::select::{Relation, window_terms};
+use super::value::{Collation, Value};
+
+/// The node of a row while it is being looked for.
+const CANDIDATE: usize = usize::MAX;
+
+/// One table of a `FROM` clause.
+#[derive(Clone)]
+pub(super) struct Item<'a> {
+    pub alias: String,
+    pub relation: Relation,
+    is_outer: bool,
+    on: Vec<&'a Expr<'a>>,
+    using: Vec<String>,
+    arguments: &'a [Expr<'a>],
+}
+
+impl Item<'_> {
+    pub fn new(alias: String, relation: Relation) -> Self {
+        Self { alias, relation, is_outer: false, on: Vec::new(), using: Vec::new(), arguments: &[] }
+    }
+
+    pub fn can_drive(&self) -> bool {
+        !self.is_outer && self.arguments.is_empty()
+    }
+
+    /// Its names, with the values of `part` that `node` keeps.
+    fn bound(&self, part: Option<&Part>, node: impl Fn(usize) -> Option<usize>) -> Binding {
+        let Relation { names, parts, object, has_rowid } = &self.relation;
+        let unknown = |at: usize| Value {
+            is_assigned: parts.iter().any(|part| part.values[at].is_assigned),
+            ..parts.first().map(|part| part.values[at].without_lineage()).unwrap_or_default()
+        };
+        let value = |at| part.map_or_else(|| unknown(at), |part| part.values[at].moved(&node));
+        Binding {
+            alias: self.alias.clone(),
+            names: names.clone(),
+            values: (0..names.len() + usize::from(*has_rowid)).map(value).collect(),
+            merged: self.using.clone(),
+            object: *object,
+            is_closed: false,
+        }
+    }
+}
+
+/// The terms that `AND` joins.
+pub(super) fn conjuncts<'a>(expr: Option<&'a Expr<'a>>) -> Vec<&'a Expr<'a>> {
+    match expr {
+        None => Vec::new(),
+        Some(Expr::Binary(left, Operator::And, right)) => {
+            [conjuncts(Some(left)), conjuncts(Some(right))].concat()
+        }
+        Some(Expr::Parenthesized(inner)) if inner.len() == 1 => conjuncts(Some(&inner[0])),
+        Some(expr) => vec![expr],
+    }
+}
+
+/// The tables of a query, and its `WHERE`.
+pub(super) struct Join<'a> {
+    pub items: Vec<Item<'a>>,
+    pub conditions: Vec<&'a Expr<'a>>,
+}
+
+impl<'a> Join<'a> {
+    /// The conditions that hold for every row that item number `at` contributes.
+    fn conditions_of(&self, at: usize) -> Vec<&'a Expr<'a>> {
+        if self.items[at].is_outer {
+            return self.items[at].on.clone();
+        }
+        let inner = self.items.iter().filter(|item| !item.is_outer).flat_map(|item| &item.on);
+        inner.chain(&self.conditions).copied().collect()
+    }
+
+    /// How the rows of `part`, of item number `at`, are reached from what `scope` has bound.
+    fn link(&self, at: usize, part: &Part, scope: &Scope<'_>) -> Link {
+        let mut scope = scope.clone();
+        scope.bindings[at] = self.items[at]
+            .bound(Some(part), |node| (node == 0 && part.root().is_some()).then_some(CANDIDATE));
+        let (mut link, mut pairs) = (Link::default(), Vec::new());
+        for condition in self.conditions_of(at) {
+            let lineage = scope.value(condition).lineage;
+            if let Some(lineage) = lineage.filter(|one| one.node == Some(CANDIDATE) && one.is_safe)
+            {
+                link.filter.push(lineage.sql);
+            } else if let Expr::Binary(left, sign @ (Operator::Equals | Operator::Is), right) =
+                condition
+            {
+                let (left, right) = (row_value(left), row_value(right));
+                let pair =
+                    |(left, right)| (scope.value(left), scope.value(right), *sign == Operator::Is);
+                if left.len() == right.len() {
+                    pairs.extend(left.into_iter().zip(right).map(pair));
+                }
+            }
+        }
+        let holds = |(other, item): &(usize, &Item<'_>)| {
+            *other == at || !item.is_outer && !self.items[at].is_outer
+        };
+        for (right, item) in self.items.iter().enumerate().filter(holds) {
+            for name in &item.using {
+                let value = |one: &Binding| Some(one.values[one.position(name)?].clone());
+                let left = scope.bindings[..right].iter().find_map(value);
+                pairs.extend(left.zip(value(&scope.bindings[right])).map(|(l, r)| (l, r, false)));
+            }
+        }
+        let is_sought =
+            |value: &Value| value.lineage.as_ref().is_some_and(|one| one.node == Some(CANDIDATE));
+        for (left, right, is_null_equal) in &pairs {
+            let (from, to) = if is_sought(left) { (right, left) } else { (left, right) };
+            if is_sought(to) && !is_sought(from) {
+                let collation = Collation::between(&left.collation, &right.collation);
+                link.require(from, &to.moved(|_| Some(0)), collation, *is_null_equal);
+            }
+        }
+        link
+    }
+}
+
+/// The values of a row value, or the one of another expression.
+fn row_value<'a>(expr: &'a Expr<'a>) -> Vec<&'a Expr<'a>> {
+    if let Expr::Parenthesized(all) = expr { all.iter().collect() } else { vec![expr] }
+}
+
+impl<'a> Tracer<'a> {
+    /// The tables of a `FROM` clause.
+    pub(super) fn items(
+        &mut self,
+        from: Option<&'a FromClause<'a>>,
+    ) -> Result<Vec<Item<'a>>, Opaque> {
+        let Some(FromClause { select: Some(first), joins, .. }) = from else {
+            return Ok(Vec::new());
+        };
+        let mut items = vec![self.item(first)?];
+        for joined in joins.iter().flat_map(|joins| joins.iter()) {
+            let mut item = self.item(&joined.table)?;
+            let kind = match joined.operator {
+                JoinOperator::TypedJoin(Some(kind)) => kind,
+                JoinOperator::TypedJoin(None) | JoinOperator::Comma => JoinType::INNER,
+            };
+            if kind.contains(JoinType::RIGHT) {
+                return Err(Opaque("it has a RIGHT or FULL JOIN"));
+            }
+            item.is_outer = kind.contains(JoinType::LEFT);
+            match &joined.constraint {
+                Some(JoinConstraint::On(on)) => item.on = conjuncts(Some(on)),
+                Some(JoinConstraint::Using(names)) => {
+                    item.using = names.iter().map(|name| unquoted(name.0)).collect();
+                }
+                None if kind.contains(JoinType::NATURAL) => {
+                    let earlier: Vec<&String> =
+                        items.iter().flat_map(|one| &one.relation.names).collect();
+                    item.using.clone_from(&item.relation.names);
+                    item.using
+                        .retain(|name| earlier.iter().any(|one| one.eq_ignore_ascii_case(name)));
+                }
+                None => {}
+            }
+            items.push(item);
+        }
+        Ok(items)
+    }
+
+    fn item(&mut self, table: &'a SelectTable<'a>) -> Result<Item<'a>, Opaque> {
+        let alias = |alias: &Option<As<'_>>, name: &str| match alias {
+            Some(As::As(alias) | As::Elided(alias)) => unquoted(alias.0),
+            None => unquoted(name),
+        };
+        match table {
+            SelectTable::Table(_, _, Some(sqlite3_parser::ast::Indexed::IndexedBy(_))) => {
+                Err(Opaque("it has INDEXED BY"))
+            }
+            SelectTable::Table(name, named, _) => {
+                Ok(Item::new(alias(named, name.name.0), self.named(name)?))
+            }
+            SelectTable::Select(select, named) => {
+                Ok(Item::new(alias(named, "(subquery)"), self.relation(select)?))
+            }
+            SelectTable::TableCall(name, arguments, named) => {
+                let function = unquoted(name.name.0).to_ascii_lowercase();
+                if !["json_each", "json_tree", "jsonb_each", "jsonb_tree"]
+                    .contains(&function.as_str())
+                {
+                    return Err(Opaque("it calls a table-valued function"));
+                }
+                let names = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"];
+                let part = Part { values: vec![Value::default(); names.len()], ..Part::default() };
+                let relation = Relation::new(names.map(str::to_owned).to_vec(), vec![part]);
+                let item = Item::new(alias(named, name.name.0), relation);
+                Ok(Item { arguments: arguments.unwrap_or_default(), ..item })
+            }
+            SelectTable::Sub(..) => Err(Opaque("it has a join in parentheses")),
+        }
+    }
+
+    /// Makes `part` depend on the rows that join its own. These are the rows of item number `driver`, whose conditions
+    /// then narrow the part; or of the `outer` query.
+    pub(super) fn join<'s>(
+        &mut self,
+        join: &Join<'a>,
+        driver: Option<usize>,
+        part: &mut Part,
+        outer: Option<&'s Scope<'s>>,
+    ) -> Result<Scope<'s>, Opaque> {
+        let bindings = join.items.iter().map(|item| item.bound(None, Some)).collect();
+        let mut scope = Scope { bindings, aliases: Vec::new(), outer };
+        if let Some(at) = driver {
+            scope.bindings[at] =
+                Binding { is_closed: true, ..join.items[at].bound(Some(part), Some) };
+            part.is_exact &= join.items.len() == 1;
+            for condition in join.conditions_of(at) {
+                match scope.value(condition).rooted().filter(|lineage| lineage.is_safe) {
+                    Some(lineage) if part.root().is_some() => part.filter.push(lineage.sql.clone()),
+                    _ => part.is_exact = false,
+                }
+            }
+        }
+        let mut unbound: Vec<usize> =
+            (0..join.items.len()).filter(|at| Some(*at) != driver).collect();
+        while !unbound.is_empty() {
+            let links = |at: usize| -> Vec<Link> {
+                join.items[at].relation.parts.iter().map(|one| join.link(at, one, &scope)).collect()
+            };
+            let next = unbound.iter().position(|at| links(*at).iter().any(Link::has_keys));
+            let at = unbound.remove(next.unwrap_or(0));
+            let (item, links) = (&join.items[at], links(at));
+            let places = self.link(part, &item.relation, &links)?;
+            if let ([only], [places]) = (&item.relation.parts[..], &places[..]) {
+                let mut binding = item.bound(Some(only), |node| Some(places[node]));
+                if item.is_outer {
+                    binding.values = binding.values.into_iter().map(Value::or_missing).collect();
+                }
+                scope.bindings[at] = Binding { is_closed: links[0].is_group(), ..binding };
+            }
+        }
+        for item in &join.items {
+            item.arguments.iter().try_for_each(|one| self.visit(one, &scope, part, false))?;
+            item.on.iter().try_for_each(|one| self.visit(one, &scope, part, true))?;
+        }
+        join.conditions.iter().try_for_each(|one| self.visit(one, &scope, part, true))?;
+        Ok(scope)
+    }
+
+    /// Grafts each part of `relation` by its link. Returns where the nodes of each are.
+    fn link(
+        &mut self,
+        part: &mut Part,
+        relation: &Relation,
+        links: &[Link],
+    ) -> Result<Vec<Vec<usize>>, Opaque> {
+        let mut all = Vec::new();
+        for (other, link) in relation.parts.iter().zip(links) {
+            let places = part.graft(&self.sources, other, link)?;
+            if part.root().is_none() || places.first() != Some(&0) {
+                self.shared.extend(&other.volatile);
+            }
+            all.push(places);
+        }
+        Ok(all)
+    }
+
+    /// The value of `expr`, on whose subqueries `part` depends from now on.
+    pub(super) fn evaluate(
+        &mut self,
+        expr: &'a Expr<'a>,
+        scope: &Scope<'_>,
+        part: &mut Part,
+    ) -> Result<Value, Opaque> {
+        if let Expr::Subquery(select) = expr {
+            let first = self.look_up(select, scope, part)?.into_iter().next().unwrap_or_default();
+            // A subquery has no collation.
+            let first = first.lineage.map(|one| super::value::Lineage { is_pure: false, ..one });
+            return Ok(Value { lineage: first, ..Value::default() }.or_missing());
+        }
+        self.visit(expr, scope, part, false)?;
+        Ok(scope.value(expr))
+    }
+
+    /// Makes `part` depend on the subqueries of `expr`. `is_condition` says that NULL and false mean the same there.
+    pub(super) fn visit(
+        &mut self,
+        expr: &'a Expr<'a>,
+        scope: &Scope<'_>,
+        part: &mut Part,
+        is_condition: bool,
+    ) -> Result<(), Opaque> {
+        match scope.resolve(expr) {
+            Some(Some(Found::Column(binding, at))) => self.note_read(binding, at)?,
+            Some(None) => self.unresolved += 1,
+            Some(Some(Found::Alias(_))) | None => {}
+        }
+        let mut more = Vec::new();
+        match expr {
+            Expr::Exists(select) | Expr::Subquery(select) => {
+                drop(self.look_up(select, scope, part)?)
+            }
+            Expr::InSelect { lhs, not, rhs } => {
+                self.look_up_members(lhs, rhs, is_condition && !not, scope, part)?;
+            }
+            Expr::InTable { .. } => return Err(Opaque("it has IN with the name of a table")),
+            Expr::FunctionCall { filter_over, order_by, .. } => {
+                more.extend(filter_over.iter().flat_map(window_terms));
+                if let Some(FunctionCallOrder::SortList(terms)) = order_by {
+                    more.extend(terms.iter().map(|term| &term.expr));
+                }
+            }
+            Expr::FunctionCallStar { filter_over, .. } => {
+                more.extend(filter_over.iter().flat_map(window_terms))
+            }
+            _ => {}
+        }
+        let is_condition = is_condition
+            && matches!(
+                expr,
+                Expr::Binary(_, Operator::And | Operator::Or, _) | Expr::Parenthesized(_)
+            );
+        operands(expr)
+            .into_iter()
+            .chain(more)
+            .try_for_each(|one| self.visit(one, scope, part, is_condition))
+    }
+
+    /// `left IN (select)`. Unless it `is_condition`, the result also tells whether the list is empty or has a NULL.
+    fn look_up_members(
+        &mut self,
+        left: &'a Expr<'a>,
+        select: &'a Select<'a>,
+        is_condition: bool,
+        scope: &Scope<'_>,
+        part: &mut Part,
+    ) -> Result<(), Opaque> {
+        let unresolved = self.unresolved;
+        let relation = self.relation(select)?;
+        if std::mem::replace(&mut self.unresolved, unresolved) != unresolved {
+            return self.look_up(select, scope, part).map(drop);
+        }
+        let left: Vec<Value> = row_value(left).into_iter().map(|one| scope.value(one)).collect();
+        let is_left_known = left.iter().all(|value| part.is_not_null(value));
+        let mut links = Vec::new();
+        for other in &relation.parts {
+            let mut link = Link::default();
+            let is_right_known = other.values.iter().all(|value| other.is_not_null(value));
+            let null = other.values[0].rooted().filter(|one| one.is_safe && left.len() == 1);
+            let is_traced = is_condition
+                || (is_right_known || null.is_some())
+                    && (is_left_known || left.len() == 1 && other.is_exact);
+            for (from, to) in left.iter().zip(&other.values).filter(|_| is_traced) {
+                link.require(from, to, Collation::between(&from.collation, &to.collation), false);
+            }
+            links.push(link);
+            if let Some(null) = null.filter(|_| is_traced && !is_condition && !is_right_known) {
+                let mut nulls = Link::default();
+                nulls.filter.push(format!("({} IS NULL)", null.sql));
+                part.graft(&self.sources, other, &nulls)?;
+            }
+            if is_traced && !is_condition && !is_left_known {
+                let mut any = Link::default();
+                any.reach = Reach::Any;
+                let root = Part {
+                    nodes: other.nodes[..1.min(other.nodes.len())].to_vec(),
+                    ..other.clone()
+                };
+                part.graft(&self.sources, &root, &any)?;
+            }
+        }
+        self.link(part, &relation, &links).map(drop)
+    }
+}

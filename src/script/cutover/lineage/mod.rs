@@ -1,0 +1,232 @@
+//! Finds out on which source rows each row of a file's result depends. Runs nothing but DDL, on an empty database.
+//!
+//! A *source* is a table as it is before the file. An *object* is a table while the file runs, whatever its name. Its
+//! rows are [`Part`]s, which each statement transforms. A statement that is not understood makes what it writes depend on
+//! all rows that it can read, which is always right and only costs more.
+
+mod catalog;
+mod join;
+mod part;
+mod reactions;
+mod schema;
+mod scope;
+mod search;
+mod select;
+mod statement;
+mod value;
+mod write;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::Connection;
+use sqlite3_parser::ast::{Cmd, CommonTableExpr, Stmt};
+use sqlite3_parser::lexer::sql::Parser;
+use sqlite3_parser::{Bump, FallibleIterator};
+
+pub(crate) use self::catalog::{Kind, Object, Shape, Source};
+use self::part::Opaque;
+pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
+pub(crate) use self::search::Search;
+use crate::db::{DbError, Sql};
+use crate::function::Remembered;
+use crate::job::error::Result;
+use crate::script::analyse::rehearse::Step;
+
+/// The most rows that every slice may load in addition to its own.
+pub(crate) const SHARED_ROWS_MAX: u64 = 2000;
+/// The most queries and triggers that are traced for one statement.
+const EFFORT_MAX: u32 = 2000;
+
+/// What must run or exist for the rows of an object to be right.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Use {
+    Operation(usize),
+    /// Names are in lower case.
+    Trigger(String),
+    View(String),
+}
+
+/// One statement as a private database runs it. A step of the file has any number of them.
+#[derive(Clone, Debug)]
+pub(crate) struct Operation {
+    /// Its step, by its place among those that were traced.
+    pub step: usize,
+    pub sql: String,
+    pub role: Role,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Role {
+    /// Creates or alters a table. `visits_rows` if it checks or rewrites them.
+    Define {
+        object: usize,
+        visits_rows: bool,
+    },
+    DropTable {
+        object: usize,
+    },
+    /// Creates the stand-in of a search index that exists.
+    StandIn,
+    /// `is_on_source` if the statement would also run before the file.
+    CreateIndex {
+        object: usize,
+        name: String,
+        is_unique: bool,
+        is_on_source: bool,
+    },
+    DropIndex {
+        object: usize,
+        name: String,
+    },
+    /// Creates a trigger or a view.
+    Create(Use),
+    /// Drops a trigger or a view.
+    Drop,
+    Rows(Rows),
+}
+
+/// A statement that reads or writes rows.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Rows {
+    pub reads: BTreeSet<usize>,
+    pub writes: BTreeSet<usize>,
+    /// The most rows of a source that it goes through.
+    pub size: u64,
+    /// The tables with `AUTOINCREMENT` into which it inserts.
+    pub counters: Vec<Counter>,
+    /// Why it depends on all rows that it can read, if it does.
+    pub opaque: Option<&'static str>,
+    /// Why it cannot run in a private database, if it cannot.
+    pub obstacle: Option<String>,
+    /// What it needs, for a statement whose rows are in no result.
+    pub uses: BTreeSet<Use>,
+}
+
+/// A row of `sqlite_sequence` that an `INSERT` raises.
+#[derive(Clone, Debug)]
+pub(crate) struct Counter {
+    pub object: usize,
+    /// The table's name at that statement.
+    pub name: String,
+    /// The source whose every rowid it inserts, if it does.
+    pub source: Option<usize>,
+}
+
+/// What a file does to rows.
+#[derive(Debug)]
+pub(crate) struct Trace {
+    pub sources: Vec<Source>,
+    pub objects: Vec<Object>,
+    pub operations: Vec<Operation>,
+    /// Operations whose values differ each time they run.
+    pub volatile: BTreeSet<usize>,
+    /// Operations whose random values or new ids other rows read: they can only run once for all rows.
+    pub shared: BTreeSet<usize>,
+    /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.
+    pub scratch: Connection,
+}
+
+/// The number of rows of each source, up to some limit. A run keeps them, so that the next one decides alike.
+pub(crate) type Sizes = BTreeMap<String, u64>;
+
+/// Traces `steps`, which are to run on `live`. `scratch` is an empty database with its schema.
+pub(crate) fn trace(
+    (live, scratch): (&Connection, Connection),
+    steps: &[Step],
+    functions: &Remembered,
+    sizes: &mut Sizes,
+) -> Result<Trace> {
+    let arena = Bump::new();
+    let sql = "SELECT lower(name), narg, type <> 's', flags & 0x800 FROM pragma_function_list";
+    let mut tracer = Tracer {
+        functions: scratch.all("list functions", sql, [], |row| row.try_into())?,
+        arena: &arena,
+        live,
+        scratch,
+        sizes,
+        sources: Vec::new(),
+        objects: Vec::new(),
+        operations: Vec::new(),
+        volatile: BTreeSet::new(),
+        shared: BTreeSet::new(),
+        failure: None,
+        statement: statement::Current::default(),
+        used: BTreeSet::new(),
+        defined: Vec::new(),
+        depth: 0,
+        correlated: 0,
+        unresolved: 0,
+    };
+    for at in 0..steps.len() {
+        tracer.step(steps, at, functions)?;
+    }
+    tracer.link_deferred_parents(steps)?;
+    let Tracer { sources, objects, operations, volatile, shared, scratch, .. } = tracer;
+    Ok(Trace { sources, objects, operations, volatile, shared, scratch })
+}
+
+struct Tracer<'a> {
+    arena: &'a Bump,
+    live: &'a Connection,
+    scratch: Connection,
+    sizes: &'a mut Sizes,
+    /// Name, number of arguments, whether it is an aggregate, and whether it is deterministic.
+    functions: Vec<(String, i64, bool, bool)>,
+    sources: Vec<Source>,
+    objects: Vec<Object>,
+    operations: Vec<Operation>,
+    volatile: BTreeSet<usize>,
+    shared: BTreeSet<usize>,
+    /// An error of the database, behind an [`Opaque`].
+    failure: Option<DbError>,
+    statement: statement::Current,
+    /// What the rows need that are being traced.
+    used: BTreeSet<Use>,
+    /// The common table expressions in scope.
+    defined: Vec<&'a CommonTableExpr<'a>>,
+    depth: usize,
+    /// How many subqueries that run for each row enclose the expression.
+    correlated: usize,
+    /// How many names were found in no scope.
+    unresolved: usize,
+}
+
+impl<'a> Tracer<'a> {
+    fn parse(&self, sql: &str) -> Result<&'a Stmt<'a>, Opaque> {
+        let arena = self.arena;
+        match Parser::new(arena, arena.alloc_str(sql).as_bytes()).next() {
+            Ok(Some(Cmd::Stmt(statement))) => Ok(arena.alloc(statement)),
+            _ => Err(Opaque("its syntax is not understood")),
+        }
+    }
+
+    /// Passes an error of the database through code that only knows [`Opaque`].
+    fn checked<T>(&mut self, result: Result<T, DbError>) -> Result<T, Opaque> {
+        result.map_err(|error| {
+            self.failure = Some(error);
+            Opaque("the schema cannot be read")
+        })
+    }
+
+    fn definition(&mut self, kind: &str, name: &str) -> Result<Option<String>, Opaque> {
+        let found = crate::db::definition(&self.scratch, kind, name);
+        self.checked(found)
+    }
+
+    fn spend(&mut self) -> Result<(), Opaque> {
+        self.statement.effort += 1;
+        if self.statement.effort > EFFORT_MAX { Err(Opaque("it is too complex")) } else { Ok(()) }
+    }
+
+    fn is_aggregate(&self, name: &str, arguments: usize) -> bool {
+        let named = || self.functions.iter().filter(|(other, ..)| other.eq_ignore_ascii_case(name));
+        let exact = named().find(|(_, count, ..)| usize::try_from(*count) == Ok(arguments));
+        exact.or_else(|| named().find(|(_, count, ..)| *count < 0)).is_some_and(|one| one.2)
+    }
+
+    /// The most rows of a source that `parts` read.
+    fn size(&self, parts: &[Part]) -> u64 {
+        let nodes = parts.iter().flat_map(|part| &part.nodes);
+        nodes.map(|node| self.sources[node.source].rows).max().unwrap_or(0)
+    }
+}

@@ -1,0 +1,244 @@
+//! Rows that derive from one source table, and the other source rows that they depend on.
+//!
+//! # Invariant
+//! Each row of a [`Part`] has a witness: a row of the root's table, over which all of its values' root lineages hold. If
+//! a database has the witness and every row that the nodes reach from it, the file computes that row correctly there.
+
+use std::collections::BTreeSet;
+
+use super::Source;
+use super::value::{Collation, Value};
+
+/// The most nodes of one part. A chain of statements can double them at each step.
+const NODES_MAX: usize = 64;
+
+/// Why a statement cannot be traced row by row.
+#[derive(Debug)]
+pub(crate) struct Opaque(pub &'static str);
+
+/// From where a node is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Anchor {
+    /// It is the root.
+    Root,
+    Node(usize),
+    /// Every row of the part depends on it.
+    Everywhere,
+}
+
+/// An equality between an expression over the anchor's row and one over the node's row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Key {
+    pub from: String,
+    pub to: String,
+    pub collation: String,
+    pub is_null_equal: bool,
+    /// Whether an index may be built on either expression.
+    pub is_safe: bool,
+}
+
+/// What matters of the rows that a node reaches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    Rows,
+    /// Only that they exist, as for a foreign key.
+    Existence,
+    /// As `Existence`, for a table that refers to itself: the rows that these refer to are reached too.
+    Ancestors,
+    /// Only whether there is any.
+    Any,
+    /// If there is any, the part cannot be computed in slices.
+    Veto,
+}
+
+/// Rows of one source table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Node {
+    pub source: usize,
+    pub anchor: Anchor,
+    pub keys: Vec<Key>,
+    /// Conditions that a row must meet to matter.
+    pub filter: Vec<String>,
+    pub reach: Reach,
+}
+
+/// How the root of one part is reached from another part.
+#[derive(Clone, Debug)]
+pub(crate) struct Link {
+    keys: Vec<(usize, Key)>,
+    pub filter: Vec<String>,
+    pub reach: Reach,
+}
+
+impl Default for Link {
+    fn default() -> Self {
+        Self { keys: Vec::new(), filter: Vec::new(), reach: Reach::Rows }
+    }
+}
+
+impl Link {
+    pub fn has_keys(&self) -> bool {
+        !self.keys.is_empty()
+    }
+
+    /// Whether it leads from the root to the rows that share some values with it.
+    pub fn is_group(&self) -> bool {
+        self.has_keys() && self.keys.iter().all(|(node, key)| *node == 0 && key.from == key.to)
+    }
+
+    /// Narrows the link to rows whose value `to`, of the other part, equals `from`. An equality that cannot be traced is
+    /// left out, which only reaches more rows.
+    pub fn require(&mut self, from: &Value, to: &Value, collation: &str, is_null_equal: bool) {
+        let (Some(from), Some(to)) = (&from.lineage, &to.lineage) else { return };
+        if to.node != Some(0)
+            || !from.compares_with(to)
+            || is_null_equal && (from.may_be_missing || to.may_be_missing)
+            || !["BINARY", "NOCASE", "RTRIM"].contains(&collation)
+        {
+            return;
+        }
+        let is_safe = from.is_safe && to.is_safe;
+        let is_null_equal = is_null_equal && !from.is_not_null && !to.is_not_null;
+        match from.node {
+            Some(node) => {
+                let (from, to, collation) = (from.sql.clone(), to.sql.clone(), collation.into());
+                self.keys.push((node, Key { from, to, collation, is_null_equal, is_safe }));
+            }
+            None if is_safe => {
+                self.filter.push(format!("({} COLLATE {collation} IS {})", to.sql, from.sql));
+            }
+            None => {}
+        }
+    }
+
+    /// The node that most keys start from, and those keys.
+    fn anchored(&self) -> (Anchor, Vec<Key>) {
+        let count = |node: &usize| self.keys.iter().filter(|(other, _)| other == node).count();
+        let Some(node) = self.keys.iter().map(|(node, _)| *node).rev().max_by_key(count) else {
+            return (Anchor::Everywhere, Vec::new());
+        };
+        let mut keys: Vec<Key> = Vec::new();
+        for (_, key) in self.keys.iter().filter(|(other, _)| *other == node) {
+            keys.extend((!keys.contains(key)).then(|| key.clone()));
+        }
+        (Anchor::Node(node), keys)
+    }
+}
+
+/// Some of the rows of a table or a query.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Part {
+    /// Each comes after its anchor. A part whose first node is not the root has none.
+    pub nodes: Vec<Node>,
+    /// One for each column; of a table, then one for its rowid.
+    pub values: Vec<Value>,
+    /// Conditions that every witness meets.
+    pub filter: Vec<String>,
+    /// Whether each row that meets them is sure to give a row.
+    pub is_exact: bool,
+    /// The operations that have given its rows values which differ each time, such as `random()`.
+    pub volatile: BTreeSet<usize>,
+}
+
+impl Part {
+    /// All rows of a source table.
+    pub fn of_source(source: usize, values: Vec<Value>) -> Self {
+        let (keys, filter) = (Vec::new(), Vec::new());
+        let root = Node { source, anchor: Anchor::Root, keys, filter, reach: Reach::Rows };
+        Self { nodes: vec![root], values, is_exact: true, ..Self::default() }
+    }
+
+    /// Rows that each depend on all rows of `parts`.
+    pub fn of_all<'p>(
+        sources: &[Source],
+        parts: impl IntoIterator<Item = &'p Self>,
+        values: Vec<Value>,
+    ) -> Result<Self, Opaque> {
+        let mut all = Self { values, ..Self::default() };
+        for part in parts {
+            all.graft(sources, part, &Link::default())?;
+        }
+        Ok(all)
+    }
+
+    /// The source table of its root.
+    pub fn root(&self) -> Option<usize> {
+        self.nodes.first().filter(|node| node.anchor == Anchor::Root).map(|node| node.source)
+    }
+
+    pub fn is_not_null(&self, value: &Value) -> bool {
+        let is_filtered = |sql: &str| self.filter.contains(&format!("({sql} IS NOT NULL)"));
+        value.lineage.as_ref().is_some_and(|lineage| lineage.is_not_null)
+            || value.rooted().is_some_and(|lineage| is_filtered(&lineage.sql))
+    }
+
+    /// Makes this part depend on the rows of `other` that `link` reaches. Returns where the nodes of `other` are now.
+    pub fn graft(
+        &mut self,
+        sources: &[Source],
+        other: &Self,
+        link: &Link,
+    ) -> Result<Vec<usize>, Opaque> {
+        let mut places: Vec<usize> = Vec::new();
+        self.volatile.extend(&other.volatile);
+        for mut node in other.nodes.iter().cloned() {
+            match node.anchor {
+                Anchor::Root => {
+                    (node.anchor, node.keys) = link.anchored();
+                    node.filter = [other.filter.as_slice(), &link.filter].concat();
+                    node.reach = link.reach;
+                }
+                Anchor::Node(anchor) => node.anchor = Anchor::Node(places[anchor]),
+                Anchor::Everywhere => {}
+            }
+            places.push(self.add(sources, node)?);
+        }
+        Ok(places)
+    }
+
+    /// Adds a node, unless another one reaches its rows. Returns its place.
+    pub fn add(&mut self, sources: &[Source], node: Node) -> Result<usize, Opaque> {
+        if let Anchor::Node(at) = node.anchor
+            && self.nodes[at].source == node.source
+        {
+            let anchor = &self.nodes[at];
+            let is_same_group = node.keys.iter().all(|key| key.from == key.to)
+                && (&anchor.keys, &anchor.filter, anchor.reach)
+                    == (&node.keys, &node.filter, node.reach);
+            if is_same_group || sources[node.source].is_same_row(&node.keys) {
+                return Ok(at);
+            }
+        }
+        if let Some(at) = self.nodes.iter().position(|other| *other == node) {
+            return Ok(at);
+        }
+        if self.nodes.len() == NODES_MAX {
+            return Err(Opaque("it depends on other rows in too many ways"));
+        }
+        self.nodes.push(node);
+        Ok(self.nodes.len() - 1)
+    }
+}
+
+/// Makes each row of `parts` depend on the rows that have the same values in `columns`.
+pub(crate) fn group(
+    sources: &[Source],
+    parts: &mut [Part],
+    columns: &[usize],
+    is_null_equal: bool,
+) -> Result<(), Opaque> {
+    let before = parts.to_vec();
+    for part in parts {
+        for other in &before {
+            let mut link = Link::default();
+            for &at in columns {
+                let collation =
+                    Collation::between(&before[0].values[at].collation, &Collation::None);
+                let is_null_equal = is_null_equal && !part.is_not_null(&part.values[at]);
+                link.require(&part.values[at], &other.values[at], collation, is_null_equal);
+            }
+            part.graft(sources, other, &link)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,446 @@
+//! Traces a `SELECT`: as a table of its own, or as a subquery of one row.
+
+use sqlite3_parser::ast::{
+    As, CommonTableExpr, CompoundOperator, Distinctness, Expr, FunctionTail, Literal, OneSelect,
+    Over, QualifiedName, ResultColumn, Select, Stmt, Window, WindowDef, With,
+};
+
+use super::join::{Join, conjuncts};
+use super::part::{Anchor, Opaque, Part, group};
+use super::scope::{Scope, operands, unquoted};
+use super::value::Value;
+use super::{Tracer, Use};
+
+/// How deep views, subqueries and triggers may be nested.
+const DEPTH_MAX: usize = 12;
+
+/// The rows of a table or a query.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Relation {
+    pub names: Vec<String>,
+    pub parts: Vec<Part>,
+    /// The table, if it is one.
+    pub object: Option<usize>,
+    pub has_rowid: bool,
+}
+
+impl Relation {
+    pub fn new(names: Vec<String>, parts: Vec<Part>) -> Self {
+        Self { names, parts, ..Self::default() }
+    }
+}
+
+/// The expressions of a call's `FILTER` and `OVER`.
+pub(super) fn window_terms<'a>(tail: &'a FunctionTail<'a>) -> Vec<&'a Expr<'a>> {
+    let window = match tail.over_clause {
+        Some(Over::Window(window)) => terms(window),
+        _ => Vec::new(),
+    };
+    tail.filter_clause.into_iter().chain(window).collect()
+}
+
+fn terms<'a>(window: &'a Window<'a>) -> Vec<&'a Expr<'a>> {
+    let order = window.order_by.unwrap_or_default().iter().map(|term| &term.expr);
+    window.partition_by.unwrap_or_default().iter().chain(order).collect()
+}
+
+/// The `PARTITION BY` of a window.
+fn partition<'a>(over: &'a Over<'a>, defined: &'a [WindowDef<'a>]) -> &'a [Expr<'a>] {
+    let name = match over {
+        Over::Window(Window { base: Some(name), .. }) | Over::Name(name) => unquoted(name.0),
+        Over::Window(window) => return window.partition_by.unwrap_or_default(),
+    };
+    let found = defined.iter().find(|one| unquoted(one.name.0).eq_ignore_ascii_case(&name));
+    found.and_then(|one| one.window.partition_by).unwrap_or_default()
+}
+
+/// The argument of `min(x)` or `max(x)`.
+fn extreme<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
+    let Expr::FunctionCall { name, args: Some([argument]), filter_over: None, .. } = expr else {
+        return None;
+    };
+    ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(name.0)).then_some(argument)
+}
+
+/// The calls of a query that combine rows.
+#[derive(Default)]
+struct Combining<'a> {
+    has_aggregate: bool,
+    extremes: usize,
+    windows: Vec<&'a Over<'a>>,
+}
+
+fn arms<'a>(select: &'a Select<'a>) -> impl Iterator<Item = &'a OneSelect<'a>> {
+    let later = select.body.compounds.iter().flat_map(|all| all.iter()).map(|one| &one.select);
+    std::iter::once(&select.body.select).chain(later)
+}
+
+fn order_terms<'a>(select: &'a Select<'a>) -> Vec<&'a Expr<'a>> {
+    let terms = select.order_by.filter(|_| select.body.compounds.is_none());
+    terms.unwrap_or_default().iter().map(|term| &term.expr).collect()
+}
+
+impl<'a> Tracer<'a> {
+    /// Does `work` one level deeper, with the tables that `with` defines.
+    pub(super) fn nested<T>(
+        &mut self,
+        with: Option<&'a With<'a>>,
+        work: impl FnOnce(&mut Self) -> Result<T, Opaque>,
+    ) -> Result<T, Opaque> {
+        if self.depth == DEPTH_MAX {
+            return Err(Opaque("it is recursive, or nested too deeply"));
+        }
+        let defined = self.defined.len();
+        self.defined.extend(with.iter().flat_map(|with| with.ctes.iter()));
+        self.depth += 1;
+        let done = self.spend().and_then(|()| work(self));
+        self.depth -= 1;
+        self.defined.truncate(defined);
+        done
+    }
+
+    /// The rows of a table, a view or a common table expression.
+    pub(super) fn named(&mut self, name: &QualifiedName<'_>) -> Result<Relation, Opaque> {
+        let (is_bare, name) = (name.db_name.is_none(), unquoted(name.name.0));
+        let is_named = |one: &&&CommonTableExpr<'_>| {
+            is_bare && unquoted(one.tbl_name.0).eq_ignore_ascii_case(&name)
+        };
+        let (select, columns) = if let Some(&defined) = self.defined.iter().rev().find(is_named) {
+            (defined.select, defined.columns)
+        } else if let Some(sql) = self.definition("view", &name)? {
+            let Stmt::CreateView { select, columns, .. } = self.parse(&sql)? else {
+                return Err(Opaque("a view is not understood"));
+            };
+            self.used.insert(Use::View(name.to_ascii_lowercase()));
+            let defined = std::mem::take(&mut self.defined);
+            let relation = self.relation(select);
+            self.defined = defined;
+            return Ok(renamed(relation?, *columns));
+        } else {
+            return self.read_named(&name);
+        };
+        Ok(renamed(self.relation(select)?, columns))
+    }
+
+    /// The rows of a query that refers to no outer one.
+    pub(super) fn relation(&mut self, select: &'a Select<'a>) -> Result<Relation, Opaque> {
+        self.nested(select.with.as_ref(), |this| {
+            let mut relation = Relation::default();
+            for arm in arms(select) {
+                let one = this.arm(arm, &order_terms(select))?;
+                if relation.names.is_empty() {
+                    relation.names = one.names;
+                }
+                relation.parts.extend(one.parts);
+            }
+            let operators = || select.body.compounds.iter().flat_map(|all| all.iter());
+            if operators().next().is_some() {
+                let values = relation.parts.iter_mut().flat_map(|part| &mut part.values);
+                values.flat_map(|value| &mut value.lineage).for_each(|one| one.is_pure = false);
+            }
+            if operators().any(|one| one.operator != CompoundOperator::UnionAll) {
+                let all: Vec<usize> = (0..relation.names.len()).collect();
+                group(&this.sources, &mut relation.parts, &all, true)?;
+                relation.parts.iter_mut().for_each(|part| part.is_exact = false);
+            }
+            if let Some(limit) = select.limit {
+                let mut all = this.combined(&relation)?;
+                for term in std::iter::once(&limit.expr).chain(&limit.offset) {
+                    this.visit(term, &Scope::default(), &mut all, false)?;
+                }
+                relation.parts = vec![all];
+            }
+            Ok(relation)
+        })
+    }
+
+    /// Rows that depend on all rows of `relation`.
+    fn combined(&self, relation: &Relation) -> Result<Part, Opaque> {
+        let first = relation.parts.first();
+        let value =
+            |at| first.map(|part| Value::without_lineage(&part.values[at])).unwrap_or_default();
+        Part::of_all(&self.sources, &relation.parts, (0..relation.names.len()).map(value).collect())
+    }
+
+    fn combining(&self, expr: &'a Expr<'a>, found: &mut Combining<'a>) {
+        let call = match expr {
+            Expr::FunctionCall { name, args, filter_over, .. } => {
+                Some((name, args.map_or(0, <[_]>::len), filter_over))
+            }
+            Expr::FunctionCallStar { name, filter_over } => Some((name, 0, filter_over)),
+            _ => None,
+        };
+        match call {
+            Some((_, _, Some(FunctionTail { over_clause: Some(over), .. }))) => {
+                found.windows.push(over);
+                let tail = call.and_then(|(.., tail)| tail.as_ref());
+                tail.into_iter().flat_map(window_terms).for_each(|one| self.combining(one, found));
+            }
+            Some((name, count, _)) => {
+                found.has_aggregate |= self.is_aggregate(&unquoted(name.0), count);
+                found.extremes += usize::from(extreme(expr).is_some());
+            }
+            None => {}
+        }
+        operands(expr).into_iter().for_each(|one| self.combining(one, found));
+    }
+
+    /// The rows of one arm of a query.
+    fn arm(&mut self, arm: &'a OneSelect<'a>, order: &[&'a Expr<'a>]) -> Result<Relation, Opaque> {
+        let OneSelect::Select { from: Some(from), where_clause, .. } = arm else {
+            let mut part = Part::default();
+            let (names, values) = self.look_up_arm(arm, order, None, &mut part)?;
+            return Ok(Relation::new(names, vec![Part { values, ..part }]));
+        };
+        let join = Join { items: self.items(Some(from))?, conditions: conjuncts(*where_clause) };
+        // Any table of an inner join can drive it. The largest reaches the fewest rows from each of its own.
+        let mut drivers: Vec<usize> =
+            (0..join.items.len()).filter(|at| join.items[*at].can_drive()).collect();
+        drivers.sort_by_key(|at| std::cmp::Reverse(self.size(&join.items[*at].relation.parts)));
+        let mut best: Option<(u64, Relation)> = None;
+        for driver in if drivers.is_empty() { vec![0] } else { drivers } {
+            let relation = self.driven(arm, order, &join, driver)?;
+            let shared = relation.parts.iter().flat_map(|part| &part.nodes);
+            let shared = shared.filter(|node| node.anchor == Anchor::Everywhere);
+            let cost = shared.map(|node| self.sources[node.source].rows).sum();
+            if best.as_ref().is_none_or(|(least, _)| cost < *least) {
+                best = Some((cost, relation));
+            }
+            if cost <= super::SHARED_ROWS_MAX {
+                break;
+            }
+        }
+        Ok(best.map(|(_, relation)| relation).unwrap_or_default())
+    }
+
+    /// The rows of an arm, each traced to a row of item number `driver`.
+    fn driven(
+        &mut self,
+        arm: &'a OneSelect<'a>,
+        order: &[&'a Expr<'a>],
+        join: &Join<'a>,
+        driver: usize,
+    ) -> Result<Relation, Opaque> {
+        let OneSelect::Select { distinctness, group_by, having, window_clause, .. } = arm else {
+            return Ok(Relation::default());
+        };
+        let combining = self.combining_of(arm, order);
+        let mut groups: Vec<&'a [Expr<'a>]> = group_by.iter().copied().collect();
+        groups.extend(
+            combining.windows.iter().map(|over| partition(over, window_clause.unwrap_or_default())),
+        );
+        let driving = &join.items[driver].relation;
+        let mut relation = Relation::default();
+        // A table without rows still has names, and an aggregate of it has a row.
+        let width = driving.names.len() + usize::from(driving.has_rowid);
+        let none = [Part { values: vec![Value::default(); width], ..Part::default() }];
+        for part in if driving.parts.is_empty() { &none[..] } else { &driving.parts } {
+            let mut part = part.clone();
+            let mut scope = self.join(join, Some(driver), &mut part, None)?;
+            let (names, mut values) = self.outputs(arm, order, &mut scope, &mut part)?;
+            for term in groups.iter().flat_map(|terms| terms.iter()) {
+                let numbered = match term {
+                    Expr::Literal(Literal::Numeric(number)) if group_by.is_some() => {
+                        number.parse::<usize>().ok()
+                    }
+                    _ => None,
+                };
+                let numbered =
+                    numbered.and_then(|number| values.get(number.checked_sub(1)?).cloned());
+                values.push(numbered.unwrap_or_else(|| scope.value(term)));
+            }
+            part.is_exact &= having.is_none();
+            relation.names = names;
+            relation.parts.push(Part { values, ..part });
+        }
+        if combining.has_aggregate && group_by.is_none() {
+            return Ok(Relation::new(relation.names.clone(), vec![self.combined(&relation)?]));
+        }
+        let width = relation.names.len();
+        let mut next = width;
+        for terms in groups {
+            group(
+                &self.sources,
+                &mut relation.parts,
+                &Vec::from_iter(next..next + terms.len()),
+                true,
+            )?;
+            next += terms.len();
+        }
+        if *distinctness == Some(Distinctness::Distinct) {
+            group(&self.sources, &mut relation.parts, &Vec::from_iter(0..width), true)?;
+        }
+        relation.parts.iter_mut().for_each(|part| part.values.truncate(width));
+        Ok(relation)
+    }
+
+    fn combining_of(&self, arm: &'a OneSelect<'a>, order: &[&'a Expr<'a>]) -> Combining<'a> {
+        let mut found = Combining::default();
+        if let OneSelect::Select { columns, having, .. } = arm {
+            let columns = columns.iter().filter_map(|column| match column {
+                ResultColumn::Expr(expr, _) => Some(expr),
+                _ => None,
+            });
+            columns
+                .chain(*having)
+                .chain(order.iter().copied())
+                .for_each(|one| self.combining(one, &mut found));
+        }
+        found
+    }
+
+    /// The names and values of an arm's result columns. `part` depends on the subqueries of all its later clauses.
+    fn outputs(
+        &mut self,
+        arm: &'a OneSelect<'a>,
+        order: &[&'a Expr<'a>],
+        scope: &mut Scope<'_>,
+        part: &mut Part,
+    ) -> Result<(Vec<String>, Vec<Value>), Opaque> {
+        let (mut names, mut values) = (Vec::new(), Vec::new());
+        let OneSelect::Select { columns, group_by, having, window_clause, .. } = arm else {
+            return Ok((names, values));
+        };
+        // With one minimum or maximum, the other columns come from the row that has it.
+        let has_one_extreme = self.combining_of(arm, order).extremes == 1;
+        let mut aliases = Vec::new();
+        for column in *columns {
+            let ResultColumn::Expr(expr, alias) = column else {
+                self.expand(column, scope, (&mut names, &mut values))?;
+                continue;
+            };
+            let mut value = self.evaluate(expr, scope, part)?;
+            if let Some(argument) = extreme(expr).filter(|_| has_one_extreme) {
+                let lineage = scope.value(argument).lineage;
+                value.lineage = lineage.map(|one| super::value::Lineage { is_pure: false, ..one });
+            }
+            names.push(match (alias, expr) {
+                (Some(As::As(name) | As::Elided(name)), _) => {
+                    aliases.push((unquoted(name.0), value.clone()));
+                    unquoted(name.0)
+                }
+                (None, Expr::Id(id)) => unquoted(id.0),
+                (
+                    None,
+                    Expr::Name(name) | Expr::Qualified(_, name) | Expr::DoublyQualified(.., name),
+                ) => unquoted(name.0),
+                (None, _) => String::new(),
+            });
+            values.push(value);
+        }
+        scope.aliases = aliases;
+        let windows = window_clause.unwrap_or_default().iter().flat_map(|one| terms(&one.window));
+        for term in group_by
+            .unwrap_or_default()
+            .iter()
+            .chain(*having)
+            .chain(windows)
+            .chain(order.iter().copied())
+        {
+            self.visit(term, scope, part, false)?;
+        }
+        Ok((names, values))
+    }
+
+    /// Adds the columns of `*` or `table.*`.
+    fn expand(
+        &mut self,
+        star: &ResultColumn<'_>,
+        scope: &Scope<'_>,
+        (names, values): (&mut Vec<String>, &mut Vec<Value>),
+    ) -> Result<(), Opaque> {
+        let table =
+            if let ResultColumn::TableStar(table) = star { Some(unquoted(table.0)) } else { None };
+        for binding in scope
+            .bindings
+            .iter()
+            .filter(|one| table.as_ref().is_none_or(|table| table.eq_ignore_ascii_case(&one.alias)))
+        {
+            for (at, name) in binding.names.iter().enumerate() {
+                if table.is_some()
+                    || !binding.merged.iter().any(|one| one.eq_ignore_ascii_case(name))
+                {
+                    self.note_read(binding, at)?;
+                    names.push(name.clone());
+                    values.push(binding.values[at].clone());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes `part` depend on all rows that a subquery can read for one of its rows. Returns the values of its rows.
+    pub(super) fn look_up(
+        &mut self,
+        select: &'a Select<'a>,
+        scope: &Scope<'_>,
+        part: &mut Part,
+    ) -> Result<Vec<Value>, Opaque> {
+        self.nested(select.with.as_ref(), |this| {
+            let mut values = Vec::new();
+            for arm in arms(select) {
+                this.correlated += 1;
+                let found = this.look_up_arm(arm, &order_terms(select), Some(scope), part);
+                this.correlated -= 1;
+                values = found?.1;
+            }
+            for term in select
+                .limit
+                .iter()
+                .flat_map(|limit| std::iter::once(&limit.expr).chain(&limit.offset))
+            {
+                this.visit(term, scope, part, false)?;
+            }
+            if select.body.compounds.is_some() {
+                values.fill(Value::default());
+            }
+            Ok(values)
+        })
+    }
+
+    fn look_up_arm(
+        &mut self,
+        arm: &'a OneSelect<'a>,
+        order: &[&'a Expr<'a>],
+        outer: Option<&Scope<'_>>,
+        part: &mut Part,
+    ) -> Result<(Vec<String>, Vec<Value>), Opaque> {
+        match arm {
+            OneSelect::Values(rows) => {
+                let (scope, mut values) = (Scope { outer, ..Scope::default() }, Vec::new());
+                for row in rows {
+                    values = row
+                        .iter()
+                        .map(|one| self.evaluate(one, &scope, part))
+                        .collect::<Result<_, _>>()?;
+                }
+                if rows.len() > 1 {
+                    values.fill(Value::default());
+                }
+                Ok(((1..=values.len()).map(|n| format!("column{n}")).collect(), values))
+            }
+            OneSelect::Select { from, where_clause, group_by, .. } => {
+                let join = Join {
+                    items: self.items(from.as_ref())?,
+                    conditions: conjuncts(*where_clause),
+                };
+                let mut scope = self.join(&join, None, part, outer)?;
+                let (names, mut values) = self.outputs(arm, order, &mut scope, part)?;
+                if self.combining_of(arm, order).has_aggregate && group_by.is_none() {
+                    values = values.into_iter().map(Value::or_missing).collect();
+                }
+                Ok((names, values))
+            }
+        }
+    }
+}
+
+fn renamed(
+    mut relation: Relation,
+    columns: Option<&[sqlite3_parser::ast::IndexedColumn<'_>]>,
+) -> Relation {
+    if let Some(columns) = columns.filter(|columns| columns.len() == relation.names.len()) {
+        relation.names = columns.iter().map(|column| unquoted(column.col_name.0)).collect();
+    }
+    relation
+}

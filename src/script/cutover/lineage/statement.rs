@@ -1,0 +1,333 @@
+//! Traces one step of the file, and falls back to what `SQLite`'s authorizer reports if it is not understood.
+
+use std::collections::BTreeSet;
+use std::sync::mpsc;
+
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+
+use super::catalog::Kind;
+use super::part::{Opaque, Part};
+use super::scope::ROWID;
+use super::search::Command;
+use super::value::Value;
+use super::{Operation, Role, Rows, SHARED_ROWS_MAX, Tracer, Use};
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing};
+use crate::function::Remembered;
+use crate::job::error::Result;
+use crate::migration::script::Action;
+use crate::migration::script::clauses::{Body, Clauses};
+use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::rehearse::{Step, cut};
+use crate::script::analyse::settings;
+
+const WHAT: &str = "rehearse a statement";
+
+/// What is known of the statement that is being traced.
+#[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(super) struct Current {
+    /// Its text. Tracing may make it also copy rowids.
+    pub sql: String,
+    pub rows: Rows,
+    /// The objects that `SQLite` says it can write.
+    pub will_write: BTreeSet<usize>,
+    /// Those that tracing has found it to leave as they are.
+    pub unaffected: BTreeSet<usize>,
+    /// The triggers and foreign key actions that are running.
+    pub firing: Vec<String>,
+    /// The table and the columns that an `UPDATE` is setting.
+    pub setting: Option<(usize, Vec<usize>)>,
+    /// The table whose new ids it has tried to read.
+    pub ids_of: Option<usize>,
+    pub foreign_keys: Option<Vec<ForeignKey>>,
+    pub effort: u32,
+    pub checks_keys: bool,
+    /// Whether any statement of the file does.
+    pub any_checks_keys: bool,
+    pub is_temporary: bool,
+    /// Whether no later statement can tell which hidden rowids its rows get.
+    pub may_keep_rowids: bool,
+    pub has_query: bool,
+    /// Whether it names its one row by a key, or inserts constants.
+    pub is_pinpoint: bool,
+    pub is_volatile: bool,
+}
+
+/// What a statement accesses, by name.
+#[derive(Default)]
+struct Accesses {
+    reads: BTreeSet<String>,
+    writes: BTreeSet<String>,
+    /// Triggers, views and common table expressions.
+    through: BTreeSet<String>,
+}
+
+/// `sql` with an ordinary object in place of each temporary one.
+fn without_temporary(sql: &str) -> String {
+    let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
+    let mut edits = Vec::new();
+    for at in tokens.all() {
+        let is_schema = tokens.name(at).eq_ignore_ascii_case("temp")
+            && tokens.is(at + 1, ".")
+            && (tokens.is(at + 3, ".")
+                || tokens.is_any(
+                    at.wrapping_sub(1),
+                    "from join into update table index view trigger exists",
+                ));
+        if is_schema {
+            edits.push((tokens.bytes(&(at..at + 1)), "main".to_owned()));
+        } else if at == 1 && tokens.is(0, "create") && tokens.is_any(at, "temp temporary") {
+            edits.push((tokens.bytes(&(at..at + 1)), String::new()));
+        }
+    }
+    tokens.replaced(edits)
+}
+
+fn mentions(sql: &str, words: &[&str]) -> bool {
+    let is_word = |name: String| words.iter().any(|word| word.eq_ignore_ascii_case(&name));
+    Tokens::new(sql).is_ok_and(|tokens| tokens.all().any(|at| is_word(tokens.name(at))))
+}
+
+impl Tracer<'_> {
+    pub(super) fn step(&mut self, steps: &[Step], at: usize, functions: &Remembered) -> Result<()> {
+        let step = &steps[at];
+        let sql = without_temporary(&step.whole_sql());
+        let new = |sql: String| Current {
+            checks_keys: step.statement.foreign_keys,
+            any_checks_keys: steps.iter().any(|step| step.statement.foreign_keys),
+            is_temporary: step.statement.temporary == crate::migration::script::Temporary::Target,
+            sql,
+            ..Current::default()
+        };
+        self.statement = new(String::new());
+        settings::set_up(&self.scratch, &step.statement)?;
+        db::fire_triggers(&self.scratch, true)?;
+        let statements = match &step.statement.action {
+            Action::Schema(ddl) if step.is_effective => {
+                return Ok(self.change_schema(at, ddl, &sql)?);
+            }
+            Action::Rows => self.row_statements(at, sql)?,
+            _ => Vec::new(),
+        };
+        for sql in statements {
+            let is_volatile = functions.is_volatile(&sql)? || self.is_volatile(&sql, false);
+            let may_keep_rowids =
+                !steps[at + 1..].iter().take(200).any(|later| mentions(&later.sql, &ROWID));
+            self.rows(at, &|| Current { is_volatile, may_keep_rowids, ..new(sql.clone()) })?;
+        }
+        Ok(())
+    }
+
+    /// The statements that do in a private database what `sql` does. Creates the table of a `CREATE TABLE .. AS`.
+    fn row_statements(&mut self, step: usize, sql: String) -> Result<Vec<String>, DbError> {
+        let Clauses { table, body, .. } = cut(&sql);
+        if let Body::Insert { select, create: Some(head), .. } = body {
+            if db::relation(&self.scratch, &table)?.is_some() {
+                return Ok(Vec::new());
+            }
+            db::absent::imitate(&self.scratch, &format!("{head} SELECT * FROM ({select}) LIMIT 0"))
+                .doing(WHAT)?;
+            let definition = db::definition(&self.scratch, "table", &table)?.unwrap_or_default();
+            let (sql, role) = self.create_table(&table, &definition)?;
+            self.operations.push(Operation { step, sql, role });
+            return Ok(vec![format!("INSERT INTO {} {select}", ident(&table))]);
+        }
+        let Some(object) = self.object(&table)? else { return Ok(vec![sql]) };
+        self.adopt_search(step, object, &sql)?;
+        let Kind::Search(search) = &self.objects[object].kind else { return Ok(vec![sql]) };
+        Ok(match search.command(&table, &sql) {
+            None => vec![sql],
+            Some(Command::Rows(statements)) => statements,
+            Some(Command::Configure) => Vec::new(),
+        })
+    }
+
+    /// Whether `sql` calls a function whose value may differ each time. `reads_clock` if its time is not fixed.
+    pub(super) fn is_volatile(&self, sql: &str, reads_clock: bool) -> bool {
+        let Ok(tokens) = Tokens::new(sql) else { return true };
+        let is_unsteady = |name: &str| {
+            let mut all = self.functions.iter().filter(|(other, ..)| other == name).peekable();
+            all.peek().is_some()
+                && all.all(|(.., is_aggregate, is_steady)| !is_aggregate && !is_steady)
+        };
+        tokens.all().any(|at| {
+            tokens.call(at).is_some_and(|name| {
+                match db::clock::CLOCKS.iter().find(|(clock, ..)| *clock == name) {
+                    Some((_, time, _)) => {
+                        reads_clock && tokens.items(tokens.inside(at + 1)).len() == *time
+                    }
+                    None => is_unsteady(&name),
+                }
+            }) || reads_clock && tokens.is_any(at, "'now' 'subsec' \"now\"")
+        })
+    }
+
+    /// Traces a statement that writes rows, and adds its operation.
+    fn rows(&mut self, step: usize, begin: &dyn Fn() -> Current) -> Result<(), DbError> {
+        self.statement = begin();
+        let accesses = self.accesses()?;
+        let mut objects_of = |names: &BTreeSet<String>| -> Result<BTreeSet<usize>, DbError> {
+            names.iter().filter_map(|name| self.object(name).transpose()).collect()
+        };
+        let (reads, writes) = (objects_of(&accesses.reads)?, objects_of(&accesses.writes)?);
+        let opaque = loop {
+            let before = self.objects.clone();
+            self.statement = Current { will_write: writes.clone(), ..begin() };
+            self.used = BTreeSet::from([Use::Operation(self.operations.len())]);
+            let Err(Opaque(why)) = self.write_statement().and_then(|()| self.check_writes()) else {
+                break None;
+            };
+            self.failure.take().map_or(Ok(()), Err)?;
+            self.objects[..before.len()].clone_from_slice(&before);
+            (self.defined, self.depth, self.correlated) = (Vec::new(), 0, 0);
+            if !self.statement.ids_of.is_some_and(|object| self.fix_ids(object)) {
+                break Some(why);
+            }
+        };
+        if opaque.is_some() {
+            self.statement = begin();
+            self.depend_on_all(&reads, &writes, &accesses.through)?;
+        }
+        let (at, Current { sql, mut rows, is_pinpoint, has_query, is_volatile, .. }) =
+            (self.operations.len(), std::mem::take(&mut self.statement));
+        self.volatile.extend(is_volatile.then_some(at));
+        if is_pinpoint && !has_query && rows.writes.len() == 1 {
+            rows.size = 0;
+        } else if opaque.is_some() && mentions(&sql, &["recursive", "generate_series"]) {
+            rows.size = u64::MAX;
+        }
+        let rows = Rows { opaque, uses: std::mem::take(&mut self.used), ..rows };
+        self.operations.push(Operation { step, sql, role: Role::Rows(rows) });
+        Ok(())
+    }
+
+    fn check_writes(&self) -> Result<(), Opaque> {
+        let Current { will_write, rows, unaffected, .. } = &self.statement;
+        let is_known = |object| rows.writes.contains(object) || unaffected.contains(object);
+        will_write
+            .iter()
+            .all(is_known)
+            .then_some(())
+            .ok_or(Opaque("it writes a table in a way that is not understood"))
+    }
+
+    /// If a table derives from few rows, makes each of its rows depend on all of them: its new ids are then the same in
+    /// every slice. Returns whether that has changed anything.
+    fn fix_ids(&mut self, object: usize) -> bool {
+        let parts = &self.objects[object].parts;
+        let values = parts.first().map(|part| part.values.clone()).unwrap_or_default();
+        let values =
+            values.iter().map(|value| Value { is_assigned: false, ..value.without_lineage() });
+        let has_new_ids =
+            parts.iter().any(|part| part.values.iter().any(|value| value.is_assigned));
+        match Part::of_all(&self.sources, parts, values.collect()) {
+            Ok(all) if has_new_ids && self.size(parts) <= SHARED_ROWS_MAX => {
+                self.objects[object].parts = vec![all]
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Makes every row that the statement can write depend on every row that it can read.
+    fn depend_on_all(
+        &mut self,
+        reads: &BTreeSet<usize>,
+        writes: &BTreeSet<usize>,
+        through: &BTreeSet<String>,
+    ) -> Result<(), DbError> {
+        self.used = BTreeSet::from([Use::Operation(self.operations.len())]);
+        for name in through {
+            self.used.extend([Use::Trigger, Use::View].map(|used| used(name.to_ascii_lowercase())));
+        }
+        let (mut all, target) = (Part::default(), cut(&self.statement.sql).table);
+        // Whatever it writes may come from a column's default or from a trigger.
+        self.statement.is_volatile = true;
+        for &at in reads.union(writes) {
+            let object = &self.objects[at];
+            self.used.extend(object.uses.iter().cloned());
+            if !matches!(object.kind, Kind::Table) {
+                self.statement.rows.obstacle =
+                    Some(format!("it uses table {}, which cannot be copied", ident(&object.name)));
+            }
+            let is_scanned = matches!(object.kind, Kind::Foreign)
+                && object.former_name.is_some()
+                && (reads.contains(&at) && object.name.eq_ignore_ascii_case(&target)
+                    || !writes.contains(&at));
+            let size = if is_scanned { u64::MAX } else { self.size(&object.parts) };
+            self.statement.rows.size = self.statement.rows.size.max(size);
+            if object.parts.iter().any(|part| {
+                !part.volatile.is_empty() || part.values.iter().any(|value| value.is_assigned)
+            }) {
+                let operation =
+                    |used: &Use| if let Use::Operation(at) = used { Some(*at) } else { None };
+                self.shared.extend(object.uses.iter().filter_map(operation));
+            }
+            let sources: BTreeSet<usize> =
+                object.parts.iter().flat_map(|part| &part.nodes).map(|node| node.source).collect();
+            for source in sources {
+                let node = super::Node {
+                    anchor: super::Anchor::Everywhere,
+                    ..Part::of_source(source, Vec::new()).nodes.remove(0)
+                };
+                all.nodes.extend((!all.nodes.contains(&node)).then_some(node));
+            }
+        }
+        for &at in writes {
+            let Some(shape) = self.objects[at].shape.clone() else { continue };
+            let object = &mut self.objects[at];
+            let values =
+                shape.columns.iter().map(|column| Value::default().stored_in(column)).collect();
+            object.parts = vec![Part { values, ..all.clone() }];
+            object.uses.clone_from(&self.used);
+            object.changes_rows = true;
+            object
+                .updated
+                .extend(shape.table.columns.iter().map(|column| column.name.to_ascii_lowercase()));
+            if object.name.eq_ignore_ascii_case(&target)
+                && !matches!(cut(&self.statement.sql).body, Body::Update { .. } | Body::Delete(_))
+            {
+                self.note_counter(at, None)?;
+            }
+        }
+        (self.statement.rows.reads, self.statement.rows.writes) = (reads.clone(), writes.clone());
+        Ok(())
+    }
+
+    /// Compiles the statement, with its triggers and foreign key actions.
+    fn accesses(&mut self) -> Result<Accesses, DbError> {
+        let mut accesses = Accesses::default();
+        let sql = self.statement.sql.clone();
+        // The first pass also connects virtual tables, which compile statements of their own.
+        db::absent::naming_functions(&self.scratch, || self.scratch.prepare(&sql).map(drop))
+            .doing(WHAT)?;
+        let (sender, seen) = mpsc::channel();
+        let authorizer = move |context: AuthContext<'_>| {
+            let table = match context.action {
+                AuthAction::Read { table_name, .. } => Some((table_name.to_owned(), false)),
+                AuthAction::Insert { table_name }
+                | AuthAction::Delete { table_name }
+                | AuthAction::Update { table_name, .. } => Some((table_name.to_owned(), true)),
+                _ => None,
+            };
+            sender
+                .send((table, context.accessor.map(str::to_owned)))
+                .map_or(Authorization::Deny, |()| Authorization::Allow)
+        };
+        self.scratch.authorizer(Some(authorizer)).doing(WHAT)?;
+        let compiled = self.scratch.prepare(&sql).map(drop);
+        self.scratch
+            .authorizer(None::<fn(AuthContext<'_>) -> Authorization>)
+            .and(compiled)
+            .doing(WHAT)?;
+        for (table, accessor) in seen.try_iter() {
+            accesses.through.extend(accessor);
+            if let Some((table, is_write)) = table {
+                if is_write { &mut accesses.writes } else { &mut accesses.reads }.insert(table);
+            }
+        }
+        Ok(accesses)
+    }
+}

@@ -1,0 +1,197 @@
+//! What is known of one value: of which source row it is a function, and how it compares.
+
+use crate::db::Affinity;
+
+/// What a value is stored as, apart from NULL, blobs, and text that is no number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Class {
+    Null,
+    Text,
+    Number,
+    Real,
+    Any,
+}
+
+impl Class {
+    pub fn of(affinity: Affinity) -> Self {
+        match affinity {
+            Affinity::Text => Self::Text,
+            Affinity::Integer | Affinity::Numeric => Self::Number,
+            Affinity::Real => Self::Real,
+            Affinity::Blob => Self::Any,
+        }
+    }
+
+    /// The class of a value that is one of two.
+    pub fn or(self, other: Self) -> Self {
+        match (self, other) {
+            (Self::Null, class) | (class, Self::Null) => class,
+            _ if self == other => self,
+            _ => Self::Any,
+        }
+    }
+}
+
+/// An expression over one row of a source table, as it was before the file, that equals a value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+pub(crate) struct Lineage {
+    /// The node of that row; `None` for a constant.
+    pub node: Option<usize>,
+    pub sql: String,
+    pub class: Class,
+    /// Whether `sql` is a bare column.
+    pub is_column: bool,
+    /// Whether `sql` also has the value's affinity and collation.
+    pub is_pure: bool,
+    /// Whether `sql` never fails, and means the same in every version of `SQLite`.
+    pub is_safe: bool,
+    /// Whether the value may be NULL although `sql` is not.
+    pub may_be_missing: bool,
+    pub is_not_null: bool,
+}
+
+impl Lineage {
+    pub fn constant(sql: String, class: Class) -> Self {
+        Self {
+            node: None,
+            sql,
+            class,
+            is_column: false,
+            is_pure: true,
+            is_safe: true,
+            may_be_missing: false,
+            is_not_null: class != Class::Null,
+        }
+    }
+
+    /// Whether comparing the two expressions converts what comparing the two values does.
+    pub fn compares_with(&self, other: &Self) -> bool {
+        let is_number = |class| matches!(class, Class::Number | Class::Real);
+        self.is_pure && other.is_pure
+            || self.class == other.class && (self.class != Class::Any || self.sql == other.sql)
+            || is_number(self.class) && is_number(other.class)
+    }
+}
+
+/// Where the collation of a value comes from. A later variant wins a comparison.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Collation {
+    #[default]
+    None,
+    Column(String),
+    Explicit(String),
+}
+
+impl Collation {
+    /// The collation of a comparison, in upper case.
+    pub fn between<'c>(left: &'c Self, right: &'c Self) -> &'c str {
+        match (left, right) {
+            (Self::Explicit(name), _)
+            | (_, Self::Explicit(name))
+            | (Self::Column(name), _)
+            | (_, Self::Column(name)) => name,
+            _ => "BINARY",
+        }
+    }
+}
+
+/// A column of a table.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Column {
+    pub name: String,
+    pub affinity: Affinity,
+    /// Upper case.
+    pub collation: String,
+    pub is_generated: bool,
+    pub is_not_null: bool,
+    pub default: Option<String>,
+}
+
+impl Column {
+    pub fn rowid(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            affinity: Affinity::Integer,
+            collation: "BINARY".to_owned(),
+            is_generated: false,
+            is_not_null: true,
+            default: None,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Value {
+    pub lineage: Option<Lineage>,
+    pub collation: Collation,
+    /// Whether `SQLite` has chosen it as a rowid, so that it depends on all other rows.
+    pub is_assigned: bool,
+}
+
+impl Value {
+    pub fn of(lineage: Lineage) -> Self {
+        Self { lineage: Some(lineage), ..Self::default() }
+    }
+
+    pub fn null() -> Self {
+        Self::of(Lineage::constant("NULL".to_owned(), Class::Null))
+    }
+
+    /// A column of the root row, which `sql` names.
+    pub fn of_source(column: &Column, sql: String) -> Self {
+        let lineage = Lineage {
+            node: Some(0),
+            is_column: true,
+            is_not_null: column.is_not_null,
+            ..Lineage::constant(sql, Class::of(column.affinity))
+        };
+        Self { collation: Collation::Column(column.collation.clone()), ..Self::of(lineage) }
+    }
+
+    pub fn is_null(&self) -> bool {
+        self.lineage.as_ref().is_some_and(|lineage| lineage.class == Class::Null)
+    }
+
+    /// The same, if it is an expression over the root row or a constant.
+    pub fn rooted(&self) -> Option<&Lineage> {
+        self.lineage.as_ref().filter(|one| one.node.is_none_or(|n| n == 0) && !one.may_be_missing)
+    }
+
+    pub fn without_lineage(&self) -> Self {
+        Self { lineage: None, ..self.clone() }
+    }
+
+    /// The value, or NULL in its place.
+    pub fn or_missing(mut self) -> Self {
+        if let Some(lineage) = &mut self.lineage {
+            (lineage.may_be_missing, lineage.is_not_null) = (true, false);
+        }
+        self
+    }
+
+    /// What `column` holds after the value was stored in it.
+    pub fn stored_in(&self, column: &Column) -> Self {
+        let (class, collation) =
+            (Class::of(column.affinity), Collation::Column(column.collation.clone()));
+        let is_kept =
+            |one: &Lineage| class == Class::Any || one.class == class || one.class == Class::Null;
+        let lineage = self.lineage.clone().filter(is_kept).map(|one| Lineage {
+            is_pure: one.is_pure
+                && one.is_column
+                && one.class == class
+                && self.collation == collation,
+            ..one
+        });
+        Self { lineage, collation, is_assigned: false }
+    }
+
+    /// The same with the node of its lineage replaced; without lineage where `node` gives none.
+    pub fn moved(&self, node: impl Fn(usize) -> Option<usize>) -> Self {
+        let lineage = self.lineage.as_ref().and_then(|one| match one.node {
+            None => Some(one.clone()),
+            Some(old) => Some(Lineage { node: Some(node(old)?), ..one.clone() }),
+        });
+        Self { lineage, ..self.clone() }
+    }
+}

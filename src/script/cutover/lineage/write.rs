@@ -1,0 +1,567 @@
+//! What `INSERT`, `UPDATE` and `DELETE` make of the parts of their table.
+
+use sqlite3_parser::ast::{
+    DistinctNames, Expr, FromClause, InsertBody, Operator, ResolveType, Select, Set, Stmt, Upsert,
+    UpsertDo,
+};
+
+use super::catalog::{Kind, Shape};
+use super::join::{Item, Join, conjuncts};
+use super::part::{Opaque, Part, group};
+use super::reactions::Event;
+use super::schema::default_of;
+use super::scope::{Scope, either, unquoted};
+use super::select::Relation;
+use super::value::{Collation, Value};
+use super::{Anchor, Counter, Tracer};
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, KeyKind};
+use crate::migration::script::clauses::{Body, Clauses, RowByRow};
+use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::rehearse::cut;
+
+/// The table that a statement writes.
+pub(super) struct Target<'t> {
+    pub object: usize,
+    pub shape: Shape,
+    pub alias: String,
+    /// The rows for which a trigger runs the statement.
+    pub fired: Option<&'t Relation>,
+    pub conflict: Option<ResolveType>,
+}
+
+impl Target<'_> {
+    /// Whether a row that violates a constraint is left out or replaces others.
+    fn resolves_conflicts(&self) -> bool {
+        match self.conflict {
+            None => self.shape.table.resolves_conflicts,
+            Some(resolve) => matches!(resolve, ResolveType::Ignore | ResolveType::Replace),
+        }
+    }
+}
+
+impl<'a> Tracer<'a> {
+    pub(super) fn target<'t>(
+        &mut self,
+        name: &sqlite3_parser::ast::QualifiedName<'_>,
+        fired: Option<&'t Relation>,
+        conflict: Option<ResolveType>,
+    ) -> Result<Target<'t>, Opaque> {
+        let (object, shape) = self.table(&unquoted(name.name.0))?;
+        let alias = unquoted(name.alias.as_ref().unwrap_or(&name.name).0);
+        Ok(Target { object, shape, alias, fired, conflict })
+    }
+
+    pub(super) fn write_statement(&mut self) -> Result<(), Opaque> {
+        match self.parse(&self.statement.sql)? {
+            Stmt::Insert { with, or_conflict, tbl_name, columns, body, .. } => {
+                let target = self.target(tbl_name, None, *or_conflict)?;
+                let InsertBody::Select(select, upsert) = body else {
+                    self.statement.is_pinpoint = true;
+                    return self.add_rows(&target, &[], vec![Part::default()], None);
+                };
+                self.nested(with.as_ref(), |this| {
+                    this.insert(&target, columns.as_ref(), select, *upsert)
+                })
+            }
+            Stmt::Update {
+                with,
+                or_conflict,
+                tbl_name,
+                indexed: None,
+                sets,
+                from,
+                where_clause,
+                limit: None,
+                ..
+            } => {
+                let target = self.target(tbl_name, None, *or_conflict)?;
+                self.nested(with.as_ref(), |this| {
+                    this.update(&target, sets, from.as_ref(), where_clause.as_ref())
+                })
+            }
+            Stmt::Delete { with, tbl_name, indexed: None, where_clause, limit: None, .. } => {
+                let target = self.target(tbl_name, None, None)?;
+                self.nested(with.as_ref(), |this| this.delete(&target, where_clause.as_ref()))
+            }
+            _ => Err(Opaque("it has LIMIT or INDEXED BY")),
+        }
+    }
+
+    /// Replaces the parts of an object, which then needs all that the statement has used.
+    pub(super) fn store(&mut self, object: usize, shape: &Shape, mut parts: Vec<Part>) {
+        for part in &mut parts {
+            part.values.truncate(shape.columns.len());
+            part.volatile.extend(self.statement.is_volatile.then_some(self.operations.len()));
+        }
+        self.statement.rows.writes.insert(object);
+        self.objects[object].parts = parts;
+        self.objects[object].uses.extend(self.used.iter().cloned());
+    }
+
+    /// Whether a statement of the file or a foreign key action is writing, and not a trigger.
+    pub(super) fn is_direct(&self) -> bool {
+        self.statement.firing.iter().all(String::is_empty)
+    }
+
+    /// The target's rows, joined with the other tables of an `UPDATE` or a `DELETE`.
+    fn target_join(
+        &mut self,
+        target: &Target<'_>,
+        from: Option<&'a FromClause<'a>>,
+        condition: Option<&'a Expr<'a>>,
+    ) -> Result<Join<'a>, Opaque> {
+        let mut items =
+            vec![Item::new(target.alias.clone(), self.read(target.object, &target.shape))];
+        items.extend(self.items(from)?);
+        items.extend(target.fired.map(|fired| Item::new(String::new(), fired.clone())));
+        Ok(Join { items, conditions: conjuncts(condition) })
+    }
+
+    /// Notes whether a condition names one row by a unique key.
+    fn note_pinpoint(&mut self, target: &Target<'_>, join: &Join<'a>, scope: &Scope<'_>) {
+        let is_key = |expr: &Expr<'_>| match scope.resolve(expr) {
+            Some(Some(super::scope::Found::Column(_, at))) => {
+                target.shape.plain_unique_keys().any(|key| key == [at])
+            }
+            _ => false,
+        };
+        let is_named = |condition: &&Expr<'_>| matches!(condition, Expr::Binary(key, Operator::Equals, Expr::Literal(_)) if is_key(key));
+        self.statement.is_pinpoint |=
+            target.fired.is_none() && join.conditions.iter().any(is_named);
+    }
+
+    pub(super) fn delete(
+        &mut self,
+        target: &Target<'_>,
+        condition: Option<&'a Expr<'a>>,
+    ) -> Result<(), Opaque> {
+        let join = self.target_join(target, None, condition)?;
+        let before = &join.items[0].relation.parts;
+        let mut deleted = before.clone();
+        for part in &mut deleted {
+            let scope = self.join(&join, Some(0), part, None)?;
+            self.note_pinpoint(target, &join, &scope);
+        }
+        let deletes_all = condition.is_none() && target.fired.is_none();
+        self.remove_rows(target.object, &target.shape, before, deleted, deletes_all)
+    }
+
+    /// Removes rows from an object whose parts are `before`. `deleted` has, for each of these, what the choice depends on.
+    pub(super) fn remove_rows(
+        &mut self,
+        object: usize,
+        shape: &Shape,
+        before: &[Part],
+        mut deleted: Vec<Part>,
+        deletes_all: bool,
+    ) -> Result<(), Opaque> {
+        for part in &mut deleted {
+            part.values.truncate(shape.columns.len());
+            part.values.extend_from_within(..);
+        }
+        self.guard(object, shape, &Event::Delete, &mut deleted)?;
+        let kept = before.iter().zip(&deleted).map(|(before, deleted)| Part {
+            filter: before.filter.clone(),
+            is_exact: false,
+            ..deleted.clone()
+        });
+        let is_guarded =
+            before.iter().zip(&deleted).any(|(before, deleted)| before.nodes != deleted.nodes);
+        self.store(
+            object,
+            shape,
+            if deletes_all && !is_guarded { Vec::new() } else { kept.collect() },
+        );
+        self.objects[object].changes_rows |= self.is_direct();
+        self.react(object, shape, &Event::Delete, deleted)
+    }
+
+    pub(super) fn update(
+        &mut self,
+        target: &Target<'_>,
+        sets: &'a [Set<'a>],
+        from: Option<&'a FromClause<'a>>,
+        condition: Option<&'a Expr<'a>>,
+    ) -> Result<(), Opaque> {
+        let shape = &target.shape;
+        let mut assigned: Vec<(usize, Option<&'a Expr<'a>>)> = Vec::new();
+        for set in sets {
+            for name in set.col_names.iter() {
+                let column =
+                    shape.position(&unquoted(name.0)).ok_or(Opaque("it sets an unknown column"))?;
+                assigned.push((column, (set.col_names.len() == 1).then_some(&set.expr)));
+            }
+        }
+        let columns: Vec<usize> = assigned.iter().map(|(column, _)| *column).collect();
+        let is_unique = |column: &usize| {
+            shape
+                .unique_keys
+                .iter()
+                .any(|key| key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| at == column)))
+        };
+        if target.resolves_conflicts() && columns.iter().any(is_unique) {
+            return Err(Opaque("it updates a unique key with a conflict clause"));
+        }
+        let join = self.target_join(target, from, condition)?;
+        let outer = self.statement.setting.replace((target.object, columns.clone()));
+        let (mut updated, mut conditions) = (Vec::new(), Vec::new());
+        for before in &join.items[0].relation.parts {
+            let mut part = before.clone();
+            let scope = self.join(&join, Some(0), &mut part, None)?;
+            self.note_pinpoint(target, &join, &scope);
+            let mut new = before.values[..shape.columns.len()].to_vec();
+            for (column, expr) in &assigned {
+                new[*column] = expr
+                    .map(|expr| self.evaluate(expr, &scope, &mut part))
+                    .transpose()?
+                    .unwrap_or_default();
+            }
+            for set in sets.iter().filter(|set| set.col_names.len() > 1) {
+                self.visit(&set.expr, &scope, &mut part, false)?;
+            }
+            let is_sure = join.items.len() == 1 && !target.resolves_conflicts();
+            conditions.push(match condition.map(|condition| scope.value(condition)) {
+                None if is_sure => Chosen::All,
+                Some(value) if is_sure => Chosen::Where(value),
+                _ => Chosen::Where(Value::default()),
+            });
+            part.values = [&before.values[..shape.columns.len()], &new].concat();
+            updated.push(part);
+        }
+        self.statement.setting = outer;
+        self.change_rows(
+            target.object,
+            shape,
+            &join.items[0].relation.parts,
+            (columns, &conditions),
+            updated,
+        )
+    }
+
+    /// Sets `columns` in an object whose parts are `before`. Each of `updated` has the old values and then the new ones.
+    pub(super) fn change_rows(
+        &mut self,
+        object: usize,
+        shape: &Shape,
+        before: &[Part],
+        (mut columns, chosen): (Vec<usize>, &[Chosen]),
+        mut updated: Vec<Part>,
+    ) -> Result<(), Opaque> {
+        let width = shape.columns.len();
+        if self.is_direct() {
+            self.objects[object]
+                .updated
+                .extend(columns.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
+        }
+        for generated in (0..width).filter(|at| shape.columns[*at].is_generated) {
+            updated.iter_mut().for_each(|part| part.values[width + generated] = Value::default());
+            columns.push(generated);
+        }
+        let event = Event::Update(columns.clone());
+        self.guard(object, shape, &event, &mut updated)?;
+        let mut parts = Vec::new();
+        for ((before, updated), chosen) in before.iter().zip(&mut updated).zip(chosen) {
+            let mut part = Part {
+                nodes: updated.nodes.clone(),
+                volatile: updated.volatile.clone(),
+                ..before.clone()
+            };
+            for &at in &columns {
+                let new = updated.values[width + at].stored_in(&shape.columns[at]);
+                part.values[at] = match chosen {
+                    Chosen::All => new.clone(),
+                    Chosen::Where(condition) => {
+                        either(condition.rooted(), &new, &before.values[at])
+                    }
+                };
+                updated.values[width + at] = new;
+            }
+            parts.push(part);
+        }
+        self.store(object, shape, parts);
+        self.react(object, shape, &event, updated)
+    }
+
+    pub(super) fn insert(
+        &mut self,
+        target: &Target<'_>,
+        names: Option<&DistinctNames<'_>>,
+        select: &'a Select<'a>,
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<(), Opaque> {
+        let shape = &target.shape;
+        let mut columns: Vec<usize> = match names {
+            Some(names) => {
+                names.iter().map(|name| shape.position(&unquoted(name.0))).collect::<Option<_>>()
+            }
+            None => Some(
+                (0..shape.table.columns.len())
+                    .filter(|at| !shape.columns[*at].is_generated)
+                    .collect(),
+            ),
+        }
+        .ok_or(Opaque("it sends a command to a search index"))?;
+        let mut parts = Vec::new();
+        if let Some(fired) = target.fired {
+            let join = Join {
+                items: vec![Item::new(String::new(), fired.clone())],
+                conditions: Vec::new(),
+            };
+            for mut part in fired.parts.iter().cloned() {
+                let scope = self.join(&join, Some(0), &mut part, None)?;
+                let values = self.look_up(select, &scope, &mut part)?;
+                parts.push(Part { values, is_exact: false, ..part });
+            }
+        } else {
+            parts = self.relation(select)?.parts;
+            self.statement.is_pinpoint = true;
+        }
+        if parts.iter().any(|part| part.values.len() != columns.len()) {
+            return Err(Opaque("its columns are not understood"));
+        }
+        if target.fired.is_none() {
+            self.keep_rowids(target, &mut columns, &mut parts)?;
+        }
+        self.add_rows(target, &columns, parts, upsert)
+    }
+
+    /// Makes a plain copy into an empty table keep the hidden rowids of its source, by which its rows can then be found.
+    fn keep_rowids(
+        &mut self,
+        target: &Target<'_>,
+        columns: &mut Vec<usize>,
+        parts: &mut [Part],
+    ) -> Result<(), Opaque> {
+        let (object, rowid) = (&self.objects[target.object], target.shape.table.columns.len());
+        let is_fresh = matches!(object.kind, Kind::Table)
+            && object.parts.is_empty()
+            && self.statement.may_keep_rowids
+            && target.shape.table.key_kind == KeyKind::Rowid
+            && !columns.contains(&rowid);
+        let Clauses {
+            with,
+            with_names,
+            conflict,
+            table,
+            alias: None,
+            body: Body::Insert { select, upsert, .. },
+        } = cut(&self.statement.sql)
+        else {
+            return Ok(());
+        };
+        let is_aggregate = |name: &str, count| self.is_aggregate(name, count);
+        let plain = Tokens::new(&select)
+            .ok()
+            .and_then(|tokens| RowByRow::cut(&tokens, &with_names, &is_aggregate));
+        let plain = plain
+            .filter(|plain| is_fresh && plain.joins.is_empty() && plain.filter.order.is_empty());
+        let (Some(plain), [part]) = (plain, parts) else { return Ok(()) };
+        let found = self.object(&plain.table);
+        let Some(from) = self.checked(found)?.map(|at| &self.objects[at]) else { return Ok(()) };
+        let (Some(shape), [origin]) = (&from.shape, &from.parts[..]) else { return Ok(()) };
+        let Some(value) =
+            shape.rowid().map(|at| &origin.values[at]).filter(|value| value.rooted().is_some())
+        else {
+            return Ok(());
+        };
+        part.values.push(value.clone());
+        columns.push(rowid);
+        let names = list(columns.iter().map(|at| ident(&target.shape.columns[*at].name)));
+        let (conflict, alias) =
+            (conflict.map_or(String::new(), |word| format!("OR {word}")), ident(&plain.alias));
+        self.statement.sql = format!(
+            "{with} INSERT {conflict} INTO {} ({names}) {} SELECT {}, {alias}.{} FROM {} AS {alias} WHERE {}\n{upsert}",
+            ident(&table),
+            plain.with,
+            plain.columns,
+            shape.table.scan.terms[0].sql,
+            ident(&plain.table),
+            plain.filter.condition.as_deref().unwrap_or("1"),
+        );
+        Ok(())
+    }
+
+    /// Inserts rows whose values are those of `columns`.
+    fn add_rows(
+        &mut self,
+        target: &Target<'_>,
+        columns: &[usize],
+        mut added: Vec<Part>,
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<(), Opaque> {
+        let (object, shape, width) = (target.object, &target.shape, target.shape.columns.len());
+        let omitted = (0..width).filter(|at| !columns.contains(at));
+        let mut defaults = omitted.filter_map(|at| shape.columns[at].default.as_ref());
+        let has_volatile_default = defaults.any(|sql| self.is_volatile(sql, true));
+        self.statement.is_volatile |= has_volatile_default;
+        self.used.extend(self.objects[object].uses.iter().cloned());
+        let mut parts = self.objects[object].parts.clone();
+        let is_constant = parts.iter().chain(&added).all(|part| part.nodes.is_empty());
+        for part in &mut added {
+            let given = |at: usize| {
+                columns.iter().position(|column| *column == at).map(|n| part.values[n].clone())
+            };
+            let mut new: Vec<Value> = (0..width)
+                .map(|at| given(at).unwrap_or_else(|| default_of(&shape.columns[at])))
+                .collect();
+            if let Some(at) =
+                shape.rowid().filter(|at| given(*at).is_none_or(|value| value.is_null()))
+            {
+                let is_assigned = !is_constant || shape.table.key_kind == KeyKind::Rowid;
+                new[at] = Value { is_assigned, ..Value::default() };
+            }
+            part.values = [vec![Value::default(); width], new].concat();
+        }
+        self.guard(object, shape, &Event::Insert, &mut added)?;
+        let resolves = target.resolves_conflicts() || upsert.is_some();
+        for part in &mut added {
+            for (at, column) in shape.columns.iter().enumerate() {
+                let value = &part.values[width + at];
+                // REPLACE stores the default in place of a NULL that the column refuses.
+                let is_replaced = resolves
+                    && column.is_not_null
+                    && column.default.is_some()
+                    && !part.is_not_null(value);
+                let stored =
+                    if is_replaced { Value::default() } else { value.clone() }.stored_in(column);
+                part.values[width + at] = Value { is_assigned: value.is_assigned, ..stored };
+            }
+            parts.push(Part { values: part.values[width..].to_vec(), ..part.clone() });
+        }
+        if resolves {
+            self.resolve_conflicts(target, &mut parts, upsert)?;
+            for (added, part) in added.iter_mut().rev().zip(parts.iter().rev()) {
+                added.nodes.clone_from(&part.nodes);
+            }
+        }
+        let copied = self.copied_source(shape, &added);
+        let noted = self.note_counter(object, copied);
+        self.checked(noted)?;
+        self.store(object, shape, parts);
+        self.objects[object].changes_rows |= self.is_direct();
+        self.link_own_parents(object, shape)?;
+        self.react(object, shape, &Event::Insert, added)
+    }
+
+    /// The source whose every rowid these rows have, if there is one.
+    fn copied_source(&self, shape: &Shape, added: &[Part]) -> Option<usize> {
+        let [part] = added else { return None };
+        let (root, id) =
+            (part.root()?, part.values[shape.columns.len() + shape.rowid()?].rooted()?);
+        let table = &self.sources[root].table;
+        let is_rowid = table.key_kind != KeyKind::WithoutRowid && table.scan.terms[0].sql == id.sql;
+        (is_rowid && part.is_exact && part.filter.is_empty()).then_some(root)
+    }
+
+    pub(super) fn note_counter(
+        &mut self,
+        object: usize,
+        source: Option<usize>,
+    ) -> Result<(), DbError> {
+        let name = self.objects[object].name.clone();
+        let sql = db::definition(&self.scratch, "table", &name)?.unwrap_or_default();
+        if Tokens::new(&sql)
+            .is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement")))
+        {
+            self.statement.rows.counters.push(Counter { object, name, source });
+        }
+        Ok(())
+    }
+
+    /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end.
+    fn resolve_conflicts(
+        &mut self,
+        target: &Target<'_>,
+        parts: &mut [Part],
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<(), Opaque> {
+        let shape = &target.shape;
+        let is_deleting =
+            target.conflict != Some(ResolveType::Ignore) && target.resolves_conflicts();
+        let updated = self.upserted_columns(shape, upsert)?;
+        if (is_deleting || !updated.is_empty())
+            && self.has_reactions(target.object, shape, is_deleting, &updated)?
+        {
+            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
+        }
+        let mut linking = 0;
+        for key in &shape.unique_keys {
+            let key = key.as_ref().ok_or(Opaque(
+                "its conflict clause concerns a partial index, or one on an expression",
+            ))?;
+            if key.iter().any(|(at, _)| updated.contains(at)) {
+                return Err(Opaque("its conflict clause updates a unique key"));
+            }
+            let mut colliding: Vec<&mut Part> = parts
+                .iter_mut()
+                .filter(|part| !key.iter().any(|(at, _)| part.values[*at].is_assigned))
+                .collect();
+            let keyed = |part: &&mut Part| {
+                let value = |(at, name): &(usize, String)| Value {
+                    collation: Collation::Explicit(name.clone()),
+                    ..part.values[*at].clone()
+                };
+                Part { values: key.iter().map(value).collect(), ..(**part).clone() }
+            };
+            let mut grouped: Vec<Part> = colliding.iter().map(keyed).collect();
+            group(&self.sources, &mut grouped, &Vec::from_iter(0..key.len()), false)?;
+            let grows = colliding.iter().zip(&grouped).any(|(part, grouped)| {
+                grouped.nodes[part.nodes.len()..].iter().any(|node| {
+                    node.anchor != Anchor::Everywhere
+                        || !node.keys.is_empty()
+                        || node.filter.is_empty()
+                })
+            });
+            linking += usize::from(grows);
+            colliding
+                .iter_mut()
+                .zip(grouped)
+                .for_each(|(part, grouped)| part.nodes = grouped.nodes);
+        }
+        if linking > 1 {
+            return Err(Opaque("its conflict clause concerns several unique keys"));
+        }
+        for part in parts {
+            part.is_exact = false;
+            updated.iter().for_each(|at| part.values[*at].lineage = None);
+        }
+        let names =
+            if is_deleting { Vec::from_iter(0..shape.table.columns.len()) } else { updated };
+        if self.is_direct() {
+            self.objects[target.object]
+                .updated
+                .extend(names.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
+        }
+        Ok(())
+    }
+
+    /// The columns that `DO UPDATE` sets.
+    fn upserted_columns(
+        &mut self,
+        shape: &Shape,
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<Vec<usize>, Opaque> {
+        let mut columns = Vec::new();
+        for clause in std::iter::successors(upsert, |clause| clause.next) {
+            let UpsertDo::Set { sets, where_clause } = &clause.do_clause else { continue };
+            let had_query = std::mem::take(&mut self.statement.has_query);
+            for expr in sets.iter().map(|set| &set.expr).chain(where_clause) {
+                self.visit(expr, &Scope::default(), &mut Part::default(), false)?;
+            }
+            if std::mem::replace(&mut self.statement.has_query, had_query) {
+                return Err(Opaque("its conflict clause has a subquery"));
+            }
+            let names = sets.iter().flat_map(|set| set.col_names.iter());
+            columns.extend(names.filter_map(|name| shape.position(&unquoted(name.0))));
+            columns.extend((0..shape.columns.len()).filter(|at| shape.columns[*at].is_generated));
+        }
+        Ok(columns)
+    }
+}
+
+/// Which rows of a part an `UPDATE` sets.
+pub(super) enum Chosen {
+    All,
+    Where(Value),
+}

@@ -1,0 +1,43 @@
+//! The cut-over: every statement of a file takes effect in one short transaction.
+//!
+//! ```text
+//! track writes -> copy -> load indexes -> verify -> catch up -> switch -> drop the old rows
+//!                 slices, on all cores               changed slices only
+//! ```
+//! | file | what it does |
+//! |---|---|
+//! | [`lineage`] | finds out on which source rows each row of the result depends |
+//! | [`plan`], [`flow`] | decide which tables are copied, and how each is cut into slices |
+//! | [`slice`] | runs the author's statements on some rows, in a private database |
+//! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
+//! | [`write_log`] | the triggers that record the application's writes |
+//! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
+//! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
+//! | [`undo`], [`end`] | roll back, and remove what is ours |
+//!
+//! Until the switch no table of the application is written, and nothing of ours can make its statements fail.
+
+mod catch_up;
+mod copy;
+mod end;
+mod flow;
+mod lineage;
+mod plan;
+mod rows;
+mod run;
+mod shadow;
+mod slice;
+mod state;
+mod storage;
+mod survey;
+mod switch;
+mod undo;
+mod unique;
+mod verify;
+mod write_log;
+
+pub(crate) use end::{discard, forget, tidy};
+pub(crate) use run::{Outcome, run};
+pub(crate) use state::{Stage, State};
+pub(crate) use survey::Survey;
+pub(crate) use undo::complete_log;

@@ -1,0 +1,143 @@
+//! Rows in memory, and the changes that turn one set of them into another.
+//!
+//! A row is its values in the encoding of [`crate::db::encode`], those of its key first.
+
+use std::collections::HashMap;
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Params, Statement};
+
+use crate::db::{self, Datum, DbError, Position};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Rows {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Rows {
+    /// Appends the rows of a query.
+    pub fn read(
+        &mut self,
+        conn: &Connection,
+        sql: &str,
+        values: impl Params,
+    ) -> Result<(), DbError> {
+        db::each_row(conn, ("read rows", sql), values, &mut |row| {
+            for column in 0..row.as_ref().column_count() {
+                db::encode(row.get_ref(column)?, &mut self.bytes);
+            }
+            self.ends.push(self.bytes.len());
+            Ok(true)
+        })
+    }
+
+    pub fn push(&mut self, row: &[u8]) {
+        self.bytes.extend_from_slice(row);
+        self.ends.push(self.bytes.len());
+    }
+
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    pub fn get(&self, at: usize) -> &[u8] {
+        &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        (0..self.len()).map(|at| self.get(at))
+    }
+}
+
+impl<'r> FromIterator<&'r [u8]> for Rows {
+    fn from_iter<I: IntoIterator<Item = &'r [u8]>>(rows: I) -> Self {
+        let mut all = Self::default();
+        rows.into_iter().for_each(|row| all.push(row));
+        all
+    }
+}
+
+/// The values of a row, each with its bytes.
+pub(super) fn cells(mut row: &[u8]) -> impl Iterator<Item = (ValueRef<'_>, &[u8])> {
+    std::iter::from_fn(move || {
+        let (value, rest) = db::decode(row)?;
+        let bytes = &row[..row.len() - rest.len()];
+        row = rest;
+        Some((value, bytes))
+    })
+}
+
+/// The first `count` values of a row, and the others.
+pub(super) fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
+    row.split_at(cells(row).take(count).map(|(_, bytes)| bytes.len()).sum())
+}
+
+pub(super) fn position(key: &[u8]) -> Position {
+    Position::decode(key).unwrap_or(Position(Vec::new()))
+}
+
+/// Binds the values of a row to the parameters from `?1` on.
+pub(super) fn bind(statement: &mut Statement<'_>, row: &[u8]) -> rusqlite::Result<()> {
+    cells(row).zip(1_usize..).try_for_each(|((value, _), at)| {
+        statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
+    })
+}
+
+/// What is done to one row of a copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Change {
+    /// Of the row with this key.
+    Delete(Vec<u8>),
+    /// A NULL in place of its rowid lets `SQLite` choose one.
+    Insert(Vec<u8>),
+    Update {
+        old: Vec<u8>,
+        new: Vec<u8>,
+    },
+}
+
+/// The changes that turn `old` into `new`, deletions first. Keys have `key` values.
+///
+/// A new row whose rowid is NULL may have any. It keeps that of an equal old row, or, if `reuses_ids`, takes the first
+/// that another old row leaves.
+pub(super) fn difference(old: &Rows, new: &Rows, key: usize, reuses_ids: bool) -> Vec<Change> {
+    if old == new {
+        return Vec::new();
+    }
+    let null = db::encoded(&[Datum::Null]);
+    let mut left: HashMap<&[u8], &[u8]> = old.iter().map(|row| (split(row, key).0, row)).collect();
+    let (mut changes, mut unnumbered) = (Vec::new(), Vec::new());
+    for row in new.iter() {
+        let (own, rest) = split(row, key);
+        match left.remove(own) {
+            None if own == null => unnumbered.push(rest),
+            None => changes.push(Change::Insert(row.to_vec())),
+            Some(same) if same == row => {}
+            Some(other) => changes.push(Change::Update { old: other.to_vec(), new: row.to_vec() }),
+        }
+    }
+    let mut by_values: HashMap<&[u8], Vec<&[u8]>> = HashMap::new();
+    for (own, rest) in
+        old.iter().map(|row| split(row, key)).filter(|(own, _)| left.contains_key(own))
+    {
+        by_values.entry(rest).or_default().push(own);
+    }
+    unnumbered.retain(|rest| {
+        by_values.get_mut(rest).and_then(Vec::pop).and_then(|own| left.remove(own)).is_none()
+    });
+    let mut freed = old.iter().filter(|row| left.contains_key(split(row, key).0));
+    for rest in unnumbered {
+        changes.push(match reuses_ids.then(|| freed.next()).flatten() {
+            Some(old) => {
+                Change::Update { old: old.to_vec(), new: [split(old, key).0, rest].concat() }
+            }
+            None => Change::Insert([&null, rest].concat()),
+        });
+    }
+    freed.map(|row| Change::Delete(split(row, key).0.to_vec())).chain(changes).collect()
+}

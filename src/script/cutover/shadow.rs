@@ -1,0 +1,222 @@
+//! The table that holds one copy: creating, reading and changing it.
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::flow::Ids;
+use super::plan::{Copy, Layout};
+use super::rows::{self, Change, Rows};
+use super::undo::Fingerprints;
+use crate::db::keys::parameters;
+use crate::db::quote::{all, ident, list};
+use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::job::btree::NewIndex;
+
+const WHAT: &str = "write the copy of a table";
+
+#[derive(Clone, Debug)]
+pub(super) struct Shadow<'p> {
+    pub copy: &'p Copy,
+    pub name: String,
+    /// How many values its key has.
+    pub key: usize,
+    /// The stored columns, as SQL.
+    columns: Vec<String>,
+    insert: String,
+    pub fingerprints: Option<Fingerprints>,
+}
+
+impl<'p> Shadow<'p> {
+    pub fn new(copy: &'p Copy, name: String, fingerprints: Option<Fingerprints>) -> Self {
+        let columns: Vec<String> =
+            copy.columns.iter().map(|at| copy.shape.column_sql(*at)).collect();
+        let insert = format!(
+            "INSERT INTO {name} ({}) VALUES ({})",
+            columns.join(", "),
+            parameters(columns.len())
+        );
+        Self { copy, name, key: copy.shape.key().len(), columns, insert, fingerprints }
+    }
+
+    pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
+        match &self.copy.kind {
+            Layout::Table(storage) => storage.create(conn, &self.name, false)?,
+            Layout::Search(search) => conn.execute_batch(&search.copy(&self.name)).doing(WHAT)?,
+        }
+        self.fingerprints.iter().try_for_each(|one| one.create(conn, &self.copy.shape.table))
+    }
+
+    pub fn indexes(&self) -> Vec<NewIndex> {
+        if let Layout::Table(storage) = &self.copy.kind {
+            storage.twins(&self.name)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// The columns of the facet, each with its collation.
+    pub fn facet(&self) -> Vec<String> {
+        let shape = &self.copy.shape;
+        let term = |at: &usize| {
+            let collation = Some(shape.key_collation(*at)).filter(|_| shape.rowid() != Some(*at));
+            shape.column_sql(*at)
+                + &collation.map_or(String::new(), |name| format!(" COLLATE {name}"))
+        };
+        self.copy.flow.facet.iter().map(term).collect()
+    }
+
+    /// The name of the result in a slice.
+    pub fn in_slice(&self) -> String {
+        ident(&self.copy.name)
+    }
+
+    /// The rows of a range of `table`, which is this one or the result in a slice.
+    pub fn read_range(
+        &self,
+        conn: &Connection,
+        table: &str,
+        range: &Range,
+    ) -> Result<Rows, DbError> {
+        let scan = &self.copy.shape.table.scan;
+        let sql = format!(
+            "SELECT {} FROM {table} WHERE {} ORDER BY {}",
+            self.columns.join(", "),
+            scan.within(range),
+            scan.order()
+        );
+        let mut rows = Rows::default();
+        rows.read(conn, &sql, params_from_iter(range.parameters())).map(|()| rows)
+    }
+
+    /// The rows of `table` whose facet has one of `values`, by their rowids if they have any.
+    pub fn read_matching(
+        &self,
+        conn: &Connection,
+        table: &str,
+        values: &Rows,
+    ) -> Result<Rows, DbError> {
+        let is_required =
+            self.copy.flow.facet.iter().map(|at| self.copy.shape.columns[*at].is_not_null);
+        let terms = self.facet().into_iter().zip(is_required).zip(1..);
+        let condition = all(terms.map(|((term, is_required), n)| {
+            format!("{term} {} ?{n}", if is_required { "=" } else { "IS" })
+        }));
+        let sql = format!("SELECT {} FROM {table} WHERE {condition}", self.columns.join(", "));
+        let mut rows = Rows::default();
+        values.iter().try_for_each(|value| {
+            rows.read(conn, &sql, params_from_iter(rows::position(value).0))
+        })?;
+        let mut sorted: Vec<&[u8]> = rows.iter().collect();
+        sorted
+            .sort_by_key(|row| (db::decode(row).and_then(|(first, _)| first.as_i64().ok()), *row));
+        sorted.dedup();
+        Ok(sorted.into_iter().collect())
+    }
+
+    /// The values of the facet in a row.
+    pub fn facet_of(&self, row: &[u8]) -> Vec<u8> {
+        let cells: Vec<&[u8]> = rows::cells(row).map(|(_, bytes)| bytes).collect();
+        let place = |at: &usize| self.copy.columns.iter().position(|column| column == at);
+        self.copy.flow.facet.iter().filter_map(place).flat_map(|at| cells[at]).copied().collect()
+    }
+
+    /// Appends rows whose keys it does not have.
+    pub fn append<'r>(
+        &self,
+        conn: &Connection,
+        rows: impl Iterator<Item = &'r [u8]> + Clone,
+    ) -> Result<(), DbError> {
+        let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
+        for row in rows.clone() {
+            rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+        }
+        self.fingerprints.iter().try_for_each(|one| one.record(conn, rows.clone()))
+    }
+
+    /// Applies one change.
+    pub fn apply<'c>(&self, conn: &Connection, change: &'c Change) -> Result<Applied<'c>, DbError> {
+        match change {
+            Change::Delete(key) => {
+                let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at(1));
+                conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
+                self.fingerprints.iter().try_for_each(|one| one.forget(conn, key))?;
+                Ok(Applied::Deleted)
+            }
+            Change::Update { old, new } => self.update(conn, old, new),
+            Change::Insert(row) => self.insert(conn, row),
+        }
+    }
+
+    /// The condition that a row has the key in the parameters from number `first` on.
+    fn is_at(&self, first: usize) -> String {
+        let terms = self.copy.shape.table.scan.terms.iter().zip(first..);
+        all(terms.map(|(term, n)| format!("{}{} = ?{n}", term.sql, term.collate)))
+    }
+
+    /// Sets only the columns that differ, which spares the indexes on the others.
+    fn update<'c>(
+        &self,
+        conn: &Connection,
+        old: &[u8],
+        new: &[u8],
+    ) -> Result<Applied<'c>, DbError> {
+        let cells = rows::cells(old).zip(rows::cells(new)).zip(&self.columns);
+        let (names, values): (Vec<_>, Vec<_>) = cells
+            .filter(|((old, new), _)| old.1 != new.1)
+            .map(|((_, new), name)| (name, new.1))
+            .unzip();
+        let key = rows::split(new, self.key).0;
+        if !names.is_empty() {
+            let sets = list(names.iter().zip(1..).map(|(name, n)| format!("{name} = ?{n}")));
+            let sql =
+                format!("UPDATE {} SET {sets} WHERE {}", self.name, self.is_at(names.len() + 1));
+            let mut update = conn.prepare_cached(&sql).doing(WHAT)?;
+            rows::bind(&mut update, &[&values.concat(), key].concat())
+                .and_then(|()| update.raw_execute())
+                .doing(WHAT)?;
+        }
+        self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(new)))?;
+        Ok(Applied::Stored(key.to_vec()))
+    }
+
+    fn insert<'c>(&self, conn: &Connection, row: &'c [u8]) -> Result<Applied<'c>, DbError> {
+        let (key, rest) = rows::split(row, self.key);
+        let mut other = Rows::default();
+        let select = format!(
+            "SELECT {} FROM {} WHERE {}",
+            self.columns.join(", "),
+            self.name,
+            self.is_at(1)
+        );
+        other.read(conn, &select, params_from_iter(rows::position(key).0))?;
+        if let Some(other) = other.iter().next() {
+            if !matches!(self.copy.flow.ids, Ids::Mixed(_)) {
+                return Ok(Applied::Collides(row));
+            }
+            // The application has given out an id that one of the file's own rows had. That row gets another.
+            let moved = [&db::encoded(&[db::Datum::Null]), rows::split(other, self.key).1].concat();
+            self.insert(conn, &moved)?;
+            return self.update(conn, other, row);
+        }
+        let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
+        rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+        let has_rowid = self.copy.shape.rowid().is_some();
+        let key = if has_rowid {
+            db::encoded(&[db::Datum::Integer(conn.last_insert_rowid())])
+        } else {
+            key.to_vec()
+        };
+        self.fingerprints.iter().try_for_each(|one| {
+            one.record(conn, std::iter::once([&key, rest].concat().as_slice()))
+        })?;
+        Ok(Applied::Stored(key))
+    }
+}
+
+/// What has become of a change.
+pub(super) enum Applied<'c> {
+    Deleted,
+    /// The row with this key is new, or has new values.
+    Stored(Vec<u8>),
+    /// This row was not stored, because another one has its key.
+    Collides(&'c [u8]),
+}

@@ -1,0 +1,369 @@
+//! Runs the author's own statements in a private database that has some of the source rows: a slice.
+//!
+//! Affinity, defaults, conflict clauses, triggers and foreign keys are therefore those of `SQLite`.
+
+use std::collections::{BTreeSet, HashSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, params_from_iter};
+
+use super::flow::{Ids, Selection, VALUES};
+use super::lineage::{Operation, Reach, Role, Use};
+use super::plan::{Copy, Plan};
+use super::rows::{self, Rows};
+use crate::db::keys::parameters;
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::function::{FunctionError, Remembered};
+use crate::job::error::{Result, RunError};
+use crate::job::readers::Readers;
+use crate::migration::Migration;
+use crate::script::analyse::connection::Equipment;
+use crate::script::analyse::rehearse::{Step, place, run_to_end};
+use crate::script::analyse::settings;
+
+const WHAT: &str = "compute a slice of the rows";
+
+/// What computing a slice needs. Any thread may use it.
+pub(super) struct Workshop<'w> {
+    pub plan: &'w Plan,
+    pub steps: &'w [Step],
+    pub migration: &'w Migration,
+    pub db: PathBuf,
+    pub encoding: String,
+    pub equipment: &'w Equipment,
+    pub functions: &'w Remembered,
+    pub readers: Arc<Readers>,
+    pub cancel: Arc<AtomicBool>,
+}
+
+/// What ends a slice early, apart from a signal.
+#[derive(Clone, Default)]
+pub(super) struct Limit {
+    pub deadline: Option<Instant>,
+    pub leave: Arc<AtomicBool>,
+}
+
+impl Limit {
+    pub fn is_over(&self) -> bool {
+        self.leave.load(Ordering::Relaxed) || self.deadline.is_some_and(|at| Instant::now() > at)
+    }
+}
+
+/// The source rows of a slice.
+#[derive(Clone, Copy)]
+pub(super) enum Input<'i> {
+    /// The rows that a copy reaches from some roots. The rows have the values of the facet, if that selects them.
+    Part(&'i Copy, Selection<'i>, &'i Rows),
+    /// All rows that these copies depend on, and those of the statements that no copy needs if the flag is set.
+    All(&'i [&'i Copy], bool),
+}
+
+/// A private database after the file has run there.
+pub(super) struct Slice {
+    pub conn: Connection,
+    /// For each step, the rows that it has written.
+    pub written: Vec<u64>,
+    /// The rowids that rows had before, if others get new ones.
+    pub given: HashSet<i64>,
+}
+
+/// A statement's failure.
+struct Failed(RunError);
+
+impl From<FunctionError> for Failed {
+    fn from(error: FunctionError) -> Self {
+        Self(error.into())
+    }
+}
+
+impl Workshop<'_> {
+    /// Runs the file on `input`. With `only_schema`, no statement writes rows.
+    ///
+    /// # Errors
+    /// [`RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
+    pub fn compute(&self, input: Input<'_>, only_schema: bool, limit: &Limit) -> Result<Slice> {
+        let objects = &self.plan.objects;
+        let mut uses: BTreeSet<&Use> = match input {
+            Input::Part(copy, ..) => objects[copy.object].uses.iter().collect(),
+            Input::All(copies, _) => {
+                copies.iter().flat_map(|copy| &objects[copy.object].uses).collect()
+            }
+        };
+        if let Input::All(_, true) = input {
+            uses.extend(self.plan.assertions().flat_map(|rows| &rows.uses));
+        }
+        uses.retain(|used| !only_schema || !matches!(used, Use::Operation(at) if matches!(self.plan.operations[*at].role, Role::Rows(_))));
+        let searches = !matches!(input, Input::Part(copy, ..) if copy.flow.nodes.len() == 1);
+        let conn = self.open(matches!(input, Input::All(..)), limit)?;
+        let mut slice = Slice { conn, written: vec![0; self.steps.len()], given: HashSet::new() };
+        let _ = db::absent::has_compared();
+        match input {
+            Input::Part(..) => self.readers.read(|_| self.load(&mut slice, input, searches)),
+            Input::All(..) => self.load(&mut slice, input, searches),
+        }?;
+        self.complete_schema(&slice.conn, &uses, searches)?;
+        self.run(&mut slice, &uses, searches)?;
+        Ok(slice)
+    }
+
+    /// An empty private database with the tables of the sources. It moves to a file once it outgrows its cache.
+    fn open(&self, is_large: bool, limit: &Limit) -> Result<Connection, DbError> {
+        let mut conn = db::open_private("").doing(WHAT)?;
+        let journal =
+            if self.steps.iter().any(|step| step.calls_functions) { "DELETE" } else { "OFF" };
+        let cache = if is_large { 32 << 10 } else { 12 << 10 };
+        conn.pragma_update(None, "encoding", &self.encoding).doing(WHAT)?;
+        conn.execute_batch(&format!("PRAGMA cache_size = -{cache}; PRAGMA journal_mode = {journal}; PRAGMA foreign_keys = OFF")).doing(WHAT)?;
+        self.equipment.equip(&conn)?;
+        db::absent::refuse_collations(&conn).doing(WHAT)?;
+        self.limit(&mut conn, limit)?;
+        conn.execute_batch("BEGIN").doing(WHAT)?;
+        for table in self.plan.definitions.iter().filter(|one| one.kind == "table") {
+            db::absent::naming_functions(&conn, || conn.execute_batch(&table.sql)).doing(WHAT)?;
+        }
+        conn.execute_batch("COMMIT").doing(WHAT)?;
+        Ok(conn)
+    }
+
+    /// Ends the statements of `conn` at a signal, and at `limit`.
+    pub fn limit(&self, conn: &mut Connection, limit: &Limit) -> Result<(), DbError> {
+        let (cancel, limit) = (Arc::clone(&self.cancel), limit.clone());
+        conn.progress_handler(
+            20_000,
+            Some(move || cancel.load(Ordering::Relaxed) || limit.is_over()),
+        )
+        .doing(WHAT)
+    }
+
+    /// Copies the source rows, from one snapshot of the application's database.
+    fn load(&self, slice: &mut Slice, input: Input<'_>, searches: bool) -> Result<()> {
+        db::attach_to_read(&mut slice.conn, &self.db, "live")?;
+        let (conn, sources) = (&slice.conn, &self.plan.sources);
+        conn.execute_batch(
+            "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
+        )
+        .doing(WHAT)?;
+        let load = |source: usize, rows: &str, range: Option<&db::Range>| {
+            let source = &sources[source];
+            let stored = (0..source.columns.len()).filter(|at| !source.columns[*at].is_generated);
+            let columns = list(stored.map(|at| source.column_sql(at)));
+            let sql = format!(
+                "INSERT OR IGNORE INTO main.{} ({columns}) SELECT {columns} FROM {rows}",
+                source.table.sql()
+            );
+            let mut insert = conn.prepare(&sql)?;
+            let bounds =
+                range.into_iter().flat_map(db::Range::parameters).take(insert.parameter_count());
+            insert.execute(params_from_iter(bounds)).map(drop)
+        };
+        let loaded = match input {
+            Input::All(copies, has_assertions) => {
+                let asserted =
+                    self.plan.assertions().filter(|_| has_assertions).flat_map(|rows| &rows.writes);
+                let nodes = asserted
+                    .flat_map(|at| &self.plan.objects[*at].parts)
+                    .flat_map(|part| &part.nodes);
+                let all: BTreeSet<usize> = copies
+                    .iter()
+                    .flat_map(|copy| &copy.flow.nodes)
+                    .chain(nodes)
+                    .map(|node| node.source)
+                    .collect();
+                all.into_iter().try_for_each(|at| {
+                    load(at, &format!("live.{} NOT INDEXED", sources[at].table.sql()), None)
+                })
+            }
+            Input::Part(copy, selection, values) => {
+                fill_values(conn, copy, values).and_then(|()| {
+                    let range =
+                        if let Selection::Range(_, range) = selection { Some(range) } else { None };
+                    copy.flow.nodes.iter().enumerate().try_for_each(|(at, node)| {
+                        let Some(rows) = copy.flow.rows(sources, "live", at, selection) else {
+                            return Ok(());
+                        };
+                        load(
+                            node.source,
+                            &if node.reach == Reach::Any {
+                                format!("{rows} LIMIT 1")
+                            } else {
+                                rows
+                            },
+                            range,
+                        )
+                    })
+                })
+            }
+        };
+        loaded.doing(WHAT).map_err(|error| self.failure(0, error.into()))?;
+        if let Input::Part(
+            Copy { flow: super::flow::Flow { ids: Ids::Mixed(source), .. }, .. },
+            ..,
+        ) = input
+        {
+            let table = &sources[*source].table;
+            let sql = format!("SELECT {} FROM main.{}", table.scan.columns(), table.sql());
+            slice.given = conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect();
+        }
+        copy_bookkeeping(conn, searches)?;
+        Ok(conn
+            .execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
+            .doing(WHAT)?)
+    }
+
+    /// Creates the indexes, views and triggers that the statements need.
+    fn complete_schema(
+        &self,
+        conn: &Connection,
+        uses: &BTreeSet<&Use>,
+        searches: bool,
+    ) -> Result<(), DbError> {
+        for one in &self.plan.definitions {
+            let name = one.name.to_ascii_lowercase();
+            let is_needed = match one.kind.as_str() {
+                "view" => uses.contains(&Use::View(name)),
+                "trigger" => uses.contains(&Use::Trigger(name)),
+                "index" if one.sql.starts_with("CREATE UNIQUE") => true,
+                // An index that needs a function or a collation of the application only makes a search faster.
+                "index" if searches => {
+                    if conn.execute_batch(&one.sql).is_ok() && db::absent::has_compared() {
+                        conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
+                            .doing(WHAT)?;
+                    }
+                    false
+                }
+                _ => false,
+            };
+            if is_needed {
+                db::absent::naming_functions(conn, || conn.execute_batch(&one.sql)).doing(WHAT)?;
+            }
+        }
+        if searches && db::has_table(conn, "sqlite_stat1")? {
+            conn.execute_batch("ANALYZE sqlite_schema").doing(WHAT)?;
+        }
+        db::fire_triggers(conn, true)?;
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
+    }
+
+    fn run(&self, slice: &mut Slice, uses: &BTreeSet<&Use>, searches: bool) -> Result<()> {
+        let (conn, operations) = (&slice.conn, &self.plan.operations);
+        let is_used = |at: usize| uses.contains(&Use::Operation(at));
+        let last = (0..operations.len())
+            .rfind(|at| is_used(*at) && matches!(operations[*at].role, Role::Rows(_)))
+            .unwrap_or(0);
+        for (at, operation) in operations.iter().enumerate() {
+            let runs = match &operation.role {
+                Role::Rows(rows) if self.plan.is_internal(rows) => {
+                    // A counter that the file sets decides the ids of later rows. Nothing else of it shows here.
+                    let _ = (at < last && rows.reads.is_subset(&rows.writes))
+                        .then(|| run_to_end(conn, &operation.sql));
+                    false
+                }
+                Role::Rows(_) => is_used(at),
+                Role::CreateIndex { object, is_unique, .. } => {
+                    at < last
+                        && self.plan.objects[*object].shape.is_some()
+                        && if *is_unique { is_used(at) } else { searches }
+                }
+                Role::Create(used) => uses.contains(used),
+                Role::Define { object, visits_rows } => {
+                    if *visits_rows && !is_used(at) {
+                        clear(conn, &operation.sql)?;
+                    }
+                    self.plan.objects[*object].shape.is_some()
+                }
+                Role::StandIn | Role::DropTable { .. } | Role::DropIndex { .. } | Role::Drop => {
+                    true
+                }
+            };
+            if runs {
+                slice.written[operation.step] += self
+                    .execute(conn, operation)
+                    .map_err(|error| self.failure(operation.step, error))?;
+            }
+        }
+        // Deferred foreign keys are checked now.
+        let step = operations.get(last).map_or(0, |operation| operation.step);
+        conn.execute_batch("COMMIT").doing(WHAT).map_err(|error| self.failure(step, error.into()))
+    }
+
+    /// Runs one operation. Returns how many rows it has written.
+    fn execute(&self, conn: &Connection, operation: &Operation) -> Result<u64> {
+        let statement = &self.steps[operation.step].statement;
+        settings::set_up(conn, statement)?;
+        let run =
+            |sql: &str| db::absent::naming_functions(conn, || run_to_end(conn, sql)).doing(WHAT);
+        let Role::Rows(_) = operation.role else { return Ok(run(&operation.sql).map(|()| 0)?) };
+        let written = self.functions.run(conn, &operation.sql, |sql| {
+            run(sql).map(|()| conn.changes()).map_err(|error| Failed(error.into()))
+        });
+        if db::absent::has_compared() {
+            return Err(RunError::TakenBack { message: db::absent::NEEDS_COLLATION.to_owned() });
+        }
+        settings::restore(conn, statement)?;
+        written.map_err(|Failed(error)| error)
+    }
+
+    /// Names the statement in an error that its rows have caused.
+    fn failure(&self, step: usize, error: RunError) -> RunError {
+        let problem = match error {
+            RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
+                db::expr::plain(&source)
+            }
+            RunError::TakenBack { message } => message,
+            other => return other,
+        };
+        RunError::Statement { at: place(self.migration, &self.steps[step].statement), problem }
+    }
+}
+
+fn fill_values(conn: &Connection, copy: &Copy, values: &Rows) -> rusqlite::Result<()> {
+    if values.is_empty() {
+        return Ok(());
+    }
+    let count = copy.flow.facet.len();
+    conn.execute_batch(&format!(
+        "CREATE TABLE {VALUES} ({})",
+        list((1..=count).map(|n| format!("v{n}")))
+    ))?;
+    let mut insert =
+        conn.prepare(&format!("INSERT INTO {VALUES} VALUES ({})", parameters(count)))?;
+    values.iter().try_for_each(|row| {
+        rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).map(drop)
+    })
+}
+
+/// Copies the counters of `AUTOINCREMENT`, and with `has_statistics` those by which `SQLite` orders its loops.
+fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
+    let has = |schema: &str, name: &str| {
+        conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
+    };
+    let own = "IN (SELECT name FROM main.sqlite_schema)";
+    if has("main", "sqlite_sequence")? && has("live", "sqlite_sequence")? {
+        let sql = format!(
+            "DELETE FROM main.sqlite_sequence; INSERT INTO main.sqlite_sequence SELECT * FROM live.sqlite_sequence WHERE name {own}"
+        );
+        conn.execute_batch(&sql).doing(WHAT)?;
+    }
+    if has_statistics && has("live", "sqlite_stat1")? {
+        let sql = format!(
+            "ANALYZE main.sqlite_schema; INSERT INTO main.sqlite_stat1 SELECT tbl, idx, stat FROM live.sqlite_stat1 WHERE tbl {own}"
+        );
+        conn.execute_batch(&sql).doing(WHAT)?;
+    }
+    Ok(())
+}
+
+/// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.
+fn clear(conn: &Connection, alter: &str) -> Result<(), DbError> {
+    let Ok(tokens) = crate::migration::script::tokens::Tokens::new(alter) else { return Ok(()) };
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false).doing(WHAT)?;
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(WHAT)?;
+    conn.execute_batch(&format!("DELETE FROM {}", ident(&tokens.qualified_name(2).0)))
+        .doing(WHAT)?;
+    db::fire_triggers(conn, true)
+}

@@ -1,0 +1,121 @@
+//! What a database keeps of a cut-over.
+//!
+//! # Format (version 1)
+//! [`State`] is the member `cutover` of the file's ledger. Everything else has a name that begins with
+//! `_dotfill_cut_<n>_`, where `n` is the ledger's number:
+//!
+//! | name | what it is |
+//! |---|---|
+//! | `copy<i>`, `copy<i>_<j>` | a copy, and its indexes |
+//! | `log<s>`, `log<s>_<event>` | the application's writes to a source, and the triggers that record them |
+//! | `index<k>` | an index that the file creates or drops on a table that is not copied |
+//! | `helper_<hash>` | an index by which slices find their rows |
+//! | `suspects` | values that may be duplicates |
+//! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
+//! | `old<k>` | after the switch, the former rows of a table |
+//! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
+
+use serde::{Deserialize, Serialize};
+
+use super::lineage::Sizes;
+use super::undo::Undo;
+
+pub(super) const VERSION: u32 = 1;
+
+/// How far a cut-over is.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Stage {
+    #[default]
+    Copying,
+    Loading,
+    Verifying,
+    CatchingUp,
+    Prepared,
+    /// The file has taken effect.
+    Switched,
+    /// It is given up, and what is ours is being removed.
+    Discarding,
+}
+
+impl Stage {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Copying => "copying",
+            Self::Loading => "loading",
+            Self::Verifying => "verifying",
+            Self::CatchingUp => "catching up",
+            Self::Prepared => "prepared",
+            Self::Switched => "switched",
+            Self::Discarding => "discarding",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub version: u32,
+    pub stage: Stage,
+    /// Whether it is only the steps of a rebuild, in a file that runs in place.
+    pub is_part: bool,
+    /// See [`super::plan::Plan::digest`].
+    pub(super) digest: String,
+    pub(super) sizes: Sizes,
+    pub(super) small: u64,
+    /// The tables that no other migration may change meanwhile.
+    pub tables: Vec<String>,
+    pub(super) copies: Vec<Progress>,
+    /// Whether the statements have run that no copy needs.
+    pub(super) has_asserted: bool,
+    pub(super) is_verified: bool,
+    /// Whether the unique indexes were searched for duplicates.
+    pub(super) is_distinct: bool,
+    /// Whether the copies have fingerprints, so that the switch can be rolled back.
+    pub(super) is_undoable: bool,
+    /// Whether the application has lately written faster than the copies catch up.
+    pub is_falling_behind: bool,
+    /// The fencing token of the last run, if that only prepares: another run may ask it to stop.
+    pub preparing_token: Option<i64>,
+    /// How long the switch has held the write lock, or its rehearsal.
+    pub switch_seconds: Option<f64>,
+    /// When it has switched, in UTC.
+    pub switched_at: Option<String>,
+    /// What a rollback after the switch needs.
+    pub(super) undo: Option<Undo>,
+}
+
+/// How far one copy is.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Progress {
+    /// Whether it is computed range by range, and not whole.
+    pub by_ranges: bool,
+    /// The position up to which it is copied, as text.
+    pub checkpoint: Option<String>,
+    pub is_copied: bool,
+    pub rows_done: u64,
+    pub rows_total: u64,
+}
+
+impl State {
+    /// Whether its copies wait for the switch.
+    pub fn is_open(&self) -> bool {
+        !matches!(self.stage, Stage::Switched | Stage::Discarding)
+    }
+
+    /// Whether it still has tables of its own.
+    pub fn has_tables(&self) -> bool {
+        self.stage != Stage::Switched || self.undo.is_some()
+    }
+
+    /// The rows that are copied, and all rows.
+    pub(super) fn rows(&self) -> (u64, u64) {
+        self.copies.iter().fold((0, 0), |(done, total), one| {
+            (done + one.rows_done.min(one.rows_total), total + one.rows_total)
+        })
+    }
+}
+
+/// The beginning of the names of the cut-over of the file with the number `n`.
+pub(super) fn prefix(n: i64) -> String {
+    format!("_dotfill_cut_{n}_")
+}

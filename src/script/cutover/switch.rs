@@ -1,0 +1,353 @@
+//! The one transaction in which a file takes effect.
+//!
+//! 1. The copies get the last writes.
+//! 2. Each computed table gives its rows to a twin of ours, as does a large table just before it is dropped.
+//! 3. The author's statements run, except those that write computed tables. They take no time on empty tables, and leave
+//!    the schema exactly as they would in one go.
+//! 4. Each computed table gets the b-trees of its copy.
+
+use std::time::Instant;
+
+use rusqlite::Connection;
+
+use super::lineage::{Counter, Kind, Operation, Role};
+use super::plan::{Layout, stored_index};
+use super::run::{Around, Cutover, Site};
+use super::shadow::Shadow;
+use super::slice::Workshop;
+use super::state::Stage;
+use super::storage::{Index, SEARCH_TABLES, retire, retire_search, swapped};
+use super::undo::Undo;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::btree::schema::{self, Object};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::track;
+use crate::migration::script::Temporary;
+use crate::script::analyse::Refusal;
+use crate::script::analyse::references::check_dangling;
+use crate::script::analyse::rehearse::{Step, place, run_to_end, statements};
+use crate::script::analyse::settings;
+use crate::script::in_place::plain;
+use crate::script::ledger::Ledger;
+use crate::script::locked::counts::Counts;
+use crate::script::undo::capture;
+
+const WHAT: &str = "switch to the copies";
+
+impl Cutover<'_, '_, '_> {
+    /// Switches, unless the copies must catch up first. Returns whether it has.
+    pub fn switch(&mut self, around: Option<Around<'_>>) -> Result<bool> {
+        let (site, shop, options, changes) =
+            (self.site, self.shop, self.runner.job.options, self.completed_changes());
+        let keeps_keys = shop.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
+        self.runner.job.turn()?;
+        db::fire_triggers(self.runner.job.conn(), true)?;
+        let mut running = 0;
+        let done = self.runner.transact(|conn, ledger| {
+            let began = Instant::now();
+            if !site.settle(conn, shop, options.sql.skip_errors)? {
+                return Ok(false);
+            }
+            let mut switch = |ledger: &mut Ledger| {
+                Switch { conn, site, shop, options, running: &mut running }.run(ledger)?;
+                changes.iter().try_for_each(|change| change.save(conn))?;
+                let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
+                if let Some(state) = &mut ledger.cutover {
+                    (state.switched_at, state.switch_seconds) =
+                        (Some(now), Some(began.elapsed().as_secs_f64()));
+                }
+                Ok(())
+            };
+            match around {
+                Some(around) => around(conn, ledger, keeps_keys, &mut switch),
+                None => switch(ledger).map(|()| true),
+            }
+        });
+        let done = self.after_failure(done, running)?;
+        Ok(self.runner.job.pace.after_share(done, 0))
+    }
+
+    /// Switches and rolls that back, so that whatever would fail does so now. Returns how long it has taken, unless the
+    /// copies must catch up first.
+    pub fn rehearse_switch(&mut self) -> Result<Option<f64>> {
+        let (site, shop, options) = (self.site, self.shop, self.runner.job.options);
+        let (mut ledger, mut running) = (self.runner.ledger.clone(), 0);
+        db::fire_triggers(self.runner.job.conn(), true)?;
+        let done = self.paced(|conn| {
+            let began = Instant::now();
+            if !site.settle(conn, shop, options.sql.skip_errors)? {
+                return Ok(None);
+            }
+            conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
+            Switch { conn, site, shop, options, running: &mut running }.run(&mut ledger)?;
+            conn.execute_batch(
+                "ROLLBACK TO rehearsal; RELEASE rehearsal; PRAGMA writable_schema = RESET",
+            )
+            .doing(WHAT)?;
+            Ok(Some(began.elapsed().as_secs_f64()))
+        });
+        self.after_failure(done, running)
+    }
+
+    /// Names the step that has failed, and makes the connection forget the schema that was rolled back.
+    fn after_failure<T>(&self, done: Result<T>, step: usize) -> Result<T> {
+        done.map_err(|error| {
+            capture::take_events();
+            let _ = self.runner.job.conn().execute_batch("PRAGMA writable_schema = RESET");
+            plain::failure_of_all(self.shop.migration, &self.shop.steps[step], error)
+        })
+    }
+}
+
+struct Switch<'s> {
+    conn: &'s Connection,
+    site: &'s Site<'s>,
+    shop: &'s Workshop<'s>,
+    options: &'s RunOptions,
+    /// The number of the step that is running.
+    running: &'s mut usize,
+}
+
+impl Switch<'_> {
+    fn run(&mut self, ledger: &mut Ledger) -> Result<()> {
+        let (conn, plan, steps) = (self.conn, self.shop.plan, self.shop.steps);
+        track::drop_all(conn, &self.site.prefix)?;
+        // FTS5 writes what it holds in memory at a savepoint.
+        conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
+        let is_undoable = ledger.cutover.as_ref().is_some_and(|state| state.is_undoable);
+        let highest = self.highest_ids()?;
+        for &object in &plan.computed {
+            if let (Some(name), Kind::Table) =
+                (&plan.objects[object].former_name, &plan.objects[object].kind)
+            {
+                self.retire(object, name)?;
+            }
+        }
+        let (mut counts, mut late) = (Counts::new(steps), Vec::new());
+        let first_record = ledger.last_record(conn)?;
+        for (at, step) in steps.iter().enumerate() {
+            *self.running = at;
+            let operations: Vec<_> =
+                plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
+            if operations.iter().any(|(_, one)| plan.is_late(one)) {
+                late.push(at);
+            } else if !self.replace_step(ledger, step, &operations, &highest)? {
+                plain::run_whole(conn, ledger, step, (&mut counts, is_undoable))?;
+            }
+            // Statements at the end that run afterwards record themselves.
+            if steps[at..].iter().any(|step| step.upkeep().is_none()) {
+                ledger.done.push(step.statement.digest.clone());
+            }
+        }
+        self.exchange()?;
+        for at in late {
+            *self.running = at;
+            plain::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
+        }
+        settings::drop_temporary_objects(conn)?;
+        let undo = is_undoable
+            .then(|| Undo::new(conn, ledger, (self.site, self.shop), first_record))
+            .transpose()?;
+        ledger.verified = ledger.last_record(conn)?;
+        if let Some(state) = &mut ledger.cutover {
+            (state.stage, state.undo, state.is_falling_behind) =
+                (Stage::Switched, undo.flatten(), false);
+        }
+        if statements(self.shop.migration).len()
+            == ledger.done.len()
+                + self.shop.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
+        {
+            crate::script::history::complete(conn, self.shop.migration, self.options)?;
+        }
+        Ok(())
+    }
+
+    /// Moves the rows of a table to a twin of ours. An index of ours that searched them goes with them.
+    fn retire(&self, object: usize, name: &str) -> Result<(), DbError> {
+        let (conn, twin) = (self.conn, format!("{}old{object}", self.site.prefix));
+        let is_ours = |index: &Object| index.name.starts_with(&self.site.prefix);
+        if retire(conn, name, &twin)? {
+            let helpers = Object::of_table(conn, name)?.into_iter().filter(is_ours);
+            return helpers
+                .into_iter()
+                .try_for_each(|index| conn.execute_batch(&format!("DROP INDEX {}", index.name)))
+                .doing(WHAT);
+        }
+        Ok(())
+    }
+
+    /// Does what a step does, if it must not simply run as written. Returns whether it has.
+    fn replace_step(
+        &self,
+        ledger: &mut Ledger,
+        step: &Step,
+        operations: &[(usize, &Operation)],
+        highest: &[Vec<i64>],
+    ) -> Result<bool> {
+        let (conn, plan) = (self.conn, self.shop.plan);
+        let is_kept = |object: usize| !plan.computed.contains(&object) && !plan.is_small(object);
+        let is_computed = operations.iter().any(|(_, one)| plan.is_computed(one));
+        for (number, operation) in operations {
+            let ours = format!("{}index{number}", self.site.prefix);
+            match &operation.role {
+                Role::Define { object, .. } if is_computed => {
+                    let created = plan.objects[*object]
+                        .is_temporary
+                        .then(|| operation.sql.replacen("CREATE", "CREATE TEMP", 1));
+                    let name = crate::script::analyse::rehearse::cut(&step.sql).table;
+                    match created.filter(|_| step.statement.temporary == Temporary::Target) {
+                        Some(sql) => run_to_end(conn, &sql).doing(WHAT)?,
+                        None => plain::change_schema(conn, ledger, step, Some(&name), &|conn| {
+                            run_to_end(conn, &operation.sql)
+                        })?,
+                    }
+                }
+                Role::Rows(rows) if is_computed => {
+                    rows.counters
+                        .iter()
+                        .zip(&highest[*number])
+                        .try_for_each(|(counter, id)| self.raise(counter, *id))?;
+                }
+                Role::CreateIndex { object, name, .. }
+                    if is_kept(*object) && Object::named(conn, &ours)?.is_some() =>
+                {
+                    return self
+                        .rename_index(ledger, step, (&ours, name), stored_index(&operation.sql, ""))
+                        .map(|()| true);
+                }
+                Role::DropIndex { object, name }
+                    if is_kept(*object) && plan.objects[*object].source.is_some() =>
+                {
+                    let Some(index) = Object::named(conn, name)? else { continue };
+                    let twin = Index::read(conn, &index.table, &index)?.twin(&ours, &index.table);
+                    return self.rename_index(ledger, step, (name, &ours), twin.sql).map(|()| true);
+                }
+                Role::DropTable { object }
+                    if step.ddl().is_some() && plan.objects[*object].former_name.is_some() =>
+                {
+                    let one = &plan.objects[*object];
+                    if matches!(one.kind, Kind::Foreign) {
+                        retire_search(
+                            conn,
+                            &one.name,
+                            &format!("{}old{object}", self.site.prefix),
+                        )?;
+                    } else if !plan.computed.contains(object) {
+                        if let Some(Refusal(problem)) = check_dangling(conn, step, |_| true)? {
+                            return Err(RunError::Blocked {
+                                at: place(self.shop.migration, &step.statement),
+                                problem,
+                            });
+                        }
+                        is_kept(*object).then(|| self.retire(*object, &one.name)).transpose()?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(is_computed)
+    }
+
+    /// Gives an index another name and text in place of running `step`, and records how `step` is undone.
+    fn rename_index(
+        &self,
+        ledger: &mut Ledger,
+        step: &Step,
+        (from, to): (&str, &str),
+        sql: String,
+    ) -> Result<()> {
+        let index = Object::named(self.conn, from)?.map(|index| Object {
+            name: to.to_owned(),
+            sql: Some(sql),
+            ..index
+        });
+        plain::change_schema(self.conn, ledger, step, None, &|_| Ok(()))?;
+        Ok(schema::write(self.conn, &Vec::from_iter(index))?)
+    }
+
+    /// For each counter of each operation, the highest id that its `INSERT` has stored.
+    fn highest_ids(&self) -> Result<Vec<Vec<i64>>, DbError> {
+        let plan = self.shop.plan;
+        let highest = |counter: &Counter| {
+            let copy = self.site.shadows.iter().find(|shadow| shadow.copy.object == counter.object);
+            let copy = copy.map(|shadow| (shadow.name.clone(), &shadow.copy.shape.table));
+            let source =
+                counter.source.map(|at| &plan.sources[at].table).map(|table| (table.sql(), table));
+            let ids = copy.into_iter().chain(source).map(|(name, table)| {
+                self.conn.value(
+                    WHAT,
+                    &format!("SELECT coalesce(max({}), 0) FROM main.{name}", table.scan.columns()),
+                    [],
+                )
+            });
+            ids.collect::<Result<Vec<i64>, _>>().map(|ids| ids.into_iter().fold(0, i64::max))
+        };
+        let of = |operation: &Operation| match &operation.role {
+            Role::Rows(rows) => rows.counters.iter().map(highest).collect(),
+            _ => Ok(Vec::new()),
+        };
+        plan.operations.iter().map(of).collect()
+    }
+
+    /// Does to `sqlite_sequence` what an `INSERT` of ids up to `highest` does.
+    fn raise(&self, counter: &Counter, highest: i64) -> Result<(), DbError> {
+        if self.shop.plan.objects[counter.object].is_temporary {
+            return Ok(());
+        }
+        plain::start_counter(self.conn, &counter.name)?;
+        self.conn
+            .run(
+                WHAT,
+                "UPDATE main.sqlite_sequence SET seq = ?2 WHERE name = ?1 AND seq < ?2",
+                (&counter.name, highest),
+            )
+            .map(drop)
+    }
+
+    /// Gives each computed table the b-trees of its copy.
+    fn exchange(&self) -> Result<(), DbError> {
+        let (conn, mut rows) = (self.conn, Vec::new());
+        conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
+        for shadow in &self.site.shadows {
+            let name = &shadow.copy.name;
+            match &shadow.copy.kind {
+                Layout::Table(storage) => {
+                    rows.extend(storage.exchanged(conn, name, &shadow.name)?)
+                }
+                Layout::Search(_) => {
+                    for inner in SEARCH_TABLES {
+                        let (own, ours) =
+                            (format!("{name}_{inner}"), format!("{}_{inner}", shadow.name));
+                        if Object::named(conn, &own)?.is_some() {
+                            rows.extend(swapped(conn, &own, &ours)?);
+                        }
+                    }
+                }
+            }
+        }
+        if rows.is_empty() {
+            return Ok(());
+        }
+        schema::write(conn, &rows)?;
+        self.site.shadows.iter().try_for_each(|shadow| self.move_helper(shadow))?;
+        self.site.shadows.iter().try_for_each(|shadow| {
+            conn.has(WHAT, &format!("SELECT 1 FROM main.{}", ident(&shadow.copy.name)), [])
+                .map(drop)
+        })
+    }
+
+    /// Lets an index by which slices have searched a copy follow its rows, until it is dropped.
+    fn move_helper(&self, shadow: &Shadow<'_>) -> Result<(), DbError> {
+        let (conn, table) = (self.conn, &shadow.copy.name);
+        let is_helper =
+            |index: &Object| index.name.starts_with(&format!("{}helper", self.site.prefix));
+        let Some(helper) = Object::of_table(conn, &shadow.name)?.into_iter().find(is_helper) else {
+            return Ok(());
+        };
+        let sql = Index::read(conn, &shadow.name, &helper)?.twin(&helper.name, table).sql;
+        let last = "UPDATE main.sqlite_schema SET rowid = (SELECT max(rowid) + 1 FROM main.sqlite_schema), tbl_name = ?2, sql = ?3 WHERE rowid = ?1";
+        schema::edit(conn, || conn.execute(last, (helper.rowid, table, sql)).map(drop))
+    }
+}

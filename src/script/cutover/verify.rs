@@ -1,0 +1,187 @@
+//! Compares every row of the copies with what it should hold.
+//!
+//! A copy that was computed range by range is computed again, in slices with other bounds. A row may differ only if the
+//! write log explains that. Any other copy, and one with random values or the user's functions, is read back as it is
+//! written. The last round compares the newest rows of a table with BLOB columns once more.
+
+use std::collections::HashSet;
+
+use super::lineage::Use;
+use super::plan::Copy;
+use super::rows::{self, Change, Rows};
+use super::run::Cutover;
+use super::shadow::Shadow;
+use super::slice::Limit;
+use super::state::Stage;
+use super::write_log::{self, Dirty};
+use crate::db::{Doing, Range, Splitter};
+use crate::job::error::{Result, RunError};
+use crate::job::monitor;
+use crate::job::ordered::{HandOut, ordered};
+
+impl Cutover<'_, '_, '_> {
+    /// Whether computing a copy again would pay for calls that an earlier run has made.
+    fn calls_functions(&self, copy: &Copy) -> bool {
+        let plan = self.shop.plan;
+        let calls = |at: &usize| self.shop.steps[plan.operations[*at].step].calls_functions;
+        plan.objects[copy.object]
+            .uses
+            .iter()
+            .any(|used| matches!(used, Use::Operation(at) if calls(at)))
+    }
+
+    /// Whether computing a copy again costs no calls, and gives the same rows.
+    pub fn is_repeatable(&self, copy: &Copy) -> bool {
+        let plan = self.shop.plan;
+        let differs = |at: &usize| plan.volatile.contains(at);
+        !self.calls_functions(copy)
+            && !plan.objects[copy.object]
+                .uses
+                .iter()
+                .any(|used| matches!(used, Use::Operation(at) if differs(at)))
+    }
+
+    /// Fails unless a range of a copy has exactly `rows`.
+    pub fn read_back(&self, shadow: &Shadow<'_>, range: &Range, rows: &Rows) -> Result<()> {
+        let stored = shadow.read_range(self.runner.job.conn(), &shadow.name, range)?;
+        check_same(
+            self.runner.job.id(),
+            shadow,
+            &rows::difference(&stored, rows, shadow.key, false),
+        )
+    }
+
+    pub fn verify_all(&mut self) -> Result<()> {
+        if self.state().is_verified {
+            return Ok(());
+        }
+        self.enter(Stage::Verifying)?;
+        let is_waiting = |at: &usize| {
+            self.state().copies[*at].by_ranges && !self.calls_functions(&self.shop.plan.copies[*at])
+        };
+        for at in (0..self.site.shadows.len()).filter(is_waiting).collect::<Vec<_>>() {
+            // A write through a BLOB handle fires no trigger. What is wrong again after its repair has another cause.
+            let keys = self.unexplained(at)?;
+            if !keys.is_empty() {
+                self.recompute(at, &keys)?;
+                let keys = self.unexplained(at)?;
+                let wrong: Vec<Change> =
+                    keys.iter().map(|key| Change::Delete(key.to_vec())).collect();
+                check_same(self.runner.job.id(), &self.site.shadows[at], &wrong)?;
+            }
+        }
+        self.update(|state| state.is_verified = true)
+    }
+
+    /// The keys of the rows of a copy that differ from a new computation, although no recorded write affects them.
+    fn unexplained(&mut self, at: usize) -> Result<Rows> {
+        let mut keys = self.differing(at)?;
+        if keys.is_empty() {
+            return Ok(Rows::default());
+        }
+        self.build_helpers()?;
+        let logs: Vec<_> = self.site.logs.iter().map(|log| (log, i64::MAX)).collect();
+        let dirty = self.shop.readers.read_long(|conn| {
+            self.shop.equipment.equip(conn)?;
+            let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+            Ok(write_log::dirty(
+                &snapshot,
+                &self.shop.plan.sources,
+                self.site.shadows[at].copy,
+                &logs,
+            )?)
+        })?;
+        match dirty {
+            Dirty::All => keys.clear(),
+            Dirty::Values(values) => values.iter().for_each(|key| _ = keys.remove(key)),
+        }
+        Ok(keys.iter().map(Vec::as_slice).collect())
+    }
+
+    fn differing(&mut self, at: usize) -> Result<HashSet<Vec<u8>>> {
+        let (shop, shadow, skips) =
+            (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
+        let (rows, threads, limit) =
+            (self.slice_rows() * 3 / 2 + 1, self.runner.job.threads(), Limit::default());
+        self.runner.job.pace.stage(
+            monitor::Stage::Verifying,
+            0,
+            self.runner.ledger.cutover.as_ref().map_or(0, |state| state.copies[at].rows_total),
+        );
+        let cut = |hand_out: HandOut<'_, Range>| {
+            let end = shop.readers.split(
+                Splitter::new(shop.root_table(shadow.copy), rows, None).weighing(8),
+                hand_out,
+            )?;
+            hand_out(Range { rows: 0, ..Range::beyond(end) });
+            Ok(())
+        };
+        // Of rows with random values, only the columns that derive from the source row alone can be compared.
+        let (is_repeatable, values) = (
+            self.is_repeatable(shadow.copy),
+            &shop.plan.objects[shadow.copy.object].parts[0].values,
+        );
+        let is_wrong = |change: &&Change| match change {
+            _ if is_repeatable => true,
+            Change::Update { old, new } => {
+                let mut cells = rows::cells(old).zip(rows::cells(new)).zip(&shadow.copy.columns);
+                cells.any(|((old, new), at)| old.1 != new.1 && values[*at].rooted().is_some())
+            }
+            Change::Insert(_) | Change::Delete(_) => {
+                shop.plan.objects[shadow.copy.object].parts[0].is_exact
+            }
+        };
+        let work = |range: Range| {
+            let piece = shop.piece(shadow, &range, skips, &limit)?;
+            let stored =
+                shop.readers.read(|conn| Ok(shadow.read_range(conn, &shadow.name, &range)?))?;
+            Ok((
+                range.rows,
+                rows::difference(&stored, &piece.rows, shadow.key, false),
+                piece.failure,
+            ))
+        };
+        std::thread::scope(|scope| {
+            let (mut results, mut keys) =
+                (ordered(scope, (threads, threads + 2), &cut, &work)?, HashSet::new());
+            let compared = (|| loop {
+                self.await_next(&mut results)?;
+                let Some((rows, changes, failure)) = results.next().transpose()? else {
+                    return Ok(());
+                };
+                if let Some(failure) = failure.filter(|_| !shop.may_fail_falsely(shadow.copy)) {
+                    return Err(failure.into());
+                }
+                keys.extend(
+                    changes.iter().filter(is_wrong).map(|change| key_of(shadow, change).to_vec()),
+                );
+                self.runner.job.pace.passed(rows);
+            })();
+            limit.leave.store(true, std::sync::atomic::Ordering::Relaxed);
+            compared.map(|()| keys)
+        })
+    }
+}
+
+fn key_of<'c>(shadow: &Shadow<'_>, change: &'c Change) -> &'c [u8] {
+    let (Change::Delete(row) | Change::Insert(row) | Change::Update { new: row, .. }) = change;
+    rows::split(row, shadow.key).0
+}
+
+/// Fails if a copy needs any of `changes` although it has just been written.
+pub(super) fn check_same(id: &str, shadow: &Shadow<'_>, changes: &[Change]) -> Result<()> {
+    let Some(first) = changes.first() else { return Ok(()) };
+    Err(RunError::Unverified {
+        migration: id.to_owned(),
+        rows: changes.len() as u64,
+        example: Some(format!(
+            "row ({}) of the copy of table {}",
+            rows::position(key_of(shadow, first)),
+            shadow.in_slice()
+        )),
+        diverged: false,
+        remedy: format!(
+            "the application's tables are unchanged; pause writes through BLOB handles and repeat the command, or discard the copy with `dotfill rollback {id} --db FILE`"
+        ),
+    })
+}

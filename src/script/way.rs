@@ -1,0 +1,330 @@
+//! Chooses how a file runs: in place, by a cut-over, or locked. A new way to run a file is chosen here.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+use serde::{Deserialize, Serialize};
+
+use super::analyse::Refusal;
+use super::analyse::rehearse::{Step, place, refused};
+use super::cutover::{self, Outcome, Survey};
+use super::in_place::replicated;
+use super::ledger::Ledger;
+use super::locked::{self, Locked};
+use super::run::Runner;
+use crate::compat::{self, Release};
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Ddl, Temporary};
+
+words! {
+    /// How a SQL file runs.
+    pub(crate) enum Way {
+        /// The application sees each batch.
+        InPlace = "in place",
+        /// The application sees nothing, and then everything.
+        CutOver = "cut-over",
+        /// Other writers wait for the whole file.
+        Locked = "locked",
+    }
+}
+
+/// The way of a file, and what has decided it.
+pub(crate) struct Choice {
+    pub way: Way,
+    /// The line of the deciding statement, unless an option or an earlier run has decided.
+    pub line: Option<usize>,
+    /// A clause that follows "because".
+    pub reason: String,
+    /// The plan of a cut-over.
+    pub survey: Option<Survey>,
+}
+
+/// What the ledger keeps of a [`Choice`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Recorded {
+    pub way: String,
+    pub line: Option<usize>,
+    pub reason: String,
+}
+
+impl Choice {
+    pub fn recorded(&self) -> Recorded {
+        Recorded { way: self.way.to_string(), line: self.line, reason: self.reason.clone() }
+    }
+
+    fn new(way: Way, step: Option<&Step>, reason: impl Into<String>) -> Self {
+        let (line, reason) = (step.map(|step| step.statement.line), reason.into());
+        let reason = line.map_or_else(|| reason.clone(), |line| format!("line {line} {reason}"));
+        Self { way, line, reason, survey: None }
+    }
+}
+
+/// Why a statement is not known to be safe in place, beside an application. `earlier` are the statements before it.
+fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
+    let has = |words: &str| {
+        Tokens::new(&step.sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.is_any(at, words)))
+    };
+    let is_new = |table: &str| {
+        let creates = |ddl| matches!(ddl, Ddl::Create { kind, name } if kind == "table" && name.eq_ignore_ascii_case(table));
+        earlier.iter().any(|step| step.is_effective && step.schema_change().is_some_and(creates))
+    };
+    let why = match (&step.statement.action, step.ddl()) {
+        _ if step.statement.temporary != Temporary::No => "uses a temporary object",
+        _ if step.not_in_place.is_some() || step.prefers_one_transaction => {
+            "needs the file to be one transaction"
+        }
+        (Action::Rows, _) if has("'rebuild'") && locked::estimate::is_search_command(&step.sql) => {
+            "builds a search index anew"
+        }
+        (Action::Rows | Action::Header(_) | Action::Afterwards(_) | Action::Other, _) => {
+            return None;
+        }
+        _ if !step.is_effective => return None,
+        (_, Some(Ddl::Create { kind, .. })) if kind == "table" || kind == "view" => return None,
+        (_, Some(Ddl::Create { kind, .. })) if kind == "index" => {
+            let is_on_new_table =
+                super::plan::sample::indexed_table(step).is_some_and(|table| is_new(&table));
+            return (has("unique") && !is_on_new_table).then(|| "adds a unique index".to_owned());
+        }
+        (_, Some(Ddl::AddColumn { table, .. })) if !has("check") || is_new(table) => return None,
+        (_, Some(Ddl::AddColumn { .. } | Ddl::Alter { .. })) => "changes a constraint",
+        (_, Some(Ddl::Create { kind, .. })) => return Some(format!("creates a {kind}")),
+        (_, Some(Ddl::Drop { kind, .. })) => {
+            return Some(format!("drops {} {kind}", if kind == "index" { "an" } else { "a" }));
+        }
+        (_, Some(Ddl::DropColumn { .. })) => "drops a column",
+        (_, Some(Ddl::RenameTable { .. })) => "renames a table",
+        (_, Some(Ddl::RenameColumn { .. })) => "renames a column",
+        (Action::Schema(_), None) => "changes the schema",
+    };
+    Some(why.to_owned())
+}
+
+/// Why a file runs in place whatever its statements are, if it does.
+fn forced_in_place<'s>(
+    conn: &Connection,
+    id: &str,
+    ledger: &Ledger,
+    steps: &'s [Step],
+    options: &RunOptions,
+) -> Result<Option<(Option<&'s Step>, &'static str)>> {
+    let sql = &options.sql;
+    for step in steps {
+        if replicated::written(conn, step)?.is_some() {
+            return Ok(Some((Some(step), "writes a replicated table")));
+        }
+    }
+    let has_begun = ledger.current.is_some()
+        || !ledger.watches.is_empty()
+        || ledger.cutover.as_ref().is_some_and(|state| state.is_open() && state.is_part)
+        || compat::rebuilds::is_open(conn, id)?;
+    let has_other_way = steps.iter().any(|step| step.not_in_place.is_some());
+    Ok(Some((
+        None,
+        match () {
+            () if has_begun => "it has begun that way",
+            () if sql.in_place => "--in-place asks for that",
+            () if options.follows_rows() || ledger.follows => "--follow applies its updates again",
+            () if sql.is_atomic() || has_other_way => return Ok(None),
+            () if sql.drop_anyway => "--drop-anyway asks for that",
+            () if Release::Third.is_selected() => {
+                "DOTFILL_COMPAT selects the ways of an earlier release"
+            }
+            () => return Ok(None),
+        },
+    )))
+}
+
+/// Chooses the way of `steps`, which are the ledger's next statements. `schema` is an empty database with the schema
+/// that they find, if that is not the one of `conn`. Refuses a way that cannot be taken now.
+pub(crate) fn choose(
+    (conn, schema): (&Connection, Option<&Connection>),
+    migration: &Migration,
+    ledger: &Ledger,
+    steps: &[Step],
+    options: &RunOptions,
+) -> Result<Choice> {
+    let refusal =
+        |step: &Step, problem: String| Err(refused(migration, &step.statement, Refusal(problem)));
+    let has_begun = ledger.is_cutting_over();
+    let Some(first) = steps.first() else {
+        return Ok(Choice::new(Way::InPlace, None, "nothing is left to run"));
+    };
+    if !has_begun
+        && let Some((step, reason)) =
+            forced_in_place(conn, migration.id.as_str(), ledger, steps, options)?
+    {
+        let choice = Choice::new(Way::InPlace, step, reason);
+        if options.sql.is_atomic() {
+            let remedy = if step.is_some() { "" } else { "roll it back first, or " };
+            return refusal(
+                step.unwrap_or(first),
+                format!(
+                    "the file cannot take effect at one moment, because {}; {remedy}leave out --atomic and --prepare",
+                    choice.reason
+                ),
+            );
+        }
+        let impossible = steps.iter().find_map(|step| Some((step, step.not_in_place.clone()?)));
+        return impossible.map_or(Ok(choice), |(step, Refusal(problem))| refusal(step, problem));
+    }
+    let deciding = steps
+        .iter()
+        .enumerate()
+        .find_map(|(at, step)| Some((step, why_not_in_place(step, &steps[..at])?)));
+    let choice = match deciding {
+        Some((step, why)) => Choice::new(Way::CutOver, Some(step), why),
+        None if has_begun => Choice::new(Way::CutOver, None, "it has begun that way"),
+        None if options.sql.is_atomic() => Choice::new(
+            Way::CutOver,
+            None,
+            if options.sql.prepare { "--prepare asks for that" } else { "--atomic asks for that" },
+        ),
+        None => {
+            return Ok(Choice::new(
+                Way::InPlace,
+                None,
+                "it only adds to the schema and writes rows",
+            ));
+        }
+    };
+    let locks = |step: &Step, why: String| {
+        let choice = Choice::new(Way::Locked, Some(step), format!("has no online way: {why}"));
+        match () {
+            () if options.sql.prepare => refusal(
+                step,
+                format!(
+                    "the file cannot be prepared, because {}; leave out --prepare",
+                    choice.reason
+                ),
+            ),
+            () if !locked::can_run(conn, ledger, steps)? => refusal(
+                step,
+                format!(
+                    "{}, and your functions are never called under the lock; split the file, or pass --in-place",
+                    choice.reason
+                ),
+            ),
+            () => Ok(choice),
+        }
+    };
+    if let Some(step) = steps.iter().find(|step| step.is_locked_only()) {
+        return locks(step, "it writes sqlite_schema".to_owned());
+    }
+    let survey = match Survey::new((conn, schema), ledger, steps, options) {
+        Err(RunError::Db(error)) if error.is_row_error() => {
+            return locks(first, format!("the file cannot run on a copy ({error})"));
+        }
+        survey => survey?,
+    };
+    let counting = steps
+        .iter()
+        .position(|step| locked::counts::first_call(&step.sql).is_some())
+        .filter(|_| !survey.plan.copies.is_empty());
+    if let Some((at, why)) = survey
+        .plan
+        .obstacle
+        .clone()
+        .or(counting.map(|at| (at, "it depends on the order of all writes".to_owned())))
+    {
+        return locks(&steps[at], why);
+    }
+    match survey.why_not_now(conn, ledger)? {
+        Some(why) if has_run_locked(steps) && options.sql.max_lock.is_none() => locks(first, why),
+        Some(why) => {
+            refusal(steps.iter().find(|step| step.batched().is_some()).unwrap_or(first), why)
+        }
+        None => Ok(Choice { survey: Some(survey), ..choice }),
+    }
+}
+
+/// Whether release 30d5802 ran all of these statements under the lock.
+fn has_run_locked(steps: &[Step]) -> bool {
+    steps.iter().all(|step| step.batched().is_none())
+}
+
+/// Runs `steps` so that they take effect at one moment, in the way of `choice`.
+pub(super) fn run_at_one_moment(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    choice: Choice,
+) -> Result<()> {
+    let options = runner.job.options;
+    let is_staged = runner.job.pace.tuning().stage_percent.is_some_and(|percent| percent < 100.0);
+    let Some(mut survey) = choice.survey else {
+        if is_staged {
+            return Err(RunError::Stopped(Stop::Stage(
+                "--stage stops before a file that runs locked".to_owned(),
+            )));
+        }
+        return run_locked(runner, steps, choice.line, &choice.reason);
+    };
+    let has_begun = runner.ledger.cutover.as_ref().is_some_and(cutover::State::is_open);
+    if survey.plan.is_trivial() && !options.sql.prepare && !is_staged && !has_begun {
+        let error = match locked::run(runner, steps, None) {
+            Err(error @ RunError::Statement { .. })
+                if runner.ledger.done.len() == steps[0].position =>
+            {
+                error
+            }
+            done => return done.map(drop),
+        };
+        // Slices can name the row, and skip it.
+        survey = Survey::copying_all(runner.job.conn(), &runner.ledger, steps, options)?;
+        if survey.plan.obstacle.is_some()
+            || survey.plan.is_trivial()
+            || steps.iter().any(|step| locked::counts::first_call(&step.sql).is_some())
+        {
+            return Err(error);
+        }
+    }
+    match cutover::run(runner, steps, &survey, None)? {
+        Outcome::Switched => super::afterwards::run(runner, steps),
+        Outcome::Overtaken => {
+            let (step, why) = survey.why_overtaken();
+            let line = steps[step].statement.line;
+            run_locked(
+                runner,
+                steps,
+                Some(line),
+                &format!("line {line} cannot catch up with the application's writes: {why}"),
+            )
+        }
+    }
+}
+
+/// Runs `steps` under the lock if that is short enough, or if nobody would notice.
+fn run_locked(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    line: Option<usize>,
+    reason: &str,
+) -> Result<()> {
+    let (options, conn) = (&runner.job.options.sql, runner.job.conn());
+    let is_unlimited =
+        options.max_lock.is_none() && (has_run_locked(steps) || !runner.job.pace.has_company());
+    let (limit, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
+    let can_run = locked::can_run(conn, &runner.ledger, steps)?;
+    if can_run && (is_unlimited || !limit.is_zero() && needed < limit * 2) {
+        runner.ledger.way =
+            Some(Recorded { way: Way::Locked.to_string(), line, reason: reason.to_owned() });
+        if locked::run(runner, steps, Some(limit).filter(|_| !is_unlimited))? == Locked::Done {
+            return Ok(());
+        }
+        needed = needed.max(limit * 2);
+    }
+    let step = steps.iter().find(|step| Some(step.statement.line) == line).unwrap_or(&steps[0]);
+    let needed = locked::sufficient(needed.max(Duration::from_millis(1)));
+    let allow = if can_run {
+        format!("allow a pause of the application's writes with --max-lock {needed}, ")
+    } else {
+        String::new()
+    };
+    let problem = format!(
+        "{reason}; nothing has changed: {allow}run the file while the application writes nothing, or pass --in-place"
+    );
+    Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
+}

@@ -1,0 +1,206 @@
+//! Random chains of statements over random schemas, beside an application that writes at random after every commit. The
+//! model is a second database that gets the same writes, and the file in one go at the moment of the switch.
+//! `DOTFILL_TEST_FILES=N` tries more seeds, from `DOTFILL_TEST_SEED` on.
+
+use std::path::Path;
+
+use dotfill::engine;
+use rusqlite::Connection;
+
+use crate::random_files_end_as_in_one_go::Dice;
+use crate::scene::{AfterCommit, Scene, connect, contents};
+
+const KEYS: [&str; 4] = [
+    "(k INTEGER PRIMARY KEY, g INT, v INT, s TEXT)",
+    "(k INTEGER PRIMARY KEY AUTOINCREMENT, g INT, v INT, s TEXT COLLATE NOCASE)",
+    "(k INT PRIMARY KEY NOT NULL, g INT, v INT, s TEXT)",
+    "(k INT PRIMARY KEY, g INT, v INT, s TEXT) WITHOUT ROWID",
+];
+const ACTIONS: [&str; 4] = [
+    "",
+    "REFERENCES a (k) ON DELETE CASCADE ON UPDATE CASCADE",
+    "REFERENCES a (k) ON DELETE SET NULL",
+    "",
+];
+const EXTRAS: [&str; 6] = [
+    "CREATE INDEX a_g ON a (g)",
+    "CREATE INDEX b_a ON b (a)",
+    "CREATE INDEX a_s ON a (lower(s) DESC) WHERE v > 3",
+    "CREATE TRIGGER audit AFTER UPDATE OF v ON a BEGIN INSERT INTO log VALUES (NEW.k, OLD.v); END",
+    "CREATE TRIGGER touch AFTER UPDATE OF a ON b BEGIN UPDATE b SET w = w + 1 WHERE id = NEW.id; END",
+    "CREATE TRIGGER tally AFTER DELETE ON b BEGIN UPDATE a SET g = g + 1 WHERE k = OLD.a; END",
+];
+
+/// `@` is a definition of `a`, and `#` a number that no other statement of the file has.
+const STATEMENTS: [&str; 34] = [
+    "UPDATE a SET v = v * 2 WHERE g < 20",
+    "UPDATE a SET s = lower(s)",
+    "UPDATE a SET g = (SELECT count(*) FROM b WHERE b.a = a.k)",
+    "UPDATE a SET v = (SELECT sum(w) FROM b WHERE a = k) WHERE s > 'a'",
+    "UPDATE a SET s = (SELECT name FROM c WHERE code = v)",
+    "UPDATE a SET v = (SELECT p.g FROM a AS p WHERE p.k = a.g)",
+    "UPDATE a SET v = (SELECT max(g) FROM a AS p WHERE p.s = a.s)",
+    "UPDATE a SET k = k + 1000",
+    "UPDATE b SET w = a.v FROM a WHERE a.k = b.a",
+    "UPDATE b SET w = w + (a IN (SELECT g FROM a WHERE v > 2))",
+    "UPDATE a SET v = t.n FROM (SELECT g, count(*) AS n FROM a GROUP BY g) AS t WHERE t.g = a.g",
+    "UPDATE a SET v = r.n FROM (SELECT k, row_number() OVER (PARTITION BY s ORDER BY k) AS n FROM a) AS r WHERE r.k = a.k",
+    "UPDATE a SET v = v - (SELECT max(w) FROM b)",
+    "DELETE FROM a WHERE v % 3 = 0",
+    "DELETE FROM a WHERE k NOT IN (SELECT min(k) FROM a GROUP BY g, s)",
+    "DELETE FROM a WHERE EXISTS (SELECT 1 FROM a AS p WHERE p.s = a.s AND p.k < a.k); CREATE UNIQUE INDEX u# ON a (s)",
+    "DELETE FROM b WHERE a NOT IN (SELECT k FROM a WHERE v > 1)",
+    "DELETE FROM a WHERE g NOT IN (SELECT w FROM b)",
+    "DELETE FROM b WHERE NOT EXISTS (SELECT 1 FROM a JOIN c ON code = v WHERE k = b.a)",
+    "ALTER TABLE a ADD COLUMN x# INT DEFAULT 7; UPDATE a SET x# = v + x# WHERE g > 4",
+    "ALTER TABLE b ADD COLUMN y# TEXT; UPDATE b SET y# = w || '!'; ALTER TABLE b DROP COLUMN w; ALTER TABLE b RENAME y# TO w",
+    "CREATE TABLE n# @; INSERT INTO n# SELECT k, g, coalesce(v, 0), s FROM a; DROP TABLE a; ALTER TABLE n# RENAME TO a",
+    "CREATE TEMP TABLE h# AS SELECT k, g, v, s FROM a; DROP TABLE a; CREATE TABLE a @; INSERT INTO a SELECT * FROM h#",
+    "CREATE TABLE n# (g INT, n INT, top INT); INSERT INTO n# SELECT g, count(*), max(v) FROM a GROUP BY g HAVING count(*) > 1",
+    "CREATE TABLE n# AS SELECT DISTINCT g, lower(s) AS s FROM a",
+    "CREATE TABLE n# (s TEXT PRIMARY KEY, k INT) WITHOUT ROWID; INSERT OR IGNORE INTO n# SELECT s, k FROM a ORDER BY k",
+    "CREATE TABLE n# (g INT UNIQUE, n INT); INSERT INTO n# SELECT g, 1 FROM a WHERE g > 0 ON CONFLICT (g) DO UPDATE SET n = n + 1",
+    "CREATE TABLE n# (k INT, e); INSERT INTO n# SELECT k, value FROM a, json_each(json_array(g, v))",
+    "CREATE TABLE n# AS SELECT b.id, a.s, c.name FROM b LEFT JOIN a ON a.k = b.a LEFT JOIN c ON c.code = a.v",
+    "CREATE TABLE n# AS SELECT k, v FROM a UNION SELECT id, w FROM b",
+    "INSERT INTO log SELECT k, v FROM a WHERE g < 9; DELETE FROM a WHERE g < 9",
+    "CREATE TEMP TABLE h# AS SELECT g, min(k) AS first FROM a GROUP BY g; UPDATE b SET w = (SELECT first FROM h# WHERE g = b.w)",
+    "INSERT OR IGNORE INTO c VALUES (50, 'new'); UPDATE c SET name = upper(name)",
+    "CREATE INDEX i# ON b (w, a)",
+];
+
+fn schema(dice: &mut Dice) -> String {
+    let extras: Vec<&str> = EXTRAS.into_iter().filter(|_| dice.below(3) == 0).collect();
+    format!(
+        "CREATE TABLE a {}; CREATE TABLE b (id INTEGER PRIMARY KEY, a INT {}, w INT);
+         CREATE TABLE c (code INTEGER PRIMARY KEY, name TEXT); CREATE TABLE log (k INT, v INT);
+         CREATE TEMP TABLE n AS WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 110) SELECT x FROM c;
+         INSERT INTO a SELECT x * 2, nullif(x * 7 % 41, 5), x % 9, iif(x % 2, 'S', 's') || nullif(x % 47, 3) FROM n;
+         INSERT INTO b SELECT x * 3, nullif((x * 13 % 90 + 1) * 2, 20), x % 31 FROM n;
+         INSERT INTO c SELECT x, 'c' || x FROM n WHERE x < 7; {}",
+        dice.pick(&KEYS),
+        dice.pick(&ACTIONS),
+        extras.join("; ")
+    )
+}
+
+/// Two to six entries of [`STATEMENTS`] that run on `schema`, and a last statement that shows the switch.
+fn file(dice: &mut Dice, schema: &str) -> String {
+    let conn = Connection::open_in_memory().expect("memory");
+    conn.execute_batch(schema).expect(schema);
+    let mut statements: Vec<String> = (0..2 + dice.below(5))
+        .map(|number| {
+            dice.pick(&STATEMENTS).replace('@', dice.pick(&KEYS)).replace('#', &number.to_string())
+        })
+        .collect();
+    // A DROP TABLE of dotfill's never cascades.
+    let keys = if statements.iter().any(|sql| sql.contains("DROP TABLE")) { "OFF" } else { "ON" };
+    conn.pragma_update(None, "foreign_keys", keys).expect("a pragma");
+    statements.retain(|sql| {
+        let runs = conn.execute_batch(&format!("BEGIN; {sql}; COMMIT")).is_ok();
+        let _ = conn.execute_batch("ROLLBACK");
+        runs
+    });
+    format!(
+        "PRAGMA foreign_keys = {keys};\n{};\nCREATE TABLE switched (x);",
+        statements.join(";\n")
+    )
+}
+
+fn random_write(dice: &mut Dice) -> String {
+    let (k, id, n) = (dice.below(115) * 2, dice.below(115) * 3, dice.below(45));
+    let value = if dice.below(12) == 0 { "NULL".to_owned() } else { n.to_string() };
+    match dice.below(12) {
+        0 => format!("INSERT INTO a VALUES ({k} + 1, {value}, {n} % 9, 's{n}')"),
+        1 => format!("REPLACE INTO a VALUES ({k}, {n}, {value}, 'S{n}')"),
+        2 => format!("UPDATE a SET g = {value} WHERE k = {k}"),
+        3 => format!("UPDATE a SET v = {value} % 9 WHERE k = {k}"),
+        4 => format!("UPDATE a SET s = 's' || {value} WHERE k = {k}"),
+        5 => format!("UPDATE a SET k = {n} WHERE k = {k}"),
+        6 => format!("DELETE FROM a WHERE k = {k}"),
+        7 => format!("INSERT INTO b VALUES (NULL, {k}, {n})"),
+        8 => format!("UPDATE b SET a = {k} WHERE id = {id}"),
+        9 => format!("UPDATE b SET w = {value} WHERE id = {id}"),
+        10 => format!("DELETE FROM b WHERE id = {id}"),
+        _ => format!("REPLACE INTO c VALUES ({n} % 9, 'd{n}')"),
+    }
+}
+
+fn has_switched(conn: &Connection) -> bool {
+    conn.prepare("SELECT 1 FROM sqlite_schema WHERE name = 'switched'")
+        .and_then(|mut s| s.exists([]))
+        .expect("the schema")
+}
+
+/// The application's tables, without dotfill's triggers.
+fn visible(db: &Path) -> crate::scene::Contents {
+    contents(db).into_iter().filter(|(name, _)| !name.contains("_dotfill")).collect()
+}
+
+fn check(seed: u64) {
+    let mut dice = Dice(seed);
+    let schema = schema(&mut dice);
+    let sql = file(&mut dice, &schema);
+    let about = format!("seed {seed}:\n{schema}\n{sql}");
+    let mut scene = Scene::new(&schema, &sql);
+    (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 40);
+    let plain = scene.folder.path().join("plain.db");
+    std::fs::copy(&scene.db, &plain).expect("a copy");
+    let (application, model, mut left, context) =
+        (connect(&scene.db), connect(&plain), 120_u32, &about);
+    let writes = AfterCommit(parking_lot::Mutex::new(move || {
+        for _ in 0..if has_switched(&application) { 0 } else { left.min(1 + left % 3) } {
+            let write = random_write(&mut dice);
+            let outcome =
+                |conn: &Connection| conn.execute(&write, []).map_err(|error| error.to_string());
+            assert_eq!(outcome(&application), outcome(&model), "{write}: {context}");
+            left -= 1;
+        }
+    }));
+    let ran = engine::run(&scene.db, &scene.migration(), &scene.options, &writes);
+    drop(writes);
+    let before = visible(&plain);
+    let in_one_go = connect(&plain).execute_batch(&sql);
+    match ran {
+        Ok(report) => assert_eq!(
+            report.script.and_then(|script| script.way).as_deref(),
+            Some("cut-over"),
+            "{about}"
+        ),
+        // The application has written a row that the file refuses, and may have corrected it since.
+        Err(error) => {
+            assert_eq!(visible(&scene.db), before, "{error}: {about}");
+            assert!(error.to_string().contains("constraint failed"), "{error}: {about}");
+            assert_eq!(
+                scene.try_run().is_ok(),
+                in_one_go.is_ok(),
+                "{error}; {in_one_go:?}: {about}"
+            );
+            if in_one_go.is_err() {
+                return;
+            }
+        }
+    }
+    in_one_go.unwrap_or_else(|error| panic!("{error}: {about}"));
+    let (got, wanted) = (contents(&scene.db), contents(&plain));
+    for name in got.keys().chain(wanted.keys()) {
+        let [got, wanted] = [&got, &wanted].map(|all| all.get(name).cloned().unwrap_or_default());
+        let only = |one: &[String], other: &[String]| {
+            one.iter().filter(|row| !other.contains(row)).take(3).cloned().collect::<Vec<_>>()
+        };
+        assert!(
+            got == wanted,
+            "{name} has {:?}, and lacks {:?}: {about}",
+            only(&got, &wanted),
+            only(&wanted, &got)
+        );
+    }
+}
+
+#[test]
+fn beside_a_random_application() {
+    let number =
+        |name, default| std::env::var(name).map_or(default, |n| n.parse().expect("a number"));
+    let first = number("DOTFILL_TEST_SEED", 0);
+    (first..first + number("DOTFILL_TEST_FILES", 40)).for_each(check);
+}
