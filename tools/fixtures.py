@@ -72,6 +72,22 @@ DATABASES = {
     ],
 }
 
+# The same for releases that run SQL files: a changed row, a deleted one and a new one, on both sides of the checkpoint.
+ROW_WRITES = (
+    "UPDATE people SET name = 'Al' WHERE id = 1; DELETE FROM people WHERE id = 5;"
+    "INSERT INTO people(id, name) VALUES (7, 'Gus');"
+)
+HALF = "--stage 50 --batch-rows-max 2"
+SQL_DATABASES = {
+    "sql-half": [f"run mark.sql {HALF}", ROW_WRITES],
+    "sql-done": ["run mark.sql", ROW_WRITES],
+    "sql-closed": ["run mark.sql --close", ROW_WRITES],
+    "sql-archived": ["run archive.sql", ROW_WRITES],
+    "rebuild-half": [f"run rebuild.sql {HALF}", ROW_WRITES],
+    "rebuild-done": ["run rebuild.sql", ROW_WRITES],
+    "index-half": [f"run index.sql --online-indexes {HALF}", ROW_WRITES],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -82,7 +98,7 @@ class Scene:
     def __init__(self, program: Path, folder: Path) -> None:
         self.program, self.folder = program, folder
         self.crsqlite = False
-        for file in FIXTURES.glob("*.toml"):
+        for file in [*FIXTURES.glob("*.toml"), *FIXTURES.glob("files/*.sql")]:
             shutil.copy(file, folder)
         (folder / "fleet").mkdir()
         (folder / "fleet/fleet.toml").write_text('[[replica]]\nid = "a"\n')
@@ -91,7 +107,7 @@ class Scene:
 
     def sql(self, text: str, db: str = "app.db") -> str:
         self.crsqlite |= "crsql_as_crr" in text
-        if self.crsqlite and text != ".dump":
+        if self.crsqlite and not text.startswith(".dump"):
             extension = subprocess.check_output([ROOT / "tools/crsqlite"], text=True).strip()
             text = f".load '{extension}' sqlite3_crsqlite_init\n{text}\nSELECT crsql_finalize();"
         return subprocess.check_output(["sqlite3", "-bail", db], input=text, text=True, cwd=self.folder)
@@ -115,11 +131,13 @@ def scene(program: Path) -> Iterator[Scene]:
 
 
 def record_databases(program: Path, out: Path) -> None:
-    for name, steps in DATABASES.items():
+    runs_sql = b"--no-undo" in subprocess.check_output([program, "run", "--help"])
+    for name, steps in (DATABASES | (SQL_DATABASES if runs_sql else {})).items():
         with scene(program) as here:
             for step in steps:
                 here.step(step)
-            dump = here.sql(".dump").replace(f'"{socket.gethostname()}:', '"host:')
+            dump = here.sql(".dump --preserve-rowids" if name in SQL_DATABASES else ".dump")
+            dump = dump.replace(f'"{socket.gethostname()}:', '"host:')
             (out / f"{name}.sql").write_text(dump)
 
 

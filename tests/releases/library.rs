@@ -38,3 +38,11 @@ fn the_former_names_still_do_their_work() {
     assert_eq!(digest.rows, 3);
     assert_eq!((Delivery::Native.as_str(), Stage::Proving.as_str()), ("replicate", "verifying"));
 }
+
+#[test]
+fn the_options_can_cross_a_panic_boundary() {
+    let options = RunOptions::default();
+    let borrowed = std::panic::catch_unwind(|| options.follow).unwrap();
+    let moved = std::panic::catch_unwind(move || options.clone().follow).unwrap();
+    assert!(!borrowed && !moved);
+}

@@ -10,14 +10,15 @@ mod names;
 mod scene;
 mod scripts;
 mod stored;
+mod stored_sql_files;
 
 /// Every release, oldest first.
-const RELEASES: [&str; 2] = ["2026-11", "2026-12"];
+const RELEASES: [&str; 3] = ["2026-11", "2026-12", "2026-12.2"];
 
 #[test]
 fn every_recorded_release_is_tested() {
     let entries = std::fs::read_dir(scene::fixture("")).unwrap().map(Result::unwrap);
-    let folders = entries.filter(|entry| entry.path().is_dir());
+    let folders = entries.filter(|entry| entry.path().is_dir() && entry.file_name() != "files");
     let mut names: Vec<_> = folders.map(|entry| entry.file_name()).collect();
     names.sort();
     assert_eq!(names, RELEASES);

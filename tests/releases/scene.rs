@@ -33,6 +33,9 @@ impl Scene {
             let name = format!("{name}.toml");
             scene.write(&name, text(&name));
         }
+        for name in ["mark.sql", "archive.sql", "rebuild.sql", "index.sql"] {
+            scene.write(name, text(&format!("files/{name}")));
+        }
         scene.write("fleet/fleet.toml", "[[replica]]\nid = \"a\"\n");
         scene.sql(&text(sql));
         scene

@@ -53,7 +53,7 @@ fn no_flag_disappears() {
 #[test]
 fn no_key_word_or_exit_code_disappears() {
     let mut lost = Vec::new();
-    for (release, compat) in RELEASES.into_iter().zip(["2026-11", ""]) {
+    for (release, compat) in RELEASES.into_iter().zip(["2026-11", "", ""]) {
         let mut scene = Scene::with("app.sql");
         scene.compat = compat;
         for db in ["other.db", "late.db"] {
@@ -89,6 +89,48 @@ fn old_keys_have_the_values_of_the_new_ones_by_default() {
     scene.done("verify upper --against digest.json");
     scene.compat = "1999";
     assert!(scene.ends(2, "status").1.contains("DOTFILL_COMPAT"));
+}
+
+#[test]
+fn the_answers_of_later_releases_can_be_selected() {
+    let mut scene = Scene::with("app.sql");
+    scene.done("run upper.toml");
+    scene.done("rollback upper");
+    for compat in ["2026-12", "ebacf3c"] {
+        scene.compat = compat;
+        for command in ["plan", "run"] {
+            assert!(scene.ends(2, &format!("{command} upper.toml")).1.contains("rolled back"));
+        }
+    }
+    scene.compat = "";
+    scene.ends(2, "run upper.toml --no-undo");
+    for compat in ["2026-12.2", "30d5802"] {
+        scene.compat = compat;
+        scene.done("run upper.toml --no-undo");
+    }
+}
+
+#[test]
+fn the_version_names_the_release_and_its_sqlite() {
+    let version = String::from_utf8(Scene::with("app.sql").call("--version").stdout).unwrap();
+    let (_, rest) = version.split_once("(release ").unwrap();
+    let (release, sqlite) = rest.split_once(", SQLite ").unwrap();
+    assert!(release > RELEASES[RELEASES.len() - 1], "{version}");
+    assert_eq!(sqlite, format!("{})\n", rusqlite::version()));
+}
+
+#[test]
+fn a_run_of_a_later_release_gets_no_request() {
+    let scene = Scene::with("app.sql");
+    fs::copy(scene.path("app.db"), scene.path("other.db")).unwrap();
+    for (first_line, code, after) in [("upper version=2\n", 2, ""), ("upper\n", 0, "tune")] {
+        scene.write(".dotfill-runs/1-a.run", first_line);
+        let run = fs::File::open(scene.path(".dotfill-runs/1-a.run")).unwrap();
+        run.lock().unwrap();
+        scene.ends(code, "tune upper.toml --hold-ms 2 --db other.db");
+        let sent = fs::read_to_string(scene.path(".dotfill-runs/1-a.run")).unwrap();
+        assert_eq!(sent[first_line.len()..].split(' ').next(), Some(after));
+    }
 }
 
 #[test]

@@ -1,0 +1,89 @@
+//! Databases in which a release has run SQL files, or has left them half done.
+
+use crate::RELEASES;
+use crate::scene::Scene;
+
+const PEOPLE: &str = "SELECT * FROM people ORDER BY id";
+/// The first rows with the application's writes in `tools/fixtures.py`.
+const UNMIGRATED: &str = "1:Al 2:Bob 3:Cy 4:Di 6:Flo 7:Gus";
+const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill*'";
+const INDEXES: &str = "SELECT name FROM pragma_index_list('people')";
+
+/// Runs `test` on a database of each release that has SQL files, and checks that it ends clean.
+fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
+    for release in &RELEASES[2..] {
+        let scene = Scene::stored(release, name);
+        scene.done("status");
+        test(&scene);
+        scene.done(&format!("forget {id}"));
+        assert_eq!(scene.rows(OURS), "", "{release}/{name}");
+        assert_eq!(scene.rows("PRAGMA integrity_check"), "ok", "{release}/{name}");
+    }
+}
+
+#[test]
+fn an_update_continues_and_changes_no_row_twice() {
+    for name in ["sql-half", "sql-done", "sql-closed"] {
+        each(name, "mark", |scene| {
+            scene.done("run mark.sql --close");
+            scene.done("verify mark.sql");
+            assert_eq!(scene.rows(PEOPLE), "1:Al 2:Bob! 3:Cy! 4:Di! 6:Flo! 7:Gus", "{name}");
+        });
+    }
+}
+
+#[test]
+fn an_undo_log_is_rolled_back() {
+    for (name, id) in [("sql-half", "mark"), ("sql-done", "mark"), ("sql-archived", "archive")] {
+        each(name, id, |scene| {
+            scene.done(&format!("rollback {id}.sql"));
+            assert_eq!(scene.rows(PEOPLE), UNMIGRATED, "{name}");
+        });
+    }
+}
+
+#[test]
+fn a_rebuild_is_finished_with_the_writes_since() {
+    each("rebuild-half", "rebuild", |scene| {
+        scene.done("run rebuild.sql --close");
+        assert_eq!(scene.rows(PEOPLE), "1:Al:2 2:Bob:3 3:Cy:2 4:Di:2 6:Flo:3 7:Gus:3");
+        assert_eq!(scene.rows(INDEXES), "people_size");
+    });
+    each("rebuild-done", "rebuild", |scene| {
+        scene.done("run rebuild.sql --close");
+        assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:Bob:3 3:Cy:2 4:Di:2 6:Flo:3 7:Gus:-");
+    });
+}
+
+#[test]
+fn an_online_index_is_finished() {
+    each("index-half", "index", |scene| {
+        scene.done("run index.sql --online-indexes --close");
+        assert_eq!(scene.rows(PEOPLE), UNMIGRATED);
+        assert_eq!(scene.rows(INDEXES), "people_name");
+    });
+}
+
+#[test]
+fn a_half_done_copy_is_rolled_back() {
+    for id in ["rebuild", "index"] {
+        each(&format!("{id}-half"), id, |scene| {
+            scene.done(&format!("rollback {id}.sql"));
+            assert_eq!(scene.rows(PEOPLE), UNMIGRATED);
+            assert_eq!(scene.rows(INDEXES), "");
+        });
+    }
+}
+
+#[test]
+fn a_trigger_of_a_later_release_is_refused() {
+    let edit = "PRAGMA writable_schema = ON; UPDATE sqlite_schema \
+                SET sql = replace(sql, '/* version ', '/* version 9') WHERE type = 'trigger'";
+    for file in ["mark.sql --in-place", "rebuild.sql"] {
+        let scene = Scene::with("app.sql");
+        scene.ends(4, &format!("run {file} --stage 50 --batch-rows-max 2"));
+        scene.sql(edit);
+        let (_, said) = scene.ends(2, &format!("run {file}"));
+        assert!(said.contains("a later release"), "{file}: {said}");
+    }
+}
