@@ -36,6 +36,8 @@ const NEWS: Duration = Duration::from_secs(1);
 const ROW_BYTES_FIRST: u64 = 64 << 10;
 /// Pages that a small transaction writes whatever its rows are: of our own tables, and inner ones.
 const PAGES_OF_OURS: u64 = 16;
+/// What a row counts for `--bytes-per-second` in a batch that is too small to be measured in pages.
+const ROW_BYTES_OF_SMALL_BATCH: u64 = 100;
 /// How often it is looked for what operators ask.
 const HEARS: Duration = Duration::from_millis(250);
 /// How often progress is shown at most.
@@ -463,7 +465,11 @@ impl<'a> Pace<'a> {
         self.progress.locked += done.hold;
         self.listened = Instant::now();
         self.work.rows += rows;
-        self.work.bytes += bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)));
+        self.work.bytes += match bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)))
+        {
+            0 => (rows * ROW_BYTES_OF_SMALL_BATCH).min(self.wal.bytes(done.pages)),
+            bytes => bytes,
+        };
         self.wal.after_commit();
         if done.stop {
             self.stop(Stop::Requested);
