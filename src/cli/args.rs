@@ -369,6 +369,7 @@ fn begin() -> Vec<Command> {
                 arg!(--exact "Count all rows instead of sampling them"),
                 user_triggers(),
             ])
+            .args(sql_files())
             .args(ways())
             .arg(deny())
             .args(functions::args())
@@ -423,14 +424,14 @@ fn deny() -> Arg {
         .help_heading("SQL files")
 }
 
-fn sql_files() -> [Arg; 5] {
+fn sql_files() -> [Arg; 4] {
     [
         arg!(--"no-undo" "Keep no copy of old values; the file cannot be rolled back"),
         arg!(--"skip-errors" "Leave a row as it is if a statement fails for it, and continue"),
         arg!(--"run-again" "Run statements that have already run under another file name"),
         arg!(--"drop-anyway" "Drop a table or column although the application has written it since it was read"),
-        left(),
     ]
+    .map(|arg| arg.help_heading("SQL files"))
 }
 
 fn run() -> Command {
@@ -469,7 +470,8 @@ fn run() -> Command {
             arg!(--retry "Retry a migration that has failed permanently"),
         ])
         .args(ways())
-        .args(sql_files().map(|arg| arg.help_heading("SQL files")))
+        .args(sql_files())
+        .arg(left().help_heading("SQL files"))
         .args(super::history::run_args())
         .args(functions::args())
         .args(application_sqlite())

@@ -101,10 +101,20 @@ impl Context {
         if migration.script().is_some() && is_for_replicas {
             return Err(RunError::not_for_sql(migration.id.as_str()).into());
         }
-        let lists_left = self.get::<PathBuf>("left").is_some() && self.part.name.is_none();
-        if migration.script().is_none() && lists_left && !Release::Third.is_selected() {
-            let problem = "--left is for SQL files, and this is a TOML file";
+        let (is_given, problem, remedy) = if migration.script().is_some() {
+            let remedy = "leave the flag out; `PRAGMA integrity_check` checks every index";
+            (
+                self.flag("integrity"),
+                "--integrity is for TOML files, and this is a SQL file",
+                remedy,
+            )
+        } else {
             let remedy = "leave the flag out; `dotfill verify` counts the rows that were kept";
+            let is_given = self.get::<PathBuf>("left").is_some();
+            (is_given, "--left is for SQL files, and this is a TOML file", remedy)
+        };
+        // Among several files, a flag applies to those that have it.
+        if is_given && self.part.name.is_none() && !Release::Third.is_selected() {
             return Err(RunError::refused(migration.id.as_str(), problem, remedy).into());
         }
         Ok(migration)
