@@ -28,7 +28,9 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
     let conn = reader(db)?;
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
     let (_, steps) = judge(&snapshot, &mut None, migration, options)?;
-    Ok(super::application::warnings(migration, &steps))
+    let mut warnings = super::application::warnings(migration, &steps);
+    warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
+    Ok(warnings)
 }
 
 /// Where a file stands, and the statements that are left. `schema` is an empty database with the schema that earlier files

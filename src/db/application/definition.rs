@@ -1,5 +1,7 @@
 //! The application's tables, indexes, views and triggers, as the text that the schema stores.
 
+use std::sync::OnceLock;
+
 use rusqlite::Connection;
 
 use crate::db::effects::is_application_trigger;
@@ -89,9 +91,13 @@ pub(super) fn is_in(words: &str, word: &str) -> bool {
 }
 
 /// The functions of `SQLite` itself, and the math functions that most of its builds have.
-pub(super) fn built_in_functions(conn: &Connection) -> Result<Vec<String>, DbError> {
+pub(super) fn built_in_functions(conn: &Connection) -> Result<&'static [String], DbError> {
+    static NAMES: OnceLock<Vec<String>> = OnceLock::new();
+    if let Some(names) = NAMES.get() {
+        return Ok(names);
+    }
     let sql = "SELECT DISTINCT name FROM pragma_function_list WHERE builtin";
     let mut names = conn.all("list SQLite's functions", sql, [], |row| row.get(0))?;
     names.extend(crate::db::math::names().map(str::to_owned));
-    Ok(names)
+    Ok(NAMES.get_or_init(|| names))
 }

@@ -131,9 +131,9 @@ impl<'t> Table<'t> {
         }
         let built_in = built_in_functions(self.live)?;
         Ok(expressions.into_iter().find_map(|(expression, is_text)| {
-            self.unstable_call(expression, &built_in)
-                .or_else(|| self.real_as_text(expression, is_text))
+            self.unstable_call(expression, built_in)
                 .or_else(|| self.text_as_real(expression))
+                .or_else(|| self.real_as_text(expression, is_text))
         }))
     }
 

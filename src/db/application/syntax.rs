@@ -109,9 +109,9 @@ pub(crate) fn unreadable<'d>(
     let built_in = built_in_functions(conn)?;
     let newest = |definition: &'d Definition| {
         let earlier = before.iter().find(|one| one.is(&definition.kind, &definition.name));
-        let earlier = earlier.map(|one| needs(one, &built_in)).unwrap_or_default();
-        let mut needs = needs(definition, &built_in);
-        needs.retain(|need| need.version > application && !earlier.contains(need));
+        let is_old = |need: &Need| earlier.is_some_and(|one| needs(one, built_in).contains(need));
+        let mut needs = needs(definition, built_in);
+        needs.retain(|need| need.version > application && !is_old(need));
         Some((definition, needs.into_iter().max_by_key(|need| need.version)?))
     };
     Ok(changed.into_iter().filter_map(newest).collect())
@@ -138,8 +138,10 @@ fn needs(definition: &Definition, built_in: &[String]) -> Vec<Need> {
         needs.extend(is_strict.then(|| Need::new("STRICT", 37)));
     }
     for at in 0..tokens.len() {
-        let begins =
-            |phrase: &str| phrase.split(' ').zip(at..).all(|(w, at)| word(&tokens, at) == w);
+        let begins = |phrase: &str| {
+            phrase.starts_with(word(&tokens, at))
+                && phrase.split(' ').zip(at..).all(|(w, at)| word(&tokens, at) == w)
+        };
         let phrases = PHRASES.iter().filter(|(phrase, ..)| begins(phrase));
         needs.extend(phrases.map(|(_, feature, minor)| Need::new(*feature, *minor)));
         let token = word(&tokens, at);
