@@ -45,6 +45,7 @@ pages! {
     alembic: "one call makes `alembic upgrade` run online",
     python: "the Python package: commands as functions, results and exceptions",
     recipes: "Node.js, deploy scripts and Litestream",
+    versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
     functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",
     indexes: "build and verify an index",
