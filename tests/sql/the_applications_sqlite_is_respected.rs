@@ -1,0 +1,261 @@
+//! The application has another `SQLite` than dotfill: its indexes stay sound, it can read the schema, and
+//! it gets the values that it would compute.
+
+use crate::program::Program;
+
+const PRICES: &str =
+    "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, price REAL, note TEXT, at DATETIME);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 200)
+    INSERT INTO t SELECT x, x, x * 0.01, 'a', '2024-05-06 07:08:09.999' || x FROM c;";
+const RAISE: &str = "UPDATE t SET price = price * 1.5, n = n + 1, note = 'b', at = at || '1';";
+const OLD: &str = "--sqlite-version 3.40.1";
+
+fn with(schema: &str, sql: &str) -> Program {
+    let program = Program::new(&format!("{PRICES} {schema}"));
+    program.write("m.sql", sql);
+    program
+}
+
+fn toml(change: &str) -> String {
+    format!("id = \"m\"\n[[change]]\ntable = \"t\"\n{change}\n")
+}
+
+fn column(name: &str, type_name: &str, value: &str) -> String {
+    toml(&format!(
+        "kind = \"column\"\ncolumn = \"{name}\"\ntype = \"{type_name}\"\nvalue = \"{value}\""
+    ))
+}
+
+#[test]
+fn an_index_that_versions_compute_differently_is_refused_by_name() {
+    for (schema, cause) in [
+        ("CREATE INDEX i ON t (round(price, 2))", "round()"),
+        ("CREATE INDEX i ON t (printf('%.2f', price))", "printf()"),
+        ("CREATE INDEX i ON t (id) WHERE round(price, 1) > 1", "round()"),
+        ("CREATE INDEX i ON t (CAST(price AS TEXT))", "a REAL as text"),
+        ("CREATE INDEX i ON t (note || price)", "a REAL as text"),
+        ("CREATE INDEX i ON t (unixepoch(at))", "unixepoch()"),
+        ("CREATE INDEX i ON t (CAST('0.12345' || n AS REAL))", "read from text"),
+        ("ALTER TABLE t ADD shown TEXT AS (price); CREATE INDEX i ON t (shown)", "a REAL as text"),
+    ] {
+        with(schema, RAISE).refuses("plan", &format!("m.sql {OLD}"), &["index \"i\"", cause]);
+    }
+}
+
+#[test]
+fn every_way_to_write_such_an_index_is_refused() {
+    let schema =
+        "CREATE INDEX i ON t (round(price, 2)); CREATE TABLE o (x); INSERT INTO o VALUES (1);
+        CREATE TRIGGER raises AFTER UPDATE ON o BEGIN UPDATE t SET price = price * 1.5; END";
+    let program = with(schema, "");
+    for sql in [
+        "DELETE FROM t WHERE id > 100",
+        "INSERT INTO t (price) SELECT price * 1.5 FROM t",
+        "UPDATE o SET x = 2",
+        "UPDATE t SET id = id + 1000",
+        "UPDATE t SET price = 1; ALTER TABLE t RENAME price TO cost; ALTER TABLE t RENAME TO u",
+        "CREATE INDEX j ON o (round(x, 1))",
+        "REINDEX",
+        "CREATE TABLE u (x, y UNIQUE AS (round(x, 2))); INSERT INTO u SELECT price FROM t",
+        "DROP TRIGGER raises; CREATE TABLE new_t (id INTEGER PRIMARY KEY, price REAL);
+         INSERT INTO new_t SELECT id, price FROM t; DROP TABLE t; ALTER TABLE new_t RENAME TO t;
+         CREATE INDEX i ON t (round(price, 2))",
+    ] {
+        program.write("m.sql", sql);
+        program.refuses("plan", &format!("m.sql {OLD}"), &["round()", "--ignore-sqlite-version"]);
+    }
+    let index = toml("kind = \"index\"\nname = \"j\"\nexpressions = [\"round(n, 1)\"]");
+    for file in [column("price", "REAL", "n * 0.015") + "overwrite = true", index] {
+        program.write("m.toml", &file);
+        program.refuses("plan", &format!("m.toml {OLD}"), &["round()"]);
+    }
+}
+
+#[test]
+fn other_indexes_are_no_obstacle_and_stay_sound() {
+    let schema = "ALTER TABLE t ADD other REAL; CREATE INDEX untouched ON t (round(other, 2));
+        CREATE INDEX a ON t (lower(note), price * 2, round(price), n || ':' || note, date(at));
+        CREATE INDEX b ON t (log10(price), asinh(price), printf('%05d', n)) WHERE price > 0.5 AND note LIKE 'b%'";
+    let program = with(schema, RAISE);
+    assert!(!program.ends(0, "run m.sql").text.contains("WARN"));
+    assert_eq!(program.ask("PRAGMA integrity_check"), "ok");
+}
+
+#[test]
+fn the_flags_state_the_version_or_proceed() {
+    let program = with("CREATE INDEX i ON t (round(price, 2))", RAISE);
+    let version = program.ask("SELECT sqlite_version()");
+    program.refuses("plan", "m.sql", &[&format!("has SQLite {version}")]);
+    program.refuses("plan", "m.sql --sqlite-version 4", &["such as 3.40.1"]);
+    let same = program.ends(0, &format!("plan m.sql --sqlite-version {}", rusqlite::version()));
+    assert!(!same.text.contains("round()"), "{same:?}");
+    program.ends(0, "run m.sql --ignore-sqlite-version").says(&["index \"i\"", "REINDEX"]);
+    assert_eq!(program.ask("REINDEX; PRAGMA integrity_check"), "ok");
+}
+
+#[test]
+fn the_version_outlasts_our_own_writes() {
+    let view = "CREATE VIEW v AS SELECT group_concat(note ORDER BY id) FROM t";
+    for first in ["m.sql", "m.toml"] {
+        let program = with("", "UPDATE t SET n = 0");
+        program.write("m.toml", &column("c", "TEXT", "note"));
+        program.write("view.sql", view);
+        for command in ["run", "rollback", "run", "close"] {
+            program.ends(0, &format!("{command} {first}"));
+        }
+        program.refuses("plan", "view.sql", &["view \"v\"", "3.44"]);
+        // Nothing of dotfill is left, so the version is unknown.
+        program.ends(0, "forget m");
+        program.ends(0, "run view.sql").says(&["3.44", "--sqlite-version"]);
+    }
+}
+
+#[test]
+fn a_definition_is_refused_below_the_version_that_it_needs() {
+    let trigger = |body| format!("CREATE TRIGGER x AFTER DELETE ON t BEGIN {body}; END");
+    let view = |query| format!("CREATE VIEW v AS SELECT {query}");
+    let program = with("", "");
+    for (minor, sql) in [
+        (24, trigger("INSERT INTO t (id) VALUES (1) ON CONFLICT DO NOTHING")),
+        (25, view("sum(n) OVER (ORDER BY id) FROM t")),
+        (30, view("n FROM t ORDER BY n NULLS LAST")),
+        (31, "ALTER TABLE t ADD g AS (n + 1)".to_owned()),
+        (33, trigger("UPDATE t SET n = o.x FROM (SELECT 1 AS x) AS o")),
+        (37, "CREATE TABLE u (a TEXT) STRICT".to_owned()),
+        (38, "CREATE TABLE u (a CHECK (a ->> 'b'))".to_owned()),
+        (39, view("1 FROM t RIGHT JOIN t AS u USING (id)")),
+        (39, view("count(*) FROM t HAVING count(*) > 1")),
+        (
+            43,
+            "CREATE VIRTUAL TABLE f USING fts5 (a, content = '', contentless_delete = 1)"
+                .to_owned(),
+        ),
+        (44, view("group_concat(note ORDER BY id) FROM t")),
+        (44, "CREATE INDEX i ON t (concat(note, 'x'))".to_owned()),
+        (46, "ALTER TABLE t ADD big DEFAULT 1_000".to_owned()),
+        (47, trigger("SELECT RAISE(ABORT, 'row ' || OLD.id)")),
+        (48, view("iif(n, 1) FROM t")),
+    ] {
+        program.write("m.sql", &sql);
+        let too_old = format!("m.sql --sqlite-version 3.{}.9", minor - 1);
+        program.ends(2, &format!("plan {too_old}")).says(&[&format!("needs SQLite 3.{minor}.0")]);
+        program.ends(0, &format!("plan m.sql --sqlite-version 3.{minor}"));
+    }
+    let old = "CREATE TABLE concat (strict TEXT, \"over\" REFERENCES concat (strict));
+        CREATE VIEW v AS SELECT (SELECT n FROM t ORDER BY id), count(*) FROM t GROUP BY n HAVING n;
+        CREATE TRIGGER x AFTER DELETE ON t BEGIN
+          UPDATE t SET n = (SELECT max(n) FROM t); SELECT RAISE(ABORT, 'no') FROM t; END";
+    program.write("m.sql", old);
+    program.ends(0, "plan m.sql --sqlite-version 3.22");
+    let index = "kind = \"index\"\nname = \"j\"\nexpressions = [\"concat(note, n)\"]";
+    program.write("m.toml", &toml(index));
+    program.refuses("plan", &format!("m.toml {OLD}"), &["concat()", "3.44"]);
+}
+
+#[test]
+fn values_are_those_that_the_application_computes() {
+    let text = "(n * 1.1) || ' EUR'";
+    let program = with("ALTER TABLE t ADD a; ALTER TABLE t ADD b; ALTER TABLE t ADD c", "");
+    let math = "a = asinh(n / 4.0) + acosh(n), b = atanh(n / 256.0), c = log10(n) + log2(n)";
+    program.write("m.sql", &format!("UPDATE t SET note = {text}, {math}"));
+    program.ends(4, "run m.sql --stage 50 --batch-rows-max 20");
+    program.ends(0, "run m.sql");
+    let same =
+        format!("SELECT count(*) FROM t WHERE note = {text} AND {}", math.replace(", ", " AND "));
+    assert_eq!(program.ask(&same), "200");
+    for flags in ["", "--batch-rows-max 50"] {
+        let program = with("", "");
+        program.write("m.toml", &column("shown", "TEXT", text));
+        program.ends(0, &format!("run m.toml {flags}"));
+        assert_eq!(program.ask(&format!("SELECT count(*) FROM t WHERE shown = {text}")), "200");
+        // Derived values stay as they are when the application is upgraded.
+        let again =
+            program.ends(0, "run m.toml --sqlite-version 3.53 --threads 2 --hold-ms 2 --json");
+        assert_eq!(again.json()["rows_written"], 0);
+        program.ends(0, "verify m.toml");
+    }
+}
+
+#[test]
+fn what_needs_a_function_of_the_application_is_refused_before_the_first_write() {
+    let sql = "ALTER TABLE t ADD old TEXT; UPDATE t SET old = note, note = upper(note);";
+    for (schema, name) in [
+        ("CREATE INDEX i ON t (sha3(note))", "sha3"),
+        ("ALTER TABLE t ADD c CHECK (sha3(note) <> '')", "sha3"),
+        ("CREATE INDEX i ON t (note COLLATE uint)", "uint"),
+    ] {
+        let program = with(schema, sql);
+        program.refuses("plan", "m.sql", &[name]);
+        program.write("m.sql", "UPDATE t SET n = 0");
+        program.ends(0, "run m.sql");
+        assert_eq!(program.ask("SELECT sum(n) FROM t; PRAGMA integrity_check"), "0\nok");
+    }
+}
+
+#[test]
+fn double_quoted_text_in_the_schema_stops_nothing() {
+    let schema = r#"ALTER TABLE t ADD state DEFAULT "new" CHECK (state IN ("new", "old"));
+        CREATE TABLE o (s CHECK (s <> "x")); CREATE INDEX p ON t (n) WHERE state = "new";
+        CREATE VIEW v AS SELECT id FROM t WHERE note = "a" AND id <= 50;
+        CREATE TRIGGER logs AFTER UPDATE OF n ON t BEGIN INSERT INTO o VALUES ("changed"); END"#;
+    let rebuild = r#"DROP VIEW v; CREATE TABLE new_t (id INTEGER PRIMARY KEY, n, state CHECK (state <> "lost"));
+        INSERT INTO new_t SELECT id, n, state FROM t; DROP TABLE t; ALTER TABLE new_t RENAME TO t"#;
+    let through_view = r#"UPDATE t SET n = 0 WHERE id IN (SELECT "id" FROM v WHERE "id" <= "n")"#;
+    for (sql, flags, query, wanted) in [
+        ("ALTER TABLE t RENAME note TO remark", "", "SELECT count(remark) FROM t", "200"),
+        ("ALTER TABLE t DROP price", "", "SELECT count(*) FROM v", "50"),
+        ("ALTER TABLE o RENAME TO u", "--user-triggers skip", "SELECT count(*) FROM u", "0"),
+        (
+            "CREATE INDEX i ON t (state)",
+            "--online-indexes",
+            "SELECT count(*) FROM t INDEXED BY i",
+            "200",
+        ),
+        (through_view, "", "SELECT sum(n = 0), (SELECT count(*) FROM o) FROM t", "50|50"),
+        ("INSERT INTO o SELECT id FROM v", "", "SELECT count(*) FROM o", "50"),
+        (rebuild, "", "SELECT count(state) FROM t", "200"),
+    ] {
+        let program = with(schema, sql);
+        program.ends(0, &format!("plan m.sql {flags}"));
+        program.ends(0, &format!("run m.sql --batch-rows-max 70 {flags}"));
+        assert_eq!(
+            program.ask(&format!("{query}; PRAGMA integrity_check")),
+            format!("{wanted}\nok")
+        );
+    }
+    let program = with(schema, "");
+    for misspelt in [r#"UPDATE t SET note = "nite""#, r#"CREATE INDEX i ON t ("nite")"#] {
+        program.write("m.sql", misspelt);
+        program.refuses("plan", "m.sql", &["no such column", "nite"]);
+    }
+    program.write("m.toml", &column("c", "TEXT", "upper(note)"));
+    for command in ["plan", "run", "rollback"] {
+        program.ends(0, &format!("{command} m.toml"));
+    }
+}
+
+#[test]
+fn skipped_triggers_stay_skipped_and_other_migrations_see_the_writes() {
+    let schema = "CREATE TABLE log (id); CREATE TRIGGER logs AFTER UPDATE OF n ON t BEGIN INSERT INTO log VALUES (1); END";
+    let program = with(schema, "UPDATE t SET n = n * 100");
+    program.write("d.toml", &column("twice", "INTEGER", "n * 2").replace("\"m\"", "\"d\""));
+    program.ends(0, "run d.toml");
+    program.ends(4, "run m.sql --user-triggers skip --stage 50 --batch-rows-max 20");
+    for (command, sum) in [("run", "4020000"), ("rollback", "40200")] {
+        program.ends(0, &format!("{command} m.sql"));
+        program.ends(0, "run d.toml");
+        assert_eq!(
+            program.ask("SELECT sum(twice) FROM t; SELECT count(*) FROM log"),
+            format!("{sum}\n0")
+        );
+    }
+}
+
+#[test]
+fn litestream_is_warned_of() {
+    let program = with("CREATE TABLE _litestream_seq (id INTEGER PRIMARY KEY, seq INTEGER)", RAISE);
+    program.write("d.toml", &column("c", "TEXT", "note").replace("\"m\"", "\"d\""));
+    for line in ["plan d.toml", "run d.toml", "plan m.sql", "run m.sql"] {
+        program.ends(0, line).says(&["Litestream", "0.5.17"]);
+    }
+}
