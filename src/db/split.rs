@@ -249,6 +249,8 @@ pub struct Splitter<'a> {
     rest: Option<Range>,
     /// How many ranges may still be cut without a walk, and how many after the next dense one.
     strides: (u32, u32),
+    /// Whether the positions are integers that may be cut by arithmetic.
+    may_stride: bool,
     /// One range in so many is weighed while they are light; none if this is 0.
     weighs: u32,
     /// Ranges since the last heavy one.
@@ -259,7 +261,20 @@ impl<'a> Splitter<'a> {
     /// Cuts `table` into ranges of `rows` rows, beginning after `after`.
     pub fn new(table: &'a Table, rows: u64, after: Option<Position>) -> Self {
         let rest = Some(Range { rows: u64::MAX, ..Range::beyond(after) });
-        Self { table, rows, rest, strides: (0, STRIDES), weighs: 0, light: 0 }
+        let may_stride = table.key_kind == KeyKind::Integer;
+        Self { table, rows, rest, strides: (0, STRIDES), may_stride, weighs: 0, light: 0 }
+    }
+
+    /// Cuts by arithmetic also a table with hidden rowids, if its `rows` rows leave no gap between those.
+    pub(crate) fn knowing_rows(self, conn: &Connection, rows: u64) -> Result<Self, DbError> {
+        if self.table.key_kind != KeyKind::Rowid {
+            return Ok(self);
+        }
+        let (rowid, table) = (&self.table.scan.terms[0].sql, self.table.sql());
+        let sql = format!(
+            "SELECT (SELECT max({rowid}) FROM {table}) - (SELECT min({rowid}) FROM {table}) + 1 IS ?1"
+        );
+        Ok(Self { may_stride: conn.value("look for gaps between rowids", &sql, [rows])?, ..self })
     }
 
     /// Cuts ranges that fit into memory, whatever their rows weigh. That reads each row, so after a light range the
@@ -318,7 +333,7 @@ impl<'a> Splitter<'a> {
         }
         // If at least 9 of 10 numbers were taken, the next ranges need no walk.
         let numbers = range.integers().map(|(after, through)| through.abs_diff(after));
-        let is_dense = self.table.key_kind == KeyKind::Integer
+        let is_dense = self.may_stride
             && numbers.is_some_and(|all| range.rows.saturating_mul(10) >= all.saturating_mul(9));
         self.strides = if is_dense { (next, (2 * next).min(STRIDES_MAX)) } else { (0, STRIDES) };
         Ok(range)

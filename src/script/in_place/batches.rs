@@ -368,6 +368,9 @@ struct Walk<'w> {
     /// The rows of the next range, and their limit.
     grain: AtomicU64,
     grain_max: AtomicU64,
+    /// The limit after a range without proposals: the size of a batch then says nothing about the next one.
+    grain_max_empty: u64,
+    was_empty: AtomicBool,
 }
 
 impl Walk<'_> {
@@ -404,6 +407,7 @@ impl Walk<'_> {
         if recheck::needs_answers(self.batched, &self.marks) {
             piece.answers = answers.into();
         }
+        self.was_empty.store(piece.waiting() == 0, Ordering::Relaxed);
         self.grain.store(
             u64::try_from(by_time)
                 .unwrap_or(u64::MAX)
@@ -419,7 +423,10 @@ impl Walk<'_> {
     }
 
     fn grain(&self) -> u64 {
-        let grain = self.grain.load(Ordering::Relaxed).min(self.grain_max.load(Ordering::Relaxed));
+        let was_empty = self.was_empty.load(Ordering::Relaxed);
+        let max = self.grain_max.load(Ordering::Relaxed);
+        let max = if was_empty { max.max(self.grain_max_empty) } else { max };
+        let grain = self.grain.load(Ordering::Relaxed).min(max);
         let batch_rows = self.batched.query.calls.batch_rows();
         (grain - grain % batch_rows).max(batch_rows)
     }
@@ -429,7 +436,7 @@ impl Walk<'_> {
 fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<()> {
     let (batched, Some(pass)) = (writer.batched, writer.pass.clone()) else { return Ok(()) };
     let Some(table) = batched.driver() else { return Ok(()) };
-    let start = writer.change.checkpoint_position();
+    let (start, rows_total) = (writer.change.checkpoint_position(), writer.change.rows_total);
     let has_calls = !batched.query.calls.is_empty();
     let supply = has_calls.then(|| Supply::new(&runner.job.options.functions));
     runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
@@ -447,9 +454,12 @@ fn walk(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading)
         called_value: batched.query.called_value().filter(|_| is_utf8),
         grain: supply.map_or(GRAIN_FIRST, |supply| supply.batches).into(),
         grain_max: writer.range_rows_max(runner, grain_max).into(),
+        grain_max_empty: if has_calls { 0 } else { writer.range_rows_max(runner, grain_max) },
+        was_empty: AtomicBool::new(false),
     };
     let cut: Cut<'_, Range> = &|hand_out| {
-        let mut splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
+        let splitter = Splitter::new(table, GRAIN_FIRST, start.clone());
+        let mut splitter = reading.snapshot(|conn| Ok(splitter.knowing_rows(conn, rows_total)?))?;
         while !splitter.is_done()
             && let Some(range) = reading.snapshot(|conn| {
                 splitter.resize(walk.grain());
