@@ -82,6 +82,19 @@ fn the_plan_is_right_within_a_factor_of_two() {
 }
 
 #[test]
+fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
+    for sql in [LOWER, "ALTER TABLE users DROP COLUMN note"] {
+        let mut scene = Scene::new(USERS, sql);
+        (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (20_000, true);
+        let plan =
+            engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).unwrap();
+        assert!(!plan.statements[0].warnings.concat().contains("--atomic"));
+        let (planned, written) = (plan.bytes_written, scene.run().script.unwrap().bytes_written);
+        assert!((written / 2..=written * 2).contains(&planned), "{planned}, {written}: {sql}");
+    }
+}
+
+#[test]
 fn plan_and_run_name_atomic_only_where_in_place_is_wasteful() {
     for (sql, is_wasteful) in [(LOWER, true), ("UPDATE users SET created = created + 1", false)] {
         let mut scene = Scene::new(USERS, sql);

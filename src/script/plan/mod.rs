@@ -1,6 +1,7 @@
 //! What a SQL file will do and cost: runs it on a [`Sample`] of the rows, and scales the result. Writes nothing.
 
 mod advice;
+mod copies;
 mod review;
 pub(crate) mod sample;
 mod trial;
@@ -23,6 +24,7 @@ use super::ledger::Ledger;
 use super::locked::{counts, estimate};
 use super::plan::sample::Sample;
 use super::warning::Concern;
+use super::way::Way;
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::quote::ident;
@@ -98,6 +100,8 @@ fn plan_file(
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
     let locks = estimated_locks(conn, steps)?;
+    let chosen = ledger.way.as_ref().map(|chosen| chosen.way.clone());
+    let takes = |way: Way| chosen.as_deref() == Some(way.as_str());
     let mut edits = SchemaEdits::default();
     for (step, lock) in steps.iter().zip(locks) {
         let mut planned = describe(step);
@@ -130,6 +134,9 @@ fn plan_file(
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
         try_step(conn, sample, step, options, (&mut planned, &mut warnings))?;
+        if !takes(Way::InPlace) {
+            warnings.retain(|warning| warning.name != Concern::WriteAmplification.as_str());
+        }
         planned.warnings = warnings.iter().map(Warning::to_string).collect();
         plan.warnings.extend(warnings);
         if let Some(seconds) = lock {
@@ -138,11 +145,14 @@ fn plan_file(
         plan.seconds += planned.seconds;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
-        plan.bytes_written += planned.bytes_written;
-        plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
         plan.statements.push(planned);
     }
     edits.finish(&sample.conn)?;
+    copies::charge_copies(sample, (steps, &mut plan.statements), takes(Way::CutOver))?;
+    for planned in &plan.statements {
+        plan.bytes_written += planned.bytes_written;
+        plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
+    }
     settings::drop_temporary_objects(&sample.conn)?;
     Ok(ScriptPlan { point_of_no_return: ledger.dropped_at, ..plan })
 }
