@@ -138,7 +138,8 @@ impl Trial<'_> {
     fn prepare_and_switch(&self) -> Outcome<(Cost, Option<f64>)> {
         let conn = sqlite::connect(&self.ours, None)?;
         let before = application::schema(&conn, "main")?;
-        let preparing = self.measure(self.dotfill(&["--prepare"]), PREPARED)?;
+        let preparing = self.measure(self.dotfill(&["--prepare"]), PREPARED);
+        let preparing = preparing.map_err(|Failed(why)| Failed(format!("--prepare: {why}")))?;
         let _following = Running::start(self.dotfill(&["--prepare", "--follow"]))?;
         std::thread::sleep(FOLLOW_TIME);
         let mut switched = None;
