@@ -35,6 +35,7 @@ mod time;
 pub mod units;
 mod wait;
 mod watch;
+mod way;
 
 use std::io::Write;
 use std::path::Path;

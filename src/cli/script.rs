@@ -53,6 +53,19 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         script.statements.iter().map(|statement| format!("line {}", statement.line)).collect();
     let mut lines: Vec<(&str, String)> =
         labels.iter().map(String::as_str).zip(script.statements.iter().map(statement)).collect();
+    if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
+        lines.push(("way", format!("{way}, because {}", shown(reason))));
+    }
+    if let Some(lock) = script.switch_seconds.map(units::seconds) {
+        lines.push((
+            "switch",
+            if script.prepared {
+                format!("will lock for about {lock}")
+            } else {
+                format!("locked for {lock}")
+            },
+        ));
+    }
     if script.rows_left > 0 || report.rows_skipped > 0 {
         let list = context.get::<PathBuf>("left").map_or_else(
             || format!("`{} --left FILE`", context.command("verify")),
@@ -105,10 +118,14 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             lines.extend(output::next(context.command("close"), &frees));
         }
         Outcome::Done => {}
+        _ if script.prepared => {
+            lines.extend(output::next(with_functions(context, "run"), "catches up and switches"))
+        }
         _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
     }
     let closed = if is_closed { ", closed" } else { "" };
     let state = match &report.reason {
+        Some(_) if script.prepared => "prepared; the application's tables are unchanged".to_owned(),
         Some(reason) => format!("stopped: {reason}"),
         None if script.statements.is_empty() => {
             format!("nothing was run: the file has no statements{closed}")

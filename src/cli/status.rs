@@ -8,7 +8,7 @@ use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, ensure, output, settings, units};
 use crate::api::watch::doctor::shell::dotfill;
 use crate::api::watch::doctor::{self, Finding, Severity};
-use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::api::watch::status::{MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
 
 /// Time between two looks while somebody watches.
@@ -32,6 +32,10 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         if watch && !context.flag("json") {
             output::redraw()?;
         }
+        let all = all
+            .iter()
+            .map(|status| Ok(Status { status, way: reader.way(&status.id)? }))
+            .collect::<Result<Vec<_>, Failure>>()?;
         let about = Statuses { migrations: &all, not_started: &not_started };
         let ended = context.tell(&ending, &about, || match not_started[..] {
             [] => render(&all, context),
@@ -44,10 +48,19 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     }
 }
 
+/// One migration.
+#[derive(serde::Serialize)]
+struct Status<'s> {
+    #[serde(flatten)]
+    status: &'s MigrationStatus,
+    #[serde(flatten)]
+    way: Option<WayStatus>,
+}
+
 /// The JSON of `status`.
 #[derive(serde::Serialize)]
 struct Statuses<'s> {
-    migrations: &'s [MigrationStatus],
+    migrations: &'s [Status<'s>],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     not_started: &'s [&'s str],
 }
@@ -84,25 +97,30 @@ fn summary(all: &[MigrationStatus], not_started: &[&str]) -> (Outcome, Option<St
     (Outcome::Stopped, Some(reason))
 }
 
-fn render(all: &[MigrationStatus], context: &Context) -> String {
+fn render(all: &[Status<'_>], context: &Context) -> String {
     if all.is_empty() {
         return format!("{} has no migrations\n", context.db.display());
     }
     let mut rows =
         vec![["migration", "phase", "done", "rows", "dirty", "running"].map(str::to_owned)];
-    rows.extend(all.iter().map(|one| {
+    rows.extend(all.iter().map(|Status { status: one, way }| {
+        let stage = way
+            .as_ref()
+            .and_then(|way| way.stage)
+            .filter(|stage| one.phase == Phase::Filling && *stage != "switched");
         let percent =
             if one.percent >= 100.0 { 100.0.to_string() } else { format!("{:.1}", one.percent) };
         [
             one.id.clone(),
-            phase(one),
+            stage.map_or_else(|| phase(one), str::to_owned),
             percent + " %",
             format!("{} of {}", units::count(one.rows_passed), units::count(one.rows_total)),
             units::count(one.rows_dirty),
             running(one),
         ]
     }));
-    let notes: String = all.iter().map(|one| notes(one, context)).collect();
+    let notes: String =
+        all.iter().map(|one| notes(one.status, one.way.as_ref(), context)).collect();
     output::table("", &rows, 2..5) + &notes
 }
 
@@ -119,11 +137,16 @@ fn phase(one: &MigrationStatus) -> String {
 }
 
 /// What else there is to know or to do, one line each.
-fn notes(one: &MigrationStatus, context: &Context) -> String {
+fn notes(one: &MigrationStatus, way: Option<&WayStatus>, context: &Context) -> String {
     let (id, count) = (&one.id, units::count);
     let closing = "old writes that arrive wait until all replicas refuse them".to_owned();
     let mut lines: Vec<String> = one.is_closing.then_some(closing).into_iter().collect();
     lines.extend(one.problem.clone());
+    // The way of a file that is over matters only if it has switched something.
+    let is_unfinished = matches!(one.phase, Phase::Filling | Phase::Failed);
+    let is_told =
+        |way: &&WayStatus| is_unfinished || one.phase == Phase::Following && way.stage.is_some();
+    lines.extend(way.filter(is_told).into_iter().flat_map(super::way::lines));
     let mut text: String = lines.iter().map(|line| format!("  {id}: {line}\n")).collect();
     if !one.settings.asked.0.is_empty() {
         text = text + "  " + &settings::shown(id, &one.settings);
@@ -154,7 +177,10 @@ fn notes(one: &MigrationStatus, context: &Context) -> String {
         _ => return text,
     };
     let command = dotfill(verb, id, &context.db) + flag;
-    text + &output::aligned(&output::next(command, "continues"))
+    text + &output::aligned(&output::next(
+        command,
+        if way.is_some_and(|way| way.prepared) { "switches" } else { "continues" },
+    ))
 }
 
 /// Who runs it, how fast, and what it waits for.

@@ -8,9 +8,8 @@
 use rusqlite::Connection;
 
 use crate::compat::marker::{self, COMMENT};
-use crate::db::quote::{all, ident};
-use crate::db::replace::Collisions;
-use crate::db::{self, DbError, Doing, Sql, Table};
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql};
 
 /// A group of triggers whose names begin alike.
 #[derive(Clone, Debug)]
@@ -41,30 +40,6 @@ impl Triggers {
             ident(&name)
         );
         self.list.push((name, sql));
-    }
-
-    /// Adds the triggers that log the scan key of every row of `table` that is inserted, updated, deleted, or removed by
-    /// `REPLACE`. `insert` is `INSERT INTO log (one column for each term of the key)`.
-    pub fn add_key_log(
-        &mut self,
-        conn: &Connection,
-        table: &Table,
-        insert: &str,
-    ) -> Result<(), DbError> {
-        let (scan, on) = (&table.scan, table.sql());
-        let (new, old) = (scan.qualified("NEW").columns(), scan.qualified("OLD").columns());
-        let terms = scan.terms.iter();
-        let is_same_key =
-            all(terms.map(|term| format!("OLD.{0} IS NEW.{0}{1}", term.sql, term.collate)));
-        let log_new = format!("{insert} VALUES ({new});");
-        let log_both = format!("{insert} SELECT {old} WHERE NOT ({is_same_key}); {log_new}");
-        self.add("insert", "AFTER INSERT", &on, &[], &log_new);
-        self.add("update", "AFTER UPDATE", &on, &[], &log_both);
-        self.add("delete", "AFTER DELETE", &on, &[], &format!("{insert} VALUES ({old});"));
-        for trigger in Collisions::all(conn, table)?.triggers(table, insert, &scan.columns()) {
-            self.add(trigger.name, &trigger.event, &on, &[], &trigger.body);
-        }
-        Ok(())
     }
 
     /// Adds the triggers of another group.

@@ -394,7 +394,8 @@ pub(crate) fn report(
     let id = migration.id.as_str();
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(()) };
     let mut script = summarise(conn, migration, &ledger)?;
-    script.undo_bytes = ledger.summarise_log(conn)?.1;
+    script.undo_bytes = ledger.summarise_log(conn)?.1
+        + ledger.cutover.as_ref().map_or(0, cutover::State::kept_bytes);
     report.phase = Phase::of(conn, id)?.map(|phase| phase.to_string()).unwrap_or_default();
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
     if script.can_roll_back {

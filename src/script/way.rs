@@ -13,6 +13,7 @@ use super::ledger::Ledger;
 use super::locked::{self, Locked};
 use super::run::Runner;
 use crate::compat::{self, Release};
+use crate::db::DbError;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -215,7 +216,9 @@ pub(crate) fn choose(
         return locks(step, "it writes sqlite_schema".to_owned());
     }
     let survey = match Survey::new((conn, schema), ledger, steps, options) {
-        Err(RunError::Db(error)) if error.is_row_error() => {
+        Err(RunError::Db(error @ DbError::Sql { .. }))
+            if !error.is_of_file() && !error.is_busy() =>
+        {
             return locks(first, format!("the file cannot run on a copy ({error})"));
         }
         survey => survey?,
@@ -263,6 +266,8 @@ pub(super) fn run_at_one_moment(
         return run_locked(runner, steps, choice.line, &choice.reason);
     };
     let has_begun = runner.ledger.cutover.as_ref().is_some_and(cutover::State::is_open);
+    // Whether the copies are too small to be worth keeping after a failure.
+    let mut is_cheap = false;
     if survey.plan.is_trivial() && !options.sql.prepare && !is_staged && !has_begun {
         let error = match locked::run(runner, steps, None) {
             Err(error @ RunError::Statement { .. })
@@ -280,8 +285,13 @@ pub(super) fn run_at_one_moment(
         {
             return Err(error);
         }
+        is_cheap = true;
     }
-    match cutover::run(runner, steps, &survey, None)? {
+    let outcome = cutover::run(runner, steps, &survey, None);
+    if is_cheap && matches!(outcome, Err(RunError::Statement { .. } | RunError::Blocked { .. })) {
+        cutover::discard(runner)?;
+    }
+    match outcome? {
         Outcome::Switched => super::afterwards::run(runner, steps),
         Outcome::Overtaken => {
             let (step, why) = survey.why_overtaken();

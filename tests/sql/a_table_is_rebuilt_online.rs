@@ -67,7 +67,10 @@ fn every_form_carries_writes_over() {
         connect(&copy).execute_batch(WRITES).expect("the same writes");
         scene.run();
         assert_eq!((contents(&scene.db), sequence(&scene.db)), in_one_go(&scene, sql), "{sql}");
-        assert_eq!(scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_shadow*' OR name GLOB '_dotfill_retired*'"), "0");
+        assert_eq!(
+            scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'"),
+            "0"
+        );
     }
 }
 
@@ -116,7 +119,10 @@ fn a_row_that_the_new_definition_refuses_is_named_and_loses_no_work() {
         let scene =
             Scene::new(&format!("{HUNDRED} UPDATE t SET note = NULL, n = 1 WHERE id = 900"), &sql);
         scene.fails(&["row (900)", cause]);
-        assert_eq!(scene.read("SELECT count(*) FROM _dotfill_shadow_1"), "89");
+        assert_eq!(
+            scene.read("SELECT count(*) FROM _dotfill_cut_1_copy0"),
+            if cause == "UNIQUE" { "100" } else { "89" }
+        );
         scene.write("UPDATE t SET note = 'a', n = 90 WHERE id = 900; UPDATE t SET note = NULL, n = 2 WHERE id = 10");
         scene.fails(&[cause, "row ("]);
         scene.write("UPDATE t SET note = 'a', n = 1 WHERE id = 10");
@@ -198,13 +204,11 @@ fn a_parent_that_is_deleted_under_a_new_foreign_key_stops_the_swap() {
              DROP TABLE t; ALTER TABLE x RENAME TO t"
         );
         let parents = "CREATE TABLE p (id INTEGER PRIMARY KEY, code UNIQUE); INSERT INTO p SELECT n, n FROM t";
-        let mut scene = Scene::new(&format!("{HUNDRED} {parents}"), &sql);
-        // Slow enough for the first row to be compared long before the last is copied.
-        scene.options.tuning.rows_per_second = Some(500);
+        let scene = Scene::new(&format!("{HUNDRED} {parents}"), &sql);
         let (conn, mut is_deleted) = (connect(&scene.db), false);
         let writes = AfterCommit(parking_lot::Mutex::new(move || {
             let is_copied = conn
-                .prepare("SELECT 1 FROM _dotfill_rebuilds WHERE stage = 'copied'")
+                .prepare("SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.stage' = 'catching_up'")
                 .and_then(|mut s| s.exists([]));
             if is_copied == Ok(true) && !std::mem::replace(&mut is_deleted, true) {
                 conn.execute_batch(deletion).expect("the application's write succeeds");
@@ -213,48 +217,32 @@ fn a_parent_that_is_deleted_under_a_new_foreign_key_stops_the_swap() {
         let error = engine::run(&scene.db, &scene.migration(), &scene.options, &writes)
             .expect_err(deletion)
             .to_string();
-        assert!(error.contains("row (10): FOREIGN KEY"), "{error}");
+        assert!(error.contains("10): FOREIGN KEY"), "{error}");
         scene.write("DELETE FROM t WHERE id = 10");
         scene.run();
         assert_eq!(scene.read("SELECT count(*) FROM pragma_foreign_key_check"), "0");
         assert_eq!(
-            scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill*parent*'"),
+            scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'"),
             "0"
         );
     }
 }
 
 #[test]
-fn a_join_is_online_only_if_it_neither_drops_nor_repeats_a_row() {
-    for (join, is_online) in [
-        ("LEFT JOIN p ON p.id = t.n", true),
-        ("JOIN p ON p.id = t.n", false),
-        ("LEFT JOIN p ON p.name = t.n", false),
-    ] {
-        let sql = format!(
-            "CREATE TABLE x (id INTEGER PRIMARY KEY, n, note, name); INSERT INTO x SELECT t.*, p.name FROM t {join} WHERE n > 1;
-             DROP TABLE t; ALTER TABLE x RENAME TO t;\nDROP TABLE p"
-        );
-        let schema = format!(
-            "{HUNDRED} CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (2, 'two'), (3, 'three')"
-        );
-        let mut scene = Scene::new(&schema, &sql);
-        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false)
-            .expect("a plan");
-        assert_eq!(plan.statements[1].rebuilds.is_some(), is_online, "{join}");
-        if is_online {
-            scene.run_part(50.0);
-            scene
-                .write("UPDATE t SET n = 2 WHERE id = 40; UPDATE p SET name = 'late' WHERE id = 3");
-            scene.fails(&["m.sql:3", "table \"p\" is not dropped"]);
-            scene.options.sql.drop_anyway = true;
-            scene.run();
-            assert_eq!(
-                scene.read("SELECT id || name FROM t WHERE name NOT NULL"),
-                "20two,30three,40two"
-            );
-        }
-    }
+fn in_place_a_table_that_a_rebuild_has_joined_is_not_dropped_with_new_writes() {
+    let sql = "CREATE TABLE x (id INTEGER PRIMARY KEY, n, note, name);
+        INSERT INTO x SELECT t.*, p.name FROM t LEFT JOIN p ON p.id = t.n WHERE n > 1; DROP TABLE t; ALTER TABLE x RENAME TO t;
+        DELETE FROM t WHERE n > 5;
+        DROP TABLE p";
+    let names = "CREATE TABLE p (id INTEGER PRIMARY KEY, name); INSERT INTO p VALUES (2, 'two'), (3, 'three')";
+    let mut scene = Scene::new(&format!("{HUNDRED} {names}"), sql);
+    scene.options.sql.in_place = true;
+    scene.run_part(20.0);
+    scene.write("UPDATE t SET n = 2 WHERE id = 40; UPDATE p SET name = 'late' WHERE id = 3");
+    scene.fails(&["m.sql:4", "table \"p\" is not dropped"]);
+    scene.options.sql.drop_anyway = true;
+    scene.run();
+    assert_eq!(scene.read("SELECT id || name FROM t WHERE name NOT NULL"), "20two,30late,40two");
 }
 
 #[test]

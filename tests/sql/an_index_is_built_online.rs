@@ -217,7 +217,7 @@ fn rows_that_the_index_refuses_are_named_and_the_application_may_write_them() {
         (
             "CREATE UNIQUE INDEX i ON t (k COLLATE RTRIM)",
             "UPDATE t SET k = '7 ' WHERE u = 900",
-            "in rows (7) and (900)",
+            "row (900): UNIQUE constraint failed: t.k, as row (7)",
         ),
         (
             "CREATE INDEX i ON t (json(k))",

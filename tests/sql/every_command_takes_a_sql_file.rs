@@ -152,7 +152,8 @@ fn the_advice_is_true() {
             .contains("to the virtual table \"f\" stays")
     );
 
-    let scene = Scene::new(HUNDRED, "UPDATE t SET note = n; ALTER TABLE t DROP COLUMN n");
+    let mut scene = Scene::new(HUNDRED, "UPDATE t SET note = n; ALTER TABLE t DROP COLUMN n");
+    scene.options.sql.in_place = true;
     scene.run_part(50.0);
     scene.write("UPDATE t SET n = 0 WHERE id = 10");
     command(&scene, "run", &[]).expect_code(6);

@@ -128,7 +128,8 @@ fn a_failure_in_one_transaction_changes_nothing() {
         ("CREATE TEMP TABLE x (a); UPDATE t SET n = 0;\nUPDATE p SET name = 'same'", "UNIQUE"),
         ("UPDATE c SET p = p + 10;\nUPDATE p SET id = id + 20", "FOREIGN KEY"),
     ] {
-        let scene = scene(sql);
+        let mut scene = scene(sql);
+        scene.options.tuning.batch_rows_max = 1000;
         let before = contents(&scene.db);
         scene.fails(&["m.sql:", words]);
         assert_eq!(contents(&scene.db), before, "{sql}");

@@ -25,6 +25,7 @@ fn a_drop_waits_for_a_decision_if_the_application_has_written_there() {
             &format!("{HUNDRED} ALTER TABLE t ADD cents"),
             &format!("UPDATE t SET cents = n * 100; {drop}"),
         );
+        scene.options.sql.in_place = true;
         scene.run_part(40.0);
         scene.write(write);
         if is_lost {

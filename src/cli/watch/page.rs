@@ -20,6 +20,7 @@ use crate::job::state::lease::ROWS_EVENT;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase, Sample};
 use crate::job::throttle::Tuning;
 use crate::migration::script;
+use crate::script::WayStatus;
 
 /// Seconds between reloads of the live page.
 const REFRESH: &str = "2";
@@ -55,6 +56,7 @@ pub struct Story {
     samples: Vec<Sample>,
     estimate: Option<Estimate>,
     change_records: u64,
+    way: Option<WayStatus>,
 }
 
 /// Reads one migration, or all that the database knows.
@@ -68,6 +70,7 @@ pub fn read(db: &Path, id: Option<&str>) -> Result<Vec<Story>, DbError> {
             nodes: fleet::look(db, &status.id).map(|fleet| fleet.reports).unwrap_or_default(),
             text: MigrationRow::read(&conn, &status.id)?.map(|row| row.text).unwrap_or_default(),
             samples: Sample::all(&conn, &status.id)?,
+            way: WayStatus::read(&conn, &status.id)?,
             estimate: estimate.and_then(|(_, text)| serde_json::from_str(&text).ok()),
             change_records: changes.iter().map(|c| c.counters.change_records_written).sum(),
             status,
@@ -114,8 +117,14 @@ impl Story {
         let status = &self.status;
         match status.phase {
             Phase::Failed => ("failed", "bad"),
+            Phase::Filling if self.way.as_ref().is_some_and(|way| way.prepared) => {
+                ("prepared", "good")
+            }
             _ if status.is_resumable() => ("stopped", "wait"),
             _ if status.running && status.pause_reason.is_some() => ("paused", "wait"),
+            Phase::Filling if let Some(stage) = self.way.as_ref().and_then(|way| way.stage) => {
+                (stage, "busy")
+            }
             Phase::Filling if status.rows_total > 0 && status.rows_passed >= status.rows_total => {
                 ("verifying", "busy")
             }
@@ -169,6 +178,7 @@ impl Story {
                 progress.(look) max="100" value=(percent) { (percent) " %" }
             }
             @if let Some(why) = self.why() { p.why { (why) } }
+            @for line in self.way.iter().flat_map(crate::cli::way::lines) { p { (line) } }
             h2 { "Migration" }
             pre { (self.text.trim_start_matches(script::MARKER).trim_start_matches('\u{feff}').trim()) }
             (chart::draw(&self.samples, status.pause_reason.as_ref().map(|_| now())))

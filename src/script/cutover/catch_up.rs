@@ -28,8 +28,10 @@ use crate::script::analyse::rehearse::place;
 /// The images of one log in a round, and the values of a facet in a slice.
 const ROUND_IMAGES: u64 = 4096;
 const SLICE_VALUES: usize = 512;
+/// By how much the holds of a round may exceed their target while it does not gain on the application.
+const URGENCY_MAX: u32 = 16;
 /// What the last round may take on, which runs under the write lock.
-const LAST_IMAGES: u64 = 256;
+pub(super) const LAST_IMAGES: u64 = 256;
 const LAST_TIME: Duration = Duration::from_millis(40);
 
 /// How many of the newest rows with BLOB columns it compares again.
@@ -452,6 +454,12 @@ impl Cutover<'_, '_, '_> {
             {
             }
         }
+        // Longer holds are the only way to gain on a writer that is as fast as the rounds are.
+        let left = site.backlog(self.runner.job.conn())?;
+        let is_losing = left > LAST_IMAGES
+            && left > round.backlog.saturating_sub(images.min(round.backlog) / 3);
+        self.urgency =
+            if is_losing { (self.urgency * 2).min(URGENCY_MAX) } else { self.urgency.div_ceil(2) };
         Ok(round)
     }
 
@@ -496,7 +504,7 @@ impl Cutover<'_, '_, '_> {
             let fresh = |change: &Change| {
                 if let Change::Insert(row) = change { Some(row.clone()) } else { None }
             };
-            let time = self.runner.job.pace.share().time / 2;
+            let time = self.runner.job.pace.share().time / 2 * self.urgency;
             let done = self.runner.job.session.transact(|conn| {
                 if let Some(rows) = changes[..rows]
                     .iter()

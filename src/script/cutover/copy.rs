@@ -15,6 +15,7 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, ordered};
+use crate::script::analyse::Verb;
 
 /// The most rows of a slice. The splitter also bounds their bytes.
 const SLICE_ROWS: u64 = 8192;
@@ -85,19 +86,36 @@ impl Workshop<'_> {
                 slice => slice?,
             };
             let rows = shadow.read_range(&slice.conn, &shadow.in_slice(), &range)?;
+            let written =
+                self.written_for(shadow.copy, slice.written, (range.rows, rows.len() as u64));
+            piece.written.iter_mut().zip(written).for_each(|(sum, rows)| *sum += rows);
             if piece.rows.is_empty() {
                 piece.rows = rows;
             } else {
                 rows.iter().for_each(|row| piece.rows.push(row));
             }
-            piece
-                .written
-                .iter_mut()
-                .zip(slice.written)
-                .for_each(|(sum, rows)| *sum += rows.min(range.rows));
+
             (piece.passed, piece.through) = (piece.passed + range.rows, Some(range.through));
         }
         Ok(piece)
+    }
+
+    /// What each step has written for the `passed` rows of a range, which have given `kept` rows. `written` also counts
+    /// the rows that the slice has only looked up.
+    fn written_for(
+        &self,
+        copy: &Copy,
+        mut written: Vec<u64>,
+        (passed, kept): (u64, u64),
+    ) -> Vec<u64> {
+        for (step, rows) in self.steps.iter().zip(&mut written) {
+            *rows = (*rows).min(match step.batched().map(|batched| batched.verb) {
+                Some(Verb::Delete) => passed.saturating_sub(kept),
+                Some(Verb::Insert) if self.may_fail_falsely(copy) => kept,
+                _ => passed,
+            });
+        }
+        written
     }
 
     /// The two halves of a range; or its row, if it has no two.
@@ -390,7 +408,7 @@ impl From<Failure> for RunError {
         });
         let message = crate::script::analyse::rehearse::with_foreign_key_hint(&message);
         let problem = format!(
-            "{row}{message}; the application's tables are unchanged and the copy so far is kept: correct the row or the statement, and repeat the command"
+            "{row}{message}; the application's tables are unchanged: correct the row or the statement, and the same command continues"
         );
         Self::Statement { at, problem }
     }

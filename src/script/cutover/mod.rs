@@ -41,3 +41,4 @@ pub(crate) use run::{Outcome, run};
 pub(crate) use state::{Stage, State};
 pub(crate) use survey::Survey;
 pub(crate) use undo::complete_log;
+pub(crate) use write_log::backlog;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::catch_up::LAST_IMAGES;
 use super::copy::Failure;
 use super::flow::{Selection, is_indexed};
 use super::lineage::{Anchor, Role, SHARED_ROWS_MAX, Use};
@@ -35,7 +36,7 @@ use crate::script::run::Runner;
 const WHOLE_ROUNDS_MAX: u32 = 3;
 const SWITCHES_MAX: u32 = 100;
 /// The backlog below which the switch is tried.
-const NEARLY_THERE: u64 = 128;
+const NEARLY_THERE: u64 = 32;
 /// For how long the backlog must grow before that is reported.
 const FALLING: Duration = Duration::from_secs(5);
 /// How often a prepared cut-over that follows catches up, and checks for duplicates.
@@ -161,6 +162,8 @@ pub(super) struct Cutover<'c, 'r, 'a> {
     pub site: &'c Site<'c>,
     pub has_indexes: bool,
     pub has_helpers: bool,
+    /// By how much the next round lengthens its holds.
+    pub urgency: u32,
     /// The counters of the statements, each with the number of the copy whose progress it shows.
     changes: Vec<(usize, ChangeRow)>,
 }
@@ -242,6 +245,7 @@ pub(crate) fn run(
         site: &site,
         has_indexes: false,
         has_helpers: false,
+        urgency: 1,
         changes: Vec::new(),
     };
     let state = State {
@@ -256,7 +260,7 @@ pub(crate) fn run(
         ..State::default()
     };
     let outcome = checkpointing(&db, &kicked, || {
-        cutover.begin(state)?;
+        cutover.begin(state, survey)?;
         cutover.copy_all()?;
         cutover.load_indexes()?;
         cutover.verify_all()?;
@@ -275,7 +279,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Continues the cut-over that an earlier run has begun, if it is the same; else begins `state`.
-    fn begin(&mut self, mut state: State) -> Result<()> {
+    fn begin(&mut self, mut state: State, survey: &Survey) -> Result<()> {
         let (site, id) = (self.site, self.runner.job.id());
         if let Some(begun) = &self.runner.ledger.cutover {
             // Copies may have fingerprints that nobody needs any more, but not the other way round.
@@ -310,6 +314,7 @@ impl Cutover<'_, '_, '_> {
             .iter()
             .map(|copy| self.survey_copy(copy))
             .collect::<Result<_>>()?;
+        state.disk_bytes = Some(survey.disk_bytes(self.runner.job.conn())?);
         let (mut changes, steps) = (self.counters(&state), self.shop.steps);
         let migration = self.shop.migration;
         self.runner.job.turn()?;
@@ -550,7 +555,7 @@ impl Cutover<'_, '_, '_> {
     /// Catches up until the switch succeeds; or, for `--prepare`, until it would.
     fn finish(&mut self, around: Option<Around<'_>>) -> Result<Outcome> {
         let prepares = self.runner.job.options.sql.prepare && around.is_none();
-        if self.is_staged() && !prepares {
+        if self.is_staged() && !prepares && around.is_none() {
             return Err(RunError::Stopped(Stop::Stage(
                 "--stage stops before the switch".to_owned(),
             )));
@@ -582,14 +587,13 @@ impl Cutover<'_, '_, '_> {
         while whole_rounds <= WHOLE_ROUNDS_MAX && attempts < SWITCHES_MAX {
             let round = self.round()?;
             whole_rounds += u32::from(round.was_whole);
-            if round.backlog < least.0 || round.backlog <= NEARLY_THERE {
+            if round.backlog < least.0 || round.backlog <= LAST_IMAGES {
                 least = (round.backlog, Instant::now());
             }
             self.report_falling(least.1.elapsed() > FALLING)?;
-            // A writer that keeps the backlog just above the mark must not keep the switch from being tried.
-            if round.backlog <= NEARLY_THERE
-                || self.site.backlog(self.runner.job.conn())? <= NEARLY_THERE
-            {
+            // The switch is shortest once further rounds gain nothing.
+            let left = self.site.backlog(self.runner.job.conn())?;
+            if left <= NEARLY_THERE || left <= LAST_IMAGES && left * 2 > round.backlog {
                 if attempt(self)? {
                     return Ok(true);
                 }
@@ -638,7 +642,7 @@ impl Cutover<'_, '_, '_> {
         let (mut settled, mut least) = (Instant::now(), (u64::MAX, Instant::now()));
         while self.runner.job.session.fence()? == Fence::Ours {
             let (began, round) = (Instant::now(), self.round()?);
-            if round.backlog < least.0 || round.backlog <= NEARLY_THERE || round.was_whole {
+            if round.backlog < least.0 || round.backlog <= LAST_IMAGES || round.was_whole {
                 least = (round.backlog, Instant::now());
             }
             self.report_falling(least.1.elapsed() > FALLING)?;
@@ -647,7 +651,7 @@ impl Cutover<'_, '_, '_> {
             }
             let until =
                 Instant::now() + if round.was_whole { began.elapsed() * 4 } else { Duration::ZERO };
-            while round.backlog <= NEARLY_THERE || round.was_whole {
+            while round.backlog <= LAST_IMAGES || round.was_whole {
                 self.runner.job.idle(FOLLOW_EVERY)?;
                 if Instant::now() >= until || self.runner.job.session.fence()? != Fence::Ours {
                     break;

@@ -74,6 +74,8 @@ pub(crate) struct State {
     pub(super) is_undoable: bool,
     /// Whether the application has lately written faster than the copies catch up.
     pub is_falling_behind: bool,
+    /// The disk that the copies need, about.
+    pub disk_bytes: Option<u64>,
     /// The fencing token of the last run, if that only prepares: another run may ask it to stop.
     pub preparing_token: Option<i64>,
     /// How long the switch has held the write lock, or its rehearsal.
@@ -100,6 +102,11 @@ impl State {
     /// Whether its copies wait for the switch.
     pub fn is_open(&self) -> bool {
         !matches!(self.stage, Stage::Switched | Stage::Discarding)
+    }
+
+    /// The size of the former rows that it keeps for a rollback, about.
+    pub fn kept_bytes(&self) -> u64 {
+        self.undo.as_ref().map_or(0, |undo| undo.bytes)
     }
 
     /// Whether it still has tables of its own.

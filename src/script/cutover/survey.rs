@@ -14,6 +14,14 @@ use crate::job::options::RunOptions;
 use crate::script::analyse::rehearse::Step;
 use crate::script::ledger::Ledger;
 
+/// The room for the WAL that copies need, unless they are smaller.
+const WAL_BYTES: u64 = 64 << 20;
+
+/// The size of the copies that need `disk_bytes`.
+pub(super) fn without_wal(disk_bytes: u64) -> u64 {
+    disk_bytes - (disk_bytes / 2).min(WAL_BYTES)
+}
+
 /// The plan of a cut-over, with what decides it.
 pub(crate) struct Survey {
     pub plan: Plan,
@@ -31,7 +39,8 @@ impl Survey {
     ) -> Result<Self> {
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
         let mut sizes = begun.map(|state| state.sizes.clone()).unwrap_or_default();
-        let small = begun.map_or(SMALL_ROWS_MAX, |state| state.small);
+        let small =
+            begun.map_or(SMALL_ROWS_MAX.min(options.tuning.batch_rows_max), |state| state.small);
         // A table that was small when the cut-over began may be too large for the switch by now.
         sizes.retain(|table, rows| {
             let sql =
@@ -115,7 +124,7 @@ impl Survey {
             }
         }
         // And room for the WAL.
-        Ok(bytes + bytes.min(64 << 20))
+        Ok(bytes + bytes.min(WAL_BYTES))
     }
 
     /// Why the cut-over cannot begin now, with the remedy.

@@ -264,6 +264,13 @@ impl Switch<'_> {
             ..index
         });
         plain::change_schema(self.conn, ledger, step, None, &|_| Ok(()))?;
+        if db::has_table(self.conn, "sqlite_stat1")? {
+            self.conn.run(
+                WHAT,
+                "DELETE FROM main.sqlite_stat1 WHERE idx = ?1 COLLATE NOCASE",
+                [from],
+            )?;
+        }
         Ok(schema::write(self.conn, &Vec::from_iter(index))?)
     }
 

@@ -133,6 +133,8 @@ fn of_number(number: i64) -> [u8; 5] {
 /// What is still to be turned into undo records. They are replayed from the last to the first.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Undo {
+    /// The size of the former rows, as it was when the copy began.
+    pub(super) bytes: u64,
     passes: Vec<Pass>,
     /// The position up to which the first pass is done.
     checkpoint: Option<String>,
@@ -214,7 +216,16 @@ impl Undo {
             .into_iter()
             .filter_map(|(position, data)| Some((position, serde_json::from_slice(&data).ok()?)));
         let created = created.filter(|(_, inverse)| matches!(inverse, Inverse::Drop { kind, .. } if kind == "index" || kind == "trigger"));
+        let has_former = passes.iter().any(|pass| pass.former.is_some());
+        let needed = ledger
+            .cutover
+            .as_ref()
+            .and_then(|state| state.disk_bytes)
+            .filter(|_| has_former)
+            .unwrap_or(0);
+        let bytes = super::survey::without_wal(needed);
         Ok((!passes.is_empty()).then(|| Self {
+            bytes,
             passes,
             checkpoint: None,
             created: created.collect(),

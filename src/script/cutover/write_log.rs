@@ -83,7 +83,11 @@ impl<'p> WriteLog<'p> {
 
     /// How many images it has, nearly without reading them.
     pub fn backlog(&self, conn: &Connection) -> Result<u64, DbError> {
-        backlog(conn, &self.name, self.id)
+        let (name, id) = (&self.name, self.id);
+        let sql = format!(
+            "SELECT coalesce((SELECT max({id}) FROM {name}) - (SELECT min({id}) FROM {name}) + 1, 0)"
+        );
+        conn.value(WHAT, &sql, [])
     }
 
     /// The number of the last of its first `limit` images; `None` if it is empty.
@@ -117,11 +121,13 @@ impl<'p> WriteLog<'p> {
     }
 }
 
-pub(super) fn backlog(conn: &Connection, name: &str, id: &str) -> Result<u64, DbError> {
-    let sql = format!(
-        "SELECT coalesce((SELECT max({id}) FROM {name}) - (SELECT min({id}) FROM {name}) + 1, 0)"
-    );
-    conn.value(WHAT, &sql, [])
+/// How many images the logs of the file with the number `n` have.
+pub(crate) fn backlog(conn: &Connection, n: i64) -> Result<u64, DbError> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?1";
+    let logs = conn.all(WHAT, sql, [format!("{}log*", super::state::prefix(n))], |row| {
+        row.get::<_, String>(0)
+    })?;
+    logs.iter().map(|name| db::rows_of(conn, name)).sum()
 }
 
 /// The rows of a copy that must be computed again.

@@ -21,6 +21,8 @@ use crate::job::state::{
 use crate::migration::Migration;
 use crate::replica::epoch::{OutcomeCount, disagreements, old_write_count, outcomes};
 
+pub use crate::script::WayStatus;
+
 /// The newest events that are shown.
 const EVENTS: u32 = 10;
 
@@ -166,6 +168,11 @@ impl StatusReader {
     /// One migration; `None` if the database does not know it.
     pub fn one(&self, id: &str) -> Result<Option<MigrationStatus>, DbError> {
         Ok(self.read(Some(id))?.pop())
+    }
+
+    /// How the SQL file `id` runs; `None` for other migrations.
+    pub fn way(&self, id: &str) -> Result<Option<WayStatus>, DbError> {
+        WayStatus::read(&*self.conn.unchecked_transaction().doing("begin a snapshot")?, id)
     }
 
     /// What others have noted of a migration and nobody has derived again.

@@ -96,6 +96,13 @@ impl<'a> Tracer<'a> {
         shape: &Shape,
         event: &Event,
     ) -> Result<Vec<Trigger<'a>>, Opaque> {
+        if !self
+            .scratch
+            .db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER)
+            .unwrap_or(true)
+        {
+            return Ok(Vec::new());
+        }
         let sql = "SELECT lower(name), sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
         let stored = self.scratch.all("list triggers", sql, [&self.objects[object].name], |row| {
             <(String, String)>::try_from(row)
