@@ -52,6 +52,8 @@ pub(crate) struct Calls(pub(super) Arc<Found>);
 pub(super) struct Found {
     pub functions: Functions,
     pub sites: Vec<Site>,
+    /// For each site NULL, or an answer if NULL may have made a query fail. New evaluations begin with these.
+    pub placeholders: Mutex<Vec<Datum>>,
     /// By the text of a query that was made from the statement.
     addresses: Mutex<HashMap<String, Addresses>>,
 }
@@ -61,7 +63,8 @@ impl Calls {
     /// number of arguments, and volatile arguments.
     pub fn find(functions: &Functions, sql: &str) -> Result<(String, Self), FunctionError> {
         let (sql, sites) = rewrite(functions, sql)?;
-        let found = Found { functions: functions.clone(), sites, addresses: Mutex::default() };
+        let placeholders = vec![Datum::Null; sites.len()].into();
+        let found = Found { functions: functions.clone(), sites, placeholders, addresses: Mutex::default() };
         Ok((sql, Self(Arc::new(found))))
     }
 

@@ -42,7 +42,7 @@ pub(super) struct State {
     addresses: Addresses,
     /// For each site under a LIMIT, how many calls one pass may list.
     allowance: Vec<u64>,
-    /// For each site NULL, or an earlier answer if NULL may have made a query fail.
+    /// A copy of [`Found::placeholders`], by the first of twin sites.
     placeholders: Vec<Datum>,
     /// For each site, the calls that were made.
     made: Vec<u64>,
@@ -86,7 +86,7 @@ impl Pass {
 
 impl State {
     pub fn new(found: Arc<Found>, options: AskOptions) -> Self {
-        let sites = found.sites.len();
+        let (sites, placeholders) = (found.sites.len(), found.placeholders.lock().clone());
         Self {
             found,
             options,
@@ -95,7 +95,7 @@ impl State {
             kept: vec![false],
             addresses: vec![(0, u32::MAX); sites].into(),
             allowance: vec![1; sites],
-            placeholders: vec![Datum::Null; sites],
+            placeholders,
             made: vec![0; sites],
             only_recalls: false,
             calls_directly: false,
@@ -173,6 +173,9 @@ impl State {
         let has_failed = (has_failed || self.pass.has_failed) && !self.pass.is_cut_short;
         self.failed_passes += u32::from(has_failed);
         self.ask_pending(has_failed)?;
+        if has_failed {
+            self.found.placeholders.lock().clone_from(&self.placeholders);
+        }
         self.pass = Pass::new(self.query() + 1, self.found.sites.len());
         Ok(false)
     }
@@ -185,7 +188,7 @@ impl State {
             self.pass.is_cut_short = true;
             return Err(abort());
         }
-        let function = site.function;
+        let (function, twin) = (site.function, site.twin_of);
         let is_safe = !self.may_depend_on_placeholder(number);
         match if is_safe { self.answer(number, context) } else { Ok(None) } {
             Ok(Some(Answer(Ok(value)))) => Ok(value),
@@ -207,9 +210,9 @@ impl State {
                 }
                 // A statement that stores its placeholders may have failed for a unique key.
                 if self.memory.is_some() && self.failed_passes > 1 {
-                    return Ok(vary(&self.placeholders[number], self.pass.listed[number]));
+                    return Ok(vary(&self.placeholders[twin], self.pass.listed[number]));
                 }
-                Ok(self.placeholders[number].clone())
+                Ok(self.placeholders[twin].clone())
             }
             Err(error) => {
                 self.pass.fatal = Some(error);

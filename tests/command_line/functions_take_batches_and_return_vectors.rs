@@ -51,6 +51,15 @@ fn a_batch_has_the_size_that_was_set_and_fails_for_one_row() {
 }
 
 #[test]
+fn batches_stay_whole_if_a_missing_answer_fails_the_query() {
+    let python = b"def f(ids): return [len(ids)] * len(ids)\nf.batch_rows = 25";
+    let db = scene(&[("f.py", python)]);
+    let fails_for_null = "json_extract(coalesce(f(id), 'no JSON'), '$')";
+    run(&db, &format!("UPDATE t SET v = min(f(id), {fails_for_null})"), "--functions f.py", 0);
+    assert_eq!(value(&db, "(sum(v < 20) < 20) FROM t"), "1");
+}
+
+#[test]
 fn a_program_with_a_cost_for_each_request_gets_large_ones() {
     let program = b"import json, sys, time\nfor r in map(json.loads, sys.stdin):\n  time.sleep(.03); n = len(r['calls'])\n  print(json.dumps({'id': r['id'], 'results': [n] * n}), flush=True)";
     for (words, wanted) in [("", "max(v) > 8"), ("--function-batch 40", "max(v) = 40")] {
