@@ -64,7 +64,12 @@ impl Calls {
     pub fn find(functions: &Functions, sql: &str) -> Result<(String, Self), FunctionError> {
         let (sql, sites) = rewrite(functions, sql)?;
         let placeholders = vec![Datum::Null; sites.len()].into();
-        let found = Found { functions: functions.clone(), sites, placeholders, addresses: Mutex::default() };
+        let found = Found {
+            functions: functions.clone(),
+            sites,
+            placeholders,
+            addresses: Mutex::default(),
+        };
         Ok((sql, Self(Arc::new(found))))
     }
 

@@ -136,12 +136,15 @@ impl Functions {
     /// Loads the extensions into `conn`, unless it has them: some cannot be loaded twice.
     pub(crate) fn load_extensions(&self, conn: &Connection) -> Result<(), DbError> {
         self.0.extensions.iter().try_for_each(|library| {
-            let mark = format!("_dotfill_loaded_{:x}", xxh3_64(library.as_os_str().as_encoded_bytes()));
+            let mark =
+                format!("_dotfill_loaded_{:x}", xxh3_64(library.as_os_str().as_encoded_bytes()));
             if conn.prepare(&format!("SELECT {mark}()")).is_ok() {
                 return Ok(());
             }
             crate::db::load_extension(conn, library, None)
-                .and_then(|()| conn.create_scalar_function(&*mark, 0, FunctionFlags::default(), |_| Ok(true)))
+                .and_then(|()| {
+                    conn.create_scalar_function(&*mark, 0, FunctionFlags::default(), |_| Ok(true))
+                })
                 .doing(format!("load the extension {}", library.display()))
         })
     }
