@@ -35,3 +35,14 @@ fn a_condition_that_a_written_row_still_matches_stops_it() {
     scene.run();
     assert_eq!(scene.read("SELECT count(*) FROM t WHERE n = id * 10"), "100");
 }
+
+#[test]
+fn a_row_that_is_converted_later_is_not_listed_as_left() {
+    let mut scene = Scene::new(HUNDRED, "UPDATE t SET note = 'b' WHERE note = 'a'");
+    scene.options.follow = true;
+    scene.run_part(50.0);
+    scene.options.follow = false;
+    scene.write("INSERT INTO t VALUES (15, 7, 'a')");
+    let left = scene.run().script.expect("a report").rows_left;
+    assert_eq!((left, scene.read("SELECT DISTINCT note FROM t")), (0, "b".to_owned()));
+}

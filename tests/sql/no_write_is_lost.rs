@@ -118,3 +118,108 @@ fn a_write_that_fires_no_trigger_is_not_called_verified() {
     conn.execute("UPDATE t SET n = 0 WHERE id = 30", []).expect("a write");
     assert!(matches!(scene.fails(&["t: 30"]), RunError::Unverified { .. }));
 }
+
+#[test]
+fn a_trigger_or_an_upsert_does_not_switch_verification_off() {
+    for (schema, sql, table) in [
+        (
+            "CREATE TRIGGER stamps AFTER UPDATE OF n ON t BEGIN UPDATE t SET note = 'b' WHERE id = NEW.id; END",
+            "UPDATE t SET n = -n",
+            "t",
+        ),
+        (
+            "CREATE TABLE u (id INTEGER PRIMARY KEY, n)",
+            "INSERT INTO u SELECT n % 10 * 10, n FROM t WHERE true ON CONFLICT DO UPDATE SET n = n + excluded.n",
+            "u",
+        ),
+        (
+            "CREATE TABLE c (id REFERENCES t ON DELETE SET NULL, n); INSERT INTO c SELECT id, n FROM t",
+            "DELETE FROM t",
+            "c",
+        ),
+    ] {
+        for is_overwritten in [false, true] {
+            let scene = Scene::new(&format!("{HUNDRED} {schema}"), sql);
+            scene.run_part(97.0);
+            if !is_overwritten {
+                scene.run();
+                continue;
+            }
+            let conn = crate::scene::connect(&scene.db);
+            conn.set_db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)
+                .unwrap();
+            conn.execute(&format!("UPDATE {table} SET n = 0 WHERE id = 30 OR id IS NULL"), [])
+                .unwrap();
+            assert!(
+                matches!(scene.fails(&["without firing triggers"]), RunError::Unverified { .. }),
+                "{sql}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_delete_after_a_copy_takes_only_what_was_copied() {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE archive (id, n, note); CREATE TABLE owners AS SELECT n, n % 2 AS active FROM t;
+         CREATE VIEW idle AS SELECT t.* FROM t JOIN owners USING (n) WHERE NOT active"
+    );
+    let inactive = "NOT EXISTS (SELECT 1 FROM owners WHERE owners.n = t.n AND active)";
+    let old = "id <= (SELECT max(id) - 500 FROM t)";
+    for (copied, deleted) in [
+        (format!("t WHERE {inactive}"), inactive),
+        (format!("t WHERE {old}"), old),
+        ("idle".to_owned(), "id IN (SELECT id FROM idle)"),
+    ] {
+        let scene = Scene::new(
+            &schema,
+            &format!("INSERT INTO archive SELECT * FROM {copied}; DELETE FROM t WHERE {deleted}"),
+        );
+        scene.run_part(15.0);
+        scene.write("UPDATE owners SET active = 0 WHERE n IN (1, 99); INSERT INTO t VALUES (1200, 3, 'new')");
+        scene.run();
+        let counts = "SELECT count(*) FROM t UNION ALL SELECT count(*) FROM (SELECT id FROM t UNION SELECT id FROM archive)";
+        assert_eq!(scene.read(counts), "51,101", "{deleted}");
+    }
+}
+
+#[test]
+fn deleting_a_parent_destroys_no_child_or_reference_of_the_application() {
+    for child in [
+        "CREATE TABLE c (t REFERENCES t ON DELETE SET NULL)",
+        "CREATE TABLE c (t REFERENCES t ON DELETE CASCADE)",
+        "CREATE TABLE c (t); CREATE TRIGGER x AFTER DELETE ON t BEGIN DELETE FROM c WHERE t = OLD.id; END",
+        "CREATE TABLE c (t); CREATE TRIGGER x BEFORE DELETE ON t BEGIN UPDATE c SET t = NULL WHERE t = OLD.id; END",
+    ] {
+        let scene =
+            Scene::new(&format!("{HUNDRED} {child}; INSERT INTO c VALUES (980)"), "DELETE FROM t");
+        scene.run_part(30.0);
+        scene.write("INSERT INTO c VALUES (990)");
+        assert_eq!(scene.run().script.unwrap().rows_left, 1, "{child}");
+        assert_eq!(
+            scene.read("SELECT id FROM t UNION ALL SELECT t FROM c WHERE t"),
+            "990,990",
+            "{child}"
+        );
+    }
+}
+
+#[test]
+fn a_file_gives_way_to_one_that_claims_its_table_after_the_first_check() {
+    let first = Scene::new(HUNDRED, "UPDATE t SET n = n * 100");
+    let mut second = Scene::new("", "");
+    (second.db, second.file) = (first.db.clone(), second.file.with_file_name("other.sql"));
+    second.edit("UPDATE t SET n = -n");
+    let mut once = Some(&first);
+    let overtakes = crate::scene::AfterCommit(parking_lot::Mutex::new(|| {
+        if let Some(first) = once.take() {
+            first.run_part(50.0);
+        }
+    }));
+    let error = dotfill::engine::run(&second.db, &second.migration(), &second.options, &overtakes)
+        .unwrap_err();
+    assert!(error.to_string().contains("migration m writes table \"t\""), "{error}");
+    first.run();
+    second.run();
+    assert_eq!(first.read("SELECT count(*) FROM t WHERE n = -10 * id"), "100");
+}

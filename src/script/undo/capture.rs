@@ -11,7 +11,7 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::{Connection, Error, params_from_iter};
 
-pub(crate) use self::side_effects::SideEffect;
+pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
 use super::block::{Block, Shape, Tables};
 use crate::db::effects::Writes;
 use crate::db::quote::{ident, list};

@@ -5,6 +5,7 @@ pub(crate) mod capture;
 mod copies;
 mod dependents;
 pub(crate) mod emptied;
+mod guard;
 pub(crate) mod kept;
 pub(crate) mod orphans;
 mod replaced;

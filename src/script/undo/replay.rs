@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::block::{Block, Entry};
+use super::guard;
 use super::kept::KEPT;
 use super::replaced::replacements;
 use super::restore::{ROLLBACK, Restored, Restorer, Stay};
@@ -378,6 +379,7 @@ impl Replay<'_> {
                 block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
             self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
         }
+        let is_guarded = guard::install(conn, block)?;
         let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());
         let mut attempt = |at: usize, waiting: &mut Vec<_>| {
             match self.restorer.restore(conn, ledger, block, &block.entries[at])? {
@@ -409,6 +411,9 @@ impl Replay<'_> {
         for (at, stay) in waiting {
             kept.push(at);
             self.leave(conn, ledger, block, &block.entries[at], stay)?;
+        }
+        if is_guarded {
+            guard::uninstall(conn)?;
         }
         kept.sort_unstable();
         if !kept.is_empty() {

@@ -7,6 +7,7 @@ use rusqlite::Connection;
 use self::row::Row;
 use super::block::{Block, Entry, Shape, Tables};
 use super::copies::Copies;
+use super::guard::DEPENDED_ON;
 use super::schema_undo::Rename;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
@@ -139,7 +140,10 @@ impl Restorer {
         let is_taken = message.strip_prefix("UNIQUE constraint failed: ").is_some_and(|key| {
             key.starts_with("index '") || key.starts_with(&format!("{}.", shape.table))
         });
-        if is_taken || message.starts_with("FOREIGN KEY") && !self.changes_parent_key(shape) {
+        if is_taken
+            || message.starts_with(DEPENDED_ON)
+            || message.starts_with("FOREIGN KEY") && !self.changes_parent_key(shape)
+        {
             Stay::Overtaken(message)
         } else {
             Stay::Obstacle(message)

@@ -197,7 +197,7 @@ impl Capture {
 }
 
 /// Whether a trigger inserts into `table`. A rollback lets that trigger make the rows again.
-fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bool, DbError> {
+pub(crate) fn is_filled_by_triggers(conn: &Connection, table: &str) -> Result<bool, DbError> {
     let inserts = |tokens: Tokens<'_>| {
         tokens
             .all()
