@@ -28,6 +28,12 @@ pub enum Tables {
     Replicate,
     /// Plain, a set.
     Set,
+    /// Plain, a SQL file that runs in place.
+    Sql,
+    /// Plain, a SQL file that rebuilds the table.
+    Rebuild,
+    /// Plain, a SQL file that renames the table and creates another in its place.
+    Replace,
 }
 
 /// A command, and where it is called.
@@ -84,6 +90,10 @@ macro_rules! each_case {
             compaction: Set, Modes(3),
                 "advance @m.toml --db @t.db --fleet @fleet --to compact-old --export @old.jsonl",
                 "is in mode compact-old";
+            run_of_a_sql_file: Sql, HalfRun, "run @m.sql --db @t.db --batch-rows-max 7";
+            rollback_of_a_sql_file: Sql, Run, "rollback @m.sql --db @t.db --batch-rows-max 7";
+            run_of_a_rebuild: Rebuild, HalfRun, "run @m.sql --db @t.db --batch-rows-max 7";
+            rollback_of_a_rebuild: Rebuild, HalfRun, "rollback @m.sql --db @t.db --batch-rows-max 7";
         }
     };
     ($check:path; $($name:ident: $tables:ident, $before:ident $(($modes:literal))?,

@@ -11,7 +11,7 @@ use crate::cases::{Before, Case, Tables};
 use crate::scene::Scene;
 use crate::shim::Fault;
 
-const CASES: [(Tables, Before, &str, Option<&str>); 9] = [
+const CASES: [(Tables, Before, &str, Option<&str>); 15] = [
     (Tables::Plain, Before::Rows, "run @m.toml --db @t.db --batch-rows-max 3", None),
     (Tables::Replicated, Before::HalfRun, "run @m.toml --db @t.db --batch-rows-max 7", None),
     (Tables::Replicate, Before::Rows, "run @m.toml --db @t.db --batch-rows-max 7", None),
@@ -31,6 +31,12 @@ const CASES: [(Tables, Before, &str, Option<&str>); 9] = [
         "advance @m.toml --db @t.db --alone --to read-new-write-new",
         Some("is in mode read-new-write-new"),
     ),
+    (Tables::Sql, Before::HalfRun, "run @m.sql --db @t.db --batch-rows-max 7", None),
+    (Tables::Sql, Before::Run, "rollback @m.sql --db @t.db --batch-rows-max 7", None),
+    (Tables::Rebuild, Before::HalfRun, "run @m.sql --db @t.db --batch-rows-max 7", None),
+    (Tables::Rebuild, Before::HalfRun, "rollback @m.sql --db @t.db --batch-rows-max 7", None),
+    (Tables::Replace, Before::Rows, "run @m.sql --db @t.db --batch-rows-max 7", None),
+    (Tables::Replace, Before::Run, "rollback @m.sql --db @t.db --batch-rows-max 7", None),
 ];
 /// Kills of one round, at most.
 const KILLS_MAX: usize = 4;

@@ -47,6 +47,16 @@ removes = \"removes\"
 view = \"visible\"
 old_writes = \"translate\"
 ";
+const SQL: &str = "ALTER TABLE t ADD size; UPDATE t SET size = length(src), src = src || '!';
+    CREATE TABLE archive AS SELECT * FROM t WHERE id > (SELECT max(id) / 5 FROM t WHERE id < 45);
+    DELETE FROM t WHERE id > (SELECT max(id) / 5 FROM t WHERE id < 45)";
+const REBUILD: &str =
+    "CREATE TABLE n (id INTEGER NOT NULL PRIMARY KEY, src TEXT NOT NULL, target TEXT);
+    INSERT INTO n SELECT id, src || '!', target FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t;
+    CREATE INDEX t_src ON t (src)";
+const REPLACE: &str =
+    "ALTER TABLE t RENAME TO old; CREATE TABLE t (id INTEGER PRIMARY KEY, src TEXT, target TEXT);
+    INSERT INTO t SELECT id, src || '!', target FROM old";
 /// The modes of a set in their order.
 const MODES: [&str; 3] = ["read-new-write-old", "read-new-write-both", "read-new-write-new"];
 /// Writes of old clients that arrive by replication, and of new ones.
@@ -84,6 +94,23 @@ const PLACES: [&str; 4] = [
 ];
 
 impl Case {
+    fn is_sql(self) -> bool {
+        matches!(self.tables, Tables::Sql | Tables::Rebuild | Tables::Replace)
+    }
+
+    /// About how many operations the ordinary run tries with each fault. A SQL file takes longer.
+    pub fn tries(self) -> usize {
+        if self.is_sql() { 3 } else { 10 }
+    }
+
+    /// The operations that are tried, of `count`: all, or some of them from `first` on.
+    pub fn points(self, count: usize, first: usize) -> Vec<usize> {
+        let all = std::env::var("DOTFILL_FAULTS").is_ok_and(|which| which == "all");
+        let stride = if all { 1 } else { count.div_ceil(self.tries()) };
+        let first = if all { 1 } else { 1 + first * stride / 8 };
+        (first..=count).step_by(stride.max(1)).collect()
+    }
+
     fn replicated(self) -> bool {
         matches!(self.tables, Tables::Replicated | Tables::Replicate)
     }
@@ -121,19 +148,31 @@ impl Scene {
             Tables::Plain | Tables::Replicated => MIGRATION.to_owned(),
             Tables::Replicate => MIGRATION.replace("derive", "replicate"),
             Tables::Set => SET.to_owned(),
+            Tables::Sql => SQL.to_owned(),
+            Tables::Rebuild => REBUILD.to_owned(),
+            Tables::Replace => REPLACE.to_owned(),
         };
-        fs::write(template.join("m.toml"), migration).unwrap();
+        let file = if case.is_sql() { "m.sql" } else { "m.toml" };
+        fs::write(template.join(file), migration).unwrap();
         let path = template.join("t.db");
         let client = database(&path, case.replicated());
         match case.before {
             Before::Rows => {}
             Before::HalfRun => {
-                expect(&template, "run @m.toml --db @t.db --batch-rows-max 7 --stage 60", 4);
+                let stage = if case.is_sql() { 20 } else { 60 };
+                expect(
+                    &template,
+                    &format!("run @{file} --db @t.db --batch-rows-max 7 --stage {stage}"),
+                    4,
+                );
                 client.execute_batch(WRITES).unwrap();
             }
             Before::Run => {
-                expect(&template, "run @m.toml --db @t.db", 0);
-                client.execute_batch(WRITES).unwrap();
+                expect(&template, &format!("run @{file} --db @t.db"), 0);
+                // A write to a table that replaces another would prevent the rollback.
+                if case.tables != Tables::Replace {
+                    client.execute_batch(WRITES).unwrap();
+                }
             }
             Before::Deltas | Before::Again => client.execute_batch(WRITES).unwrap(),
             Before::Modes(modes) => {
@@ -201,6 +240,17 @@ impl Scene {
     /// records, the deltas; and that no file is left over.
     #[track_caller]
     pub fn dump(&self, place: &Path) -> Vec<String> {
+        let mut dump = self.contents(place);
+        // An undo log depends on where its batches ended, so it is judged by what it restores.
+        if self.case.tables == Tables::Sql && self.case.command.starts_with("run") {
+            expect(place, "rollback @m.sql --db @t.db", 0);
+            dump.extend(self.contents(place).iter().map(|line| format!("rolled back: {line}")));
+        }
+        dump
+    }
+
+    #[track_caller]
+    fn contents(&self, place: &Path) -> Vec<String> {
         let client = Client::open(&place.join("t.db"));
         let verdict: String = client.value("PRAGMA integrity_check", []);
         assert_eq!(verdict, "ok", "{}", place.display());
@@ -213,7 +263,13 @@ impl Scene {
         );
         for table in tables {
             let Value::Text(name) = &table[0] else { panic!("a table's name") };
-            dump.extend(rows(&client, &self.select(&client, name)));
+            let is_compared = !self.case.is_sql()
+                || !name.starts_with("_dotfill_")
+                || name == "_dotfill_migrations"
+                || name.starts_with("_dotfill_left_");
+            if is_compared {
+                dump.extend(rows(&client, &self.select(&client, name)));
+            }
         }
         if self.case.replicated() {
             dump.extend(rows(&client, self.case.records()));
@@ -378,13 +434,4 @@ fn files(place: &Path) -> Vec<String> {
     found.sort();
     found.dedup();
     found
-}
-
-/// The operations that are tried, of `count`: all, or some of them from `first` on.
-pub fn points(count: usize, first: usize) -> Vec<usize> {
-    const SOME: usize = 10;
-    let all = std::env::var("DOTFILL_FAULTS").is_ok_and(|which| which == "all");
-    let stride = if all { 1 } else { count.div_ceil(SOME) };
-    let first = if all { 1 } else { 1 + first * stride / 8 };
-    (first..=count).step_by(stride.max(1)).collect()
 }
