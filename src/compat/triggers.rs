@@ -15,6 +15,7 @@ use crate::db::quote::ident;
 use crate::db::standing::{Statement, put_back, statements};
 use crate::db::{DbError, Doing, Sql, definition};
 use crate::job::state::side_table;
+use crate::job::track::NOTE_ID;
 
 /// Triggers that every release created if today's release does, without their prefix.
 const ALWAYS: [&str; 17] = [
@@ -49,6 +50,16 @@ const CONVERSIONS: &[(&str, &str, &str)] =
     &[("oldwrite", " kind INTEGER", "(SELECT *, kind <> 1 AS written FROM {})")];
 
 const WHAT: &str = "replace the triggers of an earlier release";
+
+/// The text that releases up to 2026-12.2 gave an object whose text is `sql` today, if that differs. Their tables of notes
+/// had a primary key. Today's queries work on both forms, so these objects stay until they are put back.
+pub fn with_keyed_notes(sql: &str) -> Option<String> {
+    let keyed = sql.replace(NOTE_ID, "id INTEGER PRIMARY KEY,").replace(
+        "rowid = (SELECT max(rowid) FROM _dotfill_dirty_",
+        "id = (SELECT max(id) FROM _dotfill_dirty_",
+    );
+    (keyed != sql).then_some(keyed)
+}
 
 /// Whether any change in this database has triggers that wait to be replaced.
 pub fn any_earlier(conn: &Connection) -> Result<bool, DbError> {

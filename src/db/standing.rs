@@ -9,13 +9,13 @@ use rusqlite::Connection;
 
 use super::quote::ident;
 use super::{DbError, Doing, Sql, definition};
-use crate::compat::triggers::Earlier;
+use crate::compat::triggers::{Earlier, with_keyed_notes};
 
 /// The statements of `schema` whose object is not there, or is another one, each with its name.
 pub fn lost<'s>(conn: &Connection, schema: &'s str) -> Result<Vec<(&'s str, &'s str)>, DbError> {
     let mut lost = Vec::new();
     for statement in statements(schema) {
-        if !statement.stands(conn)? {
+        if !statement.stands(conn)? && !statement.has_keyed_form(conn)? {
             let earlier = Earlier::find(conn, schema)?;
             if !earlier.map_or(Ok(false), |earlier| earlier.covers(conn, statement))? {
                 lost.push((statement.name, statement.sql));
@@ -31,7 +31,11 @@ pub fn put_back(conn: &Connection, schema: &str) -> Result<(), DbError> {
     let is_earlier = Earlier::find(conn, schema)?.is_some();
     for statement @ Statement { kind, name, sql } in statements(schema) {
         // One at a time: a table that is dropped takes its indexes along.
-        if !(statement.stands(conn)? || is_earlier && Earlier::convert(conn, statement)?) {
+        if statement.stands(conn)? {
+            continue;
+        }
+        if !((is_earlier || statement.has_keyed_form(conn)?) && Earlier::convert(conn, statement)?)
+        {
             let drop = format!("DROP {kind} IF EXISTS {};\n{sql};", ident(name));
             conn.execute_batch(&drop).doing(format!("make {name} again"))?;
         }
@@ -69,6 +73,11 @@ pub struct Statement<'s> {
 }
 
 impl Statement<'_> {
+    fn has_keyed_form(&self, conn: &Connection) -> Result<bool, DbError> {
+        let Some(keyed) = with_keyed_notes(self.sql) else { return Ok(false) };
+        Ok(definition(conn, self.kind, self.name)? == Some(keyed))
+    }
+
     fn stands(&self, conn: &Connection) -> Result<bool, DbError> {
         let found = definition(conn, self.kind, self.name)?;
         Ok(found.is_some_and(|found| found == self.sql.replacen(IF_ABSENT, "", 1)))

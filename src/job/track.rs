@@ -11,6 +11,13 @@ use crate::compat::marker::{self, COMMENT};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 
+/// The first column of a table that triggers write, with the version of that table's form. It is unused: notes are ordered
+/// by their rowid.
+///
+/// Such a table has no primary key, so that `SQLite`'s session extension ignores it. A session of the application would
+/// otherwise record our notes, and fail once the table is dropped.
+pub(crate) const NOTE_ID: &str = "/* notes 2 */ id INTEGER,";
+
 /// A group of triggers whose names begin alike.
 #[derive(Clone, Debug)]
 pub(crate) struct Triggers {

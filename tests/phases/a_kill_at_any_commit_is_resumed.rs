@@ -252,7 +252,7 @@ fn dump((verb, replicated): Scenario, db: &Path) -> Vec<Vec<Value>> {
             "SELECT identity, object, reason, detail, status FROM _dotfill_quarantine ORDER BY id",
         ),
         ("_dotfill_cohort_1", "SELECT * FROM _dotfill_cohort_1 ORDER BY 1"),
-        ("_dotfill_oldwrite_1", "SELECT * FROM _dotfill_oldwrite_1 ORDER BY 1"),
+        ("_dotfill_oldwrite_1", "SELECT * FROM _dotfill_oldwrite_1 ORDER BY rowid"),
     ] {
         if has(table) {
             dump.extend(conn.rows(sql, []));

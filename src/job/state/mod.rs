@@ -14,7 +14,7 @@
 //! - `_dotfill_orphaned`: columns whose record a schema tool has dropped (`repair.rs`).
 //! - `_dotfill_events`: transitions, with the wall clock time (for people; no logic reads it).
 //! - `_dotfill_samples`: how many rows were done at which time ([`Sample`]).
-//! - `_dotfill_dirty_<n>(id, kind, key columns, old key columns)`: keys noted by triggers.
+//! - `_dotfill_dirty_<n>(id, kind, key columns, old key columns)`: keys noted by triggers, in the order of their rowids.
 //! - `_dotfill_user_<n>(key columns)`: keys whose target cell is a user's.
 //! - `_dotfill_refused_<n>(key columns)`: keys whose value the table has refused, with `on_error =
 //!   "skip"`. It stays when the migration is closed.

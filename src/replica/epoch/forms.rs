@@ -191,11 +191,11 @@ impl<'s> Forms<'s> {
         let side = list(sides.iter().cloned());
         let notes = format!(
             "SELECT count(*), coalesce(max(id), 0) \
-             FROM (SELECT id FROM {touched} ORDER BY id LIMIT ?1)"
+             FROM (SELECT rowid AS id FROM {touched} ORDER BY rowid LIMIT ?1)"
         );
         let row = conn.first(what, &notes, [limit], |row| Ok((row.get(0)?, row.get(1)?)))?;
         let (notes, last): (u64, i64) = row.unwrap_or_default();
-        let batch = format!("FROM {touched} WHERE id <= ?1 AND dot IS");
+        let batch = format!("FROM {touched} WHERE rowid <= ?1 AND dot IS");
         let by_key = format!("SELECT DISTINCT {side} {batch} NULL");
         let mut objects = conn.all(what, &by_key, [last], cells)?;
         if conn.has(what, &format!("SELECT 1 {batch} NOT NULL"), [last])? {
@@ -205,7 +205,7 @@ impl<'s> Forms<'s> {
                 format!("SELECT {keys} FROM {adds} WHERE dot IN (SELECT dot {batch} NOT NULL)");
             objects.extend(conn.all(what, &by_dot, [last], cells)?);
         }
-        conn.run(what, &format!("DELETE FROM {touched} WHERE id <= ?1"), [last])?;
+        conn.run(what, &format!("DELETE FROM {touched} WHERE rowid <= ?1"), [last])?;
         let unlist = format!("DELETE FROM {listed} WHERE {}", same(&sides, &values));
         let values = list(values);
         let relist = format!("INSERT INTO {listed} VALUES ({values}, ?{})", sides.len() + 1);

@@ -173,7 +173,7 @@ impl Take {
     pub fn decide(self, conn: &Connection, set: &EpochSet, limit: u64) -> Result<Settled> {
         let (what, target) = ("decide an old write", &set.target);
         let notes = format!(
-            "SELECT id, written, source, {} FROM {} ORDER BY id LIMIT ?1",
+            "SELECT rowid, written, source, {} FROM {} ORDER BY rowid LIMIT ?1",
             list(target.side_keys()),
             self.notes(set)
         );
@@ -181,7 +181,7 @@ impl Take {
             let key = (3..3 + target.table.key.len()).map(|i| row.get(i)).collect::<Result<_, _>>();
             Ok(Note { id: row.get(0)?, why: row.get(1)?, source: row.get(2)?, key: key? })
         })?;
-        let forget = format!("DELETE FROM {} WHERE id = ?1", set.side("oldwrite"));
+        let forget = format!("DELETE FROM {} WHERE rowid = ?1", set.side("oldwrite"));
         let reship = Reship::kept(conn, target.n, &target.table)?;
         let mut decider = Decider::new(conn, set)?;
         for note in notes {

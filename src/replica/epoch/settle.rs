@@ -359,7 +359,7 @@ fn report(
 fn noted(conn: &Connection, sets: &[EpochSet]) -> Result<Vec<(i64, u64)>, DbError> {
     let noted = |set: &EpochSet| {
         let sql = format!(
-            "SELECT coalesce(max(id), 0), count(*) - count(counts) FROM {}",
+            "SELECT coalesce(max(rowid), 0), count(*) - count(counts) FROM {}",
             set.side("oldwrite")
         );
         let read = |row: &Row<'_>| Ok((row.get(0)?, row.get(1)?));

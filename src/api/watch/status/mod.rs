@@ -182,7 +182,8 @@ impl StatusReader {
         for change in ChangeRow::of(conn, id)? {
             if rows_dirty(conn, change.n)? > 0 {
                 let dirty = format!("FROM _dotfill_dirty_{}", change.n);
-                let sql = format!("SELECT (SELECT min(id) {dirty}), (SELECT max(id) {dirty})");
+                let sql =
+                    format!("SELECT (SELECT min(rowid) {dirty}), (SELECT max(rowid) {dirty})");
                 let ids = conn.query_row(&sql, [], |row| Ok((row.get(0)?, row.get(1)?)));
                 if let (Some(first), Some(last)) = ids.doing("read the dirty rows")? {
                     notes.push((change.n, first, last));

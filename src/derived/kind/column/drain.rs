@@ -121,7 +121,7 @@ impl<'a> Cells<'a> {
     /// No row has the key. In a plain table it may have got another one, as a waiting note tells: until then its claim is
     /// kept.
     fn row_is_gone(&self, batch: &Batch<'_>, key: &[Datum]) -> Result<(), DbError> {
-        let any = format!("SELECT 1 FROM {} WHERE id > ?1 LIMIT 1", self.target.dirty_table());
+        let any = format!("SELECT 1 FROM {} WHERE rowid > ?1 LIMIT 1", self.target.dirty_table());
         if self.clock.is_none() && batch.conn.has("look for dirty rows", &any, [batch.last])? {
             return Ok(());
         }

@@ -25,6 +25,7 @@ use crate::db::quote::{all, ident, list, text};
 use crate::db::{KeyKind, Table};
 use crate::derived::kind::trigger::{not_ours, of};
 use crate::job::state::Strategy;
+use crate::job::track::NOTE_ID;
 use crate::job::track::Triggers;
 
 /// Why a key was noted. The numbers are stored.
@@ -82,7 +83,7 @@ impl NoteKind {
 pub fn note_schema(target: &Target) -> String {
     let (dirty, table) = (target.dirty_table(), &target.table);
     let keys = ['k', 'o'].map(|prefix| side_declarations(table, prefix)).join(", ");
-    let sql = format!("CREATE TABLE {dirty} (id INTEGER PRIMARY KEY, kind INTEGER, {keys});\n")
+    let sql = format!("CREATE TABLE {dirty} ({NOTE_ID} kind INTEGER, {keys});\n")
         + &key_table(table, &target.user_table());
     let mut triggers = Triggers::new(format!("_dotfill_{}_", target.n));
     let (column, new) = (target.column_sql(), list(table.keys_of("NEW")));
@@ -144,7 +145,7 @@ fn last_same_value(target: &Target) -> String {
 
 fn is_last_same_value(target: &Target) -> String {
     let (dirty, kind) = (target.dirty_table(), NoteKind::SameValue.code());
-    format!("id = (SELECT max(id) FROM {dirty}) AND kind = {kind}")
+    format!("rowid = (SELECT max(rowid) FROM {dirty}) AND kind = {kind}")
 }
 
 /// Adds the trigger that tells the insert trigger whether a REPLACE keeps the cell's value. It first

@@ -55,6 +55,7 @@ use crate::derived::kind::column::default_of;
 use crate::derived::kind::trigger::{not_ours, of};
 use crate::job::error::Result;
 use crate::job::state::{self, ClosedObjects, ModeRow, side_table};
+use crate::job::track::NOTE_ID;
 use crate::job::track::{self, Triggers};
 use crate::migration::{OldWrites, SetFormat};
 
@@ -148,7 +149,7 @@ impl EpochSet {
         }
         if target.closed == ClosedObjects::All {
             tables.push(format!(
-                "CREATE TABLE {} (id INTEGER PRIMARY KEY, written INTEGER, {declared}, source, \
+                "CREATE TABLE {} ({NOTE_ID} written INTEGER, {declared}, source, \
                  counts INTEGER);\n",
                 self.side("oldwrite")
             ));
@@ -157,7 +158,7 @@ impl EpochSet {
         }
         if is_compared {
             tables.push(format!(
-                "CREATE TABLE {} (id INTEGER PRIMARY KEY, {declared}, dot);\n\
+                "CREATE TABLE {} ({NOTE_ID} {declared}, dot);\n\
                  CREATE TABLE {} ({declared}, detail TEXT, {key};\n",
                 self.side("touched"),
                 self.side("disagree")

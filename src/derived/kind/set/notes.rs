@@ -12,6 +12,7 @@ use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{DbError, Table};
 use crate::derived::kind::trigger::of;
+use crate::job::track::NOTE_ID;
 use crate::job::track::Triggers;
 
 /// A table from which REPLACE can remove rows that no other trigger notes: the prefix of its triggers'
@@ -44,7 +45,7 @@ pub fn set_note_tables(target: &SetTarget) -> String {
     let (dirty, frontier) = (target.dirty_table(), target.frontier_table());
     let declared = target.side_declarations();
     format!(
-        "CREATE TABLE {dirty} (id INTEGER PRIMARY KEY, {declared});\n\
+        "CREATE TABLE {dirty} ({NOTE_ID} {declared});\n\
          CREATE INDEX {dirty}_key ON {dirty} ({});\n\
          CREATE TABLE {frontier} (one INTEGER PRIMARY KEY CHECK (one = 1), {declared});\n",
         list(target.side_keys())

@@ -71,8 +71,8 @@ impl<'t> SetStore<'t> {
             ),
             delete: format!("DELETE FROM {adds} WHERE {of_add}"),
             note: format!("INSERT INTO {dirty} ({side}) VALUES ({key_values})"),
-            take: format!("SELECT id, {side} FROM {dirty} ORDER BY id LIMIT ?1"),
-            forget: format!("DELETE FROM {dirty} WHERE id <= ?1"),
+            take: format!("SELECT rowid, {side} FROM {dirty} ORDER BY rowid LIMIT ?1"),
+            forget: format!("DELETE FROM {dirty} WHERE rowid <= ?1"),
             is_noted: format!("SELECT 1 FROM {dirty} WHERE {}", given(sides)),
             set_frontier: format!(
                 "INSERT OR REPLACE INTO {} (one, {side}) VALUES (1, {key_values})",

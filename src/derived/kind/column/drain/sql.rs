@@ -35,9 +35,11 @@ impl DrainSql {
         let scan = &target.table.scan;
         let (at, value) = (scan.is_at(), format!("?{}", scan.terms.len() + 1));
         Self {
-            take: format!("SELECT id, kind, {keys}, {olds} FROM {dirty} ORDER BY id LIMIT ?1"),
-            remove: format!("DELETE FROM {dirty} WHERE id <= ?1"),
-            waiting: format!("SELECT 1 FROM {dirty} WHERE {side_is} AND id > {last}"),
+            take: format!(
+                "SELECT rowid, kind, {keys}, {olds} FROM {dirty} ORDER BY rowid LIMIT ?1"
+            ),
+            remove: format!("DELETE FROM {dirty} WHERE rowid <= ?1"),
+            waiting: format!("SELECT 1 FROM {dirty} WHERE {side_is} AND rowid > {last}"),
             rows: format!("SELECT {column}, {} FROM {table} WHERE {row_is}", scan.columns()),
             held: format!("SELECT 1 FROM {table} WHERE {row_is} AND {}", target.is_users()),
             value: format!("SELECT {} FROM {table} WHERE {at}", target.derived()),
