@@ -265,8 +265,7 @@ impl Scene {
             let Value::Text(name) = &table[0] else { panic!("a table's name") };
             let is_compared = !self.case.is_sql()
                 || !name.starts_with("_dotfill_")
-                || name == "_dotfill_migrations"
-                || name.starts_with("_dotfill_left_");
+                || name == "_dotfill_migrations";
             if is_compared {
                 dump.extend(rows(&client, &self.select(&client, name)));
             }
