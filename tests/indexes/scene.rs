@@ -18,10 +18,12 @@ pub fn index(rest: &str) -> Migration {
     migration(&format!("id = \"m\"\n{}", section(rest)))
 }
 
-/// A job over `db` that builds one index.
+/// A job over `db` that builds one index in one transaction, however slow the machine is.
 #[track_caller]
 pub fn job(db: &str, rest: &str) -> Job {
-    Job::new(db, index(rest))
+    let mut job = Job::new(db, index(rest));
+    job.options.sql.max_lock = Some(std::time::Duration::from_secs(600));
+    job
 }
 
 /// The SQL of index `i`, where it is there.

@@ -244,9 +244,13 @@ fn what_no_trigger_sees_is_found() {
     let unseen = "PRAGMA writable_schema = ON; CREATE TEMP TABLE kept AS SELECT * FROM sqlite_schema WHERE type = 'trigger';
         DELETE FROM sqlite_schema WHERE type = 'trigger'; PRAGMA writable_schema = RESET; UPDATE t SET a = 'unseen' WHERE u = 5;
         PRAGMA writable_schema = ON; INSERT INTO sqlite_schema SELECT * FROM kept";
-    for write in
-        [unseen, "DELETE FROM t WHERE u < 9; VACUUM", "REINDEX", "CREATE UNIQUE INDEX k ON t (k)"]
-    {
+    for write in [
+        unseen,
+        "DELETE FROM t WHERE u < 9; VACUUM",
+        "REINDEX",
+        "CREATE UNIQUE INDEX k ON t (k)",
+        "DROP TABLE _dotfill_btrees; DROP TABLE _dotfill_btree_1_writes",
+    ] {
         let scene = scene("CREATE INDEX i ON t (a, b)");
         run_and_write(&scene, ROWS, write).expect(write);
         assert!(contents(&scene.db).contains_key("'i'"));
@@ -304,6 +308,36 @@ fn a_large_index_is_dropped_in_batches() {
         assert!(batches > 4, "{batches} transactions");
         assert_eq!(scene.read("SELECT count(*) FROM sqlite_stat1 WHERE idx = 'i'"), "0");
         assert!(!contents(&scene.db).contains_key("'i'"));
+        assert_nothing_is_left(&scene.db);
+    }
+}
+
+#[test]
+fn a_replaced_table_is_emptied_in_batches() {
+    for (at, key) in KEYS.into_iter().enumerate() {
+        let sql = format!(
+            "PRAGMA secure_delete = ON; CREATE TABLE n ({}, {COLUMNS}{}; INSERT INTO n (k, u, a, r) SELECT k, u, a, r FROM t;
+             DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE INDEX i ON t (b, a DESC)",
+            key.0, key.1
+        );
+        let mut scene = Scene::new("", &sql);
+        std::fs::remove_file(&scene.db).unwrap();
+        create(&scene.db, (SETTINGS[at], key), true);
+        scene.write("UPDATE t SET b = 'secret' || hex(zeroblob(200)) WHERE u % 5; CREATE INDEX i ON t (b DESC, a); VACUUM");
+        scene.options = RunOptions::default();
+        let (want, mut older, mut holders) = (scene.in_one_go(), Older::open(&scene.db), 0);
+        let check = AfterCommit(parking_lot::Mutex::new(|| {
+            let dropping = connect(&scene.db)
+                .prepare("SELECT 1 FROM _dotfill_btrees WHERE stage = 'dropping'")
+                .and_then(|mut s| s.exists([]));
+            if dropping == Ok(true) {
+                holders += 1;
+                assert_eq!(older.ask(DAMAGE), "ok", "{sql}");
+            }
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &check).unwrap();
+        assert!(holders > 3, "{holders} transactions");
+        assert_eq!(Some(contents(&scene.db)), want);
         assert_nothing_is_left(&scene.db);
     }
 }

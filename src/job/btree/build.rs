@@ -117,6 +117,10 @@ fn begin(
 ) -> Result<Option<(Definition, Holder)>> {
     let is_its = |holder: &Holder| holder.name.eq_ignore_ascii_case(&index.name);
     if db::definition(job.conn(), "index", &index.name)?.is_some() {
+        // The caller has not seen an index that somebody else has just created.
+        if job.session.schema_changed()? {
+            return Err(RunError::SchemaChanged);
+        }
         return remove::discard(job, &is_its).map(|()| None);
     }
     let is_small = is_small(job.conn(), &index.table)?;
@@ -250,7 +254,8 @@ fn build_all(
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder =
         db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let threads = job.threads().min(THREADS_MAX);
+    // A writer that has to wait for a core holds the lock meanwhile.
+    let threads = (job.threads() - usize::from(job.pace.has_neighbour())).clamp(1, THREADS_MAX);
     let workers = threads.min(indexes.len()).max(1);
     let sorter =
         Sorter { readers: &readers, folder, scanners: threads / workers, threads, leave: &leave };

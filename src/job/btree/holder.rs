@@ -57,6 +57,7 @@ impl Holder {
         (name, digest): (&str, &str),
         stage: Stage,
     ) -> Result<Self, DbError> {
+        remove_orphans(conn)?;
         let table = "CREATE TABLE IF NOT EXISTS _dotfill_btrees (/* version 1 */ n INTEGER PRIMARY KEY, migration TEXT, \
                      name TEXT, digest TEXT, stage TEXT, loaded BLOB, has_nulls INTEGER)";
         conn.execute_batch(table).doing(WHAT)?;
@@ -147,8 +148,27 @@ impl Holder {
     }
 }
 
+/// Whether a schema tool has dropped the state, and left triggers or holders behind.
+pub(super) fn has_orphans(conn: &Connection) -> Result<bool, DbError> {
+    let sql = "SELECT 1 FROM sqlite_schema WHERE name GLOB '_dotfill_btree_*'";
+    Ok(!db::has_table(conn, STATE)? && conn.has(WHAT, sql, [])?)
+}
+
+pub(super) fn remove_orphans(conn: &Connection) -> Result<(), DbError> {
+    if has_orphans(conn)? {
+        track::drop_all(conn, "_dotfill_btree_")?;
+        let sql =
+            "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_btree_*'";
+        for name in conn.all(WHAT, sql, [], |row| row.get::<_, String>(0))? {
+            conn.execute_batch(&format!("DROP TABLE {}", db::quote::ident(&name))).doing(WHAT)?;
+        }
+    }
+    Ok(())
+}
+
 /// Drops the holders of the migration `id`, inside the caller's transaction.
 pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
+    remove_orphans(conn)?;
     Holder::all(conn, id)?.iter_mut().try_for_each(|holder| holder.remove(conn))
 }
 

@@ -13,7 +13,6 @@
 //! while there is one. `name` is the index that is built, and `digest` covers its definition, its table's and the triggers.
 //! `stage` is `loading`, `loaded` or `dropping`, and `loaded` is the sort key of the last entry that was loaded. `n` names the
 //! table `_dotfill_btree_<n>`, its index `.._nulls`, the table `.._writes` and the triggers that fill it ([`write_log`]).
-#![allow(dead_code, unused_imports)]
 
 mod batch;
 mod build;

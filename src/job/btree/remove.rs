@@ -10,7 +10,7 @@ use std::time::Instant;
 use rusqlite::{Connection, params_from_iter};
 
 use super::batch::{self, count_pages};
-use super::holder::{Holder, Stage};
+use super::holder::{Holder, Stage, has_orphans, remove_orphans};
 use super::layout::{Field, Layout, close_imposters};
 use super::schema::{self, Object};
 use crate::db::crdt::reader;
@@ -64,7 +64,12 @@ pub(crate) fn finish_drops(job: &mut Job<'_>) -> Result<()> {
 
 /// Removes the half-built and half-dropped b-trees of the job's migration.
 pub(crate) fn abandon(job: &mut Job<'_>) -> Result<()> {
-    job.retry_after_schema_change(|job| discard(job, &|_| true))
+    job.retry_after_schema_change(|job| {
+        if has_orphans(job.conn())? {
+            batch::transact(job, |conn, _| Ok(remove_orphans(conn)?))?;
+        }
+        discard(job, &|_| true)
+    })
 }
 
 /// Indexes whose `DROP INDEX` would hold the write lock for long.
