@@ -293,9 +293,10 @@ fn a_large_index_is_dropped_in_batches() {
                 INSERT INTO t SELECT nullif(x % 5, 0), iif(x % 7, x * 7919 % 12000, NULL) FROM c";
     for terms in ["a, b DESC", "a DESC, b", "coalesce(b, 0)"] {
         let index = format!(
-            "{rows}; CREATE INDEX i ON t ({terms}, coalesce(a, 0) || zeroblob(800)); ANALYZE"
+            "{rows}; CREATE INDEX i ON t ({terms}, coalesce(a, 0) || zeroblob(300)); ANALYZE"
         );
-        let scene = Scene::new(&index, "DROP INDEX i");
+        let mut scene = Scene::new(&index, "DROP INDEX i");
+        scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
         let (mut older, mut batches) = (Older::open(&scene.db), 0);
         let writer = AfterCommit(parking_lot::Mutex::new(|| {
             let holders = older.ask("DELETE FROM t WHERE rowid = (SELECT min(rowid) FROM t); SELECT count(*) FROM sqlite_schema WHERE name = '_dotfill_btree_1'");

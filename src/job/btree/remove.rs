@@ -23,8 +23,11 @@ use crate::job::wal::checkpointing;
 
 const WHAT: &str = "drop a table or an index";
 
-/// The bytes that one `DROP` may free while others use the database, which takes a few milliseconds.
-const DROP_BYTES: u64 = 8 << 20;
+/// The bytes that one `DROP` may free while others use the database, for each millisecond of `--max-lock`. Their pages have
+/// just been counted and so are cached, and the `DROP` takes a fraction of that time.
+const DROP_BYTES_PER_MS: u64 = 160 << 10;
+/// The bounds of `--max-lock` for that purpose, in milliseconds.
+const DROP_MS: (u128, u128) = (4, 100);
 /// The same with `secure_delete`, which writes every page that is freed.
 const SECURE_DROP_BYTES: u64 = 256 << 10;
 
@@ -137,7 +140,9 @@ fn fit_one_drop<'n>(
     if !is_secure && !job.pace.has_company() {
         return Ok(None);
     }
-    let limit = if is_secure { SECURE_DROP_BYTES } else { DROP_BYTES } / job.pace.wal.bytes(1);
+    let lock_ms = job.options.sql.effective_max_lock().as_millis().clamp(DROP_MS.0, DROP_MS.1);
+    let bytes = DROP_BYTES_PER_MS * u64::try_from(lock_ms).unwrap_or(1);
+    let limit = if is_secure { SECURE_DROP_BYTES } else { bytes } / job.pace.wal.bytes(1);
     let mut left = limit;
     for name in names {
         left -= count_pages(job.conn(), name, left)?;
@@ -222,9 +227,9 @@ fn shrink(
 ) -> Result<()> {
     let (page_bytes, mut step) = (job.pace.wal.bytes(1), 1_u64);
     while let Some(limit) = fit_one_drop(job, [owner])? {
-        // The pages are counted again once as many are freed as were counted.
+        // The pages are counted again once half as many are freed as were counted.
         let mut freed = 0;
-        while freed < limit {
+        while freed < limit.div_ceil(2) {
             let has_more = batch::transact(job, |conn, budget| {
                 let table = open(conn)?;
                 loop {
