@@ -30,7 +30,8 @@ from dotfill.django import Backfill
 def shout(name): return name and [name.upper()]
 
 def bulk(apps, editor):
-    apps.get_model("shop", "Item").objects.using(editor.connection.alias).filter(name="n1").update(price=F("price") - -7)
+    items = apps.get_model("shop", "Item").objects.using(editor.connection.alias)
+    items.filter(name="n1").update(price=F("price") - -7)
 
 def loop(apps, editor):
     items = apps.get_model("shop", "Item").objects.using(editor.connection.alias)

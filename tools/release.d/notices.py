@@ -22,7 +22,8 @@ def linked_packages() -> list[dict[str, Any]]:
     tree = output_of("cargo", "tree", "--locked", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}")
     linked = {tuple(line.split()[:2]) for line in tree.decode().splitlines()}
     metadata = output_of("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={host()}")
-    packages = (p for p in json.loads(metadata)["packages"] if p["source"] and (p["name"], f"v{p['version']}") in linked)
+    libraries = (package for package in json.loads(metadata)["packages"] if package["source"])
+    packages = (package for package in libraries if (package["name"], f"v{package['version']}") in linked)
     return sorted(packages, key=lambda package: (package["name"], package["version"]))
 
 

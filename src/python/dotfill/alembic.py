@@ -57,6 +57,8 @@ def online(context: Any, options: Mapping[str, Option]) -> Iterator[None]:
     if context.as_sql or context.dialect.name != "sqlite" or context.opts.get("dont_mutate"):
         yield
         return
+    # The usual env.py calls `fileConfig`, which disables every logger that exists by then.
+    log.disabled = False
     pooled = context.connection.connection
     database, driver = Database(pooled.dbapi_connection, options), pooled.driver_connection
     if not database.path or database.is_new(context.version_table):
