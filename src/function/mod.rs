@@ -41,8 +41,6 @@ use std::sync::Arc;
 use std::{fmt, io};
 
 use rusqlite::Connection;
-use rusqlite::functions::FunctionFlags;
-use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use ask::{AskOptions, Work};
 pub use builder::Builder;
@@ -133,18 +131,10 @@ impl Functions {
         self.0.functions.iter().filter(|function| function.meter.take_was_limited()).count() > 0
     }
 
-    /// Loads the extensions into `conn`, unless it has them: some cannot be loaded twice.
+    /// Loads the extensions into `conn`.
     pub(crate) fn load_extensions(&self, conn: &Connection) -> Result<(), DbError> {
         self.0.extensions.iter().try_for_each(|library| {
-            let mark =
-                format!("_dotfill_loaded_{:x}", xxh3_64(library.as_os_str().as_encoded_bytes()));
-            if conn.prepare(&format!("SELECT {mark}()")).is_ok() {
-                return Ok(());
-            }
             crate::db::load_extension(conn, library, None)
-                .and_then(|()| {
-                    conn.create_scalar_function(&*mark, 0, FunctionFlags::default(), |_| Ok(true))
-                })
                 .doing(format!("load the extension {}", library.display()))
         })
     }

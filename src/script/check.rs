@@ -15,6 +15,7 @@ use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
+use crate::function::Functions;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
@@ -74,8 +75,16 @@ pub(super) fn judge(
 /// fails to compile, as it would in the run.
 fn exact_scratch(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
     let copy = scratch(conn, equipment)?;
-    equipment.equip(conn)?;
-    crate::db::absent::remove_stand_ins(&copy, conn).doing("copy the schema")?;
+    // `conn` is read-only, and an extension may write as it loads. Only virtual tables need one there.
+    let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
+    if conn.has("list virtual tables", sql, [])? {
+        equipment.equip(conn)?;
+    } else {
+        Equipment { functions: Functions::default(), ..equipment.clone() }.equip(conn)?;
+    }
+    let equipped = crate::db::open_private(":memory:").doing("open a database in memory")?;
+    equipment.equip(&equipped)?;
+    crate::db::absent::remove_stand_ins(&copy, &equipped).doing("copy the schema")?;
     Ok(copy)
 }
 
