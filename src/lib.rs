@@ -67,7 +67,7 @@ mod script;
 #[doc(inline)]
 pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
 pub use api::facade::{Options, close, forget, plan, rollback, run, status, verify};
-pub use api::watch::status::MigrationStatus;
+pub use api::inspect::status::MigrationStatus;
 #[doc(hidden)]
 #[allow(deprecated, reason = "former names")]
 pub use compat::library::{delta, phase, split, transform, verify};

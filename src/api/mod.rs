@@ -6,4 +6,4 @@ pub mod demo;
 pub mod engine;
 pub(crate) mod facade;
 pub(crate) mod fleet;
-pub(crate) mod watch;
+pub(crate) mod inspect;

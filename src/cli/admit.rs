@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::job::monitor::Quiet;
 use crate::migration::input;
 use crate::replica::admit::{Admission, AdmitLimits, Admitted, LINE_BYTES_MAX, Operation};

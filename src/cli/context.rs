@@ -13,7 +13,7 @@ use super::Failure;
 use super::args::Cli;
 use super::part::Part;
 use crate::api::engine::{SqlOptions, check_options};
-use crate::api::watch::doctor::shell::{dotfill, word};
+use crate::api::inspect::doctor::shell::{dotfill, word};
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::function::Functions;

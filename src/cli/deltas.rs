@@ -11,7 +11,7 @@ use serde_json::json;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
-use crate::api::watch::doctor::shell::{self, dotfill, place};
+use crate::api::inspect::doctor::shell::{self, dotfill, place};
 use crate::db::quote::ident;
 use crate::exchange::segment::{ChangeSurvey, Scope, Survey, survey};
 use crate::job::monitor::{Monitor, Progress, Stage};

@@ -9,7 +9,7 @@ use clap::{Arg, ArgAction, arg, value_parser};
 
 use super::Failure;
 use super::args::Cli;
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::function::Functions;
 use crate::job::error::RunError;
 

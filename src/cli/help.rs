@@ -12,7 +12,7 @@ use serde_json::json;
 use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::guide::{PAGES, Page};
 
 const DONE: Ending<'static> = Ending::none(Outcome::Done, None);

@@ -44,7 +44,7 @@ use args::Cli;
 use indicatif::MultiProgress;
 use outcome::Outcome;
 
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::{compat, db};
 
 pub use context::Context;

@@ -10,7 +10,7 @@ use super::admit::decision_line;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::db::quote::shown;
 use crate::db::{self, Access};
 use crate::job::monitor::Quiet;

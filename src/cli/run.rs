@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, deltas, output, units, watch};
-use crate::api::watch::doctor::shell::ship;
+use crate::api::inspect::doctor::shell::ship;
 use crate::api::{engine, fleet};
 use crate::db::quote::ident;
 use crate::db::written::WriteMeter;

@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::api::engine;
-use crate::api::watch::status::StatusReader;
+use crate::api::inspect::status::StatusReader;
 use crate::db::{self, Access};
 use crate::job::settings::Settings;
 use crate::job::state::lease::request_stop;

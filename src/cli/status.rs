@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::outcome::{Ending, Outcome, list};
 use super::{Context, Failure, ensure, output, settings, units};
-use crate::api::watch::doctor::shell::dotfill;
-use crate::api::watch::doctor::{self, Finding, Severity};
-use crate::api::watch::status::{MigrationStatus, StatusReader, WayStatus};
+use crate::api::inspect::doctor::shell::dotfill;
+use crate::api::inspect::doctor::{self, Finding, Severity};
+use crate::api::inspect::status::{MigrationStatus, StatusReader, WayStatus};
 use crate::job::state::{Mode, Phase};
 
 /// Time between two looks while somebody watches.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
-use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::job::state::Phase;
 
 /// Time between two looks.

@@ -2,7 +2,7 @@
 //! re-export them, hidden from the documentation.
 #![allow(missing_docs, non_upper_case_globals, reason = "the deprecation notes say what each is")]
 
-use crate::api::watch::status::MigrationStatus;
+use crate::api::inspect::status::MigrationStatus;
 use crate::derived::plan::Way;
 use crate::job::monitor::Stage;
 use crate::job::state::{self, Phase};

@@ -17,7 +17,7 @@ use serde::Serialize;
 use super::choice::engine_of;
 use crate::db::crdt::reader;
 use crate::db::make_durable;
-use crate::derived::pipeline::marks;
+use crate::derived::pipeline::tracking;
 use crate::job::error::{Result, RunError};
 use crate::job::known::check_same;
 use crate::job::monitor::Monitor;
@@ -95,7 +95,7 @@ pub fn attest(
             Ok(Attested { rows_user_owned: proof.rows_user_owned, ..counted })
         }
         Ok(report) if report.rows_different == 0 => {
-            marks::must_stand(id, &report.lost).and_then(|()| Err(unverified(id, &report)))
+            tracking::require_intact(id, &report.lost).and_then(|()| Err(unverified(id, &report)))
         }
         Ok(report) => Err(unverified(id, &report)),
         Err(error) => Err(error),

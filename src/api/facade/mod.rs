@@ -10,7 +10,7 @@ pub use options::Options;
 use crate::api::engine::{
     self, CloseReport, ForgetReport, Outcome, RollbackReport, RunReport, Verdict, VerifyReport,
 };
-use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::DbError;
 use crate::derived::plan::Plan;
 use crate::job::error::{Result, RunError, Stop};

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use super::orders::{End, Wanted};
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::job::state::Mode;
 use crate::replica::epoch::{Readiness, version};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::db::cluster::{Cluster, FORMAT, Stamp};
 use crate::db::has_table;
 use crate::job::error::{Result, RunError};

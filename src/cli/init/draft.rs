@@ -5,7 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::guess::{ROWS_SEEN, guesses};
-use crate::api::watch::doctor::shell::dotfill;
+use crate::api::inspect::doctor::shell::dotfill;
 use crate::cli::Failure;
 use crate::cli::plan::wrap;
 use crate::db::crdt::crsqlite::CrTable;

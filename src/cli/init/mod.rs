@@ -14,7 +14,7 @@ use serde_json::json;
 
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, units};
-use crate::api::watch::doctor::shell::{dotfill, word};
+use crate::api::inspect::doctor::shell::{dotfill, word};
 use crate::db::quote::{ident, list};
 use crate::db::{self, Access, Affinity, Sql, Table};
 use crate::job::state::MigrationRow;

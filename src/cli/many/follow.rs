@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::work::{Turn, Work, has_rate};
 use crate::api::engine;
-use crate::api::watch::standing::Standing;
+use crate::api::inspect::standing::Standing;
 use crate::cli::Failure;
 use crate::cli::files::{self, File, Files, Identity};
 use crate::db::threads;

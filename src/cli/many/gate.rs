@@ -10,7 +10,7 @@ use crossbeam::channel::{RecvTimeoutError, bounded};
 use parking_lot::Mutex;
 use serde_json::{Map, Value};
 
-use crate::api::watch::standing;
+use crate::api::inspect::standing;
 use crate::cli::files::control::{Announced, Control, Requests};
 use crate::cli::{Context, Failure};
 use crate::db::threads;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::gate::PAUSE_DELAY;
-use crate::api::watch::standing::{self, Standing};
+use crate::api::inspect::standing::{self, Standing};
 use crate::cli::files::File;
 use crate::cli::files::control::Control;
 use crate::cli::outcome::Outcome;

@@ -13,7 +13,7 @@ use super::gate::Gate;
 use super::steer::Idle;
 use super::tally::{State, Tally};
 use crate::api::engine;
-use crate::api::watch::standing::{self, Standing};
+use crate::api::inspect::standing::{self, Standing};
 use crate::cli::files::{self, File, Files, Identity, Journal, Listed, Portion};
 use crate::cli::outcome::Outcome;
 use crate::cli::part::Answer;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::VERBS;
-use crate::api::watch::standing;
+use crate::api::inspect::standing;
 use crate::cli::files::Files;
 use crate::cli::{Context, Failure};
 use crate::db::{self, Access};

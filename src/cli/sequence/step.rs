@@ -6,7 +6,7 @@ use serde_json::json;
 
 use super::Sequence;
 use super::survey::Survey;
-use crate::api::watch::standing::Standing;
+use crate::api::inspect::standing::Standing;
 use crate::cli::history::InFolder;
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Context, Failure, dispatch};
@@ -165,7 +165,7 @@ impl<'s> Step<'s> {
         let (began, ids) = (Instant::now(), &self.sequence.ids[self.at..=self.at]);
         while began.elapsed() < NEXT_STARTS_WITHIN
             && !self.context.is_cancelled()
-            && crate::api::watch::standing::read(&self.context.db, ids)
+            && crate::api::inspect::standing::read(&self.context.db, ids)
                 .is_ok_and(|all| all[0].is_none())
         {
             threads::rest(Duration::from_millis(50), &self.context.cancel);

@@ -7,7 +7,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::Sequence;
-use crate::api::watch::standing::{self, Standing};
+use crate::api::inspect::standing::{self, Standing};
 use crate::cli::{Context, Failure};
 use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql};

@@ -13,7 +13,7 @@ use crossbeam::channel::{Receiver, Sender, unbounded};
 use parking_lot::Mutex;
 use serde_json::json;
 
-use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::cli::outcome::{Ending, Outcome};
 use crate::cli::{Failure, output};
 use crate::db::DbError;

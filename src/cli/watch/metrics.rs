@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::page::{self, Story};
-use crate::api::watch::status::MigrationStatus;
+use crate::api::inspect::status::MigrationStatus;
 use crate::cli::Failure;
 use crate::cli::units::float;
 use crate::db::beside;

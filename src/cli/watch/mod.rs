@@ -19,7 +19,7 @@ use server::Server;
 use super::outcome::{Ending, Outcome};
 use super::progress::Show;
 use super::{Context, Failure};
-use crate::api::watch::status::StatusReader;
+use crate::api::inspect::status::StatusReader;
 use crate::db::written::{Count, WriteMeter};
 use crate::derived::plan;
 use crate::derived::plan::PlanOptions;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::chart;
 use crate::api::fleet;
-use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::cli::fleet::heard;
 use crate::cli::units;
 use crate::db::cluster::Report;

@@ -132,7 +132,7 @@ pub trait Schema {
     /// The name of a table whose definition no longer fits, if there is one.
     fn altered(&self, conn: &Connection) -> Result<Option<String>, DbError>;
     /// The statements that create the side tables and triggers that track the application's writes.
-    fn marks(
+    fn tracking_schema(
         &self,
         conn: &Connection,
         migration: &Migration,

@@ -6,7 +6,7 @@ use super::drain::{drain, drain_all};
 use super::index::{self, IndexProof, PreparedIndex};
 use super::prepare::{Prepared, prepare};
 use super::verify::{Findings, complete, verify_table};
-use super::{marks, seed};
+use super::{seed, tracking};
 use crate::db::DbError;
 use crate::derived::kind::Subject;
 use crate::derived::kind::index::resolve::Found;
@@ -60,8 +60,8 @@ impl Ready {
         }
         let mut ready = prepare(job, index, true)?;
         if is_followed(job.conn(), &ready.change)? {
-            marks::converted::resolve(job, &mut ready)?;
-            marks::put_back(job, &mut ready)?;
+            tracking::converted::resolve(job, &mut ready)?;
+            tracking::put_back(job, &mut ready)?;
         }
         Ok(Self::Values(ready))
     }
@@ -88,14 +88,14 @@ impl Ready {
     }
 
     /// Whether the index stands, or everything that notes what others write.
-    pub(crate) fn has_marks(
+    pub(crate) fn is_tracking_intact(
         &self,
         conn: &Connection,
         migration: &Migration,
     ) -> Result<bool, DbError> {
         Ok(match self {
             Self::Values(Prepared { subject, change }) => {
-                marks::lost(conn, migration, change, subject)?.is_empty()
+                tracking::lost(conn, migration, change, subject)?.is_empty()
             }
             Self::Index(ready) => Found::look(conn, &ready.target)? == Found::Same,
         })

@@ -76,7 +76,7 @@ pub(crate) fn check(
     if let Purpose::Apply(applying) = purpose {
         check_may_apply(conn, migration, applying.partial)?;
         // Without its expression nothing tells whose the cells are.
-        gone::must_be_noted(conn, migration)?;
+        gone::require_tracking(conn, migration)?;
     }
     let order = match Order::find(conn, migration, &resolved) {
         Err(RunError::Unfit { .. }) if purpose != Purpose::Derive => Order::of_file(resolved.len()),

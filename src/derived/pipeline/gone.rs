@@ -5,7 +5,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::marks;
+use super::tracking;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
@@ -105,7 +105,7 @@ pub fn problem(conn: &Connection, row: &MigrationRow) -> Result<Option<String>, 
     }
     let found = reader(Path::new(path)).map_err(RunError::from).and_then(|mut other| {
         let fit = fit(&mut other, &row.id)?;
-        let lost = (!fit.lost.is_empty()).then(|| marks::why(&fit.lost));
+        let lost = (!fit.lost.is_empty()).then(|| tracking::why(&fit.lost));
         Ok(fit.unfit.or(lost))
     });
     Ok(found.unwrap_or_else(|error| Some(error.to_string())))
@@ -118,10 +118,10 @@ pub(crate) fn unfit(conn: &mut Connection, id: &str) -> Result<Option<String>> {
 }
 
 /// Refuses a migration that is followed here and whose triggers are gone.
-pub(crate) fn must_be_noted(conn: &mut Connection, migration: &Migration) -> Result<()> {
+pub(crate) fn require_tracking(conn: &mut Connection, migration: &Migration) -> Result<()> {
     let id = migration.id.as_str();
 
-    marks::must_stand(id, &fit(conn, id)?.lost)
+    tracking::require_intact(id, &fit(conn, id)?.lost)
 }
 
 /// How a migration fits its database now.
@@ -149,7 +149,7 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
             Err(RunError::Unfit { problem, .. }) => return Ok(Fit { unfit: Some(problem), ..fit }),
             Ok(ResolvedChange::Values(mut subject)) => {
                 subject.load_state(&change);
-                fit.lost.extend(marks::lost(conn, &migration, &change, &subject)?);
+                fit.lost.extend(tracking::lost(conn, &migration, &change, &subject)?);
             }
             other => drop(other?),
         }

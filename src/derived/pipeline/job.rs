@@ -7,7 +7,7 @@ use std::path::Path;
 use super::check::{Purpose, check};
 use super::order::Order;
 use super::verify::again::Touched;
-use super::{application, marks, user_triggers};
+use super::{application, tracking, user_triggers};
 use crate::db::DbError;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::ResolvedChange;
@@ -121,7 +121,7 @@ impl DerivedJob<'_> {
         if let Some(table) = altered {
             return Err(RunError::altered(job.id(), &table));
         }
-        marks::check(job, subject)?;
+        tracking::check(job, subject)?;
         Ok(!subject.table().scan.stable)
     }
 

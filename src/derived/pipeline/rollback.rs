@@ -4,7 +4,7 @@ use super::change::Ready;
 use super::drain::drain;
 use super::prepare::Prepared;
 use super::seed::seed;
-use super::{index, marks};
+use super::{index, tracking};
 use crate::db::{Splitter, Table};
 use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::Then;
@@ -38,7 +38,7 @@ pub fn take_back(job: &mut DerivedJob<'_>, index: usize, cleared: &mut Cleared) 
     };
     // Whatever a value was derived from, it goes. If it came from deltas, nothing is noted yet.
     ready.subject = ready.subject.without_sources();
-    marks::put_back(job, &mut ready)?;
+    tracking::put_back(job, &mut ready)?;
     let keeps_values = ready.subject.as_column().and_then(Target::keeps_values).is_some();
     if ready.subject.strategy().writes_cells() && !keeps_values {
         seed(job, &mut ready)?;

@@ -172,7 +172,7 @@ fn open<'a>(
 ) -> Result<(Replica<'a>, Other<'a>)> {
     let here = Replica::open(db, migration, watch)?;
     here.must_have_values()?;
-    here.must_be_noted()?;
+    here.require_tracking()?;
     let path = match against {
         Against::Replica(path) => path,
         Against::Digest { name, digest } => {
@@ -189,7 +189,7 @@ fn open<'a>(
         ));
     }
     let there = Replica::open(path, migration, watch)?;
-    there.must_be_noted()?;
+    there.require_tracking()?;
     if here.cannot_derive.is_none() && there.cannot_derive.is_none() {
         return Ok((here, Other::Replica(Box::new(there))));
     }

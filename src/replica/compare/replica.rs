@@ -12,7 +12,7 @@ use crate::derived::kind::index::IndexTarget;
 use crate::derived::kind::resolve::{At, Origin, ResolvedChange};
 use crate::derived::pipeline::check::check_verified;
 use crate::derived::pipeline::index::{self, IndexProof};
-use crate::derived::pipeline::marks;
+use crate::derived::pipeline::tracking;
 use crate::derived::pipeline::verify::range::{Detail, RangeProof};
 use crate::derived::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, Task};
 use crate::exchange::digest::tree::Tree;
@@ -96,7 +96,7 @@ impl<'w> Replica<'w> {
             match resolved {
                 ResolvedChange::Values(subject) => {
                     let known = Known::new(&conn, subject, change, row.phase)?;
-                    lost.extend(marks::lost(&conn, migration, change, &known.subject)?);
+                    lost.extend(tracking::lost(&conn, migration, change, &known.subject)?);
                     changes.push(known);
                 }
                 ResolvedChange::Index(resolved) => {
@@ -149,8 +149,8 @@ impl<'w> Replica<'w> {
     }
 
     /// Refuses a replica on which nobody has noted what others wrote.
-    pub(crate) fn must_be_noted(&self) -> Result<()> {
-        marks::must_stand(&self.row.id, &self.lost)
+    pub(crate) fn require_tracking(&self) -> Result<()> {
+        tracking::require_intact(&self.row.id, &self.lost)
     }
 
     /// Refuses a migration of indexes alone: nothing of it can be held against another replica.

@@ -12,7 +12,7 @@ use crate::db::unlocked::repeat_if_changed;
 use crate::derived::kind::Subject;
 use crate::derived::kind::index::IndexTarget;
 use crate::derived::pipeline::index::IndexProof;
-use crate::derived::pipeline::marks;
+use crate::derived::pipeline::tracking;
 use crate::derived::pipeline::verify::Findings;
 use crate::exchange::digest::RangeDigest;
 use crate::job::error::Result;
@@ -151,9 +151,9 @@ fn verify_replica(
 ) -> Result<VerifyReport> {
     let began = Instant::now();
     let mut report = VerifyReport::new(migration);
-    if replica.lost.iter().any(|name| marks::is_table(name)) {
+    if replica.lost.iter().any(|name| tracking::is_table(name)) {
         // Nothing tells whose a cell is.
-        replica.must_be_noted()?;
+        replica.require_tracking()?;
     }
     report.lost.clone_from(&replica.lost);
     report.rows_dirty = replica.rows_dirty()?;
@@ -254,7 +254,7 @@ impl VerifyReport {
     /// Whose a cell is cannot be told while nobody notes what others write.
     fn judge_marks(&mut self) {
         if !self.lost.is_empty() {
-            let why = marks::why(&self.lost);
+            let why = tracking::why(&self.lost);
             self.reason =
                 Some(format!("{why}; `dotfill run {} --db FILE` restores them", self.migration));
             if self.verdict == Verdict::Equal {

@@ -32,7 +32,7 @@ use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::{Applying, Purpose};
 use crate::derived::pipeline::prepare::{Prepared, prepare};
-use crate::derived::pipeline::{marks, seed};
+use crate::derived::pipeline::{seed, tracking};
 use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Rows, Scope};
 use crate::job::error::{Result, RunError, apart};
 use crate::job::monitor::{Monitor, Stage};
@@ -229,7 +229,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     /// Makes each change ready to have shipped values written.
     fn begin_changes(&mut self) -> Result<()> {
         for Change { ready, .. } in self.changes.iter_mut().filter(|change| change.is_shipped) {
-            marks::put_back(self.job, ready)?;
+            tracking::put_back(self.job, ready)?;
             let schema = orphan_schema(ready.change.n, ready.subject.table());
             self.job.session.transact_again(|conn| {
                 let what = "create the table of values without a row";

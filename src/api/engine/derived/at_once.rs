@@ -18,7 +18,7 @@ use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::rows::{DrainedKeys, Input};
 use crate::derived::pipeline::verify::range::{RangeProof, Verifier};
-use crate::derived::pipeline::{application, marks};
+use crate::derived::pipeline::{application, tracking};
 use crate::exchange::digest::RangeDigest;
 use crate::job::alarm::watch;
 use crate::job::error::{Result, RunError};
@@ -205,7 +205,7 @@ fn verify(
     for change in ChangeRow::of(&conn, id)? {
         let mut subject = resolved[change.position].clone();
         subject.load_state(&change);
-        let lost = marks::lost(&conn, migration, &change, &subject)?;
+        let lost = tracking::lost(&conn, migration, &change, &subject)?;
         if !lost.is_empty() || subject.is_followed() && any_dirty(&conn, change.n)? {
             return Ok(None);
         }

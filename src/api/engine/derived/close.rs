@@ -40,7 +40,7 @@ pub(super) fn close(job: &mut DerivedJob<'_>, rows: &mut u64) -> Result<()> {
     let mut prepared = Vec::new();
     for index in job.order.changes.clone() {
         let ready = Ready::prepare(job, index)?;
-        if !ready.has_marks(job.conn(), job.migration)? {
+        if !ready.is_tracking_intact(job.conn(), job.migration)? {
             let change = ready.change();
             return Err(RunError::refused(
                 id,
@@ -99,7 +99,7 @@ fn drop_triggers(job: &mut DerivedJob<'_>, prepared: &mut [Ready]) -> Result<boo
     ended.retain(|set| !set.target.is_followed());
     let done = job.session.transact(|conn| {
         for ready in prepared.iter() {
-            if !ready.has_marks(conn, migration)? {
+            if !ready.is_tracking_intact(conn, migration)? {
                 return Err(RunError::altered(id, &ready.change().table));
             }
             if ready.notes(conn)? > LAST_NOTES || old_write_count(conn, ready.change().n)? > 0 {

@@ -220,7 +220,7 @@ impl LateRows {
 
     /// The failure that a node reports for them.
     pub fn describe(self, id: &str, db: &Path) -> Option<String> {
-        let forget = crate::api::watch::doctor::shell::dotfill("forget", id, db);
+        let forget = crate::api::inspect::doctor::shell::dotfill("forget", id, db);
         let ends = format!("if that is intended, `{forget}` on this node ends the check");
         match self {
             Self { has_old_form: true, .. } => Some(format!(

@@ -9,7 +9,7 @@ use super::closing::missing;
 use super::job::{Job, Local, State, Trouble};
 use super::plan::next_step;
 use crate::api::fleet::orders::{End, REMOVED, refusing};
-use crate::api::watch::status::{MigrationStatus, StatusReader};
+use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::cluster::{Answer, FORMAT, Refusing, Report};
 use crate::job::error::Result;
 use crate::job::state::{ClosedObjects, Phase};

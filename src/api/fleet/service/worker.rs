@@ -11,7 +11,7 @@ use super::job::{Job, Local, State, Trouble};
 use super::plan::{Step, next_step};
 use crate::api::engine::{self, AdvanceOptions, Condition, LookOptions, Outcome, RunOptions};
 use crate::api::fleet::orders::End;
-use crate::api::watch::doctor::shell::word;
+use crate::api::inspect::doctor::shell::word;
 use crate::compat::Release;
 use crate::db::threads;
 use crate::db::{Datum, DbError};

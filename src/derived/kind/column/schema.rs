@@ -131,7 +131,12 @@ impl Schema for Target {
             .then(|| self.table.sql()))
     }
 
-    fn marks(&self, _: &Connection, _: &Migration, _: &ChangeRow) -> Result<String, DbError> {
+    fn tracking_schema(
+        &self,
+        _: &Connection,
+        _: &Migration,
+        _: &ChangeRow,
+    ) -> Result<String, DbError> {
         Ok(if self.is_followed() { note_schema(self) } else { String::new() })
     }
 

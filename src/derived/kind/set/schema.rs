@@ -115,7 +115,7 @@ impl Schema for SetTarget {
         Ok(None)
     }
 
-    fn marks(
+    fn tracking_schema(
         &self,
         conn: &Connection,
         migration: &Migration,

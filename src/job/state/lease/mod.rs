@@ -43,9 +43,9 @@
 //! Wall clocks are never read, let alone compared.
 
 mod acquire;
+mod expiry;
 pub(crate) mod heartbeat;
 mod owner;
-mod watch;
 
 use std::time::{Duration, Instant};
 
@@ -57,8 +57,8 @@ use crate::db::{DbError, Doing, Sql};
 use crate::job::state;
 
 pub use acquire::{Attempt, Claim, acquire, take};
+pub use expiry::{Seen, Watch};
 pub use owner::{Owner, this_host};
-pub use watch::{Seen, Watch};
 
 /// How long [`Lease::release`] waits for a lock: longer than an agent takes to apply a version of
 /// the size that it can apply at all, shorter than an operator who has pressed Ctrl-C.

@@ -6,7 +6,7 @@ use crate::db::Table;
 use crate::derived::kind::Subject;
 use crate::derived::kind::deltas::Ownership;
 use crate::derived::kind::resolve::At;
-use crate::derived::pipeline::marks;
+use crate::derived::pipeline::tracking;
 use crate::exchange::segment::Shape;
 use crate::job::error::{Result, RunError};
 use crate::job::state::{ChangeRow, Phase, Strategy, is_noted};
@@ -62,7 +62,10 @@ fn source(
     let (resolved, unfit) = at.resolve_any(conn, phase != Phase::Following)?;
     let mut subject = at.values(&resolved)?;
     subject.load_state(change);
-    marks::must_stand(&change.migration, &marks::lost(conn, migration, change, &subject)?)?;
+    tracking::require_intact(
+        &change.migration,
+        &tracking::lost(conn, migration, change, &subject)?,
+    )?;
     let ship = subject.require_ship(conn)?;
     let (subject, ownership) = ship.for_export(phase, is_noted(conn, change.n)?, unfit.is_none());
     let ownership = (change.strategy == Strategy::Derive).then_some(ownership);

@@ -47,7 +47,7 @@ impl Run<'_, '_> {
             if self.job.session.schema_changed()? {
                 self.job.session.accept_schema()?;
                 for ready in prepared.iter() {
-                    if !ready.has_marks(self.job.conn(), self.job.migration)? {
+                    if !ready.is_tracking_intact(self.job.conn(), self.job.migration)? {
                         return Err(RunError::altered(self.job.id(), &ready.change().table));
                     }
                 }

@@ -114,7 +114,7 @@ impl Run<'_, '_> {
         let (migration, verified) = (self.job.migration, &self.verified);
         let done = self.job.session.transact_again(|conn| {
             for (ready, verified) in prepared.iter().zip(verified) {
-                if !ready.has_marks(conn, migration)? {
+                if !ready.is_tracking_intact(conn, migration)? {
                     return Err(RunError::altered(id, &ready.change().table));
                 }
                 if !last && ready.has_more(conn, verified)? {

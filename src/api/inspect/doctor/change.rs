@@ -15,7 +15,7 @@ use crate::derived::kind::set::SetTarget;
 use crate::derived::kind::set::mode::EpochSet;
 use crate::derived::kind::set::resolve::resolve_set;
 use crate::derived::kind::set::view::{ViewStage, view_schema};
-use crate::derived::pipeline::marks::converted;
+use crate::derived::pipeline::tracking::converted;
 use crate::job::error::RunError;
 use crate::job::state::{
     ChangeRow, ClosedObjects, IndexRow, Mode, Phase, Strategy, is_noted, rows_dirty,

@@ -38,7 +38,7 @@ pub(crate) fn lost(
     if converted::is_converted(change, subject) {
         return Ok(vec![format!("{CONVERTED}{}", change.table)]);
     }
-    let schema = subject.marks(conn, migration, change)?;
+    let schema = subject.tracking_schema(conn, migration, change)?;
     let lost = standing::lost(conn, &schema)?;
     let names = lost.into_iter().map(|(name, _)| name.to_owned());
     Ok(names.filter(|name| !follows_indexes(name)).collect())
@@ -72,7 +72,7 @@ fn update_for_indexes(job: &mut Job<'_>, schema: &str, n: i64) -> Result<()> {
 }
 
 /// Refuses what relies on our triggers while `lost` ones are gone.
-pub(crate) fn must_stand(id: &str, lost: &[String]) -> Result<()> {
+pub(crate) fn require_intact(id: &str, lost: &[String]) -> Result<()> {
     if lost.is_empty() { Ok(()) } else { Err(refused(id, lost)) }
 }
 
@@ -127,7 +127,7 @@ pub(crate) fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
 /// Puts back what a change has lost, or what had ended, so that others' writes are noted again.
 pub(crate) fn put_back(job: &mut Job<'_>, ready: &mut Prepared) -> Result<()> {
     let Prepared { subject, change } = ready;
-    let schema = subject.marks(job.conn(), job.migration, change)?;
+    let schema = subject.tracking_schema(job.conn(), job.migration, change)?;
     if triggers::are_earlier(job.conn(), &schema)? {
         job.session.transact_again(|conn| {
             if standing::lost(conn, &schema)?.is_empty() {

@@ -181,7 +181,7 @@ fn ranges(all: &[(i64, i64)]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::watch::doctor::{Severity, is_healthy};
+    use crate::api::inspect::doctor::{Severity, is_healthy};
 
     fn part(version: i64, missing: Option<&[(i64, i64)]>) -> PartVersion {
         PartVersion {
