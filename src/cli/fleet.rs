@@ -123,7 +123,7 @@ fn change_limits(
 }
 
 /// The outcome of a command, and its reason.
-type Verdict = (Outcome, Option<String>);
+type Conclusion = (Outcome, Option<String>);
 
 /// Waits until every node has carried out the order, a node fails, the order is replaced, or a signal arrives.
 fn wait(
@@ -131,7 +131,7 @@ fn wait(
     order: &Order,
     hints: &Hints,
     context: &Context,
-) -> Result<(Fleet, Verdict), Failure> {
+) -> Result<(Fleet, Conclusion), Failure> {
     let began = Instant::now();
     context.watch(|show| {
         loop {
@@ -155,7 +155,7 @@ fn wait(
     })
 }
 
-fn judge(fleet: &Fleet) -> Verdict {
+fn judge(fleet: &Fleet) -> Conclusion {
     let failed = fleet.reports.iter().find_map(|report| match fleet.standing(report) {
         Standing::Failed(reason) => Some(format!("{}: {reason}", report.node)),
         _ => None,
@@ -240,7 +240,7 @@ fn first_silent(fleet: &Fleet) -> Option<&str> {
 fn tell(
     id: &str,
     fleet: &Fleet,
-    (outcome, reason): Verdict,
+    (outcome, reason): Conclusion,
     hints: &Hints,
     context: &Context,
 ) -> Result<Outcome, Failure> {

@@ -76,8 +76,8 @@ impl Table {
         self.key.iter().map(|key| format!("{row}.{}", ident(&key.name))).collect()
     }
 
-    /// The condition that a row has the key that is the parameters.
-    pub(crate) fn has_key(&self) -> String {
+    /// Returns SQL that matches one row by its bound key.
+    pub(crate) fn key_match_sql(&self) -> String {
         given(self.key.iter().map(|key| ident(&key.name) + &self.collate(key)))
     }
 
@@ -97,7 +97,7 @@ impl Table {
     pub(crate) fn is_picked(&self, pick: Pick<'_>) -> String {
         match pick {
             Pick::Range(range) => self.scan.within(range),
-            Pick::One(_) => self.has_key(),
+            Pick::One(_) => self.key_match_sql(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Whether what a schema of ours creates stands in the database as it was made, and putting it back.
+//! Checks that dotfill's own tables and triggers exist as they were created, and restores them.
 //!
 //! An application that changes a table by building a new one takes our triggers with the old one, and
 //! one that renames a table or a column has `SQLite` rewrite them. So each statement is compared with

@@ -20,7 +20,8 @@ const RECONNECT_AFTER: Duration = Duration::from_secs(5);
 
 /// Asked while the server works whether to continue: `false` cancels the work, and an error leaves it
 /// running on the server.
-pub(super) type Watch<'a> = &'a mut dyn FnMut(Option<&IndexProgress>) -> Result<bool, Fault>;
+pub(super) type ShouldContinue<'a> =
+    &'a mut dyn FnMut(Option<&IndexProgress>) -> Result<bool, Fault>;
 
 pub(super) struct Server<'a> {
     link: &'a Link,
@@ -162,7 +163,7 @@ impl<'a> Server<'a> {
     }
 
     /// Runs the next statement of a build. The caller looks again afterwards.
-    pub fn build(&self, watch: Watch<'_>) -> Result<(), Fault> {
+    pub fn build(&self, watch: ShouldContinue<'_>) -> Result<(), Fault> {
         match self.inspect(Work::Build)? {
             Inspection { next: Some(step), .. } => self.run(&step, watch),
             // `PostgreSQL` validates the index of a partitioned table only when a part is attached, not when
@@ -178,7 +179,7 @@ impl<'a> Server<'a> {
     }
 
     /// Removes what a build has left. Returns what remains of a constraint.
-    pub fn remove(&self, work: Work, watch: Watch<'_>) -> Result<Option<Found>, Fault> {
+    pub fn remove(&self, work: Work, watch: ShouldContinue<'_>) -> Result<Option<Found>, Fault> {
         loop {
             match self.inspect(work)? {
                 Inspection { next: Some(step), .. } => self.run(&step, watch)?,
@@ -188,7 +189,7 @@ impl<'a> Server<'a> {
     }
 
     /// Runs a statement with the limits that its lock needs, and says what a failure means.
-    fn run(&self, step: &Step, watch: Watch<'_>) -> Result<(), Fault> {
+    fn run(&self, step: &Step, watch: ShouldContinue<'_>) -> Result<(), Fault> {
         let session = self.place()?.session;
         if let Lock::WhenIdle { tables, blocks_readers } = &step.lock {
             postgres::await_idle(session, tables, *blocks_readers, &mut || watch(None))?;
@@ -210,7 +211,7 @@ impl<'a> Server<'a> {
 
     /// Runs a statement while a second session watches its progress. A concurrent statement that queues for
     /// the table's lock is cancelled, because other builds would wait for its snapshot.
-    fn run_watched(&self, step: &Step, watch: Watch<'_>) -> Result<(), Fault> {
+    fn run_watched(&self, step: &Step, watch: ShouldContinue<'_>) -> Result<(), Fault> {
         let Place { session, table, dialect } = self.place()?;
         let name = self.wanted.name();
         // Listing jobs is expensive.

@@ -11,7 +11,7 @@ use rusqlite::Connection;
 use super::ask::{BATCH_CALLS_MAX, Meter, Sizing};
 use super::pool::Pool;
 use super::protocol::Signature;
-use super::worker::Source;
+use super::worker::Provider;
 use super::{Function, FunctionError, Functions, Registry};
 use crate::db::{self, Datum, Doing};
 
@@ -22,7 +22,7 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_mins(1);
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Builder {
-    sources: Vec<Source>,
+    sources: Vec<Provider>,
     extensions: Vec<PathBuf>,
     workers: usize,
     timeout: Option<Duration>,
@@ -34,13 +34,13 @@ impl Builder {
     /// Adds the public functions of a Python (`.py`) or JavaScript (`.js`, `.mjs`, `.cjs`) file.
     /// The interpreter is the one on `PATH`.
     pub fn file(mut self, path: impl Into<PathBuf>) -> Self {
-        self.sources.push(Source::File(path.into(), OnceLock::new()));
+        self.sources.push(Provider::File(path.into(), OnceLock::new()));
         self
     }
 
     /// Adds a function that a shell command serves, by the protocol of [`crate::guide::functions`].
     pub fn command(mut self, name: impl Into<String>, command: impl Into<String>) -> Self {
-        self.sources.push(Source::Command { name: name.into(), command: command.into() });
+        self.sources.push(Provider::Command { name: name.into(), command: command.into() });
         self
     }
 
@@ -56,7 +56,7 @@ impl Builder {
     where
         F: Fn(&[Datum]) -> Result<Datum, Box<dyn Error + Send + Sync>> + Send + Sync + 'static,
     {
-        self.sources.push(Source::Closure {
+        self.sources.push(Provider::Closure {
             name: name.into(),
             arguments,
             closure: Arc::new(call),
@@ -113,7 +113,7 @@ impl Builder {
             let (first, mut signatures) = source.start(true, timeout, &stop)?;
             // `from dataclasses import replace` must not change what replace() means in SQL.
             signatures.retain(|found| !(found.imported && is_built_in(&scratch, &found.name)));
-            let is_command = matches!(source, Source::Command { .. });
+            let is_command = matches!(source, Provider::Command { .. });
             let sizing = |signature: &Signature| match (signature.batch_rows, self.batch_rows) {
                 (Some(own), rows) => Sizing::Fixed(rows.unwrap_or(own).min(BATCH_CALLS_MAX)),
                 (None, Some(rows)) if is_command => Sizing::Fixed(rows),

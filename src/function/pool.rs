@@ -13,7 +13,7 @@ use super::FunctionError;
 use super::ask::{Meter, Span};
 use super::process::Broken;
 use super::protocol::Answer;
-use super::worker::{Source, Worker};
+use super::worker::{Provider, Worker};
 use crate::db::threads;
 
 /// How long a worker waits at most for each one that starts before it, and for all that exit before it.
@@ -49,7 +49,7 @@ pub(super) struct Pool {
 }
 
 struct Shared {
-    source: Source,
+    source: Provider,
     timeout: Duration,
     queue: Receiver<Batch>,
     /// Batches that are queued or running.
@@ -63,7 +63,7 @@ struct Shared {
 }
 
 impl Pool {
-    pub fn new(source: Source, first: Worker, workers: usize, timeout: Duration) -> Self {
+    pub fn new(source: Provider, first: Worker, workers: usize, timeout: Duration) -> Self {
         let (send, queue) = unbounded();
         let first = Mutex::new(Some(first));
         let (unfinished, is_closing, turn) = Default::default();
@@ -71,7 +71,7 @@ impl Pool {
         Self { workers, shared: Arc::new(shared), queue: Some(send), threads: Mutex::default() }
     }
 
-    pub fn source(&self) -> &Source {
+    pub fn source(&self) -> &Provider {
         &self.shared.source
     }
 
@@ -102,7 +102,7 @@ impl Drop for Pool {
         let first = self.shared.first.lock().take();
         first.into_iter().for_each(Worker::finish);
         // A closure cannot be interrupted, and has no process that could be left behind.
-        if !matches!(self.shared.source, Source::Closure { .. }) {
+        if !matches!(self.shared.source, Provider::Closure { .. }) {
             self.threads.get_mut().drain(..).for_each(|thread| _ = thread.join());
         }
     }

@@ -24,7 +24,7 @@ pub(super) type Closure =
     Arc<dyn Fn(&[Datum]) -> Result<Datum, Box<dyn Error + Send + Sync>> + Send + Sync>;
 
 #[derive(Clone)]
-pub(super) enum Source {
+pub(super) enum Provider {
     /// With the interpreter of its first worker, once that has started.
     File(PathBuf, OnceLock<Interpreter>),
     Command {
@@ -38,7 +38,7 @@ pub(super) enum Source {
     },
 }
 
-impl Source {
+impl Provider {
     /// How the user named it.
     pub fn label(&self) -> String {
         match self {

@@ -1,5 +1,5 @@
-//! Ends a statement that writes more, or takes longer, than one transaction may: what a range of rows
-//! weighs is not known before.
+//! Interrupts a statement that writes more pages, or takes longer, than one transaction may. The cost of a range of
+//! rows is not known in advance.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -245,7 +245,7 @@ pub enum RunError {
     },
 }
 
-/// Tells a job that was ended from one that has failed.
+/// Separates a requested stop (the inner error) from a failure (the outer one).
 pub(crate) fn apart<T>(result: Result<T>) -> Result<Result<T, Stop>> {
     match result {
         Err(RunError::Stopped(stop)) => Ok(Err(stop)),

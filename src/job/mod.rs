@@ -81,7 +81,7 @@ impl<'a> Job<'a> {
         self.session.conn()
     }
 
-    /// Where the migration stands.
+    /// The migration's phase.
     pub fn phase(&self) -> Result<Option<Phase>, DbError> {
         Phase::of(self.conn(), self.id())
     }

@@ -42,7 +42,7 @@ pub struct RunOptions {
     /// If another process runs the migration, `run` fails with [`crate::api::engine::RunError::Held`] instead of
     /// waiting for its result.
     pub no_wait: bool,
-    /// `run` tries a migration again that has failed for good.
+    /// `run` tries a migration again that has failed permanently.
     pub retry: bool,
     /// The caller's own functions and extensions, for the statements of a `.sql` file.
     pub functions: Functions,

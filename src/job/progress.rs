@@ -27,7 +27,7 @@ pub struct LookOptions {
     pub cancel: Arc<AtomicBool>,
 }
 
-/// One look at rows, as it goes. Any of its threads may say what it has done.
+/// The progress of a long read, and its flag for cancelling. Any of its threads may report rows.
 pub(crate) struct Watch<'w> {
     pub cancel: Arc<AtomicBool>,
     doing: &'static str,

@@ -1,8 +1,8 @@
-//! How much one transaction does whose rows cost nobody knows what: it looks at the clock on the way.
+//! Limits a transaction when the cost of a row is unknown, by its rows, its time and its pages.
 
 use std::time::{Duration, Instant};
 
-/// The rows, fewer of which cost more than they save.
+/// A smaller piece of work costs more than it saves.
 const FEW: u64 = 16;
 
 /// What one transaction may do.
@@ -22,7 +22,7 @@ impl Share {
         Self { rows: self.rows.min(rows), ..self }
     }
 
-    /// Has `step` do one row, and more at a time as it goes on, until the share is used up or `step`
+    /// Has `step` do one row, and more at a time as it continues, until the share is used up or `step`
     /// did fewer than it was asked for. A step is half of what was done before, so that what it takes
     /// is known from that.
     pub fn spend<E>(&self, mut step: impl FnMut(u64) -> Result<u64, E>) -> Result<(), E> {

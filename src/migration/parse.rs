@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::section::{Said, Section, Source, bytes, count, number, sql};
+use super::section::{Said, Section, TomlFile, bytes, count, number, sql};
 use super::text::{plain_type, quoted};
 use super::{
     Budget, Change, ColumnChange, FILE_BYTES_MAX, IndexChange, IndexTerms, Malformed, Migration,
@@ -13,7 +13,7 @@ use super::{
 
 /// Parses and validates `text`.
 pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationError> {
-    let source = Source { text, path };
+    let source = TomlFile { text, path };
     if text.len() > FILE_BYTES_MAX {
         let problem =
             format!("a migration file has at most {FILE_BYTES_MAX} bytes; is this the right file?");

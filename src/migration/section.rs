@@ -49,13 +49,13 @@ const YOUNG: [(&str, &str); 6] = [
 
 /// A TOML file.
 #[derive(Clone, Copy)]
-pub(super) struct Source<'a> {
+pub(super) struct TomlFile<'a> {
     pub text: &'a str,
     /// As the caller named it; for messages.
     pub path: &'a Path,
 }
 
-impl<'a> Source<'a> {
+impl<'a> TomlFile<'a> {
     /// The line of the byte at `offset`, from 1.
     fn line(self, offset: usize) -> usize {
         self.text.get(..offset).unwrap_or_default().matches('\n').count() + 1
@@ -103,7 +103,7 @@ impl Said {
 /// A section that is being read. The first mistake is kept, so that reading goes on to the last key:
 /// only then it is certain which ones are unknown.
 pub(super) struct Section<'a> {
-    source: Source<'a>,
+    source: TomlFile<'a>,
     /// `in [budget]`.
     name: &'static str,
     table: &'a DeTable<'a>,
@@ -116,7 +116,7 @@ pub(super) struct Section<'a> {
 impl<'a> Section<'a> {
     /// `header` is the offset of the section's beginning.
     pub fn new(
-        source: Source<'a>,
+        source: TomlFile<'a>,
         name: &'static str,
         table: &'a DeTable<'a>,
         header: usize,

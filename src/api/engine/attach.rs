@@ -82,7 +82,7 @@ pub(super) enum Ended {
 }
 
 /// What one look at the database shows.
-struct Look {
+struct Observation {
     row: MigrationRow,
     changes: Vec<ChangeRow>,
     holder: Option<Holder>,
@@ -148,7 +148,7 @@ impl Waiting<'_> {
         }
     }
 
-    fn look(&self, conn: &Connection) -> Result<Look> {
+    fn look(&self, conn: &Connection) -> Result<Observation> {
         let id = self.migration.id.as_str();
         let snapshot = conn.unchecked_transaction().doing("read who runs the migration")?;
         let row = MigrationRow::read(&snapshot, id)?;
@@ -161,14 +161,14 @@ impl Waiting<'_> {
         };
         let changes = ChangeRow::of(&snapshot, id)?;
         let holder = Holder::read(&snapshot, id)?;
-        Ok(Look { row, changes, holder })
+        Ok(Observation { row, changes, holder })
     }
 
     /// Whether the waiting ends here.
     fn judge(
         &self,
         conn: &Connection,
-        look: &Look,
+        look: &Observation,
         holder: &Holder,
         first: i64,
     ) -> Result<Option<Ended>> {
@@ -194,7 +194,7 @@ impl Waiting<'_> {
             return match attest(self.db, self.migration, &options, self.monitor) {
                 Ok(proof) => Ok(Some(Ended::Told(Box::new(told(proof))))),
                 Err(RunError::Interrupted { .. }) => self.stopped(&Stop::Interrupted).map(Some),
-                // The triggers went with a table that was built anew: whoever is free puts them back.
+                // The triggers went with a table that was rebuilt: whoever is free puts them back.
                 Err(RunError::Refused { .. }) if free => Ok(Some(Ended::Free(None))),
                 Err(error) => Err(error),
             };
@@ -224,7 +224,7 @@ struct Shown {
 
 impl Shown {
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
-    fn show(&mut self, look: &Look, holder: &Holder, now: Duration, monitor: &dyn Monitor) {
+    fn show(&mut self, look: &Observation, holder: &Holder, now: Duration, monitor: &dyn Monitor) {
         let owner = holder.owner();
         if self.owner != owner {
             let name = owner.as_deref().unwrap_or("nobody");
@@ -259,7 +259,7 @@ impl Shown {
 }
 
 /// Where the runner is, as far as the database tells.
-fn stage(look: &Look) -> Stage {
+fn stage(look: &Observation) -> Stage {
     match look.row.phase {
         Phase::Filling if look.changes.iter().any(|change| !change.seeded) => Stage::Scanning,
         Phase::Filling if look.changes.iter().any(|change| !change.filled) => Stage::Filling,

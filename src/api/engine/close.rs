@@ -33,7 +33,7 @@ pub struct CloseReport {
     pub seconds: f64,
 }
 
-/// Closes a migration for good: derives its dirty rows, verifies all rows, and stops following.
+/// Closes a migration permanently: derives its dirty rows, verifies all rows, and stops following.
 ///
 /// # Errors
 /// [`RunError`]. The migration then goes on following, and the same call can be repeated.

@@ -54,15 +54,15 @@ pub struct ForgetReport {
 /// of the options count.
 ///
 /// # Errors
-/// [`RunError::Held`] while another process is at work, [`RunError::Refused`] while the migration is
+/// [`RunError::Held`] while another process is running, [`RunError::Refused`] while the migration is
 /// open or unfinished; nothing was changed then.
 pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
     let mut conn = connect(db)?;
     if !state::exists(&conn)? {
         return Err(RunError::never_run(id, db));
     }
-    let goes_on = || !options.cancel.load(Ordering::Relaxed);
-    wake_agent(&conn, db, options.agent.as_deref(), &goes_on)?;
+    let should_continue = || !options.cancel.load(Ordering::Relaxed);
+    wake_agent(&conn, db, options.agent.as_deref(), &should_continue)?;
     track::drop_broken(&conn)?;
     let mut unfit = None;
     if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {

@@ -74,7 +74,7 @@ pub fn run(
                 claiming = Claiming::Now(None);
                 continue;
             }
-            // Who builds a table anew without a transaction has none of that name for a moment.
+            // Who rebuilds a table without a transaction has none of that name for a moment.
             Err(RunError::Unfit { .. }) if altered > 0 && missed < MISSED_MAX => {
                 missed += 1;
                 clock.sleep(Duration::from_millis(100));
@@ -133,7 +133,7 @@ pub(super) fn begin_again_after_rollback(
     }
 }
 
-/// What is known without a lease: that the migration has failed for good, or is closed already where
+/// What is known without a lease: that the migration has failed permanently, or is closed already where
 /// that was asked for. Writes nothing.
 fn settled(
     conn: &Connection,

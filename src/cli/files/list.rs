@@ -21,11 +21,11 @@ const PATH_BYTES_MAX: usize = 4096;
 pub(crate) struct Files {
     /// The first argument, for messages.
     pub name: PathBuf,
-    sources: Vec<Source>,
+    sources: Vec<Listing>,
 }
 
 #[derive(Clone, Debug)]
-enum Source {
+enum Listing {
     Folder(PathBuf),
     Pattern(PathBuf),
     /// A regular file with paths; read again for each listing.
@@ -54,9 +54,9 @@ impl Files {
         let Some(name) = arguments.first().cloned() else { return Ok(None) };
         let mut sources = Vec::new();
         for argument in arguments {
-            match Source::named_by(argument)? {
+            match Listing::named_by(argument)? {
                 None if arguments.len() == 1 => return Ok(None),
-                None => sources.push(Source::Paths(vec![argument.clone()])),
+                None => sources.push(Listing::Paths(vec![argument.clone()])),
                 Some(source) => sources.push(source),
             }
         }
@@ -69,10 +69,10 @@ impl Files {
         let mut search = Search::new(is_known);
         for source in &self.sources {
             match source {
-                Source::Folder(folder) => search.add_folder(folder),
-                Source::Pattern(pattern) => search.add_matches(pattern)?,
-                Source::List(list) => search.add_named(read_list(list)?),
-                Source::Paths(paths) => search.add_named(paths.clone()),
+                Listing::Folder(folder) => search.add_folder(folder),
+                Listing::Pattern(pattern) => search.add_matches(pattern)?,
+                Listing::List(list) => search.add_named(read_list(list)?),
+                Listing::Paths(paths) => search.add_named(paths.clone()),
             }
         }
         let mut listed = search.finish();
@@ -81,7 +81,7 @@ impl Files {
     }
 }
 
-impl Source {
+impl Listing {
     fn named_by(argument: &Path) -> Result<Option<Self>, DbError> {
         let bytes = argument.as_os_str().as_bytes();
         Ok(match bytes {

@@ -24,14 +24,14 @@ use crate::job::state::{Mode, Phase};
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Where a migration stands.
-type State = (Phase, Option<Mode>, Outcome);
+type Standing = (Phase, Option<Mode>, Outcome);
 
 /// Tells a program of each change of phase, one after the other.
 pub struct Events {
     db: PathBuf,
     id: Option<String>,
     /// Where each migration stood when it was last looked at.
-    known: Mutex<BTreeMap<String, State>>,
+    known: Mutex<BTreeMap<String, Standing>>,
     lines: Sender<String>,
     delivers: JoinHandle<()>,
 }

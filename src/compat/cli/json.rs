@@ -2,14 +2,14 @@
 
 use serde_json::Value;
 
-use self::Source::{Chosen, Key, Unused, With};
+use self::OldKeyValue::{Chosen, Key, Unused, With};
 use super::tree::{Object, Tree};
 use super::{VERB, is_selected};
 use crate::cli::Failure;
 use crate::compat::file::STRATEGY;
 
 /// Where the value of an old key comes from.
-enum Source {
+enum OldKeyValue {
     /// A key of the same object.
     Key(&'static str),
     /// A key of the object's chosen cost.
@@ -23,7 +23,7 @@ enum Source {
 const ANYWHERE: &str = "*";
 
 /// The command, the key that holds the object (none for the result itself), the old key, its value.
-const KEYS: &[(&str, &str, &str, Source)] = &[
+const KEYS: &[(&str, &str, &str, OldKeyValue)] = &[
     ("plan", ANYWHERE, "owes", Key("to_do")),
     ("plan", "changes", "delivery", With(delivery)),
     ("plan", "changes", "wal_bytes", Chosen("wal_bytes")),

@@ -234,13 +234,13 @@ fn upsert(table: &str, key: &[(&str, &str)], cells: &[(&str, Datum)]) -> String 
 
 /// Has the Corrosion agent that has `db` open commit once, before we change the schema. An agent
 /// that has reloaded its schema and committed nothing since would refuse from then on what other
-/// nodes send. Says why that was not possible. A busy agent answers late: `goes_on` is asked
+/// nodes send. Says why that was not possible. A busy agent answers late: `should_continue` is asked
 /// meanwhile, and ends the waiting.
 pub(crate) fn wake_agent(
     conn: &Connection,
     db: &Path,
     config: Option<&Path>,
-    goes_on: &dyn Fn() -> bool,
+    should_continue: &dyn Fn() -> bool,
 ) -> Result<Option<String>, DbError> {
     if !environment(conn)?.corrosion || LockWatch::new(db).neighbour().is_none() {
         return Ok(None);
@@ -258,7 +258,7 @@ pub(crate) fn wake_agent(
             let nothing = format!("UPDATE {} SET {column} = {column} WHERE 0", ident(&table));
             let asked = threads::detached(move || agent.execute(&[nothing]))?;
             while !asked.is_finished() {
-                if !goes_on() {
+                if !should_continue() {
                     return Ok(None);
                 }
                 std::thread::sleep(SLICE);

@@ -21,7 +21,7 @@ const WHAT: &str = "try the change on a copy of the schema";
 
 /// One row of `sqlite_schema`.
 #[derive(Clone, Debug)]
-struct Object {
+struct SchemaRow {
     kind: String,
     name: String,
     table: String,
@@ -30,7 +30,7 @@ struct Object {
     text: String,
 }
 
-impl Object {
+impl SchemaRow {
     /// Whether it is a view or a trigger: `SQLite` compiles these when a statement uses them.
     fn is_code(&self) -> bool {
         self.kind == "view" || self.kind == "trigger"
@@ -51,7 +51,7 @@ pub(crate) struct SchemaCopy {
     conn: Connection,
     table: String,
     /// The views and triggers.
-    code: Vec<Object>,
+    code: Vec<SchemaRow>,
 }
 
 impl SchemaCopy {
@@ -71,7 +71,7 @@ impl SchemaCopy {
                 created.doing(WHAT)?;
             }
         }
-        let code = objects.into_iter().filter(Object::is_code).collect();
+        let code = objects.into_iter().filter(SchemaRow::is_code).collect();
         Ok(Some(Self { conn: copy, table: table.to_owned(), code }))
     }
 
@@ -92,7 +92,7 @@ impl SchemaCopy {
             code.iter().any(|one| one.kind == "view" && one.name.eq_ignore_ascii_case(name))
         };
         // Other triggers may write through these.
-        let is_instead_of = |one: &Object| one.kind == "trigger" && is_view(&one.table);
+        let is_instead_of = |one: &SchemaRow| one.kind == "trigger" && is_view(&one.table);
         for trigger in code.iter().filter(|one| is_instead_of(one)) {
             self.conn.execute_batch(&trigger.sql).doing(WHAT)?;
         }
@@ -116,7 +116,11 @@ impl SchemaCopy {
 
     /// Compiles the statements that use `object`. A trigger of a table is installed alone, so that
     /// a failure is its own.
-    fn compile(&mut self, object: &Object, is_installed: bool) -> Result<Vec<Compiled>, DbError> {
+    fn compile(
+        &mut self,
+        object: &SchemaRow,
+        is_installed: bool,
+    ) -> Result<Vec<Compiled>, DbError> {
         let table = ident(&object.table);
         if object.kind == "view" {
             return Ok(vec![self.reads(&format!("SELECT * FROM {table}"))?]);
@@ -171,7 +175,7 @@ impl SchemaCopy {
     }
 
     /// Explains how a NATURAL JOIN in `object` would begin to compare one of the `added` columns.
-    fn joins_naturally(&self, object: &Object, added: &[String]) -> Option<String> {
+    fn joins_naturally(&self, object: &SchemaRow, added: &[String]) -> Option<String> {
         if !object.mentions(&self.table) || !tokens(&object.sql).iter().any(|(t, _)| t == "natural")
         {
             return None;
@@ -198,12 +202,12 @@ fn damage(before: &Compiled, after: &Compiled) -> Option<String> {
 }
 
 /// Returns the objects that the copy needs, in the order of their creation.
-fn relevant(conn: &Connection, table: &str) -> Result<Vec<Object>, DbError> {
+fn relevant(conn: &Connection, table: &str) -> Result<Vec<SchemaRow>, DbError> {
     let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL \
                AND name NOT GLOB 'sqlite_*' ORDER BY type = 'index', rowid";
     let mut all = conn.all("read the schema", sql, [], |row| {
         let (kind, name, table, sql): (_, _, _, String) = row.try_into()?;
-        Ok(Object { kind, name, table, text: sql.to_ascii_lowercase(), sql })
+        Ok(SchemaRow { kind, name, table, text: sql.to_ascii_lowercase(), sql })
     })?;
     all.retain(|object| object.kind != "trigger" || is_application_trigger(&object.name));
     let mut chosen = vec![false; all.len()];

@@ -13,7 +13,7 @@ const STREAMS: usize = 4;
 const RUN_MIN: u32 = 2;
 
 /// Fills a buffer from an offset of the real file; returns `SQLite`'s result code, which is 0 for success.
-pub(super) type Source<'s> = &'s mut dyn FnMut(&mut [u8], i64) -> c_int;
+pub(super) type ReadFile<'s> = &'s mut dyn FnMut(&mut [u8], i64) -> c_int;
 
 /// One place in the file.
 #[derive(Debug, Default)]
@@ -43,7 +43,7 @@ pub(super) struct Ahead([Stream; STREAMS]);
 
 impl Ahead {
     /// Reads as `source` would.
-    pub(super) fn read(&mut self, to: &mut [u8], offset: i64, source: Source<'_>) -> c_int {
+    pub(super) fn read(&mut self, to: &mut [u8], offset: i64, source: ReadFile<'_>) -> c_int {
         let length = to.len();
         if !PAGE_BYTES.contains(&length) {
             return source(to, offset);

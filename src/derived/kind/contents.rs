@@ -44,7 +44,7 @@ pub fn contents(
     key: &[Datum],
 ) -> Result<Option<Held>, DbError> {
     let columns = sources.iter().chain(cell).map(|name| ident(name)).chain(["NULL".to_owned()]);
-    let (columns, is_key) = (list(columns), table.has_key());
+    let (columns, is_key) = (list(columns), table.key_match_sql());
     let sql = format!("SELECT {columns} FROM {} WHERE {is_key} LIMIT 1", table.sql());
     let parameters = params_from_iter(key);
     conn.first("look at a row that differs", &sql, parameters, |row| {

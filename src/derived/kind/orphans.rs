@@ -43,7 +43,7 @@ impl OrphanSql {
     pub fn new(n: i64, table: &Table, cr: Option<&CrTable>) -> Self {
         let (pending, rows, sides) = (side_table("pending", n), table.sql(), side_keys(table));
         let pairs = table.has_key_of("t", &of("p", &sides));
-        let (side, is_side, is_key) = (list(sides.clone()), given(sides), table.has_key());
+        let (side, is_side, is_key) = (list(sides.clone()), given(sides), table.key_match_sql());
         let (values, next) = (parameters(table.key.len()), table.key.len() + 1);
         Self {
             exists: format!("SELECT 1 FROM {rows} WHERE {is_key}"),

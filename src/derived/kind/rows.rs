@@ -54,7 +54,7 @@ impl ChangeBatch {
         (self, Some(rest))
     }
 
-    /// Takes back what [`Self::split_at`] has cut off.
+    /// Rolls back what [`Self::split_at`] has cut off.
     pub fn join(&mut self, rest: Self) {
         self.range.join(rest.range);
         self.rows.rejoin(rest.rows);
@@ -144,7 +144,7 @@ impl Input {
         })
     }
 
-    /// Takes back what [`Self::cut`] has cut off.
+    /// Rolls back what [`Self::cut`] has cut off.
     pub fn join(&mut self, rest: Self) {
         match (self, rest) {
             (Self::Derived(batch), Self::Derived(rest)) => batch.join(rest),

@@ -24,8 +24,8 @@ pub(crate) enum Purpose<'p> {
     /// Looking after a migration that this database knows: where it was fed by deltas, expressions
     /// need not fit.
     Tend,
-    /// Taking a migration back, whatever became of its tables.
-    TakeBack,
+    /// Rolling a migration back, whatever became of its tables.
+    RollBack,
     /// Writing shipped values of the changes that are true here.
     Apply(Applying<'p>),
 }
@@ -53,14 +53,14 @@ pub(crate) fn check(
     if let Some(known) = MigrationRow::read(conn, migration.id.as_str())? {
         check_same(&known, migration)?;
     }
-    if purpose != Purpose::TakeBack {
+    if purpose != Purpose::RollBack {
         gone::check(conn, migration).map_err(|error| gone::or_forget(conn, migration, error))?;
     }
     if triggers::are_skipped(conn, migration.id.as_str(), options)? {
         user_triggers::skip(&mut resolved);
     }
     user_triggers::check(migration, &resolved)?;
-    let begins = !matches!(purpose, Purpose::Tend | Purpose::TakeBack);
+    let begins = !matches!(purpose, Purpose::Tend | Purpose::RollBack);
     for (index, change) in resolved.iter().enumerate() {
         match change {
             ResolvedChange::Values(subject) => {
@@ -137,8 +137,8 @@ fn resolve_all(
         let at = At(migration, index);
         match purpose {
             Purpose::Apply(apply) if apply.shipped[index] => at.resolve(conn, Origin::Deltas),
-            Purpose::TakeBack if !gone::is_left(conn, at)? => Ok(ResolvedChange::Gone),
-            _ => Ok(at.resolve_any(conn, is_fed || purpose == Purpose::TakeBack)?.0),
+            Purpose::RollBack if !gone::is_left(conn, at)? => Ok(ResolvedChange::Gone),
+            _ => Ok(at.resolve_any(conn, is_fed || purpose == Purpose::RollBack)?.0),
         }
     };
     (0..migration.changes.len()).map(resolve).collect()

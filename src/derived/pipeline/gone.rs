@@ -1,5 +1,5 @@
 //! Ending a migration whose table or column was renamed, dropped or replaced: nothing can be derived,
-//! verified or taken back any more, and our triggers must not go on noting keys for nobody.
+//! verified or rolled back any more, and our triggers must not go on noting keys for nobody.
 
 use std::path::Path;
 
@@ -157,7 +157,7 @@ fn fit(conn: &mut Connection, id: &str) -> Result<Fit> {
     Ok(fit)
 }
 
-/// Whether a change was begun here, and something is left of it to be taken back.
+/// Whether a change was begun here, and something is left of it to be rolled back.
 pub(crate) fn is_left(conn: &Connection, At(migration, index): At<'_>) -> Result<bool> {
     let known = ChangeRow::of(conn, migration.id.as_str())?;
     let begun = known.iter().find(|c| c.position == index && c.phase != Phase::RolledBack);

@@ -51,7 +51,7 @@ impl<'a> Planned<'a> {
         options: &'a RunOptions,
     ) -> Result<Self> {
         let job = match purpose {
-            Purpose::Tend | Purpose::TakeBack => Unclaimed::open_known(db, migration, options),
+            Purpose::Tend | Purpose::RollBack => Unclaimed::open_known(db, migration, options),
             Purpose::Derive | Purpose::Apply(_) => {
                 Unclaimed::with_connection(session::open(db)?, db, migration, options)
             }
@@ -67,7 +67,7 @@ impl<'a> Planned<'a> {
             Purpose::Derive | Purpose::Apply(_) => {
                 application::check(&job.conn, job.migration, &resolved, job.options)?
             }
-            Purpose::Tend | Purpose::TakeBack => Vec::new(),
+            Purpose::Tend | Purpose::RollBack => Vec::new(),
         };
         Ok(Self { job, resolved, order, phase, warnings })
     }

@@ -1,5 +1,5 @@
-//! What a job does with a change of any kind: fills it, derives dirty rows again, verifies it, takes it
-//! back. Owns threads, transactions and pace; what a row should hold is for [`crate::derived::kind`] to say.
+//! Runs one change of any kind: fills it, derives dirty rows again, verifies it, and rolls it back. This part owns the
+//! threads and transactions; [`crate::derived::kind`] says what a row should hold.
 //!
 //! ```text
 //! ranges -> [readers ->] writer -> verifiers

@@ -1,4 +1,4 @@
-//! Taking back what was derived for a change, and dropping what we have beside its table.
+//! Rolling back what was derived for a change, and dropping what we have beside its table.
 
 use super::change::Ready;
 use super::drain::drain;

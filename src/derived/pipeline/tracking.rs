@@ -1,6 +1,6 @@
-//! What of ours has to stand in the schema while a change is followed: side tables, and the triggers
-//! that note what others write or refuse what a closed epoch does not allow. An application that builds
-//! a table anew takes them along, so whoever relies on them looks first.
+//! The side tables and triggers that a change needs while it is followed. They record the application's writes, or
+//! refuse what a closed epoch does not allow. An application that rebuilds a table drops them, so the job checks them
+//! before it relies on them.
 
 pub(crate) mod converted;
 
@@ -113,7 +113,7 @@ pub(crate) fn why(lost: &[String]) -> String {
     )
 }
 
-/// Refuses to go on with a change whose triggers are gone: whoever begins again puts them back.
+/// Refuses to continue with a change whose triggers are gone: whoever begins again puts them back.
 pub(crate) fn check(job: &Job<'_>, subject: &Subject) -> Result<()> {
     let conn = job.conn();
     for change in ChangeRow::of(conn, job.id())?.iter().filter(|c| c.n == subject.n()) {

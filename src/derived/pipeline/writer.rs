@@ -240,7 +240,7 @@ impl<'w> Writer<'w> {
         Ok(done)
     }
 
-    /// Fills a range whose transaction was taken back, until the row that is the cause is alone.
+    /// Fills a range whose transaction was rolled back, until the row that is the cause is alone.
     fn commit_halves(
         &mut self,
         session: &mut Session<'_>,

@@ -38,7 +38,7 @@ use rusqlite::types::ValueRef;
 use zstd::bulk::{Compressor, Decompressor};
 use zstd::zstd_safe::CParameter;
 
-use super::cursor::{Cursor, length, put_bytes, put_varint};
+use super::cursor::{Cursor, encode_length, put_bytes, put_varint};
 use super::file::seal;
 use super::set::each_element;
 use super::{CELL_BYTES, Column, DeltaError, Fault, ROWS_BYTES_MAX, ROWS_MAX, Rows, Shape};
@@ -91,7 +91,7 @@ pub fn encode_block(shape: &Shape, rows: &Rows) -> Result<EncodedBlock, DeltaErr
     DeltaError::limit("bytes of a batch of rows", expanded, ROWS_BYTES_MAX)?;
     DeltaError::limit("rows of a block", n, ROWS_MAX)?;
     let mut bytes = vec![0; 4];
-    bytes.extend_from_slice(&length(n));
+    bytes.extend_from_slice(&encode_length(n));
     bytes.extend_from_slice(&u16::try_from(columns + 1).unwrap_or(u16::MAX).to_le_bytes());
     for column in &rows.keys {
         put_bytes(&put_column(column, Vec::new())?, &mut bytes);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use serde::Serialize;
 
 use super::file::{FileKind, Origin, file_name, put_segment, seal_file};
-use super::place::{Source, show};
+use super::place::{ChainInput, show};
 use super::{
     ChainHeader, ChainStats, DeltaError, DirectorySink, EncodedBlock, Fault, Segment, Sink,
 };
@@ -31,7 +31,7 @@ pub enum Item {
 
 /// Reads a chain.
 pub struct ChainReader {
-    source: Source,
+    source: ChainInput,
     header: ChainHeader,
     stats: ChainStats,
     /// Only one file after the header is looked at, wherever it stands.
@@ -42,7 +42,7 @@ pub struct ChainReader {
 impl ChainReader {
     /// Opens the chain in a folder.
     pub fn open_directory(dir: &Path) -> Result<Self, DeltaError> {
-        Self::open(Source::Folder(dir.to_owned()))
+        Self::open(ChainInput::Folder(dir.to_owned()))
     }
 
     /// Opens a chain that is one stream, called `place` in messages.
@@ -50,14 +50,14 @@ impl ChainReader {
         place: &str,
         stream: impl Read + Send + 'static,
     ) -> Result<Self, DeltaError> {
-        Self::open(Source::Stream(place.to_owned(), Box::new(stream)))
+        Self::open(ChainInput::Stream(place.to_owned(), Box::new(stream)))
     }
 
     /// Opens a saved stream, or one file of a folder, whose header lies beside it.
     pub(super) fn open_file(path: &Path) -> Result<Self, DeltaError> {
         let stream = || {
             let file = input::open(path).map_err(DeltaError::io("open", show(path)))?;
-            Ok(Source::Stream(show(path), Box::new(file)))
+            Ok(ChainInput::Stream(show(path), Box::new(file)))
         };
         let first = stream()?.next(&ChainStats::default())?;
         if first.is_none_or(|first| first.kind == FileKind::Header) {
@@ -69,7 +69,7 @@ impl ChainReader {
         Ok(Self { source: stream()?, is_lone: true, ..beside })
     }
 
-    fn open(mut source: Source) -> Result<Self, DeltaError> {
+    fn open(mut source: ChainInput) -> Result<Self, DeltaError> {
         let mut stats = ChainStats::default();
         let Some(file) = source.next(&stats)? else {
             return Err(source.lacks(0));
@@ -173,7 +173,7 @@ impl ChainWriter {
     /// database `db` that the data is from.
     pub fn resume(dir: &Path, header: &ChainHeader, db: Option<&Path>) -> Result<Self, DeltaError> {
         let sink = Box::new(DirectorySink::open(dir, db)?);
-        if Source::Folder(dir.to_owned()).next(&ChainStats::default())?.is_none() {
+        if ChainInput::Folder(dir.to_owned()).next(&ChainStats::default())?.is_none() {
             return Self::create(sink, header);
         }
         let mut reader = ChainReader::open_directory(dir)?;

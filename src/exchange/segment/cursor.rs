@@ -91,11 +91,11 @@ pub(super) fn put_varint(mut value: usize, out: &mut Vec<u8>) {
 
 /// Appends `bytes(bytes)`.
 pub(super) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
-    out.extend_from_slice(&length(bytes.len()));
+    out.extend_from_slice(&encode_length(bytes.len()));
     out.extend_from_slice(bytes);
 }
 
-/// A length as it is written; what is larger fails the check of the file's size.
-pub(super) fn length(n: usize) -> [u8; 4] {
+/// Encodes a length. It saturates; the size check rejects such a file.
+pub(super) fn encode_length(n: usize) -> [u8; 4] {
     u32::try_from(n).unwrap_or(u32::MAX).to_le_bytes()
 }

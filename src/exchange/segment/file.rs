@@ -44,7 +44,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::cursor::{Cursor, length, put_bytes};
+use super::cursor::{Cursor, encode_length, put_bytes};
 use super::{
     DeltaError, EncodedBlock, FILE_BYTES_MAX, Fault, ROWS_BYTES_MAX, Rows, SEGMENT_BLOCKS_MAX,
     SEGMENT_EXPANDED_MAX, SEGMENT_ROWS_MAX, block,
@@ -294,7 +294,7 @@ pub(super) fn seal(
 ) -> Result<[u8; 32], DeltaError> {
     let total = bytes.len() + blake3::OUT_LEN;
     DeltaError::limit(what, total, FILE_BYTES_MAX)?;
-    bytes[length_at..length_at + 4].copy_from_slice(&length(total));
+    bytes[length_at..length_at + 4].copy_from_slice(&encode_length(total));
     let digest = *blake3::hash(bytes).as_bytes();
     bytes.extend_from_slice(&digest);
     Ok(digest)
@@ -550,7 +550,7 @@ pub(super) fn put_segment(
     let range = range.filter(|[first, last]| first.len() + last.len() <= RANGE_BYTES_MAX);
     out.push(range.is_some().into());
     range.iter().flatten().for_each(|key| put_bytes(key, out));
-    out.extend_from_slice(&length(blocks.len()));
+    out.extend_from_slice(&encode_length(blocks.len()));
     let digest = blake3::hash(&out[ORDINAL_AT..]);
     out.extend_from_slice(digest.as_bytes());
     for block in blocks {
@@ -609,7 +609,7 @@ mod tests {
         out.extend_from_slice(&[0; 2]);
         out.extend_from_slice(&((block.rows * times) as u64).to_le_bytes());
         out.extend_from_slice(&[0; 5]);
-        out.extend_from_slice(&length(times));
+        out.extend_from_slice(&encode_length(times));
         let digest = blake3::hash(&out[LENGTH_PREFIX..]);
         out.extend_from_slice(digest.as_bytes());
         (0..times).for_each(|_| out.extend_from_slice(&block.bytes));

@@ -160,14 +160,14 @@ impl Sink for StreamSink {
 }
 
 /// Gives the files of a chain, in order.
-pub(super) enum Source {
+pub(super) enum ChainInput {
     /// A folder, which may still grow.
     Folder(PathBuf),
     /// A stream of files, and what it is called in messages.
     Stream(String, Box<dyn Read + Send>),
 }
 
-impl Source {
+impl ChainInput {
     /// The folder or stream, for messages.
     pub fn place(&self) -> String {
         match self {

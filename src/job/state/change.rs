@@ -21,7 +21,7 @@ words! {
         /// resumable. Nothing is derived here.
         Applying = "applying",
         /// Every row of the deltas was written and found in the data, is a user's, or waits for its row
-        /// to arrive. Sources are not followed; a later `apply` or `run` goes on from here.
+        /// to arrive. Sources are not followed; a later `apply` or `run` continues from here.
         Applied = "applied",
         /// Our cells are being set back to NULL: resumable.
         RollingBack = "rolling-back",
@@ -41,7 +41,7 @@ pub struct MigrationRow {
     pub digest: Vec<u8>,
     /// The file's text when it was first run.
     pub text: String,
-    /// Where it stands.
+    /// Its phase.
     pub phase: Phase,
     /// The last proof, as JSON, if there was one.
     pub proof: Option<String>,
@@ -213,7 +213,7 @@ pub struct ChangeRow {
     pub column: String,
     /// The strategy that was chosen when it was first run.
     pub strategy: Strategy,
-    /// Where it stands.
+    /// Its phase.
     pub phase: Phase,
     /// Whether we added the column.
     pub column_added: bool,

@@ -71,7 +71,7 @@
 //! `applying` -> `applied`. Nothing is derived there, so sources are not followed. In a table of
 //! cr-sqlite the clock rows tell whose a cell is: triggers and the tables of keys stand only while
 //! rows are written. In a plain table they stay, as the only memory of what users write. `apply`
-//! goes on from both phases, `run` makes the replica derive for itself from then on, `rollback` sets
+//! continues from both phases, `run` makes the replica derive for itself from then on, `rollback` sets
 //! our cells back to NULL, `close` ends it where nothing is pending, `forget` ends it in any case.
 //! A replica that derives (`open`) stays `open`: deltas only fill what it lacks. A set has no triggers
 //! while it is fed, and its view shows the new form alone: whose an add is can be told from the add.

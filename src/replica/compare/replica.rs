@@ -189,7 +189,7 @@ impl<'w> Replica<'w> {
 
     /// The local proof of one change.
     pub(crate) fn verify(&self, index: usize, threads: usize) -> Result<Findings> {
-        self.steadily(index, || self.look(index, threads, None, None, &mut |_| Ok(())))
+        self.retry_if_renumbered(index, || self.look(index, threads, None, None, &mut |_| Ok(())))
     }
 
     /// The local proof of one change and its digest tree.
@@ -199,7 +199,7 @@ impl<'w> Replica<'w> {
         threads: usize,
         leaves: usize,
     ) -> Result<(Findings, Tree)> {
-        self.steadily(index, || {
+        self.retry_if_renumbered(index, || {
             let (mut tree, detail) = (Tree::new(leaves), Detail { leaves, wanted: None });
             let findings = self.look(index, threads, None, Some(detail), &mut |rows| {
                 tree.add(rows);
@@ -239,7 +239,7 @@ impl<'w> Replica<'w> {
     }
 
     /// Does `work` again if the table's rows may have been renumbered meanwhile.
-    pub(crate) fn steadily<T>(
+    pub(crate) fn retry_if_renumbered<T>(
         &self,
         index: usize,
         mut work: impl FnMut() -> Result<T>,

@@ -191,8 +191,9 @@ impl Walk<'_> {
         let unlike: LeafSet = unlike.into_iter().collect();
         if !unlike.is_empty() {
             // Where rows were renumbered meanwhile, all of them are read again.
-            let unmatched = self.here.steadily(index, || {
-                self.there.steadily(index, || self.unmatched([None, None], leaves, &unlike))
+            let unmatched = self.here.retry_if_renumbered(index, || {
+                self.there
+                    .retry_if_renumbered(index, || self.unmatched([None, None], leaves, &unlike))
             })?;
             unmatched.finish(&mut |found| differing.add(found))?;
         }

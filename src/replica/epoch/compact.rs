@@ -170,7 +170,7 @@ fn statements(
     let is_key = same(&names[..keys], &parameters(keys));
     let rest = names.iter().zip(parameters(names.len())).skip(keys);
     let rest = rest.map(|(name, value)| format!(" AND {name} COLLATE BINARY IS {value}"));
-    let unchanged = table.has_key() + &rest.collect::<String>();
+    let unchanged = table.key_match_sql() + &rest.collect::<String>();
     let replicated = CrTable::find(conn, table)?;
     let CrTable { clock, pks, .. } = CrTable::named(&table.name);
     let is_row = format!("key = (SELECT __crsql_key FROM {pks} WHERE {is_key})");

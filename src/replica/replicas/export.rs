@@ -28,7 +28,7 @@ use crate::migration::Migration;
 use crate::replica::epoch::chain::fact;
 
 pub(crate) use chain::{AGAIN, Chain, EXPORTED, SHIPPED};
-pub(crate) use source::{Source, check_keys, nothing_to_ship, sources};
+pub(crate) use source::{ExportedChange, check_keys, nothing_to_ship, sources};
 
 /// How an export works.
 #[derive(Clone, Debug, Default)]
@@ -103,7 +103,7 @@ pub fn export(
     let sources = sources(&mut conn, migration, phase)?;
     let only = options.only.as_ref().map(|path| Only::open(path, id, &sources)).transpose()?;
     let scope = if only.is_some() { Scope::Some } else { Scope::All };
-    let shapes = sources.iter().map(Source::shape).collect();
+    let shapes = sources.iter().map(ExportedChange::shape).collect();
     let header = ChainHeader::new(migration, rusqlite::version(), scope, shapes);
     let mut writer = match destination {
         Destination::Stream(stream) => begin_stream(stream, &header, &options.cancel)?,

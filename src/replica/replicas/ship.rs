@@ -9,8 +9,8 @@ use std::time::Duration;
 use rusqlite::Connection;
 
 use super::export::{
-    AGAIN, Chain, Destination, EXPORTED, SHIPPED, Source, begin_stream, check_keys, holds_all,
-    nothing_to_ship, sources,
+    AGAIN, Chain, Destination, EXPORTED, ExportedChange, SHIPPED, begin_stream, check_keys,
+    holds_all, nothing_to_ship, sources,
 };
 use super::shapes;
 use crate::db::crdt::reader;
@@ -48,7 +48,7 @@ pub(crate) struct Ship<'s> {
     place: String,
     /// What the database remembers of it; `None` before its first segment.
     row: Option<ShippedRow>,
-    sources: Vec<Source>,
+    sources: Vec<ExportedChange>,
     /// Set to leave a stream that takes nothing.
     leave: Arc<AtomicBool>,
     /// The run was stopped: only what is nearly done is completed.
@@ -171,7 +171,7 @@ impl Ship<'_> {
         let total = self.sources.iter().filter(|s| s.ownership.is_some()).map(|s| s.rows_total);
         job.pace.stage(Stage::Exporting, 0, total.sum());
         let threads = job.threads();
-        let work = |chain: &mut Chain<'_>, sources: &[Source], watch: &Watch<'_>| {
+        let work = |chain: &mut Chain<'_>, sources: &[ExportedChange], watch: &Watch<'_>| {
             chain.all(sources, threads, watch)
         };
         if !self.beside(job, followed, work)? {
@@ -298,7 +298,7 @@ impl Ship<'_> {
         &mut self,
         job: &mut DerivedJob<'_>,
         followed: &mut [Ready],
-        work: impl FnOnce(&mut Chain<'_>, &[Source], &Watch<'_>) -> Result<T> + Send,
+        work: impl FnOnce(&mut Chain<'_>, &[ExportedChange], &Watch<'_>) -> Result<T> + Send,
     ) -> Result<T> {
         let Self { chain, sources, leave, .. } = self;
         if !self.is_ending {

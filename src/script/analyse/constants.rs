@@ -1,5 +1,5 @@
-//! Fixes what has one value for a whole statement, however many batches and restarts it takes: the time, and
-//! the value of each uncorrelated subquery.
+//! Replaces `'now'` and each uncorrelated subquery by a literal, so that every batch of a statement, also after a
+//! restart, sees the same value.
 
 use std::ops::Range;
 

@@ -63,7 +63,7 @@ impl Engine for DerivedEngine {
     }
 
     fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
-        let planned = Planned::new(Purpose::TakeBack, call.db, call.migration, call.options)?;
+        let planned = Planned::new(Purpose::RollBack, call.db, call.migration, call.options)?;
         let (mut job, mut cleared) = (planned.begin(call.monitor)?, Cleared::default());
         let result =
             rollback::roll_back(&mut job, &mut cleared).map_err(|error| job.blame_triggers(error));

@@ -1,12 +1,12 @@
-//! A change that fails for good: recorded, taken back, and told to everybody alike.
+//! A change that fails permanently: recorded, rolled back, and told to everybody alike.
 //!
 //! # Definitions
 //! A change has failed *for good* when a row's expression fails, the table refuses its value or the old
 //! form of a set holds something malformed, and repeating the work would end the same way. The migration is `failed` from the transaction that
-//! records the row and the reason; what was done of the change is taken back after that, in batches.
+//! records the row and the reason; what was done of the change is rolled back after that, in batches.
 //!
 //! # Invariants
-//! Whether something is still to be taken back is told by the rows of the changes alone, so a kill
+//! Whether something is still to be rolled back is told by the rows of the changes alone, so a kill
 //! at any point is resumed: in a migration that is `failed` and was never verified, a change that is
 //! `filling` has to be cleared, and one that is `rolled-back` has to be forgotten.
 //!
@@ -40,7 +40,7 @@ pub(crate) fn failed(conn: &Connection, id: &str) -> Result<RunError, DbError> {
     })
 }
 
-/// What the last failure of a migration said, and what was taken back since.
+/// What the last failure of a migration said, and what was rolled back since.
 ///
 /// # Errors
 /// When the events cannot be read.
@@ -53,7 +53,7 @@ pub fn failure(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
     }))
 }
 
-/// Records the failure, takes back what it leaves behind, and returns what everybody is told.
+/// Records the failure, rolls back what it leaves behind, and returns what everybody is told.
 pub(super) fn fail(job: &mut DerivedJob<'_>, error: &RunError) -> Result<RunError> {
     let (id, message) = (job.id(), error.to_string());
     job.session.transact_again(|conn| {
@@ -65,7 +65,7 @@ pub(super) fn fail(job: &mut DerivedJob<'_>, error: &RunError) -> Result<RunErro
     Ok(failed(job.conn(), id)?)
 }
 
-/// The changes that a failed migration still has to take back.
+/// The changes that a failed migration still has to roll back.
 pub(crate) fn outstanding(
     conn: &Connection,
     migration: &Migration,
@@ -91,7 +91,7 @@ fn is_to_be_reverted(migration: &Migration, change: &ChangeRow) -> bool {
     reverts && begun && change.counters.change_records_written == 0
 }
 
-/// Takes back what a failed migration leaves behind, as far as it may; again after a stop.
+/// Rolls back what a failed migration leaves behind, as far as it may; again after a stop.
 pub(super) fn revert(job: &mut DerivedJob<'_>) -> Result<()> {
     for change in outstanding(job.conn(), job.migration)?.into_iter().rev() {
         crate::compat::rebuilds::discard(job)?;

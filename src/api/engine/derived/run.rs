@@ -33,7 +33,7 @@ use crate::replica::replicas::ship::{self, Ship};
 
 /// As [`crate::api::engine::run()`] if nobody else has the lease, and exports the values once they are verified: the folder
 /// or stream has every managed cell when the run is complete. A folder is continued where an earlier run was
-/// stopped; a stream begins anew, with all rows.
+/// stopped; a stream starts again, with all rows.
 ///
 /// # Errors
 /// As [`crate::api::engine::run()`]; [`RunError::Held`] where another process runs the migration: its chain would not be
@@ -149,13 +149,13 @@ impl Run<'_, '_> {
         ship.finish(self.job)
     }
 
-    /// Refuses what cannot be run; begins anew what is to be tried again.
+    /// Refuses what cannot be run; starts again what is to be tried again.
     fn check_phase(&mut self) -> Result<Option<Phase>> {
         let id = self.job.id();
         let row = MigrationRow::read(self.job.conn(), id)?;
         let phase = row.as_ref().map(|row| row.phase);
         if phase == Some(Phase::Failed) {
-            // What an earlier runner could not take back any more.
+            // What an earlier runner could not roll back any more.
             revert::revert(self.job)?;
             if !self.job.options.retry && row.is_some_and(|row| row.proof.is_none()) {
                 return Err(revert::failed(self.job.conn(), id)?);

@@ -32,7 +32,7 @@ const OUTDATED_AFTER: Duration = Duration::from_secs(2);
 
 /// Changes whenever the rows of a migration may have changed. Reading it costs a few seeks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct ChangeStamp {
     written: Position,
     /// Changes when a version arrives after a later one.
     received: Position,
@@ -43,7 +43,7 @@ pub(super) struct Mark {
     is_replicated: bool,
 }
 
-impl Mark {
+impl ChangeStamp {
     pub fn read(conn: &Connection, id: &str) -> Result<Self, DbError> {
         let changes = ChangeRow::of(conn, id)?;
         let (mut tables, mut is_replicated) = (Vec::new(), environment(conn)?.site_versions);
@@ -72,7 +72,7 @@ pub(super) struct Digests {
     pacer: Pacer,
     last: Option<Reading>,
     /// The present mark, and since when it has been the same.
-    seen: Option<(Mark, Instant)>,
+    seen: Option<(ChangeStamp, Instant)>,
     /// Since when `last` has been outdated.
     changed_at: Option<Instant>,
 }
@@ -82,7 +82,7 @@ struct Reading {
     /// Empty if the values are those of the migration's own verification.
     sources: String,
     /// The mark before the rows were read.
-    mark: Mark,
+    mark: ChangeStamp,
 }
 
 impl Digests {
@@ -113,7 +113,7 @@ impl Node<'_> {
         local: &Local,
         digests: &mut Digests,
     ) -> Result<()> {
-        let mark = Mark::read(conn, &job.id)?;
+        let mark = ChangeStamp::read(conn, &job.id)?;
         digests.seen.take_if(|(seen, _)| *seen != mark);
         let quiet_for =
             digests.seen.get_or_insert_with(|| (mark.clone(), Instant::now())).1.elapsed();
@@ -157,7 +157,7 @@ impl Node<'_> {
         job: &Job,
         migration: &Migration,
         local: &Local,
-        mark: Mark,
+        mark: ChangeStamp,
     ) -> Result<Option<Reading>> {
         let report = match engine::digest(self.db, migration, &Self::look_options(job), &Quiet) {
             Err(RunError::Refused { .. } | RunError::Unfit { .. }) => return Ok(None),
@@ -176,7 +176,7 @@ impl Node<'_> {
 fn at_rest(
     conn: &Connection,
     id: &str,
-    mark: &Mark,
+    mark: &ChangeStamp,
     peers: &[Report],
 ) -> Result<Option<AtRest>, DbError> {
     let mut relevant = mark.written.clone();
@@ -184,5 +184,6 @@ fn at_rest(
         relevant.extend(&theirs.written);
     }
     let received = Position::received(conn)?.capped_by(&relevant);
-    Ok((Mark::read(conn, id)? == *mark).then(|| AtRest { written: mark.written.clone(), received }))
+    Ok((ChangeStamp::read(conn, id)? == *mark)
+        .then(|| AtRest { written: mark.written.clone(), received }))
 }

@@ -10,7 +10,7 @@ use rusqlite::Connection;
 
 use super::Node;
 use super::closing::{LateRows, missing};
-use super::digests::{Digests, Mark};
+use super::digests::{ChangeStamp, Digests};
 use super::job::{Job, Local, State};
 use crate::api::engine::{self, AckOptions, LookOptions};
 use crate::db::crdt::corrosion::Backlog;
@@ -73,7 +73,7 @@ struct Memory {
 /// A check for late rows.
 struct Check {
     /// The tables as it found them.
-    mark: Mark,
+    mark: ChangeStamp,
     /// Since when every check has failed.
     failing_since: Option<Instant>,
 }
@@ -181,7 +181,7 @@ impl Node<'_> {
         let needed = self.needed_after_closing(conn, &job.id, state)?;
         // The position is read first, so that the check covers at least that much.
         let position = Position::received(conn)?;
-        let mark = Mark::read(conn, &job.id)?;
+        let mark = ChangeStamp::read(conn, &job.id)?;
         let known = state.attempt.checked.as_ref();
         let reported = known.and_then(|(_, failure)| failure.as_ref());
         let last = memory.last_check.as_ref();

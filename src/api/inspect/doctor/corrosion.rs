@@ -27,12 +27,12 @@ const RANGES_MAX: usize = 5;
 
 /// What waits at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Look {
+struct Waiting {
     versions: Vec<PartVersion>,
     gaps: Vec<Gap>,
 }
 
-impl Look {
+impl Waiting {
     fn at(conn: &Connection) -> Result<Self, DbError> {
         Ok(Self { versions: part_versions(conn)?, gaps: gaps(conn)? })
     }
@@ -43,12 +43,12 @@ impl Doctor<'_> {
         if !self.environment.corrosion {
             return Ok(());
         }
-        let first = Look::at(&self.conn)?;
-        let later = if first == Look::default() {
-            Look::default()
+        let first = Waiting::at(&self.conn)?;
+        let later = if first == Waiting::default() {
+            Waiting::default()
         } else {
             std::thread::sleep(LOOK_AGAIN);
-            Look::at(&db::open(self.db, Access::Read)?)?
+            Waiting::at(&db::open(self.db, Access::Read)?)?
         };
         self.findings.extend(judge(first, &later));
         let unknown = Backlog::read(&self.conn)?.unknown;
@@ -65,7 +65,7 @@ impl Doctor<'_> {
 }
 
 /// What has stayed the same since `first` is stuck.
-fn judge(mut first: Look, later: &Look) -> Vec<Finding> {
+fn judge(mut first: Waiting, later: &Waiting) -> Vec<Finding> {
     let seen = first.versions.len() + first.gaps.len();
     if seen == 0 {
         let detail = "the agent has applied everything that it has received, and knows of no gap";
@@ -194,7 +194,7 @@ mod tests {
     }
 
     fn stuck(versions: Vec<PartVersion>, gaps: Vec<Gap>) -> Vec<Finding> {
-        let look = Look { versions, gaps };
+        let look = Waiting { versions, gaps };
         judge(look.clone(), &look)
     }
 
@@ -217,8 +217,8 @@ mod tests {
 
     #[test]
     fn what_changes_between_two_looks_is_work_and_not_a_finding() {
-        let first = Look { versions: vec![part(7, Some(&[(3, 4)]))], gaps: Vec::new() };
-        let later = Look { versions: vec![part(7, Some(&[(4, 4)]))], gaps: Vec::new() };
+        let first = Waiting { versions: vec![part(7, Some(&[(3, 4)]))], gaps: Vec::new() };
+        let later = Waiting { versions: vec![part(7, Some(&[(4, 4)]))], gaps: Vec::new() };
         let findings = judge(first, &later);
         assert!(findings.len() == 1 && is_healthy(&findings), "{findings:?}");
         assert!(findings[0].detail.contains("is working"));

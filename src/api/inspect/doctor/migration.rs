@@ -64,7 +64,7 @@ impl Doctor<'_> {
         Ok(())
     }
 
-    /// Where it stands, and what comes next if nobody is at it.
+    /// Its phase, and what comes next if nobody is at it.
     fn phase(&self, row: &MigrationRow, changes: &[ChangeRow]) -> Result<Finding, DbError> {
         let what = format!("migration {}", row.id);
         let command = |verb: &str| self.command(verb, &row.id);

@@ -1,5 +1,5 @@
 //! The state of the migrations of a database, as `status` shows it. Only reads, in one
-//! snapshot, whatever else goes on; takes no lease.
+//! snapshot, whatever else continues; takes no lease.
 
 #[cfg(test)]
 mod tests;
@@ -76,7 +76,7 @@ pub struct MigrationStatus {
     pub pid: Option<i64>,
     /// The fencing token of the last process that ran it, if there was one.
     pub token: Option<i64>,
-    /// Why the migration has failed, and what was taken back, if it has.
+    /// Why the migration has failed, and what was rolled back, if it has.
     pub failure: Option<String>,
     /// Whether it is a SQL file, which continues after a failure without `--retry`.
     #[serde(skip)]

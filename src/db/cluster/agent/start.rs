@@ -28,11 +28,11 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 
 /// Tells the threads of a job when they must not write. Does nothing on a database without Corrosion.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct AgentStart(Option<Arc<Mutex<Watch>>>);
+pub(crate) struct AgentStart(Option<Arc<Mutex<AgentState>>>);
 
 impl AgentStart {
     pub fn watch(db: &Path, conn: &Connection) -> Result<Self, DbError> {
-        let watch = environment(conn)?.corrosion.then(|| Watch::new(db));
+        let watch = environment(conn)?.corrosion.then(|| AgentState::new(db));
         Ok(Self(watch.map(|watch| Arc::new(Mutex::new(watch)))))
     }
 
@@ -51,7 +51,7 @@ impl AgentStart {
 }
 
 #[derive(Debug)]
-struct Watch {
+struct AgentState {
     db: PathBuf,
     locks: LockWatch,
     /// The agent that has finished starting.
@@ -64,7 +64,7 @@ struct Watch {
     newcomers: Newcomers,
 }
 
-impl Watch {
+impl AgentState {
     fn new(db: &Path) -> Self {
         let locks = LockWatch::new(db);
         Self {
@@ -144,7 +144,7 @@ mod tests {
         for (name, text) in [("c.toml", &*config), ("state.db", ""), ("wait", script)] {
             std::fs::write(folder.path().join(name), text).expect("the set-up");
         }
-        let mut watch = Watch::new(&folder.path().join("state.db"));
+        let mut watch = AgentState::new(&folder.path().join("state.db"));
         let began = Instant::now();
         let mut is_starting_at = |minute| watch.is_starting(began + Duration::from_mins(minute));
         assert!(!is_starting_at(0), "a database without an agent may be written");

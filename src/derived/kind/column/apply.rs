@@ -30,7 +30,7 @@ impl<'a> ApplySql<'a> {
                 format!("{} AND {differs}", target.is_empty(&target.column_sql()))
             }
         };
-        Self { target, row_is: target.table.has_key(), value, open }
+        Self { target, row_is: target.table.key_match_sql(), value, open }
     }
 
     /// Writes one cell, if it is ours and open.

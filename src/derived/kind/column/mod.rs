@@ -93,7 +93,7 @@ impl Target {
         *cell == Datum::Null || self.default.as_ref() == Some(cell)
     }
 
-    /// The SQL of what a cell holds again once its value is taken back: the default, or NULL. `None`
+    /// The SQL of what a cell holds again once its value is rolled back: the default, or NULL. `None`
     /// where it keeps what it holds: the column allows neither, or it held another value before,
     /// which nobody knows any more.
     pub fn emptied(&self) -> Option<String> {

@@ -1,4 +1,4 @@
-//! A column in the schema: added with its side tables and triggers, watched, and taken back.
+//! A column in the schema: added with its side tables and triggers, watched, and rolled back.
 
 use rusqlite::Connection;
 
@@ -154,7 +154,7 @@ impl Schema for Target {
     /// The column stays, unless it is a generated one of ours, which holds nothing.
     fn remove(&self, conn: &Connection, change: &ChangeRow, _: May) -> Result<Vec<String>> {
         conn.execute_batch(&all_sides_drop(self.n)).doing("drop dotfill's triggers")?;
-        // A table that was built anew may have an ordinary column in its place.
+        // A table that was rebuilt may have an ordinary column in its place.
         let is_generated = self.table.column(&self.column).is_some_and(|column| column.generated);
         if is_generated && self.strategy == Strategy::Generated && change.column_added {
             let drop =

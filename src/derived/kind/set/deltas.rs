@@ -87,7 +87,7 @@ impl Ship for SetTarget {
         found: &mut Exported,
     ) -> rusqlite::Result<Option<Position>> {
         let keys = self.table.key.len();
-        let (mut object, mut dots) = (None::<Object>, self.dots.clone());
+        let (mut object, mut dots) = (None::<ObjectAdds>, self.dots.clone());
         while let Some(row) = rows.next()? {
             let key = Position::from_row(row, keys)?;
             if object.as_ref().is_none_or(|object| object.key != key) {
@@ -98,7 +98,7 @@ impl Ship for SetTarget {
                 }
                 dots.object(key.0.iter().map(Datum::as_ref));
                 let verdict = if row.get(keys)? { Verdict::Noted } else { Verdict::Ours };
-                object = Some(Object { key, verdict, set: Vec::new(), bytes: CELL_BYTES });
+                object = Some(ObjectAdds { key, verdict, set: Vec::new(), bytes: CELL_BYTES });
             }
             let (element, dot) = (row.get_ref(keys + 1)?, row.get_ref(keys + 2)?);
             if let (Some(object), ValueRef::Blob(dot)) = (&mut object, dot)
@@ -206,14 +206,14 @@ impl SetTarget {
 }
 
 /// An object whose adds are being read.
-struct Object {
+struct ObjectAdds {
     key: Position,
     verdict: Verdict,
     set: Vec<Datum>,
     bytes: usize,
 }
 
-impl Object {
+impl ObjectAdds {
     /// Adds it; its key if there is enough then.
     fn end(self, found: &mut Exported) -> Option<Position> {
         let value = set_value(self.set);

@@ -100,7 +100,7 @@ impl EpochSet {
 }
 
 /// The table of the old form; names are quoted.
-struct Source {
+struct OldTable {
     table: String,
     /// The columns that hold the key of an object.
     keys: Vec<String>,
@@ -187,7 +187,7 @@ impl EpochSet {
         replace(conn, self.target.n, &self.kept_schema())
     }
 
-    fn source(&self) -> Source {
+    fn source(&self) -> OldTable {
         let (value, keys) = match &self.target.old {
             OldForm::Column { column, .. } => (ident(column), self.target.keys()),
             OldForm::Rows { element, key, .. } => {
@@ -200,7 +200,7 @@ impl EpochSet {
             OldForm::Rows { .. } => format!("({} OR {changed})", moved(&keys)),
         };
         let update = self.target.old_update.clone();
-        Source { table: ident(self.old_table()), keys, value, update, changed }
+        OldTable { table: ident(self.old_table()), keys, value, update, changed }
     }
 
     /// The condition that the epoch of an object is closed; empty if those of all are.
@@ -231,7 +231,7 @@ impl EpochSet {
     /// Refuses writes of the old form that are `local`. Unless it `compares`, whatever says something
     /// is refused, also if it is there already.
     fn refuse_writes(&self, triggers: &mut Triggers, local: &str, compares: bool) {
-        let Source { table, keys, value, update, changed } = &self.source();
+        let OldTable { table, keys, value, update, changed } = &self.source();
         let refuse = refuse(&self.reason);
         let (old, new) = (self.closed("OLD", keys), self.closed("NEW", keys));
         let default = self.default().map(|it| format!("NEW.{value} COLLATE BINARY IS NOT {it}"));
@@ -299,7 +299,7 @@ impl EpochSet {
 
     /// Notes what arrives of the old form in a closed epoch.
     fn note_merges(&self, triggers: &mut Triggers) {
-        let Source { table, keys, value, update, changed } = &self.source();
+        let OldTable { table, keys, value, update, changed } = &self.source();
         let merge = &*self.by(Merge, self.old_replicated);
         let mut arrived = self.note("NEW", keys, WRITTEN, &format!("NEW.{value}"));
         triggers.add("arrived_insert", "AFTER INSERT", table, &[merge], &arrived);

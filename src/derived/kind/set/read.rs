@@ -62,14 +62,14 @@ impl SetTarget {
 }
 
 /// The old form of one object.
-pub enum Source<'s> {
+pub enum OldValue<'s> {
     /// A text.
     Text(ValueRef<'s>, SetFormat),
     /// What the rows of a child table hold.
     Rows(&'s [Datum]),
 }
 
-impl Source<'_> {
+impl OldValue<'_> {
     /// The set that it is.
     pub fn elements(&self) -> Elements<'_> {
         match self {
@@ -88,7 +88,7 @@ impl Source<'_> {
 }
 
 /// Takes an object: its key and its old form.
-pub type Visit<'v, E> = dyn FnMut(&[Datum], &Source<'_>) -> Result<(), E> + 'v;
+pub type Visit<'v, E> = dyn FnMut(&[Datum], &OldValue<'_>) -> Result<(), E> + 'v;
 
 impl SetStore<'_> {
     /// Visits objects with their old form, in order.
@@ -112,7 +112,7 @@ impl SetStore<'_> {
                 *value = row.get(i).doing(what)?;
             }
             if let OldForm::Column { format, .. } = &self.target.old {
-                visit(&key, &Source::Text(row.get_ref(keys).doing(what)?, *format))?;
+                visit(&key, &OldValue::Text(row.get_ref(keys).doing(what)?, *format))?;
                 continue;
             }
             let has_member: bool = row.get(keys).doing(what)?;
@@ -123,12 +123,12 @@ impl SetStore<'_> {
                     if let Some((key, values)) =
                         group.replace((key.clone(), Vec::from_iter(member)))
                     {
-                        visit(&key, &Source::Rows(&values))?;
+                        visit(&key, &OldValue::Rows(&values))?;
                     }
                 }
             }
         }
-        group.map_or(Ok(()), |(key, values)| visit(&key, &Source::Rows(&values)))
+        group.map_or(Ok(()), |(key, values)| visit(&key, &OldValue::Rows(&values)))
     }
 
     /// What `read` makes of the old form of the object with this key; `None` if there is none.

@@ -1,4 +1,4 @@
-//! A set in the schema: its tables, its view and its triggers are made, watched, and taken back.
+//! A set in the schema: its tables, its view and its triggers are made, watched, and rolled back.
 
 use rusqlite::Connection;
 
@@ -125,7 +125,7 @@ impl Schema for SetTarget {
             return Ok(String::new());
         }
         if Phase::of(conn, &change.migration)? == Some(Phase::RollingBack) {
-            // What is taken back can be told from the adds alone, whatever became of the old form.
+            // What is rolled back can be told from the adds alone, whatever became of the old form.
             return Ok(set_note_tables(self));
         }
         let set = EpochSet::new(conn, migration, change.position, self.clone())?;

@@ -38,7 +38,7 @@
 //! A holder that has the write lock for long (an index, a large batch) cannot be replaced
 //! meanwhile: T needs that lock. Its transaction has counted a heartbeat, so T finds a counter that
 //! has moved. Where a third party holds the lock, nobody can beat: an acquisition that had to wait
-//! for the lock does not take the lease, and its period begins anew.
+//! for the lock does not take the lease, and its period starts again.
 //!
 //! Wall clocks are never read, let alone compared.
 
@@ -216,7 +216,7 @@ impl Lease {
         let sql = "UPDATE _dotfill_lease SET host = NULL, pid = NULL, throttle = NULL \
                    WHERE migration = ?1 AND token = ?2";
         tx.run(what, sql, (&self.migration, self.token))?;
-        // Who takes over after a crash keeps to the limits; who begins anew does not.
+        // Who takes over after a crash keeps to the limits; who starts again does not.
         let sql = "UPDATE _dotfill_settings SET flags = '{}' WHERE migration = ?1";
         tx.run(what, sql, [&self.migration])?;
         tx.commit().doing(what)

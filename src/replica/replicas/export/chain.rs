@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
-use super::Source;
+use super::ExportedChange;
 use super::rows::ExportReader;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
@@ -111,7 +111,7 @@ impl<'c> Chain<'c> {
     /// Exports what the chain lacks of every change; false if `watch` was told to end.
     pub(crate) fn all(
         &mut self,
-        sources: &[Source],
+        sources: &[ExportedChange],
         threads: usize,
         watch: &Watch<'_>,
     ) -> Result<bool> {
@@ -129,7 +129,7 @@ impl<'c> Chain<'c> {
     fn change(
         &mut self,
         change: usize,
-        source: &Source,
+        source: &ExportedChange,
         threads: usize,
         watch: &Watch<'_>,
     ) -> Result<bool> {
@@ -183,7 +183,7 @@ impl<'c> Chain<'c> {
     pub(crate) fn keys(
         &mut self,
         change: usize,
-        source: &Source,
+        source: &ExportedChange,
         keys: &[Vec<Datum>],
         checkpoint: &dyn Fn(usize) -> String,
     ) -> Result<()> {
@@ -265,7 +265,7 @@ fn encode(
     Ok((blocks, found))
 }
 
-impl Source {
+impl ExportedChange {
     fn reader<'r>(&'r self, conn: &'r Connection) -> ExportReader<'r> {
         ExportReader::new(conn, &self.subject, self.ownership.unwrap_or(Ownership::Value))
     }

@@ -17,7 +17,7 @@ use std::path::Path;
 use rusqlite::{Connection, params_from_iter};
 use serde_json::Value;
 
-use super::{Chain, EXPORTED, Source};
+use super::{Chain, EXPORTED, ExportedChange};
 use crate::db::crdt::reader;
 use crate::db::keys::row_keys;
 use crate::db::quote::list;
@@ -46,10 +46,14 @@ struct Named {
 impl<'o> Only<'o> {
     /// The list at `path`, whose every line names a change and a key of `sources`; refuses it by the line
     /// that does not.
-    pub(crate) fn open(path: &'o Path, migration: &'o str, sources: &[Source]) -> Result<Self> {
+    pub(crate) fn open(
+        path: &'o Path,
+        migration: &'o str,
+        sources: &[ExportedChange],
+    ) -> Result<Self> {
         let only = Self { path, migration };
         only.each(|line, Named { table, column, key }| {
-            let named = |source: &&Source| source.is_named(&table, column.as_deref());
+            let named = |source: &&ExportedChange| source.is_named(&table, column.as_deref());
             let problem = match sources.iter().find(named) {
                 None => {
                     let column = column.map_or(String::new(), |c| format!("column {c:?} of "));
@@ -104,7 +108,7 @@ impl<'o> Only<'o> {
     }
 
     /// Exports the rows; always true, for all of them.
-    pub(crate) fn export(&self, sources: &[Source], chain: &mut Chain<'_>) -> Result<bool> {
+    pub(crate) fn export(&self, sources: &[ExportedChange], chain: &mut Chain<'_>) -> Result<bool> {
         for (change, source) in sources.iter().enumerate() {
             let (conn, mut seen, mut keys) = (reader(&chain.db)?, HashSet::new(), Vec::new());
             let mut export = |keys: Vec<Vec<Datum>>| {
@@ -147,7 +151,7 @@ impl Named {
     }
 }
 
-impl Source {
+impl ExportedChange {
     fn is_named(&self, table: &str, column: Option<&str>) -> bool {
         self.ownership.is_some()
             && table.eq_ignore_ascii_case(&self.subject.table().name)
@@ -157,7 +161,7 @@ impl Source {
 
 /// The key as its row stores it; `None` if there is no such row.
 fn stored(conn: &Connection, table: &Table, key: &[Datum]) -> Result<Option<Vec<Datum>>, DbError> {
-    let (names, is_key) = (list(row_keys(table)), table.has_key());
+    let (names, is_key) = (list(row_keys(table)), table.key_match_sql());
     let sql = format!("SELECT {names} FROM {} WHERE {is_key} LIMIT 1", table.sql());
     conn.first("look for a row that is to be exported", &sql, params_from_iter(key), cells)
 }

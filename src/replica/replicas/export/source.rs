@@ -14,7 +14,7 @@ use crate::migration::Migration;
 use crate::replica::replicas::shapes;
 
 /// What of one change is exported, and how.
-pub(crate) struct Source {
+pub(crate) struct ExportedChange {
     pub subject: Subject,
     /// `None` if its cells do not have to travel.
     pub ownership: Option<Ownership>,
@@ -26,7 +26,7 @@ pub(crate) fn sources(
     conn: &mut Connection,
     migration: &Migration,
     phase: Phase,
-) -> Result<Vec<Source>> {
+) -> Result<Vec<ExportedChange>> {
     let mut sources = Vec::new();
     for change in ChangeRow::of(conn, migration.id.as_str())? {
         sources.push(source(conn, migration, phase, &change)?);
@@ -57,7 +57,7 @@ fn source(
     migration: &Migration,
     phase: Phase,
     change: &ChangeRow,
-) -> Result<Source> {
+) -> Result<ExportedChange> {
     let at = At(migration, change.position);
     let (resolved, unfit) = at.resolve_any(conn, phase != Phase::Following)?;
     let mut subject = at.values(&resolved)?;
@@ -74,7 +74,7 @@ fn source(
         (Some(_), _) => check_keys(conn, migration, subject.table())?,
         (None, _) => {}
     }
-    Ok(Source { subject, ownership, rows_total: change.rows_total })
+    Ok(ExportedChange { subject, ownership, rows_total: change.rows_total })
 }
 
 /// Refuses rows that cannot be named elsewhere.
@@ -93,7 +93,7 @@ pub(crate) fn check_keys(conn: &Connection, migration: &Migration, table: &Table
     ))
 }
 
-impl Source {
+impl ExportedChange {
     /// What its rows belong to.
     pub(crate) fn shape(&self) -> Shape {
         shapes::shape_of(&self.subject, self.ownership.is_some())

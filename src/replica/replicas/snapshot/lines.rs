@@ -86,7 +86,7 @@ pub(crate) struct Lines<W: Write> {
 }
 
 /// One object, as its adds come.
-struct Object {
+struct ObjectLine {
     key: Vec<Datum>,
     /// Elements, each with its dots.
     elements: Vec<(Datum, Vec<Value>)>,
@@ -153,12 +153,12 @@ impl<W: Write> Lines<W> {
         let keys = target.table.key.len();
         let mut statement = conn.prepare(&target.visible_sql()).doing(what)?;
         let mut rows = statement.query([]).doing(what)?;
-        let mut object: Option<Object> = None;
+        let mut object: Option<ObjectLine> = None;
         while let Some(row) = rows.next().doing(what)? {
             let key =
                 (0..keys).map(|i| row.get(i)).collect::<Result<Vec<Datum>, _>>().doing(what)?;
             if object.as_ref().is_none_or(|object| object.key != key) {
-                let next = Object { key, elements: Vec::new() };
+                let next = ObjectLine { key, elements: Vec::new() };
                 if let Some(done) = object.replace(next) {
                     self.object(target, done)?;
                     self.tell(watch);
@@ -181,7 +181,7 @@ impl<W: Write> Lines<W> {
         }
     }
 
-    fn object(&mut self, target: &SetTarget, object: Object) -> Result<(), Failed> {
+    fn object(&mut self, target: &SetTarget, object: ObjectLine) -> Result<(), Failed> {
         self.counts.objects += 1;
         let key: Vec<Value> = object.key.iter().map(to_json).collect();
         let mut elements = Vec::with_capacity(object.elements.len());
@@ -229,7 +229,7 @@ impl<W: Write> Lines<W> {
     }
 }
 
-impl Object {
+impl ObjectLine {
     /// Adds what a row says: an element and a dot, or that there is none.
     fn add(&mut self, row: &Row<'_>, keys: usize) -> rusqlite::Result<()> {
         let (element, add): (Datum, Datum) = (row.get(keys)?, row.get(keys + 1)?);

@@ -20,7 +20,7 @@ use crate::script::undo::emptied::Defaults;
 
 /// The proposals that the statement of this thread stores.
 #[derive(Default)]
-struct Source {
+struct FedProposals {
     /// See [`Proposals::bytes`].
     bytes: Arc<Vec<u8>>,
     /// The rowid of each proposal and its [`Proposal::bounds`](crate::script::in_place::proposal::Proposal::bounds), by rowid.
@@ -30,10 +30,10 @@ struct Source {
 }
 
 thread_local! {
-    static SOURCE: RefCell<Source> = RefCell::default();
+    static SOURCE: RefCell<FedProposals> = RefCell::default();
 }
 
-impl Source {
+impl FedProposals {
     #[inline]
     fn find(&mut self, rowid: ValueRef<'_>) -> Option<[usize; 4]> {
         let ValueRef::Integer(rowid) = rowid else { return None };
@@ -151,7 +151,7 @@ impl Update {
         else {
             return Ok(None);
         };
-        SOURCE.set(Source { bytes: Arc::new(std::mem::take(bytes)), rows, at: 0 });
+        SOURCE.set(FedProposals { bytes: Arc::new(std::mem::take(bytes)), rows, at: 0 });
         let stored = conn.run("store rows", &self.sql, bounds);
         *bytes = Arc::unwrap_or_clone(SOURCE.take().bytes);
         if stored? != wanted.len() as u64 {

@@ -43,7 +43,7 @@ impl Run<'_, '_> {
             if let Some(ship) = self.ship.as_mut().filter(|_| some) {
                 ship.again(self.job)?;
             }
-            // Nothing is noted, and so nothing is looked at, where a table was built anew.
+            // Nothing is noted, and so nothing is looked at, where a table was rebuilt.
             if self.job.session.schema_changed()? {
                 self.job.session.accept_schema()?;
                 for ready in prepared.iter() {

@@ -28,7 +28,7 @@ impl DrainSql {
         let (dirty, user) = (target.dirty_table(), target.user_table());
         let (refused, column) = (target.refused_table(), target.column_sql());
         let (table, keys) = (target.table.sql(), side_keys(&target.table));
-        let (side_is, row_is) = (given(keys.clone()), target.table.has_key());
+        let (side_is, row_is) = (given(keys.clone()), target.table.key_match_sql());
         let olds = list((1..=keys.len()).map(|i| format!("o{i}")));
         let (last, keys) = (format!("?{}", keys.len() + 1), list(keys));
         // Keys that hold a NULL may be shared: one row is found again by its place.
