@@ -34,7 +34,13 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         }
         let all = all
             .iter()
-            .map(|status| Ok(Status { status, way: reader.way(&status.id)? }))
+            .map(|status| {
+                Ok(Status {
+                    status,
+                    way: reader.way(&status.id)?,
+                    shown_phase: reader.shown_phase(status)?,
+                })
+            })
             .collect::<Result<Vec<_>, Failure>>()?;
         let about = Statuses { migrations: &all, not_started: &not_started };
         let ended = context.tell(&ending, &about, || match not_started[..] {
@@ -55,6 +61,8 @@ struct Status<'s> {
     status: &'s MigrationStatus,
     #[serde(flatten)]
     way: Option<WayStatus>,
+    #[serde(skip)]
+    shown_phase: &'static str,
 }
 
 /// The JSON of `status`.
@@ -103,7 +111,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
     }
     let mut rows =
         vec![["migration", "phase", "done", "rows", "dirty", "running"].map(str::to_owned)];
-    rows.extend(all.iter().map(|Status { status: one, way }| {
+    rows.extend(all.iter().map(|Status { status: one, way, shown_phase }| {
         let stage = way
             .as_ref()
             .and_then(|way| way.stage)
@@ -112,7 +120,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             if one.percent >= 100.0 { 100.0.to_string() } else { format!("{:.1}", one.percent) };
         [
             one.id.clone(),
-            stage.map_or_else(|| phase(one), str::to_owned),
+            stage.map_or_else(|| phase(one, shown_phase), str::to_owned),
             percent + " %",
             format!("{} of {}", units::count(one.rows_passed), units::count(one.rows_total)),
             units::count(one.rows_dirty),
@@ -125,10 +133,9 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
 }
 
 /// The phase, and the mode where there is one.
-fn phase(one: &MigrationStatus) -> String {
-    let phase = one.phase;
+fn phase(one: &MigrationStatus, phase: &str) -> String {
     match (one.mode, one.cohort_percent) {
-        (None, _) => phase.to_string(),
+        (None, _) => phase.to_owned(),
         (Some(mode @ Mode::ReadNewWriteBoth), percent @ 1..) => {
             format!("{phase}, {mode} ({percent} % refuse old writes)")
         }

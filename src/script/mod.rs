@@ -38,7 +38,7 @@ pub(crate) use analyse::calls::bottleneck;
 pub(crate) use check::{check, check_unedited};
 pub use conflicts::left::{LeftRow, rows_left};
 pub(crate) use end::{close, forget, record_as_closed, why_only_forget};
-pub(crate) use in_place::follow::has_pending_rows;
+pub(crate) use in_place::follow::{has_pending_rows, is_followed};
 pub(crate) use in_place::verify::verify_record;
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;

@@ -175,6 +175,15 @@ impl StatusReader {
         WayStatus::read(&*self.conn.unchecked_transaction().doing("begin a snapshot")?, id)
     }
 
+    /// The phase as people read it. A finished SQL file is stored as `following`, and JSON says so; it is shown as
+    /// `done` unless it still follows the application's writes.
+    pub(crate) fn shown_phase(&self, status: &MigrationStatus) -> Result<&'static str, DbError> {
+        let is_done = status.is_sql
+            && status.phase == Phase::Following
+            && !crate::script::is_followed(&self.conn, &status.id)?;
+        Ok(if is_done { "done" } else { status.phase.as_str() })
+    }
+
     /// What others have noted of a migration and nobody has derived again.
     pub fn notes(&self, id: &str) -> Result<Notes, DbError> {
         let conn = &self.conn.unchecked_transaction().doing("begin a snapshot")?;
