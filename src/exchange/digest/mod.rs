@@ -17,7 +17,6 @@ pub mod cohort;
 pub(crate) mod compare;
 pub mod dot;
 pub(crate) mod report;
-pub(crate) mod sum;
 pub(crate) mod tree;
 
 pub use report::{ChangeDigest, DigestProblem, DigestReport};

@@ -9,7 +9,6 @@ use crate::derived::kind::Subject;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::read::scan_columns;
 use crate::derived::kind::rows::{Checked, EXAMPLES, Evaluate, Flaws, Holds, ScanOptions, Seen};
-use crate::exchange::digest::sum::HashSum;
 use crate::exchange::digest::tree::{RowFacts, change_keys, hash, leaf_of};
 use crate::exchange::digest::{RangeCheck, RangeDigest};
 use crate::job::error::{Result, RunError};
@@ -69,10 +68,11 @@ impl RangeProof {
         true
     }
 
-    /// Adds the hashes of rows that were counted.
-    fn with(mut self, hashes: HashSum) -> Self {
-        self.digest += RangeDigest { rows: 0, values: hashes.finish() };
-        self
+    /// Adds the hash of a row that was counted, and returns it.
+    fn add_hash(&mut self, key: &[u8; 32], row: &Seen<'_>) -> u128 {
+        let values = hash(key, row.cell);
+        self.digest += RangeDigest { rows: 0, values };
+        values
     }
 }
 
@@ -83,15 +83,14 @@ pub(crate) fn verify_columns(
     range: &Range,
 ) -> Result<Vec<RangeProof>> {
     let targets: Vec<&Target> = subjects.iter().filter_map(|one| one.as_column()).collect();
-    let start = |one: &&Target| {
-        (RangeProof::default(), HashSum::new(change_keys(&one.table.name, &one.column)[0]))
-    };
+    let start =
+        |one: &&Target| (RangeProof::default(), change_keys(&one.table.name, &one.column)[0]);
     let mut proofs: Vec<_> = targets.iter().map(start).collect();
     let options = ScanOptions { evaluate: Evaluate::All, with_sources: false };
     let scanned = scan_columns(conn, &targets, range, options, |number, row| {
-        let (proof, hashes) = &mut proofs[number];
+        let (proof, key) = &mut proofs[number];
         if proof.count(row) {
-            hashes.add(row.cell);
+            proof.add_hash(key, row);
         }
     });
     match scanned {
@@ -99,10 +98,7 @@ pub(crate) fn verify_columns(
         Err(error) if error.is_row_error() => {
             subjects.iter().map(|one| Verifier::new(conn, one).verify_within(range)).collect()
         }
-        scanned => {
-            Ok(scanned
-                .map(|()| proofs.into_iter().map(|(proof, sum)| proof.with(sum)).collect())?)
-        }
+        scanned => Ok(scanned.map(|()| proofs.into_iter().map(|(proof, _)| proof).collect())?),
     }
 }
 
@@ -181,7 +177,6 @@ impl<'a> Verifier<'a> {
         let Self { conn, subject, keys: [of_values, of_sources, of_leaves], .. } = self;
         let (check, facts, rows) = (&mut self.check, self.facts, &mut self.rows);
         let (mut proof, mut source) = (RangeProof::default(), Vec::new());
-        let mut hashes = HashSum::new(*of_values);
         let mut see = |row: &Seen<'_>| {
             let (key, value) = row.cell.split_at(row.key);
             if evaluate == Evaluate::Nothing {
@@ -193,9 +188,8 @@ impl<'a> Verifier<'a> {
             if !proof.count(row) {
                 return;
             }
-            let Some(Detail { leaves, wanted }) = facts else { return hashes.add(row.cell) };
-            let values = hash(of_values, row.cell);
-            proof.digest += RangeDigest { rows: 0, values };
+            let values = proof.add_hash(of_values, row);
+            let Some(Detail { leaves, wanted }) = facts else { return };
             let is_claimed = matches!(row.held, Holds::Claimed | Holds::Refused);
             source.clear();
             source.extend_from_slice(key);
@@ -210,7 +204,7 @@ impl<'a> Verifier<'a> {
         let with_sources = evaluate == Evaluate::Nothing || facts.is_some();
         let set =
             subject.scan_rows(conn, range, ScanOptions { evaluate, with_sources }, &mut see)?;
-        Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof }.with(hashes))
+        Ok(RangeProof { skipped: proof.skipped + set.skipped(), set, ..proof })
     }
 
     /// Verifies a range in which some row's expression fails, one row at a time.
