@@ -1,37 +1,75 @@
-//! The guide lists the parts of `src` in an order in which each uses only those before it.
-//! `compat` is the exception: it uses any part, and any part calls it.
+//! The guide lists the parts of `src` in an order in which each uses only those before it. A part is a folder or a file,
+//! at any depth. `compat` is the exception: it uses any part, and any part calls it.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-#[test]
-fn the_source_has_no_import_circles() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+/// The parts, each as the names of its modules, in the order of the guide's table.
+fn parts(src: &Path) -> Vec<Vec<String>> {
     let page = std::fs::read_to_string(src.join("guide/development.md")).expect("the page");
     let table = page.split("| part of `src` |").nth(1).and_then(|rest| rest.split("\n\n").next());
-    let names = table.expect("its table").lines().skip(2).filter_map(|row| row.split('|').nth(1));
-    let order: Vec<&str> = names.flat_map(|names| names.split('`').skip(1).step_by(2)).collect();
-    let place = |text: &str| {
-        let name = text.split(|c: char| !c.is_alphanumeric()).next().unwrap_or_default();
-        order.iter().position(|part| *part == name).unwrap_or_else(|| panic!("not listed: {text}"))
+    let cells = table.expect("its table").lines().skip(2).filter_map(|row| row.split('|').nth(1));
+    let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+    names.map(|name| name.split('/').map(str::to_owned).collect()).collect()
+}
+
+fn sources(folder: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(folder).expect("a folder");
+    let paths = entries.map(|entry| entry.expect("an entry").path());
+    let all = paths.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] });
+    all.filter(|path| path.extension().is_some_and(|extension| extension == "rs")).collect()
+}
+
+/// The paths from the root of the crate that `code`, the text of `module`, names through `crate::` or `super::`.
+fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
+    let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
+    let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+    let mut found = Vec::new();
+    for (at, _) in starts.filter(|(at, _)| !code[..*at].ends_with(is_path)) {
+        let (head, rest) = code[at..].split_at(code[at..].find(|c| !is_path(c)).unwrap_or(0));
+        let group = rest.strip_prefix('{').and_then(|rest| rest.split('}').next());
+        for item in group.unwrap_or_default().split(',') {
+            let mut path = module.to_vec();
+            for name in head.split("::").chain(item.trim().split("::")) {
+                match name {
+                    "crate" => path.clear(),
+                    "super" => drop(path.pop()),
+                    "" => {}
+                    _ => path.push(name.to_owned()),
+                }
+            }
+            found.push(path);
+        }
+    }
+    found
+}
+
+#[test]
+fn each_part_uses_only_those_before_it() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let parts = parts(&src);
+    let place = |path: &[String]| {
+        let containing = (0..parts.len()).filter(|at| path.starts_with(&parts[*at]));
+        containing.max_by_key(|at| parts[*at].len())
     };
-    let mut wrong = Vec::new();
-    for path in glob::glob(&format!("{}/**/*.rs", src.display())).expect("a pattern") {
-        let path = path.expect("a file");
-        let file = path.strip_prefix(&src).expect("below src").display().to_string();
-        if file.ends_with("tests.rs") || file.starts_with("compat/") {
+    let (mut wrong, mut checked) = (Vec::new(), 0);
+    for file in sources(&src) {
+        let name = file.strip_prefix(&src).expect("below src").with_extension("");
+        let names = name.iter().map(|name| name.to_string_lossy().into_owned());
+        let module: Vec<String> = names.filter(|name| name != "mod").collect();
+        if module[0] == "compat" || module.iter().any(|name| name == "tests") {
             continue;
         }
-        let text = std::fs::read_to_string(&path).expect("its text");
-        for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
-            for rest in line.split("crate::").skip(1) {
-                let used =
-                    rest.strip_prefix('{').map_or(vec![rest], |all| all.split(", ").collect());
-                if used.iter().any(|used| !used.starts_with("compat") && place(used) > place(&file))
-                {
-                    wrong.push(format!("{file}: {line}"));
-                }
+        let own = place(&module).unwrap_or_else(|| panic!("not listed: {}", name.display()));
+        let text = std::fs::read_to_string(&file).expect("its text");
+        let lines = text.lines().take_while(|line| *line != "mod tests {");
+        let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
+        for used in imports(&module, &code.join("\n")) {
+            checked += 1;
+            if place(&used).is_some_and(|other| other > own) {
+                wrong.push(format!("{} uses {}", name.display(), used.join("::")));
             }
         }
     }
+    assert!(checked > 1000, "only {checked} imports were found");
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
