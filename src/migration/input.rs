@@ -2,6 +2,7 @@
 //! pipe without a writer would hang the program. Text is read with a size limit, with or without a
 //! byte order mark.
 
+use std::ffi::OsStr;
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Error, ErrorKind, Read};
 use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
@@ -96,6 +97,14 @@ fn check(meta: &Metadata) -> io::Result<()> {
     } else {
         Err(Error::new(ErrorKind::InvalidInput, "it is not a regular file"))
     }
+}
+
+pub(crate) fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension))
+}
+
+pub(crate) fn file_name(path: &Path) -> String {
+    path.file_name().map(OsStr::to_string_lossy).unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]

@@ -1,15 +1,20 @@
-//! The guide lists the parts of `src` in an order in which each uses only those before it. A part is a folder or a file,
+//! The guide lists the parts of `src` in an order in which each uses only its own row and those before it. A part is a folder or a file,
 //! at any depth. `compat` is the exception: it uses any part, and any part calls it.
 
 use std::path::{Path, PathBuf};
 
-/// The parts, each as the names of its modules, in the order of the guide's table.
-fn parts(src: &Path) -> Vec<Vec<String>> {
+/// The parts of the guide's table: the number of the row, and the names of the part's modules.
+fn parts(src: &Path) -> Vec<(usize, Vec<String>)> {
     let page = std::fs::read_to_string(src.join("guide/development.md")).expect("the page");
     let table = page.split("| part of `src` |").nth(1).and_then(|rest| rest.split("\n\n").next());
     let cells = table.expect("its table").lines().skip(2).filter_map(|row| row.split('|').nth(1));
-    let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
-    names.map(|name| name.split('/').map(str::to_owned).collect()).collect()
+    let mut parts = Vec::new();
+    for (row, cell) in cells.enumerate() {
+        for name in cell.split('`').skip(1).step_by(2) {
+            parts.push((row, name.split('/').map(str::to_owned).collect()));
+        }
+    }
+    parts
 }
 
 fn sources(folder: &Path) -> Vec<PathBuf> {
@@ -48,8 +53,8 @@ fn each_part_uses_only_those_before_it() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let parts = parts(&src);
     let place = |path: &[String]| {
-        let containing = (0..parts.len()).filter(|at| path.starts_with(&parts[*at]));
-        containing.max_by_key(|at| parts[*at].len())
+        let containing = parts.iter().filter(|(_, part)| path.starts_with(part));
+        containing.max_by_key(|(_, part)| part.len()).map(|(row, _)| *row)
     };
     let (mut wrong, mut checked) = (Vec::new(), 0);
     for file in sources(&src) {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::folder::{file_name, has_extension};
+use crate::migration::input::{file_name, has_extension};
 use crate::migration::lexer::Malformed;
 use crate::migration::script::tokens::Tokens;
 

@@ -1,11 +1,11 @@
 //! What a folder of migrations contains: flat files, `NAME/up.sql` (Diesel) and `NAME/migration.sql` (Prisma).
 
-use std::ffi::OsStr;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use super::{down, order, refused};
 use crate::db::DbError;
+pub(crate) use crate::migration::input::{file_name, has_extension};
 use crate::migration::{MigrationError, input};
 
 /// The names of a migration file that has a folder to itself.
@@ -122,10 +122,6 @@ pub(crate) fn title(path: &Path) -> String {
     name.unwrap_or_default().to_string_lossy().into_owned()
 }
 
-pub(crate) fn has_extension(path: &Path, extension: &str) -> bool {
-    path.extension().is_some_and(|own| own.eq_ignore_ascii_case(extension))
-}
-
 /// Whether it is valid TOML of another tool, such as Prisma's `migration_lock.toml`.
 fn is_other_toml(path: &Path) -> bool {
     let text = input::open(path).and_then(input::read_settings);
@@ -133,8 +129,4 @@ fn is_other_toml(path: &Path) -> bool {
     table.is_some_and(|table| {
         !["id", "change", "changes"].iter().any(|key| table.contains_key(*key))
     })
-}
-
-pub(crate) fn file_name(path: &Path) -> String {
-    path.file_name().map(OsStr::to_string_lossy).unwrap_or_default().into_owned()
 }
