@@ -93,8 +93,18 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     }
     match script.dropped_at_line {
         _ if script.can_roll_back => lines.push(("undo", with_functions(context, "rollback"))),
-        Some(line) => lines
-            .push(("undo", format!("not possible: line {line} has dropped a table or a column"))),
+        Some(line) => {
+            let edits = |one: &StatementReport| {
+                one.line == line
+                    && ["sqlite_schema", "sqlite_master"].iter().any(|name| one.sql.contains(name))
+            };
+            let did = if script.statements.iter().any(edits) {
+                "edited sqlite_schema"
+            } else {
+                "dropped a table or a column"
+            };
+            lines.push(("undo", format!("not possible: line {line} has {did}")));
+        }
         None => {}
     }
     lines.extend(

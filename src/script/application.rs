@@ -52,9 +52,8 @@ pub(super) fn check(
         if mismatch.is_refused {
             return Err(refused(migration, &step.statement, Refusal(mismatch.message())));
         }
-        let line = step.statement.line;
         step.warnings.push(Concern::ApplicationSqlite.warning(
-            line,
+            step.statement.line,
             mismatch.problem,
             mismatch.remedy,
         ));

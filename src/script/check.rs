@@ -28,20 +28,20 @@ use crate::migration::Migration;
 pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
     let conn = reader(db)?;
     let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    let (_, steps) = judge(&snapshot, &mut None, migration, options)?;
+    let (_, steps, _) = judge(&snapshot, &mut None, migration, options)?;
     let mut warnings = super::application::warnings(migration, &steps);
     warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
     Ok(warnings)
 }
 
-/// Where a file stands, and the statements that are left. `schema` is an empty database with the schema that earlier files
+/// Where a file stands, the statements that are left, and their way. `schema` is an empty database with the schema that earlier files
 /// will leave, if there are any; afterwards it has the schema that this file leaves.
 pub(super) fn judge(
     conn: &Connection,
     schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
-) -> Result<(Ledger, Vec<Step>)> {
+) -> Result<(Ledger, Vec<Step>, super::way::Choice)> {
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
@@ -68,7 +68,7 @@ pub(super) fn judge(
         super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
     }
     ledger.way = Some(choice.recorded());
-    Ok((ledger, steps))
+    Ok((ledger, steps, choice))
 }
 
 /// A copy of the schema on which a statement that needs a function or collation of the application

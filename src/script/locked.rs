@@ -83,18 +83,18 @@ fn transact(
     let done = runner.transact_drained(None, |conn, ledger| {
         began = Instant::now();
         let is_over = || limit.is_some_and(|limit| began.elapsed() >= limit);
-        let stops = || is_over() || deadline::is_cancelled(&options.cancel);
+        let must_end = || is_over() || deadline::is_cancelled(&options.cancel);
         let (applied, _) = deadline::within(conn, limit, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {
                 running = step;
-                if stops() {
+                if must_end() {
                     return Err(RunError::Interrupted { doing: "running a file" });
                 }
                 plain::check_drop(conn, (migration, options), ledger, step)
             })
         });
         // An interruption may have cut dotfill's own records short, so late work is never committed.
-        if stops() {
+        if must_end() {
             is_late = is_over();
             return Err(RunError::Interrupted { doing: "running a file" });
         }
@@ -205,6 +205,11 @@ pub(crate) fn overrun(held: Duration, options: &RunOptions) -> Option<String> {
             limit.as_millis()
         )
     })
+}
+
+/// Whether what is estimated to take `needed` may fit `limit`. The estimate errs on the slow side.
+pub(crate) fn is_worth_trying(needed: Duration, limit: Duration) -> bool {
+    !limit.is_zero() && needed < limit.saturating_mul(2)
 }
 
 /// A round value of `--max-lock` that leaves a margin over the estimate `needed`.

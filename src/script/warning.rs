@@ -32,6 +32,8 @@ words! {
         DropWouldCascade = "drop-would-cascade",
         /// A view or a trigger no longer compiles.
         BrokenDependent = "broken-dependent",
+        /// In place, the application sees a state between the file's statements.
+        IntermediateState = "intermediate-state",
         /// A statement has no online way.
         BlocksWriters = "blocks-writers",
         /// In place, a statement writes many times the size of its table.

@@ -64,7 +64,7 @@ impl Choice {
 }
 
 /// Why a statement is not known to be safe in place, beside an application. `earlier` are the statements before it.
-fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
+pub(super) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
     let has = |words: &str| {
         Tokens::new(&step.sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.is_any(at, words)))
     };
@@ -318,7 +318,7 @@ fn run_locked(
         options.max_lock.is_none() && (has_run_locked(steps) || !runner.job.pace.has_company());
     let (limit, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
     let can_run = locked::can_run(conn, &runner.ledger, steps)?;
-    if can_run && (is_unlimited || !limit.is_zero() && needed < limit * 2) {
+    if can_run && (is_unlimited || locked::is_worth_trying(needed, limit)) {
         runner.ledger.way =
             Some(Recorded { way: Way::Locked.to_string(), line, reason: reason.to_owned() });
         if locked::run(runner, steps, Some(limit).filter(|_| !is_unlimited))? == Locked::Done {

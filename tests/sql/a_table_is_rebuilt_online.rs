@@ -142,7 +142,8 @@ fn only_the_rows_that_are_kept_count_as_copied() {
 fn plan_warns_of_steps_that_are_not_an_online_rebuild() {
     let sql = "CREATE TABLE x (n UNIQUE); INSERT OR IGNORE INTO x SELECT n % 7 FROM t; INSERT INTO f SELECT note FROM t;
                DROP TABLE t; ALTER TABLE x RENAME TO t";
-    let scene = Scene::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), sql);
+    let mut scene = Scene::new(&format!("{HUNDRED} CREATE VIRTUAL TABLE f USING fts5(note)"), sql);
+    scene.options.sql.in_place = true;
     let plan =
         engine::plan_script(&scene.db, &scene.migration(), &scene.options, true).expect("a plan");
     assert_eq!(plan.statements[1].rows_matching, 7);

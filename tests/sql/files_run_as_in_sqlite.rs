@@ -132,7 +132,10 @@ fn a_failure_in_one_transaction_changes_nothing() {
         scene.options.tuning.batch_rows_max = 1000;
         let before = contents(&scene.db);
         scene.fails(&["m.sql:", words]);
-        assert_eq!(contents(&scene.db), before, "{sql}");
+        // A cut-over keeps its triggers, so that it can continue.
+        let mut after = contents(&scene.db);
+        after.retain(|name, _| !name.contains("_dotfill"));
+        assert_eq!(after, before, "{sql}");
     }
 }
 
@@ -206,4 +209,30 @@ fn secure_delete_also_covers_the_undo_log() {
     scene.run();
     let bytes = std::fs::read(&scene.db).expect("the file");
     assert!(!bytes.windows(7).any(|window| window == b"SECRET-"));
+}
+
+#[test]
+fn a_locked_file_that_takes_too_long_is_rolled_back() {
+    let mut scene = scene(
+        "PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = sql WHERE name = 't'; UPDATE t SET n = 0;
+         WITH RECURSIVE endless(x) AS (SELECT 1 UNION ALL SELECT x FROM endless) SELECT count(*) FROM endless",
+    );
+    let before = contents(&scene.db);
+    scene.options.sql.max_lock = Some(Duration::from_millis(50));
+    scene.fails(&["--max-lock"]);
+    assert_eq!(contents(&scene.db), before);
+}
+
+#[test]
+fn a_tokenizer_of_the_application_stops_only_what_needs_it() {
+    let scene = scene("UPDATE t SET n = 0;\nINSERT INTO c VALUES (3, 3)");
+    scene.write(
+        "CREATE VIRTUAL TABLE f USING fts5(a, tokenize = 'ascii');
+         CREATE TRIGGER g AFTER INSERT ON c BEGIN INSERT INTO f VALUES (new.n); END;
+         PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, 'ascii', 'own') WHERE name = 'f'",
+    );
+    scene.fails(&["m.sql:2", "tokenizer"]);
+    scene.edit("ALTER TABLE t RENAME TO u");
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM u"), "100");
 }

@@ -123,3 +123,30 @@ fn temporary_tables_and_pragmas_are_tried() {
     assert!(plan.statements.iter().all(|one| one.failure.is_none()), "{plan:?}");
     assert_eq!(plan.statements[2].rows_matching, 3);
 }
+
+#[test]
+fn the_way_is_named_with_its_statement() {
+    let rows = "INSERT INTO t SELECT id + 1, n, note FROM t;";
+    let mut scene = Scene::new(
+        &format!("{HUNDRED} {rows}"),
+        "ALTER TABLE t ADD m;\nUPDATE t SET m = n;\nALTER TABLE t DROP n",
+    );
+    let plan =
+        |scene: &Scene| engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+    let cut = plan(&scene).expect("a plan");
+    assert_eq!(
+        (cut.way.as_str(), cut.way_line, &cut.copies[..]),
+        ("cut-over", Some(3), &["t".to_owned()][..])
+    );
+    assert!(cut.disk_bytes > 0 && cut.switch_seconds.is_some(), "{cut:?}");
+    scene.options.sql.in_place = true;
+    let in_place = plan(&scene).expect("a plan");
+    assert_eq!((in_place.way.as_str(), in_place.switch_seconds), ("in place", None));
+    assert!(in_place.warnings.iter().any(|one| one.name == "intermediate-state" && one.line == 3));
+    scene.options.sql.in_place = false;
+    scene.edit("PRAGMA writable_schema = 1; UPDATE sqlite_schema SET sql = sql WHERE name = 't'");
+    assert_eq!(plan(&scene).expect("a plan").way, "locked");
+    scene.options.sql.max_lock = Some(std::time::Duration::ZERO);
+    assert!(matches!(plan(&scene), Err(engine::RunError::Blocked { .. })));
+    assert!(matches!(scene.try_run(), Err(engine::RunError::Blocked { .. })));
+}

@@ -91,7 +91,7 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         };
         return format!("{head}  {why}\n");
     }
-    let mut lines = Vec::new();
+    let mut lines = way(plan);
     if plan.statements_done > 0 {
         lines.push(("done", format!("{} earlier statements", plan.statements_done)));
     }
@@ -155,15 +155,53 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
     let statements: String = plan
         .statements
         .iter()
-        .map(|one| planned_statement(one, context.get("replicas").unwrap_or(1)))
+        .map(|one| {
+            planned_statement(
+                one,
+                plan.switch_seconds.is_none(),
+                context.get("replicas").unwrap_or(1),
+            )
+        })
         .collect();
     format!("{head}{statements}{}\nin all\n{}", review(plan), output::aligned(&lines))
 }
 
-fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
+/// The way in which the file runs, and what that means for the application and the disk.
+fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
+    let mut lines = vec![("way", format!("{}, because {}", plan.way, shown(&plan.way_reason)))];
+    match plan.switch_seconds {
+        Some(seconds) => {
+            let time = units::seconds(seconds);
+            lines.push((
+                "switch",
+                format!("one transaction of about {time}; the application sees nothing before it"),
+            ));
+        }
+        None if plan.statements.iter().any(|one| one.verb.is_some() && one.rebuilds.is_none()) => {
+            let sees = "the application sees each statement and each batch: some rows changed, others not yet";
+            lines.push(("visible", sees.to_owned()));
+        }
+        None => {}
+    }
+    if !plan.copies.is_empty() {
+        lines.push(("copies", shown(&plan.copies.join(", "))));
+    }
+    if plan.disk_bytes > 0 {
+        lines.push(("disk", format!("about {} more while it runs", units::bytes(plan.disk_bytes))));
+    }
+    lines
+}
+
+fn planned_statement(plan: &StatementPlan, is_in_place: bool, replicas: u64) -> String {
     let about = if plan.is_exact { "" } else { "about " };
+    let how = if is_in_place { ", in batches" } else { "" };
     let mut lines = vec![match &plan.verb {
-        Some(_) if plan.rebuilds.is_some() => (
+        None if plan.is_upkeep && !is_in_place => (
+            "runs",
+            format!("after the switch, with a lock of about {}", units::seconds(plan.lock_seconds)),
+        ),
+        None if !is_in_place => ("runs", "takes effect in the switch".to_owned()),
+        Some(_) if plan.rebuilds.is_some() && is_in_place => (
             "rebuild",
             format!(
                 "copies {about}{} in batches, and carries the application's writes over",
@@ -175,12 +213,12 @@ fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
             "runs in the short transaction that swaps the table with its copy".to_owned(),
         ),
         Some(verb) if verb == "insert" => {
-            ("rows", format!("inserts {about}{}, in batches", rows(plan.rows_matching)))
+            ("rows", format!("inserts {about}{}{how}", rows(plan.rows_matching)))
         }
         Some(verb) => (
             "rows",
             format!(
-                "{verb}s {about}{} of {}, in batches",
+                "{verb}s {about}{} of {}{how}",
                 units::count(plan.rows_matching),
                 rows(plan.rows_total)
             ),
@@ -205,13 +243,13 @@ fn planned_statement(plan: &StatementPlan, replicas: u64) -> String {
     lines.extend(
         plan.indexes_advised.iter().map(|index| ("faster", format!("with {}", shown(index)))),
     );
-    if plan.copy_bytes > 0 {
+    if plan.copy_bytes > 0 && is_in_place {
         lines.push((
             "disk",
             format!("about {} more while the old rows exist", units::bytes(plan.copy_bytes)),
         ));
     }
-    lines.extend(plan.index_ways.iter().flat_map(index_ways));
+    lines.extend(plan.index_ways.iter().filter(|_| is_in_place).flat_map(index_ways));
     if let Some(fleet) = &plan.fleet {
         let (records, others) =
             (units::count(fleet.change_records), replicas.saturating_sub(1).max(1));

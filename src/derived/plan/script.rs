@@ -19,6 +19,18 @@ pub struct ScriptPlan {
     pub database: String,
     /// How many statements earlier runs have finished.
     pub statements_done: usize,
+    /// How it runs: `in place`, `cut-over` or `locked`.
+    pub way: String,
+    /// The line of the statement that has decided the way, unless an option or an earlier run has.
+    pub way_line: Option<usize>,
+    /// Why it runs that way.
+    pub way_reason: String,
+    /// The tables that a cut-over builds beside the application's, by the names that they will have.
+    pub copies: Vec<String>,
+    /// The free disk that the run needs.
+    pub disk_bytes: u64,
+    /// The time of the one transaction in which the file takes effect; `None` in place.
+    pub switch_seconds: Option<f64>,
     /// The statements that are left.
     pub statements: Vec<StatementPlan>,
     /// The time that they take without other users of the database.
@@ -69,6 +81,8 @@ pub struct StatementPlan {
     pub sql: String,
     /// `update`, `delete` or `insert` if it runs in batches; `None` if it runs in one transaction.
     pub verb: Option<String>,
+    /// Whether it is a check or maintenance, which runs after the switch if there is one.
+    pub is_upkeep: bool,
     /// Why it is evaluated whole before its first write, if it is.
     pub evaluated_whole: Option<String>,
     /// The rows that it goes through.

@@ -10,6 +10,7 @@ use crate::db::quote::{ident, text};
 use crate::function::{Functions, restore_names};
 use crate::migration::nearest;
 use crate::migration::script::Statement;
+use crate::migration::script::tokens::Tokens;
 
 /// The line of the file at which `SQLite` has found the fault that `refusal` describes, if it says so.
 pub(crate) fn faulty_line(
@@ -38,6 +39,22 @@ pub(super) fn note_missing_module(
         return Ok(());
     }
     scratch.execute_batch(&format!("CREATE VIEW {} AS SELECT {}", note_of(table), text(&cause)))
+}
+
+/// Creates the full-text table of `definition` with a built-in tokenizer, so that triggers which name it still compile.
+pub(super) fn imitate_tokenizer(scratch: &Connection, definition: &str) {
+    let Ok(tokens) = Tokens::new(definition) else { return };
+    let Some(option) = tokens.all().find(|at| tokens.is(*at, "tokenize")) else { return };
+    let end = tokens.find(option..tokens.all().end, ", )").unwrap_or(option + 1);
+    let edit = (tokens.bytes(&(option..end)), "tokenize=porter".to_owned());
+    // If this fails too, the table is missing, and a statement that needs it is refused.
+    let _ = scratch.execute_batch(&tokens.replaced(vec![edit]));
+}
+
+/// The tables that [`note_missing_module`] has recorded.
+pub(super) fn missing_tables(scratch: &Connection) -> Result<Vec<String>, crate::db::DbError> {
+    let sql = "SELECT substr(name, length('_dotfill_missing_') + 1) FROM sqlite_schema WHERE name GLOB '_dotfill_missing_*'";
+    scratch.all("read the schema", sql, [], |row| row.get(0))
 }
 
 fn note_of(table: &str) -> String {

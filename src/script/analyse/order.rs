@@ -92,7 +92,7 @@ pub(crate) fn differs_from_plan(batched: &Batched, scratch: &Connection) -> Resu
 
 /// Whether an `INSERT` of `select` into `columns` leaves the `INTEGER PRIMARY KEY` of `target` to `SQLite`.
 fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
-    let (KeyKind::Integer, Ok(named), Ok(select)) =
+    let (KeyKind::Integer, Ok(listed), Ok(select)) =
         (target.key_kind, Tokens::new(columns), Tokens::new(select))
     else {
         return false;
@@ -100,10 +100,10 @@ fn assigns_ids(target: &Table, columns: &str, select: &str) -> bool {
     let names: Vec<String> = if columns.is_empty() {
         target.stored_columns().map(|column| column.name.clone()).collect()
     } else {
-        named
-            .items(named.inside(0))
+        listed
+            .items(listed.inside(0))
             .iter()
-            .map(|item| declared(target, &named.name(item.start)))
+            .map(|item| declared(target, &listed.name(item.start)))
             .collect()
     };
     let Some(at) = names.iter().position(|name| *name == target.key[0].name) else { return true };

@@ -69,6 +69,7 @@ pub(crate) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connec
             && let Err(error) = db::absent::imitate(&scratch, &sql)
         {
             super::explain::note_missing_module(&scratch, &name, &error).doing(what)?;
+            super::explain::imitate_tokenizer(&scratch, &sql);
         }
     }
     if db::has_table(conn, "sqlite_sequence")? {
@@ -118,7 +119,7 @@ pub(crate) fn rehearse(
             None => error.into(),
         }
     };
-    let mut cascades = Vec::new();
+    let (mut cascades, missing) = (Vec::new(), super::explain::missing_tables(scratch)?);
     for position in first..all.len() {
         let statement = prepared(scratch, (all, position), ledger, options)?;
         if !statement.settings.writable_schema {
@@ -127,11 +128,13 @@ pub(crate) fn rehearse(
         cascades.push(references::cascading_children(scratch, &statement)?);
         let step =
             rehearse_one(scratch, functions, position, &statement, has_begun && position == first);
-        let mut step = step.map_err(|refusal| {
-            let line = faulty_line(scratch, functions, &statement, &refusal);
-            let statement = Statement { line: line.unwrap_or(statement.line), ..statement.clone() };
-            refused(migration, &statement, explained(scratch, functions, refusal))
-        })?;
+        let mut step =
+            step.and_then(|step| check_has_modules(step, &missing)).map_err(|refusal| {
+                let line = faulty_line(scratch, functions, &statement, &refusal);
+                let statement =
+                    Statement { line: line.unwrap_or(statement.line), ..statement.clone() };
+                refused(migration, &statement, explained(scratch, functions, refusal))
+            })?;
         step.not_in_place = step.not_in_place.take().or_else(|| why_not_in_place(&step, all));
         step.prefers_one_transaction = references::may_repair(&step, &deferred);
         deferred.extend(references::deferred_keys(scratch, &step)?);
@@ -213,6 +216,15 @@ fn rehearse_definition(scratch: &Connection, statement: &Statement) -> Result<()
     db::fire_triggers(scratch, false)?;
     quoted_text::accept_for_views(scratch)?;
     Ok(done?)
+}
+
+/// Refuses a statement that uses a table for which `scratch` has only a stand-in.
+fn check_has_modules(step: Step, missing: &[String]) -> Result<Step, Refusal> {
+    let is_used = |table: &&String| step.changes(table) || step.reads().contains_key(*table);
+    match missing.iter().filter(|_| step.statement.action == Action::Rows).find(is_used) {
+        Some(table) => Err(Refusal(format!("no such table: {table}; correct the statement"))),
+        None => Ok(step),
+    }
 }
 
 /// Why `step`, which is one of `all`, needs the whole file to be one transaction.

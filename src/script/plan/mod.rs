@@ -6,6 +6,7 @@ mod review;
 pub(crate) mod sample;
 mod trial;
 mod wasteful;
+mod way;
 mod written;
 
 use std::path::Path;
@@ -68,23 +69,27 @@ pub(crate) fn plan_in_order(
         }
     }
     let mut plans = Vec::new();
-    if let Some((first, _)) = files.first() {
-        let steps: Vec<&Step> = files.iter().flat_map(|(_, steps)| steps).collect();
+    if let Some((first, ..)) = files.first() {
+        let steps: Vec<&Step> = files.iter().flat_map(|(_, steps, _)| steps).collect();
         let mut sample = Sample::take(&conn, db, &steps, &first.equipment(options), is_exact)?;
         let schema = scratch(&conn, &first.equipment(options))?;
-        for ((ledger, steps), migration) in files.into_iter().zip(migrations) {
-            let reviewed = review::review(&schema, &steps)?;
-            plans.push(plan_file(&conn, &mut sample, (ledger, &steps), options).map(|mut plan| {
+        for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {
+            let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
+            let planned = plan_file(&conn, &mut sample, (ledger, &steps, choice.way), options);
+            let tried =
+                way::Tried { conn: &conn, migration, steps: &steps, options, on_empty_tables };
+            plans.push(planned.and_then(|mut plan| {
+                tried.describe(&choice, &mut plan)?;
                 plan.warnings.extend(reviewed);
                 plan.warnings.sort_by_key(|warning| warning.line);
                 let allowed = super::warning::allowed(migration);
                 plan.warnings.retain(|warning| !allowed.contains(&warning.name.as_str()));
-                ScriptPlan {
+                Ok(ScriptPlan {
                     migration: migration.id.to_string(),
                     database: db.display().to_string(),
                     switches_to_wal: !db::is_in_wal_mode(db),
                     ..plan
-                }
+                })
             }));
         }
     }
@@ -95,13 +100,11 @@ pub(crate) fn plan_in_order(
 fn plan_file(
     conn: &Connection,
     sample: &mut Sample,
-    (mut ledger, steps): (Ledger, &[Step]),
+    (mut ledger, steps, way): (Ledger, &[Step], Way),
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
     let locks = estimated_locks(conn, steps)?;
-    let chosen = ledger.way.as_ref().map(|chosen| chosen.way.clone());
-    let takes = |way: Way| chosen.as_deref() == Some(way.as_str());
     let mut edits = SchemaEdits::default();
     for (step, lock) in steps.iter().zip(locks) {
         let mut planned = describe(step);
@@ -117,7 +120,7 @@ fn plan_file(
                 "keep a backup if you may need the old contents",
             )
         }));
-        warnings.extend(warning(&sample.conn, &mut ledger, steps, step));
+        warnings.extend(warning(&sample.conn, &mut ledger, (steps, way), step));
         if let Some(upkeep) = step.upkeep() {
             let ignored = super::afterwards::why_ignored(conn, upkeep)?;
             warnings.extend(ignored.map(|why| {
@@ -134,7 +137,7 @@ fn plan_file(
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
         try_step(conn, sample, step, options, (&mut planned, &mut warnings))?;
-        if !takes(Way::InPlace) {
+        if way != Way::InPlace {
             warnings.retain(|warning| warning.name != Concern::WriteAmplification.as_str());
         }
         planned.warnings = warnings.iter().map(Warning::to_string).collect();
@@ -148,7 +151,7 @@ fn plan_file(
         plan.statements.push(planned);
     }
     edits.finish(&sample.conn)?;
-    copies::charge_copies(sample, (steps, &mut plan.statements), takes(Way::CutOver))?;
+    copies::charge_copies(sample, (steps, &mut plan.statements), way == Way::CutOver)?;
     for planned in &plan.statements {
         plan.bytes_written += planned.bytes_written;
         plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
@@ -186,7 +189,7 @@ fn try_step(
         How::Batched { batched, create } => {
             let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
             try_batched(sample, (batched, create.as_deref()), options, planned).map(|written| {
-                warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy))
+                warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy));
             })
         }
         How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
@@ -246,7 +249,12 @@ fn not_undone(
 }
 
 /// How a write of the application can stop `step`, or escape it.
-fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) -> Option<Warning> {
+fn warning(
+    conn: &Connection,
+    ledger: &mut Ledger,
+    (steps, way): (&[Step], Way),
+    step: &Step,
+) -> Option<Warning> {
     let warning =
         |message, remedy| Concern::ConcurrentWrite.warning(step.statement.line, message, remedy);
     if let Some(part) = &step.rebuild {
@@ -259,7 +267,9 @@ fn warning(conn: &Connection, ledger: &mut Ledger, steps: &[Step], step: &Step) 
             )
         });
     }
-    let table = step.dropped_table().filter(|table| ledger.created_mut(table).is_none())?;
+    let table = step
+        .dropped_table()
+        .filter(|table| way == Way::InPlace && ledger.created_mut(table).is_none())?;
     let earlier = steps.iter().filter(|earlier| earlier.position < step.position);
     let mut read =
         earlier.filter_map(Step::batched).flat_map(|batched| batched.reads().into_keys());
@@ -285,6 +295,7 @@ fn describe(step: &Step) -> StatementPlan {
         line: step.statement.line,
         sql: step.statement.summary(),
         is_exact: true,
+        is_upkeep: step.upkeep().is_some(),
         ..StatementPlan::default()
     };
     let Some(effects) = step.effects() else { return planned };

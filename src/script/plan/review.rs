@@ -3,6 +3,8 @@
 mod shape;
 mod table;
 
+use std::time::{Duration, Instant};
+
 use rusqlite::Connection;
 
 use self::shape::{Shape, children, dependents};
@@ -19,9 +21,12 @@ use crate::script::warning::Concern;
 
 const WHAT: &str = "review the file";
 
-/// The warnings about `steps`. `schema` is an empty database with the schema that
+/// The warnings about `steps`, and how long their changes of the schema took. `schema` is an empty database with the schema that
 /// they find, and afterwards has the one that they leave.
-pub(super) fn review(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>, DbError> {
+pub(super) fn review(
+    schema: &Connection,
+    steps: &[Step],
+) -> Result<(Vec<Warning>, Duration), DbError> {
     let mut names: Vec<String> =
         steps.iter().filter_map(subject).map(|name| name.to_ascii_lowercase()).collect();
     names.sort();
@@ -42,7 +47,9 @@ pub(super) fn review(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>
     let compiled = removal.map(|_| dependents(schema)).transpose()?.unwrap_or_default();
     let existed =
         |table: &str| before.iter().any(|(shape, _)| shape.name.eq_ignore_ascii_case(table));
+    let began = Instant::now();
     let mut found = replay(schema, steps, &existed)?;
+    let took = began.elapsed();
     for (shape, referring) in &before {
         let change = Change::new(shape, steps);
         let exists = |name: &str| db::relation(schema, name).is_ok_and(|found| found.is_some());
@@ -82,7 +89,7 @@ pub(super) fn review(schema: &Connection, steps: &[Step]) -> Result<Vec<Warning>
     let warning = |(step, concern, message, remedy): Finding<'_>| {
         concern.warning(step.statement.line, message, remedy)
     };
-    Ok(found.into_iter().map(warning).collect())
+    Ok((found.into_iter().map(warning).collect(), took))
 }
 
 /// Makes the changes of `steps` to `schema`. Returns the warnings about single statements.

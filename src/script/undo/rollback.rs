@@ -39,7 +39,9 @@ fn shapes(conn: &Connection, ledger: &Ledger) -> Result<Vec<Shape>, DbError> {
 /// Why a file cannot be rolled back, if it cannot.
 pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
     if let Some(line) = ledger.dropped_at {
-        return Ok(Some(format!("its statement in line {line} has dropped a table or a column")));
+        return Ok(Some(format!(
+            "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
+        )));
     }
     if !ledger.keeps_undo {
         return Ok(Some("it ran with --no-undo".to_owned()));

@@ -1,0 +1,131 @@
+//! Adds to a plan what follows from the way in which the file runs: the disk, the locks, and what the application sees.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use crate::derived::plan::ScriptPlan;
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::cutover::Survey;
+use crate::script::locked;
+use crate::script::warning::Concern;
+use crate::script::way::{Choice, Way, why_not_in_place};
+
+/// A file whose statements have been tried on the sample.
+pub(super) struct Tried<'t> {
+    pub conn: &'t Connection,
+    pub migration: &'t Migration,
+    pub steps: &'t [Step],
+    pub options: &'t RunOptions,
+    /// How long its changes of the schema take on empty tables.
+    pub on_empty_tables: Duration,
+}
+
+impl Tried<'_> {
+    /// Corrects `plan`, which describes a run in place, for `choice`. Fails if `run` would refuse the lock.
+    pub fn describe(&self, choice: &Choice, plan: &mut ScriptPlan) -> Result<()> {
+        (plan.way, plan.way_line) = (choice.way.to_string(), choice.line);
+        plan.way_reason.clone_from(&choice.reason);
+        match (choice.way, &choice.survey) {
+            (Way::InPlace, _) => self.in_place(plan),
+            (Way::CutOver, Some(survey)) => self.cut_over(survey, plan)?,
+            _ => self.locked(choice, plan)?,
+        }
+        Ok(())
+    }
+
+    fn in_place(&self, plan: &mut ScriptPlan) {
+        let bytes = plan.statements.iter().map(|one| {
+            let index = one.index_ways.as_ref();
+            one.copy_bytes
+                + index.map_or(
+                    0,
+                    |ways| if ways.is_online { ways.online_bytes } else { ways.index_bytes },
+                )
+        });
+        plan.disk_bytes = plan.undo_bytes + bytes.sum::<u64>();
+        if self.steps.iter().filter(|step| step.upkeep().is_none()).count() < 2 {
+            return;
+        }
+        // The steps of a rebuild take effect together in any case.
+        for (at, step) in self.steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none()) {
+            plan.warnings.extend(why_not_in_place(step, &self.steps[..at]).map(|why| {
+                let message = format!(
+                    "this {why} at another moment than the file's other statements take effect, so the application sees and writes a state in between"
+                );
+                let remedy = "run the file as a cut-over, or while the application is stopped";
+                Concern::IntermediateState.warning(step.statement.line, message, remedy)
+            }));
+        }
+    }
+
+    fn cut_over(&self, survey: &Survey, plan: &mut ScriptPlan) -> Result<()> {
+        if survey.plan.is_trivial() {
+            let inside =
+                self.steps.iter().zip(&plan.statements).filter(|(step, _)| step.upkeep().is_none());
+            let seconds = inside.map(|(_, one)| one.seconds).sum();
+            plan.disk_bytes = plan.undo_bytes;
+            self.at_one_moment(plan, seconds, false);
+            return Ok(());
+        }
+        // In the switch the statements run on empty tables, after one last batch of catching up.
+        let batch = Duration::from_millis(self.options.tuning.hold_ms);
+        self.at_one_moment(plan, (self.on_empty_tables + batch).as_secs_f64(), true);
+        plan.disk_bytes = survey.disk_bytes(self.conn)?;
+        for copy in &survey.plan.copies {
+            plan.copies.push(copy.name.clone());
+            let Some((step, why)) =
+                copy.why_whole.and_then(|(at, why)| Some((self.steps.get(at)?, why)))
+            else {
+                continue;
+            };
+            let message = format!(
+                "this cannot catch up row by row ({why}), so the file switches only if the application has not written what it reads"
+            );
+            let remedy = "run it while those tables are not written, or allow the locked way with --max-lock";
+            plan.warnings.push(Concern::ConcurrentWrite.warning(
+                step.statement.line,
+                message,
+                remedy,
+            ));
+        }
+        Ok(())
+    }
+
+    fn locked(&self, choice: &Choice, plan: &mut ScriptPlan) -> Result<()> {
+        let deciding = self.steps.iter().find(|step| Some(step.statement.line) == choice.line);
+        let Some(step) = deciding.or(self.steps.first()) else { return Ok(()) };
+        let needed = locked::estimate(self.conn, self.steps)?;
+        let allow = format!(
+            "allow a pause of the application's writes with --max-lock {}",
+            locked::sufficient(needed)
+        );
+        if self.options.sql.max_lock.is_some_and(|limit| !locked::is_worth_trying(needed, limit)) {
+            let at = place(self.migration, &step.statement);
+            return Err(RunError::Blocked { at, problem: format!("{}; {allow}", choice.reason) });
+        }
+        plan.disk_bytes = plan.undo_bytes + plan.bytes_written / 2;
+        self.at_one_moment(plan, needed.as_secs_f64(), false);
+        let message =
+            format!("the whole file runs under the write lock, because {}", choice.reason);
+        let remedy = format!("{allow}, or run it while the application is stopped");
+        plan.warnings.push(Concern::BlocksWriters.warning(step.statement.line, message, remedy));
+        Ok(())
+    }
+
+    /// Records that the file takes effect in one transaction of `seconds`, for which its rows may be `computed_before`.
+    fn at_one_moment(&self, plan: &mut ScriptPlan, seconds: f64, computed_before: bool) {
+        (plan.switch_seconds, plan.lock_seconds) = (Some(seconds), seconds);
+        for (step, one) in self.steps.iter().zip(&mut plan.statements) {
+            if step.upkeep().is_some() {
+                plan.lock_seconds = plan.lock_seconds.max(one.lock_seconds);
+                continue;
+            }
+            (one.lock_seconds, one.evaluated_whole) = (one.lock_seconds.min(seconds), None);
+            one.index_ways.iter_mut().for_each(|ways| ways.is_online = computed_before);
+        }
+    }
+}
