@@ -6,6 +6,7 @@
 mod common;
 
 mod a_failure_keeps_the_work;
+mod a_file_cuts_over;
 mod a_file_is_followed;
 mod a_replicated_table_gets_change_records;
 mod a_rollback_keeps_later_writes;

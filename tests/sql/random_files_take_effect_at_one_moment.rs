@@ -8,7 +8,7 @@ use dotfill::engine;
 use rusqlite::Connection;
 
 use crate::random_files_end_as_in_one_go::Dice;
-use crate::scene::{AfterCommit, Scene, connect, contents};
+use crate::scene::{AfterCommit, Contents, Scene, connect, contents};
 
 const KEYS: [&str; 4] = [
     "(k INTEGER PRIMARY KEY, g INT, v INT, s TEXT)",
@@ -133,7 +133,7 @@ fn has_switched(conn: &Connection) -> bool {
 }
 
 /// The application's tables, without dotfill's triggers.
-fn visible(db: &Path) -> crate::scene::Contents {
+fn visible(db: &Path) -> Contents {
     contents(db).into_iter().filter(|(name, _)| !name.contains("_dotfill")).collect()
 }
 
@@ -182,9 +182,17 @@ fn check(seed: u64) {
         }
     }
     in_one_go.unwrap_or_else(|error| panic!("{error}: {about}"));
-    let (got, wanted) = (contents(&scene.db), contents(&plain));
+    assert_same(&contents(&scene.db), &contents(&plain), &about);
+    // A rollback fires triggers, and does not undo what they have done.
+    if !schema.contains("TRIGGER") && !sql.contains("DROP") {
+        scene.rollback();
+        assert_same(&contents(&scene.db), &before, &format!("rolled back: {about}"));
+    }
+}
+
+fn assert_same(got: &Contents, wanted: &Contents, about: &str) {
     for name in got.keys().chain(wanted.keys()) {
-        let [got, wanted] = [&got, &wanted].map(|all| all.get(name).cloned().unwrap_or_default());
+        let [got, wanted] = [got, wanted].map(|all| all.get(name).cloned().unwrap_or_default());
         let only = |one: &[String], other: &[String]| {
             one.iter().filter(|row| !other.contains(row)).take(3).cloned().collect::<Vec<_>>()
         };

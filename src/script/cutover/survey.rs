@@ -119,7 +119,7 @@ impl Survey {
             );
             for tree in conn.all(what, &trees, [], |row| row.get::<_, String>(0))? {
                 let sql =
-                    "SELECT coalesce(sum(pgsize), 0) FROM dbstat WHERE aggregate = 1 AND name = ?1";
+                    "SELECT coalesce(sum(pgsize), 0) FROM dbstat WHERE aggregate = TRUE AND name = ?1";
                 bytes += conn.value::<u64>(what, sql, [tree])? * quarters / 4;
             }
         }
