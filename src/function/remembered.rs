@@ -13,10 +13,9 @@ use rusqlite::Connection;
 
 use super::answers::Answers;
 use super::evaluate::{Calls, begin_query};
-use super::pass::ORDINAL;
 use super::protocol::Answer;
 use super::sites::{PREFIX, restore_names};
-use super::{AskOptions, FunctionError, Functions, journal};
+use super::{AskOptions, FunctionError, Functions};
 use crate::db::quote::ident;
 use crate::db::sql_tokens::tokens;
 use crate::db::{DbError, Doing};
@@ -96,17 +95,6 @@ impl Remembered {
     pub fn is_volatile(&self, sql: &str) -> Result<bool, FunctionError> {
         let found = self.find_calls(sql)?;
         Ok(found.is_some_and(|(_, calls)| calls.0.sites.iter().any(|site| site.is_constant)))
-    }
-
-    /// Adds the answers in a block of a [`super::Journal`].
-    pub fn restore(&self, block: &[u8]) -> Result<(), DbError> {
-        for (name, key, value) in journal::read(block) {
-            let function = self.functions.find(&name.to_ascii_lowercase());
-            if let Some(((function, _), arguments)) = function.zip(key.get(ORDINAL.end..)) {
-                self.memory.keep(function, arguments, Answer(Ok(value)))?;
-            }
-        }
-        Ok(())
     }
 
     fn find_calls(&self, sql: &str) -> Result<Option<(Arc<str>, Calls)>, FunctionError> {

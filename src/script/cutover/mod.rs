@@ -12,6 +12,7 @@
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
+//! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
 //!
@@ -19,7 +20,10 @@
 
 mod catch_up;
 mod copy;
+mod counters;
 mod end;
+mod finish;
+mod site;
 mod flow;
 mod lineage;
 mod plan;

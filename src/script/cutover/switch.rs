@@ -12,7 +12,8 @@ use rusqlite::Connection;
 
 use super::lineage::{Counter, Kind, Operation, Role};
 use super::plan::{Layout, stored_index};
-use super::run::{Around, Cutover, Site};
+use super::run::{Around, Cutover};
+use super::site::Site;
 use super::shadow::Shadow;
 use super::slice::Workshop;
 use super::state::Stage;

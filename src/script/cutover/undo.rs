@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::{Copy, Layout, Plan};
 use super::rows::{self, Rows};
-use super::run::Site;
+use super::site::Site;
 use super::slice::Workshop;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};

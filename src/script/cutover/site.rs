@@ -1,0 +1,108 @@
+//! The tables, triggers and indexes that a cut-over keeps in the database.
+
+use rusqlite::Connection;
+
+use super::lineage::Role;
+use super::plan::{Copy, Layout, Plan};
+use super::shadow::Shadow;
+use super::undo::Fingerprints;
+use super::unique::{Suspects, Unique};
+use super::write_log::WriteLog;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::btree::NewIndex;
+
+/// What a cut-over has in the database.
+pub(super) struct Site<'p> {
+    pub prefix: String,
+    pub shadows: Vec<Shadow<'p>>,
+    pub logs: Vec<WriteLog<'p>>,
+    pub prebuilt: Vec<NewIndex>,
+    pub uniques: Vec<Unique<'p>>,
+    pub suspects: Suspects,
+}
+
+impl<'p> Site<'p> {
+    pub fn new(plan: &'p Plan, prefix: String, is_undoable: bool) -> Self {
+        let shadow = |(at, copy): (usize, &'p Copy)| {
+            let fingerprints =
+                is_undoable.then(|| Fingerprints::of(plan, copy, format!("{prefix}wrote{at}")));
+            Shadow::new(copy, format!("{prefix}copy{at}"), fingerprints.flatten())
+        };
+        let shadows: Vec<Shadow<'p>> = plan.copies.iter().enumerate().map(shadow).collect();
+        let log = |(at, columns)| {
+            WriteLog::new(at, &plan.sources[at], format!("{prefix}log{at}"), columns)
+        };
+        let (mut prebuilt, mut uniques) = (Vec::new(), Vec::new());
+        for one in &plan.prebuilt {
+            let (table, step) =
+                (&plan.sources[one.source].table, plan.operations[one.operation].step);
+            let twin = one.index.twin(&format!("{prefix}index{}", one.operation), &table.name);
+            let unique = Unique {
+                index: &one.index,
+                table,
+                stored_in: table.name.clone(),
+                ours: twin.name.clone(),
+                step,
+            };
+            uniques.extend(one.index.is_unique.then_some(unique));
+            prebuilt.push(twin);
+        }
+        for shadow in &shadows {
+            let (copy, Layout::Table(storage)) = (shadow.copy, &shadow.copy.kind) else { continue };
+            for (index, twin) in
+                storage.indexes.iter().zip(shadow.indexes()).filter(|(index, _)| index.is_unique)
+            {
+                let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(&index.name));
+                let step = plan
+                    .operations
+                    .iter()
+                    .rfind(|one| creates(&one.role))
+                    .map_or_else(|| plan.last_step(copy), |one| one.step);
+                uniques.push(Unique {
+                    index,
+                    table: &copy.shape.table,
+                    stored_in: shadow.name.clone(),
+                    ours: twin.name,
+                    step,
+                });
+            }
+        }
+        let (logs, suspects) =
+            (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
+        Self { prefix, shadows, logs, prebuilt, uniques, suspects }
+    }
+
+    pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
+        let what = "create the copies";
+        let witness = format!(
+            "CREATE TABLE {0}witness (x); INSERT INTO {0}witness (rowid) VALUES (2)",
+            self.prefix
+        );
+        let mut tables =
+            self.logs.iter().map(WriteLog::create).chain([self.suspects.create(), witness]);
+        tables.try_for_each(|sql| conn.execute_batch(&sql)).doing(what)?;
+        self.shadows.iter().try_for_each(|shadow| shadow.create(conn))?;
+        self.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))
+    }
+
+    /// Whether its tables exist, its triggers have recorded every write, and no rows have got other numbers.
+    pub fn is_intact(&self, conn: &Connection) -> Result<bool, DbError> {
+        let witness = format!("{}witness", self.prefix);
+        let names =
+            self.shadows.iter().map(|one| &one.name).chain(self.logs.iter().map(|log| &log.name));
+        let fingerprints =
+            self.shadows.iter().flat_map(|shadow| &shadow.fingerprints).map(|one| &one.name);
+        for name in names.chain(fingerprints).chain([&self.suspects.0, &witness]) {
+            if !db::has_table(conn, name)? {
+                return Ok(false);
+            }
+        }
+        for log in &self.logs {
+            if !log.triggers(conn)?.lost(conn)?.is_empty() {
+                return Ok(false);
+            }
+        }
+        conn.has("look for a VACUUM", &format!("SELECT 1 FROM {witness} WHERE rowid = 2"), [])
+    }
+}
+
