@@ -317,5 +317,4 @@ impl Cutover<'_, '_, '_> {
         );
         Err(RunError::Blocked { at: at.clone(), problem })
     }
-
 }

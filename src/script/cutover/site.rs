@@ -105,4 +105,3 @@ impl<'p> Site<'p> {
         conn.has("look for a VACUUM", &format!("SELECT 1 FROM {witness} WHERE rowid = 2"), [])
     }
 }
-

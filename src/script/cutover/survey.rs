@@ -118,8 +118,7 @@ impl Survey {
                 "SELECT name FROM sqlite_schema WHERE tbl_name COLLATE NOCASE IN ({tables}) AND rootpage > 0"
             );
             for tree in conn.all(what, &trees, [], |row| row.get::<_, String>(0))? {
-                let sql =
-                    "SELECT coalesce(sum(pgsize), 0) FROM dbstat WHERE aggregate = TRUE AND name = ?1";
+                let sql = "SELECT coalesce(sum(pgsize), 0) FROM dbstat WHERE aggregate = TRUE AND name = ?1";
                 bytes += conn.value::<u64>(what, sql, [tree])? * quarters / 4;
             }
         }
