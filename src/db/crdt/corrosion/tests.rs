@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::*;
 use crate::db::crdt::environment;
 
-const SCHEMA: &str = include_str!("../../../tests/common/corrosion.sql");
+const SCHEMA: &str = include_str!("../../../../tests/common/corrosion.sql");
 const ACTOR: &str = "x'00112233445566778899aabbccddeeff'";
 
 fn agent() -> Connection {
