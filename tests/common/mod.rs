@@ -1,19 +1,24 @@
 //! What the integration tests share: replicas with the real cr-sqlite, merging, and the binary.
 //!
-//! It owns no test and knows nothing of dotfill's insides: everything goes through the command
-//! line and through the database file.
+//! It owns no test. `job`, `steal` and `watch` call the library; the rest goes through the command line and the
+//! database file.
 
 mod command;
 mod corrosion;
 mod eventually;
 mod extension;
+#[allow(clippy::pedantic, reason = "tests are written to be read, not to be called")]
+pub mod job;
 pub mod kill;
 mod merge;
 mod plain;
 mod records;
 mod replica;
 mod shell;
+pub mod steal;
+pub mod tool;
 mod unprivileged;
+pub mod watch;
 
 pub use command::{Output, Running, dotfill, follow, migration_file, start};
 pub use corrosion::{ACTOR, catch_up, corrosion_tables, miss, receive_part};

@@ -7,7 +7,7 @@
 //! `DOTFILL_TEST_MODEL=off` looks at the promises alone and not at what the model says.
 //!
 //! "In memory" is a file on a file system in memory, because `SQLite`'s in-memory databases have no WAL,
-//! which dotfill needs. Kills are interrupts after a commit here; `phases` and `engine` kill processes at
+//! which dotfill needs. Kills are interrupts after a commit here; `replica` and `derived` kill processes at
 //! every commit.
 //!
 //! # What the histories notice
@@ -52,12 +52,11 @@ mod shrink;
 mod step;
 mod story;
 mod teller;
-#[path = "../engine/watch.rs"]
-#[allow(dead_code, reason = "shared with the tests of columns")]
-mod watch;
 mod world;
 mod writes;
 
 mod minimised;
 mod over_plain_databases;
 mod over_replicas_of_crsqlite;
+
+use common::watch;

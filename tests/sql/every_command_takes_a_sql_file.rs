@@ -52,6 +52,8 @@ fn a_file_lives_from_run_to_forget() {
     command(&scene, "forget", &["--json"]).expect_code(2);
     scene.write("INSERT INTO t (id, n) VALUES (5, 5)");
     assert_eq!(command(&scene, "run", &["--json"]).expect_code(0).counter("rows_written"), 50);
+    assert!(command(&scene, "status", &[]).stdout.contains("  done   100 %"));
+    assert_eq!(command(&scene, "status", &["--json"]).json["migrations"][0]["phase"], "following");
     let left = scene.folder.path().join("left.jsonl");
     let verified = command(&scene, "verify", &["--json", "--left", left.to_str().expect("a path")])
         .expect_code(0);

@@ -1,0 +1,132 @@
+//! Over many databases, exit code 0 means all of them, and steering commands reach the whole run.
+
+use std::fs;
+
+use crate::common::without_read_override;
+use crate::many::many_files_are_done_side_by_side::{Tenants, is_filled, tells};
+use crate::tool::eventually;
+
+#[test]
+fn whatever_cannot_be_found_or_read_is_named_and_fails_the_run() {
+    for (db, prepare, named) in [
+        ("tenants", "head -c 4096 /dev/zero > tenants/zeros.db", "zeros.db"),
+        ("tenants", "ln -s /nowhere tenants/disk", "tenants/disk"),
+        ("'tenants/*.db'", "ln -s /nowhere/a.db tenants/link.db", "link.db"),
+        ("'tenants/*/*.db'", "ln -s /nowhere tenants/disk", "tenants/disk"),
+        ("tenants/0.db --db typo.db", "true", "typo.db"),
+    ] {
+        let tenants = Tenants::new(2, 3);
+        tenants.0.shell(prepare).expect(0);
+        let said = tenants.call(&format!("run m.toml --db {db}"));
+        assert_ne!(said.code, 0, "{said:#?}");
+        tells(&said, &[named]);
+    }
+    let tenants = Tenants::new(2, 3);
+    tenants.0.shell("cp \"$(command -v dotfill)\" .; chmod 000 tenants/more").expect(0);
+    let said = without_read_override(|| tenants.0.shell("./dotfill run m.toml --db tenants"));
+    tenants.0.shell("chmod 755 tenants/more").expect(0);
+    tells(&said.expect(1), &["cannot list the folder", "tenants/more"]);
+}
+
+#[test]
+fn odd_names_linked_folders_and_unquoted_patterns_are_migrated() {
+    let tenants = Tenants::new(3, 3);
+    let prepare = "mkdir far; cp t.db far/x.db; ln -s ../far tenants/far; ln -s .. tenants/up
+                   cp t.db \"tenants/$(printf 'm\\374ller').db\"; echo notes > tenants/README";
+    tenants.0.shell(prepare).expect(0);
+    tells(&tenants.call("run --db tenants/*.db m.toml").expect(0), &["3 files verified"]);
+    tells(&tenants.run("").expect(0), &["5 files verified"]);
+    tells(&tenants.call("run m.toml --db tenants").expect(0), &["5 files verified", "README"]);
+    tenants.assert_filled("far/x.db");
+    tenants.call("digest labels --db tenants/*.db").expect(2).says(&["one database"]);
+    assert!(!tenants.0.path("tenants/.dotfill-runs").exists());
+}
+
+#[test]
+fn the_journal_does_not_overwrite_another_file() {
+    let tenants = Tenants::new(1, 3);
+    tenants.0.write("labels.files", "tenants/0.db\n");
+    tenants.call("run m.toml --db @labels.files").expect(2).says(&["another file has this name"]);
+}
+
+#[test]
+fn rollback_and_forget_can_be_repeated() {
+    let tenants = Tenants::new(4, 3);
+    tenants.call("run m.toml --db 'tenants/*.db'").expect(0);
+    tenants.call("rollback lables --db tenants").expect(2);
+    for verb in ["rollback", "rollback", "forget", "forget"] {
+        tells(&tenants.call(&format!("{verb} labels --db tenants")).expect(0), &["nothing to do"]);
+    }
+    let ours = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill*'";
+    assert_eq!(tenants.conn("tenants/0.db").query_row(ours, [], |row| row.get(0)), Ok(0));
+}
+
+#[test]
+fn pause_and_stop_hold_for_databases_that_the_run_has_not_reached() {
+    let tenants = Tenants::new(6, 20);
+    let untouched = fs::read(tenants.0.path("tenants/4.db")).unwrap();
+    tenants.call("pause m.toml --db tenants").expect(0);
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| tenants.run(""));
+        // From another working directory, and with the databases named in another way.
+        let stop = || tenants.0.shell("cd tenants/more; dotfill stop labels --db .");
+        eventually("it is stopped", || stop().code == 0);
+        tells(&running.join().unwrap().expect(4), &["6 not started", "`dotfill stop`"]);
+    });
+    assert_eq!(fs::read(tenants.0.path("tenants/4.db")).unwrap(), untouched);
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| tenants.run(""));
+        eventually("it runs", || tenants.call("rollback m.toml --db tenants").code == 5);
+        let waiting = scope.spawn(|| tenants.call("wait labels --db tenants"));
+        tenants.call("resume labels --db tenants").expect(0);
+        tells(&running.join().unwrap().expect(0), &["6 files verified"]);
+        tells(&waiting.join().unwrap().expect(0), &["6 files verified"]);
+    });
+    assert!(!tenants.0.path("tenants/.dotfill-runs").exists());
+}
+
+#[test]
+fn follow_needs_few_descriptors_and_takes_in_new_databases() {
+    let tenants = Tenants::new(30, 3);
+    let is_complete = |name: &str| {
+        let empty = "SELECT count(*) FROM t WHERE label IS NULL";
+        is_filled(&tenants, name)
+            && tenants.conn(name).query_row(empty, [], |row| row.get(0)) == Ok(0)
+    };
+    std::thread::scope(|scope| {
+        let run =
+            "ulimit -n 128; timeout 100 dotfill run m.toml --db tenants --follow --threads 30";
+        let running = scope.spawn(|| tenants.0.shell(run));
+        eventually("the first pass is over", || {
+            tenants.call("status labels --db tenants").code == 0
+        });
+        tenants.conn("tenants/28.db").execute("INSERT INTO t (a) VALUES ('late')", []).unwrap();
+        eventually("the new row is filled", || is_complete("tenants/28.db"));
+        tenants.0.shell("cp t.db new; mv new tenants/new.db").expect(0);
+        eventually("the new database is filled", || is_complete("tenants/new.db"));
+        // Another database in the same inode.
+        tenants.0.shell("cp t.db tenants/0.db").expect(0);
+        eventually("the replaced database is filled", || is_complete("tenants/0.db"));
+        tenants.call("stop labels --db tenants").expect(0);
+        running.join().unwrap().expect(4);
+    });
+}
+
+#[test]
+fn a_sql_file_is_followed_on_every_database() {
+    let tenants = Tenants::new(3, 3);
+    tenants.0.write("mark.sql", "UPDATE t SET a = '#' || a WHERE a NOT LIKE '#%';");
+    let marked = || {
+        let sql = "SELECT group_concat(a) FROM t";
+        tenants.conn("tenants/2.db").query_row(sql, [], |row| row.get::<_, String>(0)).unwrap()
+    };
+    std::thread::scope(|scope| {
+        let run = "timeout 100 dotfill run mark.sql --db tenants --follow --threads 1";
+        let running = scope.spawn(|| tenants.0.shell(run));
+        eventually("the first pass is over", || tenants.call("status mark --db tenants").code == 0);
+        tenants.conn("tenants/2.db").execute("INSERT INTO t (a) VALUES ('late')", []).unwrap();
+        eventually("the new row is updated", || marked() == "#1,#2,#3,#late");
+        tenants.call("stop mark --db tenants").expect(0);
+        running.join().unwrap().expect(4);
+    });
+}

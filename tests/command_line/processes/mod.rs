@@ -1,0 +1,13 @@
+//! Signals, locks and other processes.
+
+mod a_failed_row_is_told_to_everyone_who_waits;
+mod a_job_that_pauses_writes_nothing;
+mod a_run_can_be_stopped_and_continued;
+mod a_signal_is_heard_while_others_hold_the_lock;
+mod every_journal_mode_is_waited_for;
+mod few_threads_are_no_panic;
+mod locks_and_the_wal_suit_the_application;
+mod many_processes_do_the_work_once;
+mod others_open_and_close_the_database_meanwhile;
+mod processes_wait_for_one_proof;
+mod success_is_told_of_the_file_that_bears_the_name;

@@ -1,0 +1,26 @@
+//! Changes of kind `column`.
+
+mod a_long_text_stays_out_of_the_schema;
+mod a_migration_ends_whatever_became_of_its_table;
+mod a_refused_value_is_the_failure_of_its_row;
+mod a_rollback_finds_changes_that_began_out_of_order;
+mod a_table_that_is_built_anew_is_followed_again;
+mod a_value_is_compared_as_it_is_stored;
+mod a_write_is_noticed_by_whatever_name_it_is_made;
+mod an_expression_that_fails_names_the_row;
+mod columns_of_one_table_share_a_pass;
+mod concurrent_writers_end_right;
+mod every_key_kind_is_filled_and_followed;
+mod generated_and_default_write_no_row;
+mod no_name_of_a_user_is_taken_for_a_word_of_ours;
+mod odd_definitions_are_read_as_sqlite_reads_them;
+mod random_histories_agree_with_a_model;
+mod rows_that_come_meanwhile_are_proven;
+mod rows_that_share_a_null_key_are_told_apart;
+mod schemas_that_people_have_are_filled_and_indexed;
+mod triggers_of_the_application_fire_or_are_asked_for;
+mod values_that_are_derived_from_others_follow_them;
+mod what_cannot_be_filled_is_refused_and_unchanged;
+mod what_is_empty_is_filled;
+mod what_others_make_first_is_used;
+mod what_others_wrote_unnoticed_is_mended;

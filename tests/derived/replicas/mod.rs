@@ -1,0 +1,20 @@
+//! Derived values on several replicas: digests, comparisons and deltas.
+
+mod a_comparison_beside_writers_finds_no_false_divergence;
+mod a_comparison_reads_little_more_than_what_differs;
+mod a_damaged_or_foreign_chain_is_refused_and_writes_nothing;
+mod a_digest_does_not_depend_on_where_rows_are_stored;
+mod a_fed_replica_lives_on;
+mod a_kill_while_deltas_are_shipped_is_resumed;
+mod apply_follows_a_chain_that_grows;
+mod claims_follow_the_rows;
+mod deltas_are_shipped_while_a_run_fills;
+mod deltas_meet_users_and_missing_rows;
+mod deltas_of_several_changes_and_beside_triggers;
+mod digests_are_those_of_an_independent_implementation;
+mod dots_are_those_of_an_independent_implementation;
+mod heavy_sets_are_verified_in_parts;
+mod random_histories_of_two_replicas_end_equal;
+mod random_pairs_of_replicas_are_compared_as_a_model_says;
+mod refused_values_are_skipped_by_all;
+mod replicas_of_every_key_kind_are_compared;
