@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use crate::db::DbError;
+use crate::db::{DbError, Sql};
 
 /// The version of the state tables, the triggers and the recorded proof that this release writes.
 pub const VERSION: u32 = 7;
@@ -38,6 +38,15 @@ pub fn mark_proof(json: &str) -> String {
 pub fn check_proof(conn: &Connection, json: Option<&str>) -> Result<(), DbError> {
     let version = json.and_then(|json| number_after(json, "{\"version\":"));
     check(conn, "the recorded verification", version)
+}
+
+/// Refuses a database in which a later release has written one of dotfill's triggers.
+pub fn check_triggers(conn: &Connection) -> Result<(), DbError> {
+    let sql =
+        "SELECT name, sql FROM sqlite_schema WHERE type = 'trigger' AND name GLOB '_dotfill_*'";
+    let all =
+        conn.all("list dotfill's triggers", sql, [], |row| <(String, String)>::try_from(row))?;
+    all.iter().try_for_each(|(name, sql)| check(conn, &format!("trigger {name}"), of_trigger(sql)))
 }
 
 /// Refuses `what` if its version is later than ours.

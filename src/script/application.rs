@@ -1,14 +1,17 @@
 //! Judges a SQL file against the application's `SQLite`, by its statements and by the schema before
-//! and after it. The result does not depend on the way in which the file runs.
+//! and after it. The way in which the file runs only adds the tables that it copies.
 
 use rusqlite::Connection;
 
 use super::analyse::Refusal;
 use super::analyse::rehearse::{Step, place, refused};
 use super::warning::Concern;
+use super::way::{Choice, Way};
 use crate::db::application::Definition;
 use crate::db::application::entries::Written;
 use crate::db::effects::TableWrites;
+use crate::db::expr::plain;
+use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::{items, tokens};
 use crate::db::{DbError, Sql};
 use crate::job::application::{Application, Mismatch};
@@ -23,7 +26,7 @@ pub(super) fn check(
     live: &Connection,
     (before, scratch): (&[Definition], &Connection),
     migration: &Migration,
-    steps: &mut [Step],
+    (steps, choice): (&mut [Step], &Choice),
     options: &RunOptions,
 ) -> Result<()> {
     let after = Definition::all(scratch)?;
@@ -32,18 +35,32 @@ pub(super) fn check(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
+    let survey = choice.survey.iter().filter(|_| choice.way == Way::CutOver);
+    let copied: Vec<&str> =
+        survey.flat_map(|survey| &survey.plan.copies).map(|copy| copy.name.as_str()).collect();
+    let decisive = steps.iter().position(|step| Some(step.statement.line) == choice.line);
+    let decisive = decisive.unwrap_or_default();
+    for table in &copied {
+        if let (Some(refusal), Some(step)) = (uncopyable(scratch, table)?, steps.get(decisive)) {
+            return Err(refused(migration, &step.statement, refusal));
+        }
+    }
     let Some(application) = Application::of(live, options)? else { return Ok(()) };
     let mut found: Vec<(usize, Mismatch)> = Vec::new();
     for (definition, mismatch) in application.unreadable(before, &after)? {
         found.push((author(steps, definition), mismatch));
     }
-    for at in 0..steps.len() {
-        for written in written_by(&steps[at], &after) {
-            let written = steps[at + 1..].iter().filter_map(Step::ddl).fold(written, renamed);
-            for mismatch in application.unsound_indexes(&after, &written)? {
-                if found.iter().all(|(_, known)| *known != mismatch) {
-                    found.push((at, mismatch));
-                }
+    let mut writes = Vec::new();
+    for (at, step) in steps.iter().enumerate() {
+        let later = || steps[at + 1..].iter().filter_map(Step::ddl);
+        let written = written_by(step, &after).into_iter();
+        writes.extend(written.map(|written| (at, later().fold(written, renamed))));
+    }
+    writes.extend(copied.iter().map(|table| (decisive, copy_of(table))));
+    for (at, written) in writes {
+        for mismatch in application.unsound_indexes(&after, &written)? {
+            if found.iter().all(|(_, known)| *known != mismatch) {
+                found.push((at, mismatch));
             }
         }
     }
@@ -95,14 +112,11 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
             indexes.filter(|index| index.is(kind, name)).map(built).collect()
         }
         // A large table loses a column by being copied.
-        Action::Schema(Ddl::DropColumn { table, .. }) => {
-            let rows = TableWrites { inserts: true, ..TableWrites::default() };
-            vec![Written { table: table.clone(), rows, index: None }]
-        }
+        Action::Schema(Ddl::DropColumn { table, .. }) => vec![copy_of(table)],
         Action::Afterwards(Upkeep::Reindex) => {
             let words = tokens(&step.statement.text);
             let is_named = |name: &String| {
-                let name = tokens(&crate::db::quote::ident(name));
+                let name = tokens(&ident(name));
                 words.iter().any(|(word, _)| name.iter().any(|(name, _)| name == word))
             };
             let is_all = words.iter().filter(|(word, _)| word != ";").count() == 1
@@ -122,6 +136,30 @@ fn written_by(step: &Step, schema: &[Definition]) -> Vec<Written> {
             all.flatten().map(written).collect()
         }
     }
+}
+
+/// Copying a table writes all of its indexes.
+fn copy_of(table: &str) -> Written {
+    let rows = TableWrites { inserts: true, ..TableWrites::default() };
+    Written { table: table.to_owned(), rows, index: None }
+}
+
+/// Refuses to copy a table whose rows need a function or a collation that `scratch` lacks.
+fn uncopyable(scratch: &Connection, table: &str) -> Result<Option<Refusal>, DbError> {
+    let sql = "SELECT name FROM pragma_table_info(?1)";
+    let columns = scratch.all("list columns", sql, [table], |row| row.get::<_, String>(0))?;
+    let (name, columns) = (ident(table), list(columns.iter().map(|column| ident(column))));
+    let compiled =
+        scratch.prepare(&format!("INSERT INTO {name} ({columns}) SELECT {columns} FROM {name}"));
+    let missing = compiled.err().map(|error| plain(&error)).filter(|message| {
+        message.contains("unknown function") || message.contains("no such collation")
+    });
+    Ok(missing.map(|message| {
+        Refusal(format!(
+            "table {name} has to be copied, and its definition or an index needs what only the \
+             application has ({message}); load that with --load-extension PATH, or use --in-place"
+        ))
+    }))
 }
 
 /// `written` with the names that hold after `ddl`.

@@ -41,7 +41,8 @@ pub(super) fn judge(
     schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
-) -> Result<(Ledger, Vec<Step>, super::way::Choice)> {
+) -> Result<(Ledger, Vec<Step>)> {
+    crate::compat::marker::check_triggers(conn)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
@@ -53,7 +54,6 @@ pub(super) fn judge(
     };
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
-    super::application::check(conn, (&before, schema), migration, &mut steps, options)?;
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {
@@ -67,6 +67,7 @@ pub(super) fn judge(
     if choice.way == super::way::Way::InPlace && found.is_none() {
         super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
     }
+    super::application::check(conn, (&before, schema), migration, (&mut steps, &choice), options)?;
     ledger.way = Some(choice.recorded());
     Ok((ledger, steps, choice))
 }

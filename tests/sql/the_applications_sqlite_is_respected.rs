@@ -72,6 +72,16 @@ fn every_way_to_write_such_an_index_is_refused() {
 }
 
 #[test]
+fn a_copy_of_a_table_writes_all_of_its_indexes() {
+    for (term, cause) in [("round(price, 2)", "round()"), ("sha3(note)", "sha3")] {
+        let program = with(&format!("CREATE INDEX i ON t ({term})"), "UPDATE t SET n = 0");
+        program.refuses("plan", &format!("m.sql --atomic --max-lock 0s {OLD}"), &[cause]);
+        program.ends(0, "run m.sql");
+        assert_eq!(program.ask("SELECT sum(n) FROM t; PRAGMA integrity_check"), "0\nok");
+    }
+}
+
+#[test]
 fn other_indexes_are_no_obstacle_and_stay_sound() {
     let schema = "ALTER TABLE t ADD other REAL; CREATE INDEX untouched ON t (round(other, 2));
         CREATE INDEX a ON t (lower(note), price * 2, round(price), n || ':' || note, date(at));
