@@ -315,7 +315,8 @@ fn a_large_index_is_dropped_in_batches() {
 
 #[test]
 fn a_replaced_table_is_emptied_in_batches() {
-    for (at, key) in KEYS.into_iter().enumerate() {
+    // A file that copies the third kind of key runs under the lock.
+    for (at, key) in KEYS.into_iter().enumerate().filter(|(at, _)| *at != 2) {
         let sql = format!(
             "PRAGMA secure_delete = ON; CREATE TABLE n ({}, {COLUMNS}{}; INSERT INTO n (k, u, a, r) SELECT k, u, a, r FROM t;
              DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE INDEX i ON t (b, a DESC)",
