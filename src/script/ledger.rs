@@ -194,7 +194,12 @@ impl Ledger {
     }
 
     pub fn create_tables(&self, conn: &Connection) -> Result<(), DbError> {
-        let [undo, staged, answers, left, rowids, indexed] = TABLES.map(|name| self.table(name));
+        self.create_tables_in(conn, "main")
+    }
+
+    pub fn create_tables_in(&self, conn: &Connection, schema: &str) -> Result<(), DbError> {
+        let [undo, staged, answers, left, rowids, indexed] =
+            TABLES.map(|name| format!("{schema}.{}", self.table(name)));
         conn.execute_batch(&format!(
             "CREATE TABLE {undo} (id INTEGER PRIMARY KEY, position INTEGER, kind TEXT, foreign_keys INTEGER, \
                                   undone INTEGER DEFAULT 0, hash BLOB, data BLOB);

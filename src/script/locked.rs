@@ -75,7 +75,7 @@ fn transact(
     let completes =
         runner.ledger.done.len() + steps.len() + trailing == statements(migration).len();
     runner.route(false)?;
-    let mut changes = counters(runner, steps)?;
+    let mut changes = counters(runner.job.conn(), migration.id.as_str(), steps)?;
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;
@@ -158,8 +158,12 @@ pub(crate) fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
 }
 
 /// The rows of counters for the statements that the other ways run in batches. Counts before the lock is taken.
-fn counters(runner: &Runner<'_, '_>, steps: &[Step]) -> Result<Vec<ChangeRow>, DbError> {
-    let (id, conn, mut changes) = (runner.job.id(), runner.job.conn(), Vec::new());
+pub(super) fn counters(
+    conn: &Connection,
+    id: &str,
+    steps: &[Step],
+) -> Result<Vec<ChangeRow>, DbError> {
+    let mut changes = Vec::new();
     for (step, batched) in steps.iter().filter_map(|step| Some((step, step.batched()?))) {
         let driver = batched.driver().and_then(|one| Table::read_to_index(conn, &one.name).ok());
         changes.push(ChangeRow {
@@ -174,7 +178,7 @@ fn counters(runner: &Runner<'_, '_>, steps: &[Step]) -> Result<Vec<ChangeRow>, D
 }
 
 /// Stores `changes` with the rows that each of `steps` has `written`; returns their sum.
-fn record(
+pub(super) fn record(
     conn: &Connection,
     (id, steps): (&str, &[Step]),
     changes: &mut [ChangeRow],

@@ -11,6 +11,7 @@
 //! | [`conflicts`] | records the application's writes meanwhile, and decides what they mean for each row |
 //! | [`undo`] | the undo log, and `rollback` |
 //! | [`history`] | the file's row in the history table of the application's own tool |
+//! | [`at_once`] | runs many files on a small, idle database, each in one transaction |
 //! | [`ledger`] | what the database keeps of a file |
 //!
 //! The lease, the pace, pauses and limits are those of [`crate::job::Job`].
@@ -18,6 +19,7 @@
 mod afterwards;
 mod analyse;
 mod application;
+pub(crate) mod at_once;
 mod check;
 mod conflicts;
 mod cutover;

@@ -79,15 +79,14 @@ impl Ledger {
 
     /// Packs the file. The caller holds a write transaction, and saves the ledger.
     pub fn pack(&mut self, conn: &Connection) -> Result<(), DbError> {
-        self.copy_to_shared(conn)?;
+        self.copy_to_shared(conn, self.n)?;
         self.drop_tables(conn)?;
         self.is_packed = true;
         Ok(())
     }
 
-    /// Copies its records into the shared tables.
-    pub fn copy_to_shared(&self, conn: &Connection) -> Result<(), DbError> {
-        let n = self.n;
+    /// Copies its records into the shared tables, as those of file `n`.
+    pub fn copy_to_shared(&self, conn: &Connection, n: i64) -> Result<(), DbError> {
         let kept = KEPT.map(|(name, columns)| {
             format!(
                 "INSERT INTO _dotfill_packed_{name} SELECT {n}, {columns} FROM {};",

@@ -26,6 +26,17 @@ fn finished_files_have_no_tables_and_can_still_be_rolled_back() {
 }
 
 #[test]
+fn a_failure_on_a_new_database_keeps_the_files_before_it() {
+    let create = "CREATE TABLE p (n NOT NULL); INSERT INTO p VALUES (5)";
+    let project = Project::new(&[("1.sql", create), ("2.sql", "UPDATE p SET n = NULL")]);
+    project.call("run m --create").expect(1).says(&["2.sql:1", "NOT NULL"]);
+    project.write("2.sql", "UPDATE p SET n = n + 1");
+    project.write("3.sql", "UPDATE p SET n = n * 2");
+    project.call("run m --close").expect(0);
+    assert_eq!((project.value(), project.read(OWN_TABLES).as_str()), (12, ""));
+}
+
+#[test]
 fn a_closed_file_still_lists_the_rows_that_it_skipped() {
     let project = Project::new(&[("a.sql", "UPDATE p SET n = json(n)")]);
     project.sql("CREATE TABLE p (n); INSERT INTO p VALUES ('{'), ('[ ]')");

@@ -55,4 +55,5 @@ pub use crate::exchange::segment::SegmentSize;
 pub use crate::job::options::{RunOptions, SqlOptions};
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
 pub use crate::job::report::{ScriptReport, StatementReport};
+pub(crate) use crate::script::at_once::run as run_files_at_once;
 pub use crate::script::{LeftRow, plan as plan_script, rows_left};

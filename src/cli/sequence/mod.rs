@@ -17,8 +17,9 @@ use self::step::Step;
 use self::survey::Survey;
 use super::outcome::{Ending, Outcome};
 use super::part::Answer;
+use super::progress::Show;
 use super::{Context, Failure, script, status};
-use crate::api::engine::ScriptPlan;
+use crate::api::engine::{self, RunOptions, RunReport, ScriptPlan};
 use crate::migration::Migration;
 
 /// The commands that take several migrations.
@@ -49,7 +50,12 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     let mut is_stale = false;
     let mut previews =
         if verb == "plan" { previews(sequence, &survey, context)? } else { HashMap::new() };
+    let mut finished = HashMap::new();
     for at in order {
+        if let Some(report) = finished.remove(&at) {
+            answers.extend(Step::new(sequence, &survey, at, context).tell(&report));
+            continue;
+        }
         let has_failed = answers.last().is_some_and(|last| last.outcome != Outcome::Done);
         if has_failed && verb != "verify" || context.is_cancelled() {
             not_started.extend((!survey.is_foreign(at)).then_some(sequence.ids[at].as_str()));
@@ -60,12 +66,42 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
         }
         let step = Step::new(sequence, &survey, at, context);
         is_stale |= step.reason_to_skip().is_none();
+        if verb == "run" {
+            finished = run_at_once(sequence, &survey, at, context)?;
+        }
+        if let Some(report) = finished.remove(&at) {
+            answers.extend(step.tell(&report));
+            continue;
+        }
         answers.extend(step.context.capture(|context| match previews.remove(&at) {
             Some(plan) => script::tell_plan(context, &plan?),
             None => step.run(context),
         }));
     }
     summarize(&answers, &not_started, (sequence, foreign), context)
+}
+
+/// Runs the new SQL files from position `first` on in the short way, as far as they fit it. Returns their reports by position.
+fn run_at_once(
+    sequence: &Sequence,
+    survey: &Survey,
+    first: usize,
+    context: &Context,
+) -> Result<HashMap<usize, RunReport>, Failure> {
+    let needs_job = ["listen", "on-event", "left", "nodes-percent"];
+    if !survey.is_new(first) || needs_job.iter().any(|flag| load::is_given(context, flag)) {
+        return Ok(HashMap::new());
+    }
+    let mut files = (first..sequence.items.len()).map_while(|at| {
+        let file = sequence.items[at].migration.as_ref().ok();
+        let file = file.filter(|file| file.script().is_some() && survey.is_new(at))?;
+        let options = Step::new(sequence, survey, at, context).context.options().ok()?;
+        Some((file, RunOptions { close: context.flag("close"), ..options }))
+    });
+    let show = Show::new(context);
+    let reports = engine::run_files_at_once(&context.db, &mut files, &show);
+    show.finish();
+    Ok((first..).zip(reports?).collect())
 }
 
 /// The ids of the migrations that the application's own tool has dealt with without dotfill.

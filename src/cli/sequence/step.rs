@@ -9,7 +9,11 @@ use super::survey::Survey;
 use crate::api::inspect::standing::Standing;
 use crate::cli::history::InFolder;
 use crate::cli::outcome::{Ending, Outcome};
-use crate::cli::{Context, Failure, dispatch};
+use crate::cli::part::Answer;
+use crate::cli::{Context, Failure, dispatch, run};
+use crate::db::written::WriteMeter;
+use crate::job::report::RunReport;
+
 use crate::db::threads;
 use crate::job::state::Phase;
 use crate::migration::tools::State;
@@ -68,6 +72,11 @@ impl<'s> Step<'s> {
             }
             done => done,
         }
+    }
+
+    /// Reports a run that has already happened.
+    pub fn tell(&self, report: &RunReport) -> Option<Answer> {
+        self.context.capture(|context| run::tell(report, &WriteMeter::start(), context))
     }
 
     /// Why the command has nothing to do for this migration, if so. A file that was edited after

@@ -1,0 +1,206 @@
+//! The short way for the files of a folder on a small database that no other process has open, such as a new one: one
+//! connection and one copy of the schema for all files, and one transaction for each. It takes no lease, and leaves the
+//! same records as the locked way does for a packed file.
+//!
+//! A file that does not fit, fails or takes too long is rolled back and left to the usual way, which says why.
+
+use std::path::Path;
+use std::time::Instant;
+
+use rusqlite::{Connection, Transaction, TransactionBehavior};
+
+use super::analyse::rehearse::Step;
+use super::analyse::settings;
+use super::check::judge_statements;
+use super::in_place::plain;
+use super::ledger::Ledger;
+use super::undo::capture;
+use super::way::{Recorded, Way};
+use super::{application, history, locked};
+use crate::db::locks::LockWatch;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::application::sqlite_version;
+use crate::job::error::Result;
+use crate::job::journal::SMALL_BYTES_MAX;
+use crate::job::monitor::Monitor;
+use crate::job::options::RunOptions;
+use crate::job::report::{Outcome, RunReport};
+use crate::job::session;
+use crate::job::state::proof::Proof;
+use crate::job::state::{self, ChangeRow, MigrationRow, Part, Phase};
+use crate::job::throttle::Tuning;
+use crate::migration::Migration;
+
+/// Runs the first of `files`, as many as fit this way, and returns their reports once all of them are durable.
+pub(crate) fn run(
+    db: &Path,
+    files: &mut dyn Iterator<Item = (&Migration, RunOptions)>,
+    monitor: &dyn Monitor,
+) -> Result<Vec<RunReport>> {
+    let (mut shared, mut reports) = (None, Vec::new());
+    for (migration, options) in files.take_while(|(_, options)| fits(db, options)) {
+        if shared.is_none() {
+            shared = Shared::open(db).ok();
+        }
+        match shared.as_mut().map(|shared| shared.run(migration, &options, monitor)) {
+            Some(Ok(Some(report))) => reports.push(report),
+            _ => break,
+        }
+    }
+    // An interrupted statement leaves its rows there.
+    capture::take_events();
+    drop(shared);
+    if !reports.is_empty() {
+        db::make_durable(db)?;
+    }
+    Ok(reports)
+}
+
+/// Whether the database is small and idle, and the options ask for nothing that needs a job.
+fn fits(db: &Path, options: &RunOptions) -> bool {
+    let sql = &options.sql;
+    let asks_for_a_job = options.tuning
+        != Tuning { threads: options.tuning.threads, ..Tuning::default() }
+        || options.follow
+        || options.user_triggers_skipped
+        || options.crsqlite.is_some()
+        || sql.tracks_writes
+        || sql.prepare
+        || sql.in_place
+        || sql.online_indexes
+        || sql.bytes_written_max.is_some()
+        || sql.effective_max_lock().is_zero()
+        || crate::compat::options::given().steers()
+        || crate::compat::Release::Third.is_selected();
+    !asks_for_a_job
+        && std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)
+        && !LockWatch::new(db).is_in_use()
+}
+
+/// What all files use.
+struct Shared {
+    conn: Connection,
+    /// The schema without rows, and the version of the database's schema that it equals.
+    scratch: Option<Connection>,
+    schema_version: Option<i64>,
+}
+
+impl Shared {
+    fn open(db: &Path) -> Result<Self, DbError> {
+        let conn = session::connect(db)?;
+        conn.execute_batch("PRAGMA wal_autocheckpoint = 1000").doing("configure the connection")?;
+        conn.busy_timeout(std::time::Duration::ZERO).doing("configure the connection")?;
+        // A ledger that has no row yet has the number 0. Temporary tables serve all files in turn.
+        Ledger::default().create_tables_in(&conn, "temp")?;
+        Ok(Self { conn, scratch: None, schema_version: None })
+    }
+
+    /// Runs one file in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
+    fn run(
+        &mut self,
+        migration: &Migration,
+        options: &RunOptions,
+        monitor: &dyn Monitor,
+    ) -> Result<Option<RunReport>> {
+        let (began, id) = (Instant::now(), migration.id.as_str());
+        let tx = Transaction::new_unchecked(&self.conn, TransactionBehavior::Immediate)
+            .doing("begin a migration")?;
+        let (conn, version): (&Connection, i64) = (&tx, tx.setting("schema_version")?);
+        let is_recorded =
+            options.sql.history.as_ref().map(|row| row.is_present(conn)).transpose()?;
+        if self.schema_version.is_some_and(|known| known != version)
+            || is_recorded.flatten() == Some(true)
+            || Phase::of(conn, id)?.is_some()
+        {
+            return Ok(None);
+        }
+        let (mut ledger, steps) = judge_statements(conn, &mut self.scratch, migration, options)?;
+        if !locked::can_run(conn, &ledger, &steps)?
+            || steps.iter().any(|step| step.upkeep().is_some())
+        {
+            return Ok(None);
+        }
+        if self.schema_version.is_none() {
+            let sqlite = sqlite_version(conn, options)?;
+            state::create_parts(conn, &[Part::Job])?;
+            db::application::record(conn, sqlite)?;
+        }
+        MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
+        let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
+            return Ok(None);
+        };
+        let report = complete(conn, (migration, options), &mut ledger)?;
+        self.schema_version = Some(conn.setting("schema_version")?);
+        monitor.commit(false);
+        tx.commit().doing("commit a migration")?;
+        monitor.commit(true);
+        application::warnings(migration, &steps).iter().for_each(|warning| monitor.warn(warning));
+        let report = RunReport { outcome: Outcome::Complete, rows_written, batches: 1, ..report };
+        Ok(Some(report.timed(began)))
+    }
+}
+
+/// Runs the statements, and counts the rows that they write; `None` if that takes longer than `--max-lock`.
+fn apply(
+    conn: &Connection,
+    (migration, options): (&Migration, &RunOptions),
+    ledger: &mut Ledger,
+    steps: &[Step],
+) -> Result<Option<u64>> {
+    if steps.is_empty() {
+        return Ok(Some(0));
+    }
+    let (id, equipment) = (migration.id.as_str(), ledger.equipment(options));
+    equipment.equip(conn)?;
+    equipment.register(conn).doing("register dotfill's functions")?;
+    settings::delete_securely(conn, migration)?;
+    db::fire_triggers(conn, true)?;
+    ledger.keeps_undo = !options.sql.no_undo && !options.close;
+    let mut changes = locked::counters(conn, id, steps)?;
+    let _ = db::absent::has_compared();
+    let limit = Some(options.sql.effective_max_lock());
+    let (written, is_late) = locked::deadline::within(conn, limit, &options.cancel, || {
+        locked::apply(conn, ledger, steps, &mut |step, ledger| {
+            plain::check_drop(conn, (migration, options), ledger, step)
+        })
+    });
+    let is_cancelled = locked::deadline::is_cancelled(&options.cancel);
+    if is_late || is_cancelled || db::absent::has_compared() || conn.is_autocommit() {
+        return Ok(None);
+    }
+    Ok(Some(locked::record(conn, (id, steps), &mut changes, &written?)?))
+}
+
+/// Records the file as verified and packed, writes its history row, and closes it if the options say so.
+fn complete(
+    conn: &Connection,
+    (migration, options): (&Migration, &RunOptions),
+    ledger: &mut Ledger,
+) -> Result<RunReport> {
+    let (id, temporary) = (migration.id.as_str(), ledger.clone());
+    let clear = format!("DELETE FROM {}", temporary.table("undo"));
+    let digest = ledger.summarise_log(conn)?.0;
+    if !ledger.keeps_undo {
+        conn.run("delete the undo log", &clear, [])?;
+        ledger.verified = 0;
+    }
+    ledger.create_row(conn, id)?;
+    temporary.copy_to_shared(conn, ledger.n)?;
+    conn.run("move the undo log", &clear, [])?;
+    ledger.is_packed = true;
+    let reason = "the database is small, and no other program has it open".to_owned();
+    ledger.way = Some(Recorded { way: Way::Locked.to_string(), line: None, reason });
+    ledger.save(conn)?;
+    history::complete(conn, migration, options)?;
+    let (phase, mut rows) = (if options.close { Phase::Closed } else { Phase::Following }, 0);
+    for change in ChangeRow::of(conn, id)? {
+        rows += change.counters.rows_passed;
+        ChangeRow { phase, ..change }.save(conn)?;
+    }
+    let detail = format!("{} statements done in one transaction", ledger.done.len());
+    state::event(conn, id, "verified", &detail)?;
+    Proof { rows, digest, ..Proof::default() }.save(conn, id, phase)?;
+    let mut report = RunReport::new(id);
+    super::report(conn, migration, &mut report)?;
+    Ok(report)
+}
