@@ -41,6 +41,7 @@ macro_rules! pages {
 pages! {
     sql: "run a SQL file online: statements, guarantees, rollback",
     rebuilds: "change a type, key or constraint, or build an index, without locking writers out",
+    tools: "keep dbmate, Drizzle, goose, Prisma or another migration tool, and run its folder online",
     django: "one app makes `manage.py migrate` run online",
     alembic: "one call makes `alembic upgrade` run online",
     python: "the Python package: commands as functions, results and exceptions",

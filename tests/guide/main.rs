@@ -55,7 +55,7 @@ macro_rules! pages {
 
 pages! {
     alembic clusters columns deltas design development django files fleets functions glossary indexes measurements modes operations python rebuilds recipes results
-    servers sets sql trust tuning upgrading versions
+    servers sets sql tools trust tuning upgrading versions
 }
 
 #[test]
