@@ -11,7 +11,7 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 
 use super::analyse::rehearse::Step;
 use super::analyse::settings;
-use super::check::judge_statements;
+use super::check::judge;
 use super::in_place::plain;
 use super::ledger::Ledger;
 use super::undo::capture;
@@ -114,7 +114,7 @@ impl Shared {
         {
             return Ok(None);
         }
-        let (mut ledger, steps) = judge_statements(conn, &mut self.scratch, migration, options)?;
+        let (mut ledger, steps, _) = judge(conn, &mut self.scratch, migration, options)?;
         if !locked::can_run(conn, &ledger, &steps)?
             || steps.iter().any(|step| step.upkeep().is_some())
         {

@@ -41,7 +41,7 @@ pub(super) fn judge(
     schema: &mut Option<Connection>,
     migration: &Migration,
     options: &RunOptions,
-) -> Result<(Ledger, Vec<Step>)> {
+) -> Result<(Ledger, Vec<Step>, super::way::Choice)> {
     crate::compat::marker::check_triggers(conn)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
