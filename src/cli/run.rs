@@ -60,15 +60,11 @@ pub(super) fn tell(
     context: &Context,
 ) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    match &report.script {
-        Some(script) => {
-            context.tell(&ending, report, || super::script::ran(report, script, context))
-        }
-        None => {
-            let metered = Metered { report, bytes_written: meter.bytes() };
-            context.tell(&ending, &metered, || render(&metered, context))
-        }
+    if let Some(script) = &report.script {
+        return context.tell(&ending, report, || super::script::ran(report, script, context));
     }
+    let metered = Metered { report, bytes_written: meter.bytes() };
+    context.tell(&ending, &metered, || render(&metered, context))
 }
 
 fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -> String {

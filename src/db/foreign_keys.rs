@@ -4,6 +4,9 @@ use rusqlite::Connection;
 
 use super::{DbError, Sql};
 
+/// One column of a foreign key: child, parent, position, both columns and both actions.
+type Listed = (String, String, u32, String, Option<String>, String, String);
+
 /// A foreign key.
 #[derive(Clone, Debug)]
 pub(crate) struct ForeignKey {
@@ -42,8 +45,7 @@ impl ForeignKey {
                    (SELECT c.name FROM pragma_table_info(k.\"table\") AS c WHERE c.pk = k.seq + 1)), k.on_update, k.on_delete \
                    FROM sqlite_schema AS t, pragma_foreign_key_list(t.name) AS k WHERE t.type = 'table' \
                    ORDER BY t.name, k.id, k.seq";
-        let parts: Vec<(String, String, u32, String, Option<String>, String, String)> =
-            conn.all("list foreign keys", sql, [], |row| row.try_into())?;
+        let parts: Vec<Listed> = conn.all("list foreign keys", sql, [], |row| row.try_into())?;
         let mut keys: Vec<Self> = Vec::new();
         for (child, parent, seq, from, to, on_update, on_delete) in parts {
             if seq == 0 {

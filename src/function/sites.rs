@@ -21,6 +21,7 @@ const BEFORE_OTHER_NAMES: [&str; 8] =
 
 /// One place in a query that calls a function.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Site {
     pub number: usize,
     /// The name under which the site is registered.

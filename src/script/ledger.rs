@@ -39,6 +39,7 @@ const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "index
 
 /// Where a file stands.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Ledger {
     #[serde(skip)]
     pub n: i64,

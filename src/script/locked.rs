@@ -23,7 +23,7 @@ use crate::db::{self, DbError, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
-use crate::job::state::{self, ChangeKind, ChangeRow, Counters, Phase};
+use crate::job::state::{self, ChangeRow, Counters, Phase};
 
 /// How the locked way has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,12 +166,15 @@ pub(super) fn counters(
     let mut changes = Vec::new();
     for (step, batched) in steps.iter().filter_map(|step| Some((step, step.batched()?))) {
         let driver = batched.driver().and_then(|one| Table::read_to_index(conn, &one.name).ok());
+        let (table, verb) = match &step.rebuild {
+            Some(part) if part.copies => (&part.table, "rebuild"),
+            _ => (&batched.clauses.table, batched.verb.as_str()),
+        };
         changes.push(ChangeRow {
-            kind: ChangeKind::Statement,
             rows_total: driver.map_or(Ok(0), |driver| driver.count_rows(conn))?,
             filled: true,
             phase: Phase::Following,
-            ..ChangeRow::new(0, id, step.position, &batched.clauses.table, batched.verb.as_str())
+            ..ChangeRow::for_statement(id, step.position, table, verb)
         });
     }
     Ok(changes)

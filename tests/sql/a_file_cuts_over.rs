@@ -249,3 +249,13 @@ fn a_file_that_cannot_catch_up_changes_nothing_and_names_the_lock_that_would_do(
     scene.run();
     assert_eq!(scene.read("SELECT count(*) FROM ranks"), "3000");
 }
+
+#[test]
+fn many_updates_of_one_column_are_planned_in_little_time_and_memory() {
+    let sql = "UPDATE t SET n = n + n - n + 1 WHERE id > 50;".repeat(40);
+    let mut scene = Scene::new(HUNDRED, &sql);
+    let before: i64 = scene.read("SELECT sum(n) FROM t").parse().expect("a number");
+    scene.options.sql.atomic = true;
+    scene.run();
+    assert_eq!(scene.read("SELECT sum(n) FROM t"), (before + 50 * 40).to_string());
+}

@@ -16,6 +16,7 @@ use crate::script;
 
 /// A migration that the database knows.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Standing {
     pub phase: Phase,
     /// The digest of the file that was run.

@@ -128,9 +128,7 @@ impl<'s> Search<'s> {
     fn expand(&mut self, path: PathBuf, parts: &[Part]) {
         let Some((part, rest)) = parts.split_first() else {
             let meta = fs::metadata(&path).ok();
-            if meta.as_ref().is_some_and(fs::Metadata::is_dir) {
-                self.listed.skipped.push(path);
-            } else if is_desktop_file(&path) {
+            if meta.as_ref().is_some_and(fs::Metadata::is_dir) || is_desktop_file(&path) {
                 self.listed.skipped.push(path);
             } else if (meta.is_some() || !is_absent(&path)) && !is_sidecar(&path) {
                 self.add_file(path, meta);

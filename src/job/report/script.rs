@@ -5,6 +5,7 @@ use serde::Serialize;
 /// What the statements of a SQL file have done, over all runs.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct ScriptReport {
     /// The statements, in order.
     pub statements: Vec<StatementReport>,

@@ -84,10 +84,12 @@ pub(crate) struct Tool {
     /// The migrations of a folder, in the tool's order.
     list: fn(&Folder) -> Result<Vec<Entry>, MigrationError>,
     /// Changes the states that the rows' queries have given, by the tool's further rules.
-    review: fn(&Connection, &[Entry], &mut [State]) -> Result<(), DbError>,
+    review: Review,
     /// A query for a migration that the tool has begun and not finished, and the remedy.
     failed: Option<(&'static str, &'static str)>,
 }
+
+type Review = fn(&Connection, &[Entry], &mut [State]) -> Result<(), DbError>;
 
 /// How much a folder looks like one of a tool's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

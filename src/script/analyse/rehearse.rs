@@ -195,10 +195,9 @@ fn rehearse_one(
             }
             step.how = How::Afterwards;
         }
-        Action::Header(_) => drop(scratch.prepare(&step.sql)?),
         // It creates the tables of statistics.
         Action::Other if step.begins_with("analyze") => run_to_end(scratch, &step.sql)?,
-        Action::Other => drop(scratch.prepare(&step.sql)?),
+        Action::Header(_) | Action::Other => drop(scratch.prepare(&step.sql)?),
         Action::Schema(_) => rehearse_definition(scratch, statement)?,
         Action::Rows => {
             let written = quoted_text::with_strict_names(scratch, &step.sql);

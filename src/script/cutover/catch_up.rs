@@ -261,13 +261,8 @@ impl<'p> Site<'p> {
             db::quote::list(key.iter().map(|one| format!("{}.{}", copy.name, one.name)))
         );
         let at = place(shop.migration, &shop.steps[shop.plan.last_step(copy)].statement);
-        Err(Failure {
-            at,
-            table: copy.name.clone(),
-            key: Some(shop.described(copy, &value)),
-            message,
-        }
-        .into())
+        Err(Failure { at, table: copy.name.clone(), key: Some(described(copy, &value)), message }
+            .into())
     }
 
     fn judge_duplicates(&self, conn: &Connection, shop: &Workshop<'_>) -> Result<()> {
@@ -385,7 +380,7 @@ impl Workshop<'_> {
                         let table = self.root_table(copy);
                         (&table.name, self.shown(table, &rows::position(values.get(0)))?)
                     } else {
-                        (&copy.name, self.described(copy, values.get(0)))
+                        (&copy.name, described(copy, values.get(0)))
                     };
                     let failure =
                         Failure { at, table: table.clone(), key: Some(key), message: problem };
@@ -410,15 +405,13 @@ impl Workshop<'_> {
         }
         Ok(Some(computed))
     }
+}
 
-    /// A value of a facet, for people.
-    fn described(&self, copy: &Copy, value: &[u8]) -> String {
-        let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
-        let pairs = copy.flow.facet.iter().zip(values);
-        db::quote::list(
-            pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)),
-        )
-    }
+/// A value of a facet, for people.
+fn described(copy: &Copy, value: &[u8]) -> String {
+    let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
+    let pairs = copy.flow.facet.iter().zip(values);
+    db::quote::list(pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)))
 }
 
 impl Cutover<'_, '_, '_> {

@@ -17,6 +17,8 @@ use crate::job::monitor;
 use crate::job::ordered::{HandOut, ordered};
 use crate::script::analyse::Verb;
 
+type Halves = (Range, Range);
+
 /// The most rows of a slice. The splitter also bounds their bytes.
 const SLICE_ROWS: u64 = 8192;
 
@@ -119,7 +121,7 @@ impl Workshop<'_> {
     }
 
     /// The two halves of a range; or its row, if it has no two.
-    fn halves(&self, table: &Table, range: &Range) -> Result<(Vec<Range>, Option<(Range, Range)>)> {
+    fn halves(&self, table: &Table, range: &Range) -> Result<(Vec<Range>, Option<Halves>)> {
         self.readers.read(|conn| {
             let rows = range.count(conn, table)?;
             if rows > 1

@@ -65,7 +65,10 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
         btree::drop_table(runner.job, name)?;
     }
     if state.stage == Stage::Discarding {
-        runner.transact(|_, ledger| Ok(ledger.cutover = None))?;
+        runner.transact(|_, ledger| {
+            ledger.cutover = None;
+            Ok(())
+        })?;
     }
     Ok(())
 }

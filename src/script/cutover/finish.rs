@@ -120,7 +120,10 @@ impl Cutover<'_, '_, '_> {
             }
             let until =
                 Instant::now() + if round.was_whole { began.elapsed() * 4 } else { Duration::ZERO };
-            while round.backlog <= LAST_IMAGES || round.was_whole {
+            if round.backlog > LAST_IMAGES && !round.was_whole {
+                continue;
+            }
+            loop {
                 self.runner.job.idle(FOLLOW_EVERY)?;
                 if Instant::now() >= until || self.runner.job.session.fence()? != Fence::Ours {
                     break;

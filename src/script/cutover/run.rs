@@ -229,7 +229,10 @@ impl Cutover<'_, '_, '_> {
     }
 
     pub fn advance(&mut self, at: usize, change: impl FnOnce(&mut Progress)) -> Result<()> {
-        let done = self.transact_copy(at, |_, _, tally| Ok(change(&mut tally.progress)))?;
+        let done = self.transact_copy(at, |_, _, tally| {
+            change(&mut tally.progress);
+            Ok(())
+        })?;
         self.runner.job.pace.after_share(done, 0);
         Ok(())
     }
@@ -239,7 +242,10 @@ impl Cutover<'_, '_, '_> {
         let mut state = self.state().clone();
         change(&mut state);
         if state != *self.state() {
-            let done = self.runner.transact(|_, ledger| Ok(ledger.cutover = Some(state)))?;
+            let done = self.runner.transact(|_, ledger| {
+                ledger.cutover = Some(state);
+                Ok(())
+            })?;
             self.runner.job.pace.after_share(done, 0);
         }
         Ok(())

@@ -129,7 +129,7 @@ impl<'p> Shadow<'p> {
         for row in rows.clone() {
             rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
         }
-        self.fingerprints.iter().try_for_each(|one| one.record(conn, rows.clone()))
+        self.fingerprints.as_ref().map_or(Ok(()), |one| one.record(conn, rows))
     }
 
     /// Applies one change.

@@ -393,14 +393,14 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
         let (conn, mut data) = (runner.job.conn(), None);
         if let Some(pass) = undo.passes.first() {
             check_usable(conn, id, &runner.ledger, pass)?;
-            match pass.next_block(conn, undo.checkpoint.as_deref().and_then(Position::from_text))? {
-                Some((block, through)) => {
-                    data = (!block.entries.is_empty())
-                        .then(|| block.encode(true).map(|data| (pass.position, data)))
-                        .transpose()?;
-                    undo.checkpoint = Some(through.to_text());
-                }
-                None => (undo.passes, undo.checkpoint) = (undo.passes[1..].to_vec(), None),
+            let after = undo.checkpoint.as_deref().and_then(Position::from_text);
+            if let Some((block, through)) = pass.next_block(conn, after)? {
+                data = (!block.entries.is_empty())
+                    .then(|| block.encode(true).map(|data| (pass.position, data)))
+                    .transpose()?;
+                undo.checkpoint = Some(through.to_text());
+            } else {
+                (undo.passes, undo.checkpoint) = (undo.passes[1..].to_vec(), None);
             }
         }
         let done =

@@ -22,9 +22,11 @@ impl Block {
                 };
                 if !children().any(|name| shape.has_column(name)) {
                     continue;
-                } else if key.parent.eq_ignore_ascii_case(&key.child) {
+                }
+                if key.parent.eq_ignore_ascii_case(&key.child) {
                     return Ok(true);
-                } else if self.shapes.iter().any(is_cause) {
+                }
+                if self.shapes.iter().any(is_cause) {
                     continue;
                 }
                 let equal = key.columns.iter().map(|(_, parent)| format!("{} = ?", ident(parent)));

@@ -64,6 +64,7 @@ pub(crate) enum Kind {
 
 /// A table while the file runs.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Object {
     /// Its latest name.
     pub name: String,

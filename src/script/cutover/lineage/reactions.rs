@@ -371,7 +371,7 @@ impl<'a> Tracer<'a> {
         object: usize,
         shape: &Shape,
         event: &Event,
-        rows: Vec<Part>,
+        rows: &[Part],
     ) -> Result<(), Opaque> {
         for child in self.references(object, shape, false)? {
             if (matches!(event, Event::Delete) || event.sets_any(&child.own))
@@ -380,10 +380,10 @@ impl<'a> Tracer<'a> {
                 if child.object == object {
                     return Err(Opaque("a foreign key action writes the table itself"));
                 }
-                self.within(String::new(), |this| this.act(&child, shape, event, &rows))?;
+                self.within(String::new(), |this| this.act(&child, shape, event, rows))?;
             }
         }
-        let relation = fired(shape, &rows);
+        let relation = fired(shape, rows);
         for trigger in self.triggers(object, shape, event)? {
             for command in trigger.commands {
                 let defined = std::mem::take(&mut self.defined);

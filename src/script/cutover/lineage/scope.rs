@@ -160,6 +160,9 @@ pub(super) fn operands<'e, 'a>(expr: &'e Expr<'a>) -> Vec<&'e Expr<'a>> {
     }
 }
 
+/// The longest text of a lineage. Each statement of a file can double it; a value without a lineage only reaches more rows.
+const TEXT_MAX: usize = 2048;
+
 /// The text of an operation on operands with the texts `sql`.
 struct Operation {
     sql: String,
@@ -190,7 +193,7 @@ fn composed(expr: &Expr<'_>, operands: &[Value]) -> Option<Lineage> {
         operand.node.is_none_or(|other| Some(other) == node)
             && (operand.is_pure || !operation.compares)
     });
-    is_sound.then(|| Lineage {
+    (is_sound && operation.sql.len() <= TEXT_MAX).then(|| Lineage {
         node,
         is_safe: operation.is_safe && operands.iter().all(|operand| operand.is_safe),
         is_not_null: false,
@@ -286,7 +289,7 @@ pub(super) fn either(condition: Option<&Lineage>, new: &Value, old: &Value) -> V
     let chosen = || {
         let (condition, new, old) = (condition?, new.rooted()?, old.rooted()?);
         let sql = format!("CASE WHEN {} THEN {} ELSE {} END", condition.sql, new.sql, old.sql);
-        Some(Lineage {
+        (sql.len() <= TEXT_MAX).then(|| Lineage {
             node: condition.node.or(new.node).or(old.node),
             is_pure: false,
             is_safe: condition.is_safe && new.is_safe && old.is_safe,

@@ -174,7 +174,7 @@ impl<'a> Tracer<'a> {
             if deletes_all && !is_guarded { Vec::new() } else { kept.collect() },
         );
         self.objects[object].changes_rows |= self.is_direct();
-        self.react(object, shape, &Event::Delete, deleted)
+        self.react(object, shape, &Event::Delete, &deleted)
     }
 
     pub(super) fn update(
@@ -280,7 +280,7 @@ impl<'a> Tracer<'a> {
             parts.push(part);
         }
         self.store(object, shape, parts);
-        self.react(object, shape, &event, updated)
+        self.react(object, shape, &event, &updated)
     }
 
     pub(super) fn insert(
@@ -441,7 +441,7 @@ impl<'a> Tracer<'a> {
         self.store(object, shape, parts);
         self.objects[object].changes_rows |= self.is_direct();
         self.link_own_parents(object, shape)?;
-        self.react(object, shape, &Event::Insert, added)
+        self.react(object, shape, &Event::Insert, &added)
     }
 
     /// The source whose every rowid these rows have, if there is one.
