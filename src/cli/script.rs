@@ -129,7 +129,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         }
         Outcome::Done => {}
         _ if script.prepared => {
-            lines.extend(output::next(with_functions(context, "run"), "catches up and switches"))
+            lines.extend(output::next(with_functions(context, "run"), "catches up and switches"));
         }
         _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
     }

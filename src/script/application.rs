@@ -169,10 +169,11 @@ fn renamed(mut written: Written, ddl: &Ddl) -> Written {
         |table: &str| written.index.is_none() && written.table.eq_ignore_ascii_case(table);
     match ddl {
         Ddl::RenameTable { from, to } if is_about(from) => written.table.clone_from(to),
-        Ddl::RenameColumn { table, from, to } if is_about(table) => {
-            if written.rows.updates.iter().any(|column| column.eq_ignore_ascii_case(from)) {
-                written.rows.updates.insert(to.clone());
-            }
+        Ddl::RenameColumn { table, from, to }
+            if is_about(table)
+                && written.rows.updates.iter().any(|column| column.eq_ignore_ascii_case(from)) =>
+        {
+            written.rows.updates.insert(to.clone());
         }
         Ddl::Drop { kind, name } if kind == "table" && is_about(name) => written.table.clear(),
         _ => {}

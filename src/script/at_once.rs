@@ -134,7 +134,9 @@ impl Shared {
         monitor.commit(false);
         tx.commit().doing("commit a migration")?;
         monitor.commit(true);
-        application::warnings(migration, &steps).iter().for_each(|warning| monitor.warn(warning));
+        for warning in &application::warnings(migration, &steps) {
+            monitor.warn(warning);
+        }
         let report = RunReport { outcome: Outcome::Complete, rows_written, batches: 1, ..report };
         Ok(Some(report.timed(began)))
     }

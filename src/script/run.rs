@@ -187,7 +187,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             .cutover
             .iter()
             .filter(|state| state.is_open())
-            .flat_map(|_| steps.first()?.rebuild.as_ref());
+            .filter_map(|_| steps.first()?.rebuild.as_ref());
         let copying = copying.map(|part| {
             steps
                 .iter()

@@ -257,5 +257,5 @@ fn many_updates_of_one_column_are_planned_in_little_time_and_memory() {
     let before: i64 = scene.read("SELECT sum(n) FROM t").parse().expect("a number");
     scene.options.sql.atomic = true;
     scene.run();
-    assert_eq!(scene.read("SELECT sum(n) FROM t"), (before + 50 * 40).to_string());
+    assert_eq!(scene.read("SELECT sum(n) FROM t"), (before + 95 * 40).to_string());
 }

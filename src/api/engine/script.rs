@@ -132,7 +132,7 @@ impl Engine for ScriptEngine {
         conn: &mut Connection,
         migration: &Migration,
     ) -> Result<Option<String>> {
-        Ok(script::why_only_forget(conn, migration)?)
+        script::why_only_forget(conn, migration)
     }
 }
 

@@ -70,7 +70,7 @@ pub(super) fn compare(
             let table = threads::spawn(scope, move || {
                 let mut checksum = Checksum::default();
                 index.scan(&of_table, &Range::beyond(None), &mut |entry| {
-                    add(&mut checksum, entry, pending)
+                    add(&mut checksum, entry, pending);
                 })?;
                 Ok::<_, RunError>(checksum)
             })?;

@@ -69,7 +69,7 @@ impl Sorter<'_> {
         let send =
             |message| out.send(Ok(message)).map_err(|_| RunError::Stopped(Stop::Interrupted));
         let push_key = |entry: &[u8], key: &mut Vec<u8>| {
-            index.encoding.push_key(&index.layout.key, entry, key)
+            index.encoding.push_key(&index.layout.key, entry, key);
         };
         let (sorted, checksum) = self.scan_in_parallel(index, &push_key)?;
         send(Sorted::Scanned(checksum))?;

@@ -116,6 +116,7 @@ pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Me
     match verb.as_str() {
         "update" | "delete" | "insert" | "replace" => Meaning::Does(Action::Rows),
 
+        "select" | "values" | "explain" => Meaning::Does(Action::Other),
         "analyze" => Meaning::Does(Action::Afterwards(Upkeep::Analyze)),
         "reindex" => Meaning::Does(Action::Afterwards(Upkeep::Reindex)),
         "vacuum" if tokens.find(span.clone(), "into").is_none() => {

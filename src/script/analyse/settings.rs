@@ -40,7 +40,7 @@ pub(crate) fn set_up(conn: &Connection, statement: &Statement) -> Result<(), DbE
         conn.set_db_config(switch, is_on).doing(WHAT)?;
     }
     for (name, value, _) in &statement.settings.pragmas {
-        conn.pragma_update(None, *name, value).doing(WHAT)?;
+        conn.pragma_update(None, name, value).doing(WHAT)?;
     }
     if statement.settings.defers_foreign_keys && !conn.is_autocommit() {
         conn.pragma_update(None, "defer_foreign_keys", true).doing(WHAT)?;
@@ -71,7 +71,7 @@ pub(crate) fn with<T, E: From<DbError>>(
 pub(crate) fn restore(conn: &Connection, statement: &Statement) -> Result<(), DbError> {
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_WRITABLE_SCHEMA, false).doing(WHAT)?;
     let mut pragmas = statement.settings.pragmas.iter();
-    pragmas.try_for_each(|(name, _, default)| conn.pragma_update(None, *name, default)).doing(WHAT)
+    pragmas.try_for_each(|(name, _, default)| conn.pragma_update(None, name, default)).doing(WHAT)
 }
 
 /// Makes `conn` overwrite what it deletes if the file asks for that anywhere: the undo log and copies of tables hold

@@ -128,7 +128,9 @@ impl Pins {
                 Ok(true)
             })?;
         }
-        by_copy.values_mut().for_each(|numbers| numbers.sort_unstable());
+        for numbers in by_copy.values_mut() {
+            numbers.sort_unstable();
+        }
         Ok(by_copy.into_values().collect())
     }
 

@@ -397,7 +397,7 @@ impl Workshop<'_> {
                 let is_given = |id| copy.flow.ids == Ids::Given || slice.given.contains(&id);
                 match db::decode(row) {
                     Some((rusqlite::types::ValueRef::Integer(id), rest)) if !is_given(id) => {
-                        computed.rows.push(&[&null, rest].concat())
+                        computed.rows.push(&[&null, rest].concat());
                     }
                     _ => computed.rows.push(row),
                 }

@@ -245,7 +245,7 @@ impl Cutover<'_, '_, '_> {
         })?;
         match failure {
             None => self.advance(at, |progress| {
-                (progress.is_copied, progress.rows_total) = (true, progress.rows_done)
+                (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
             }),
             Some(_) if shop.may_fail_falsely(shadow.copy) => {
                 self.advance(at, |progress| progress.by_ranges = false)
@@ -342,7 +342,9 @@ impl Cutover<'_, '_, '_> {
         if is_first {
             self.update(|state| {
                 state.has_asserted = true;
-                copies.iter().for_each(|at| state.copies[*at].is_copied = true);
+                for at in copies {
+                    state.copies[*at].is_copied = true;
+                }
             })?;
         }
         Ok(())

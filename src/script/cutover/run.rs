@@ -140,7 +140,7 @@ impl Cutover<'_, '_, '_> {
                     .collect();
                 return self.update(|begun| {
                     (begun.is_undoable, begun.preparing_token) =
-                        (state.is_undoable, state.preparing_token)
+                        (state.is_undoable, state.preparing_token);
                 });
             }
             if begun.is_open() {

@@ -322,7 +322,7 @@ impl Switch<'_> {
             let name = &shadow.copy.name;
             match &shadow.copy.kind {
                 Layout::Table(storage) => {
-                    rows.extend(storage.exchanged(conn, name, &shadow.name)?)
+                    rows.extend(storage.exchanged(conn, name, &shadow.name)?);
                 }
                 Layout::Search(_) => {
                     for inner in SEARCH_TABLES {

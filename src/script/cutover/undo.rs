@@ -106,7 +106,9 @@ impl Fingerprints {
             rows::bind(&mut insert, rows::split(row, self.key).0).doing(WHAT)?;
             for (columns, at) in [(&self.whole, 1), (&self.written, 2)] {
                 bytes.clear();
-                columns.iter().for_each(|at| bytes.extend_from_slice(cells[*at]));
+                for at in columns {
+                    bytes.extend_from_slice(cells[*at]);
+                }
                 let number = (at == 1 || !self.updated.is_empty()).then(|| number(&bytes));
                 insert.raw_bind_parameter(self.key + at, number).doing(WHAT)?;
             }
@@ -298,7 +300,7 @@ impl Pass {
                 Verb::Update if number(&old) == numbers[1] => {}
                 // A row in which a cell was emptied is only recognised if all of it is unchanged.
                 Verb::Update if self.is_doubtful(conn, &table, key, own, numbers[0])? => {
-                    block.push(0, keys, own, of_number(!numbers[1]))
+                    block.push(0, keys, own, of_number(!numbers[1]));
                 }
                 Verb::Update => block.push(0, keys, own, of_number(numbers[1])),
             }
@@ -422,7 +424,7 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
                         .save(conn, id, Phase::Following)?;
                 }
                 ledger.cutover.iter_mut().for_each(|state| {
-                    state.undo = Some(undo.clone()).filter(|undo| !undo.passes.is_empty())
+                    state.undo = Some(undo.clone()).filter(|undo| !undo.passes.is_empty());
                 });
                 Ok(())
             })?;

@@ -77,7 +77,10 @@ fn folded(key: &Key) -> Key {
     for value in values(bytes) {
         match value {
             ValueRef::Text(text) => {
-                db::encode(ValueRef::Text(&text.trim_ascii_end().to_ascii_lowercase()), &mut folded)
+                db::encode(
+                    ValueRef::Text(&text.trim_ascii_end().to_ascii_lowercase()),
+                    &mut folded,
+                );
             }
             value => db::encode(value, &mut folded),
         }

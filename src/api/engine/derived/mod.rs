@@ -41,7 +41,7 @@ impl Engine for DerivedEngine {
     }
 
     fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan> {
-        Ok(plan::plan(call.db, call.migration, options)?)
+        plan::plan(call.db, call.migration, options)
     }
 
     fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>> {

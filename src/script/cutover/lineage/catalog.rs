@@ -293,7 +293,9 @@ impl Tracer<'_> {
         self.statement.rows.size = self.statement.rows.size.max(self.size(parts));
         let mut parts = parts.clone();
         if let Some(alias) = shape.rowid().filter(|_| shape.table.key_kind == KeyKind::Integer) {
-            parts.iter_mut().for_each(|part| part.values.push(part.values[alias].clone()));
+            for part in &mut parts {
+                part.values.push(part.values[alias].clone());
+            }
         }
         let names = shape.table.columns.iter().map(|column| column.name.clone()).collect();
         Relation { names, parts, object: Some(object), has_rowid: shape.rowid().is_some() }

@@ -301,7 +301,7 @@ impl<'a> Tracer<'a> {
         let mut more = Vec::new();
         match expr {
             Expr::Exists(select) | Expr::Subquery(select) => {
-                drop(self.look_up(select, scope, part)?)
+                drop(self.look_up(select, scope, part)?);
             }
             Expr::InSelect { lhs, not, rhs } => {
                 self.look_up_members(lhs, rhs, is_condition && !not, scope, part)?;
@@ -314,7 +314,7 @@ impl<'a> Tracer<'a> {
                 }
             }
             Expr::FunctionCallStar { filter_over, .. } => {
-                more.extend(filter_over.iter().flat_map(window_terms))
+                more.extend(filter_over.iter().flat_map(window_terms));
             }
             _ => {}
         }

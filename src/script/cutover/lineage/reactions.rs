@@ -115,9 +115,12 @@ impl<'a> Tracer<'a> {
                 return Err(Opaque("a trigger is not understood"));
             };
             let fires = match (on, event) {
-                (TriggerEvent::UpdateOf(names), _) => event.sets_any(&Vec::from_iter(
-                    names.iter().filter_map(|name| shape.position(&unquoted(name.0))),
-                )),
+                (TriggerEvent::UpdateOf(names), _) => event.sets_any(
+                    &names
+                        .iter()
+                        .filter_map(|name| shape.position(&unquoted(name.0)))
+                        .collect::<Vec<_>>(),
+                ),
                 (TriggerEvent::Insert, Event::Insert)
                 | (TriggerEvent::Update, Event::Update(_))
                 | (TriggerEvent::Delete, Event::Delete) => true,
@@ -169,7 +172,7 @@ impl<'a> Tracer<'a> {
             let found = self.object(&name);
             match self.checked(found)? {
                 Some(at) if is_index && matches!(self.objects[at].kind, Kind::Foreign) => {
-                    indexes.push(at)
+                    indexes.push(at);
                 }
                 _ => return Ok(false),
             }
@@ -450,7 +453,9 @@ impl<'a> Tracer<'a> {
     ) -> Result<(), Opaque> {
         let width = child.shape.columns.len();
         let mut before = self.read(child.object, &child.shape).parts;
-        before.iter_mut().for_each(|part| part.values.truncate(width));
+        for part in &mut before {
+            part.values.truncate(width);
+        }
         let mut written = before.clone();
         for part in &mut written {
             for row in rows {

@@ -182,7 +182,9 @@ impl<'a> Tracer<'a> {
             }
             None => {}
         }
-        operands(expr).into_iter().for_each(|one| self.combining(one, found));
+        for one in operands(expr) {
+            self.combining(one, found);
+        }
     }
 
     /// The rows of one arm of a query.
@@ -262,13 +264,13 @@ impl<'a> Tracer<'a> {
             group(
                 &self.sources,
                 &mut relation.parts,
-                &Vec::from_iter(next..next + terms.len()),
+                &(next..next + terms.len()).collect::<Vec<_>>(),
                 true,
             )?;
             next += terms.len();
         }
         if *distinctness == Some(Distinctness::Distinct) {
-            group(&self.sources, &mut relation.parts, &Vec::from_iter(0..width), true)?;
+            group(&self.sources, &mut relation.parts, &(0..width).collect::<Vec<_>>(), true)?;
         }
         relation.parts.iter_mut().for_each(|part| part.values.truncate(width));
         Ok(relation)

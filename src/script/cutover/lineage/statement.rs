@@ -115,7 +115,7 @@ impl Tracer<'_> {
             let is_volatile = functions.is_volatile(&sql)? || self.is_volatile(&sql, false);
             let may_keep_rowids =
                 !steps[at + 1..].iter().take(200).any(|later| mentions(&later.sql, &ROWID));
-            self.rows(at, &|| Current { is_volatile, may_keep_rowids, ..new(sql.clone()) })?;
+            self.rows(at, &|| Current { may_keep_rowids, is_volatile, ..new(sql.clone()) })?;
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Tracer<'_> {
             parts.iter().any(|part| part.values.iter().any(|value| value.is_assigned));
         match Part::of_all(&self.sources, parts, values.collect()) {
             Ok(all) if has_new_ids && self.size(parts) <= SHARED_ROWS_MAX => {
-                self.objects[object].parts = vec![all]
+                self.objects[object].parts = vec![all];
             }
             _ => return false,
         }

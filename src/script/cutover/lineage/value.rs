@@ -87,10 +87,8 @@ impl Collation {
     /// The collation of a comparison, in upper case.
     pub fn between<'c>(left: &'c Self, right: &'c Self) -> &'c str {
         match (left, right) {
-            (Self::Explicit(name), _)
-            | (_, Self::Explicit(name))
-            | (Self::Column(name), _)
-            | (_, Self::Column(name)) => name,
+            (Self::Explicit(name) | Self::Column(name), _)
+            | (_, Self::Explicit(name) | Self::Column(name)) => name,
             _ => "BINARY",
         }
     }

@@ -255,7 +255,9 @@ impl<'a> Tracer<'a> {
                 .extend(columns.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
         }
         for generated in (0..width).filter(|at| shape.columns[*at].is_generated) {
-            updated.iter_mut().for_each(|part| part.values[width + generated] = Value::default());
+            for part in &mut updated {
+                part.values[width + generated] = Value::default();
+            }
             columns.push(generated);
         }
         let event = Event::Update(columns.clone());
@@ -505,7 +507,7 @@ impl<'a> Tracer<'a> {
                 Part { values: key.iter().map(value).collect(), ..(**part).clone() }
             };
             let mut grouped: Vec<Part> = colliding.iter().map(keyed).collect();
-            group(&self.sources, &mut grouped, &Vec::from_iter(0..key.len()), false)?;
+            group(&self.sources, &mut grouped, &(0..key.len()).collect::<Vec<_>>(), false)?;
             let grows = colliding.iter().zip(&grouped).any(|(part, grouped)| {
                 grouped.nodes[part.nodes.len()..].iter().any(|node| {
                     node.anchor != Anchor::Everywhere
@@ -524,10 +526,12 @@ impl<'a> Tracer<'a> {
         }
         for part in parts {
             part.is_exact = false;
-            updated.iter().for_each(|at| part.values[*at].lineage = None);
+            for at in &updated {
+                part.values[*at].lineage = None;
+            }
         }
         let names =
-            if is_deleting { Vec::from_iter(0..shape.table.columns.len()) } else { updated };
+            if is_deleting { (0..shape.table.columns.len()).collect::<Vec<_>>() } else { updated };
         if self.is_direct() {
             self.objects[target.object]
                 .updated
