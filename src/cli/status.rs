@@ -36,7 +36,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
             .iter()
             .map(|status| {
                 Ok(Status {
-                    status,
+                    stored: status,
                     way: reader.way(&status.id)?,
                     shown_phase: reader.shown_phase(status)?,
                 })
@@ -58,7 +58,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 #[derive(serde::Serialize)]
 struct Status<'s> {
     #[serde(flatten)]
-    status: &'s MigrationStatus,
+    stored: &'s MigrationStatus,
     #[serde(flatten)]
     way: Option<WayStatus>,
     #[serde(skip)]
@@ -111,7 +111,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
     }
     let mut rows =
         vec![["migration", "phase", "done", "rows", "dirty", "running"].map(str::to_owned)];
-    rows.extend(all.iter().map(|Status { status: one, way, shown_phase }| {
+    rows.extend(all.iter().map(|Status { stored: one, way, shown_phase }| {
         let stage = way
             .as_ref()
             .and_then(|way| way.stage)
@@ -128,7 +128,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
         ]
     }));
     let notes: String =
-        all.iter().map(|one| notes(one.status, one.way.as_ref(), context)).collect();
+        all.iter().map(|one| notes(one.stored, one.way.as_ref(), context)).collect();
     output::table("", &rows, 2..5) + &notes
 }
 
