@@ -13,7 +13,9 @@ fn scene(files: &[(&str, &[u8])]) -> PlainDb {
         "CREATE TABLE t (id INTEGER PRIMARY KEY, v);
          WITH c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 200) INSERT INTO t SELECT x, NULL FROM c",
     );
-    files.iter().for_each(|(name, text)| fs::write(db.folder().join(name), text).unwrap());
+    for (name, text) in files {
+        fs::write(db.folder().join(name), text).unwrap();
+    }
     db
 }
 

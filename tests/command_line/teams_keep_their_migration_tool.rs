@@ -18,7 +18,9 @@ impl Project {
     pub fn new(files: &[(&str, &str)]) -> Self {
         let project = Self(Folder::with_rows(1));
         std::fs::remove_file(project.0.path("t.db")).unwrap();
-        files.iter().for_each(|(name, text)| project.write(name, text));
+        for (name, text) in files {
+            project.write(name, text);
+        }
         project
     }
 

@@ -208,7 +208,7 @@ fn run_beside_a_steady_writer(sql: &str) -> (Scene, Result<engine::RunReport, Ru
         (2000, Some(Duration::ZERO));
     let conn = connect(&scene.db);
     let writes = AfterCommit(parking_lot::Mutex::new(move || {
-        drop(conn.execute("UPDATE t SET n = n + 1 WHERE id = 1", []))
+        drop(conn.execute("UPDATE t SET n = n + 1 WHERE id = 1", []));
     }));
     let ran = engine::run(&scene.db, &scene.migration(), &scene.options, &writes);
     (scene, ran)

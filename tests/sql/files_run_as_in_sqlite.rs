@@ -11,7 +11,7 @@ const FAMILY: &str = "CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT UNIQUE, 
 fn scene(sql: &str) -> Scene {
     let mut scene = Scene::new(&format!("{HUNDRED} {FAMILY}"), sql);
     // A busy machine must not decide the result.
-    scene.options.sql.max_lock = Some(Duration::from_secs(60));
+    scene.options.sql.max_lock = Some(Duration::from_mins(1));
     scene
 }
 
@@ -192,7 +192,7 @@ fn free_pages_are_given_back() {
     let mut scene = scene("PRAGMA auto_vacuum = INCREMENTAL;\nVACUUM");
     scene.options.sql.max_lock = Some(Duration::ZERO);
     scene.fails(&["m.sql:2", "--max-lock="]);
-    scene.options.sql.max_lock = Some(Duration::from_secs(60));
+    scene.options.sql.max_lock = Some(Duration::from_mins(1));
     scene.run();
     assert_eq!(scene.read("PRAGMA auto_vacuum"), "2");
     scene.write(&format!("{fill}; DELETE FROM t WHERE n IS NULL"));

@@ -33,7 +33,7 @@ fn in_tables(conn: &Connection) -> BTreeMap<String, u32> {
         let (columns, mut rows) = (select.column_count(), select.query([]).unwrap());
         while let Some(row) = rows.next().unwrap() {
             (0..columns).for_each(|at| {
-                count_values(row.get_ref_unwrap(at).as_bytes().unwrap_or_default(), &mut counts)
+                count_values(row.get_ref_unwrap(at).as_bytes().unwrap_or_default(), &mut counts);
             });
         }
     }

@@ -13,6 +13,7 @@ const EVERY: Duration = Duration::from_millis(5);
 
 /// The largest values that were seen.
 #[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_field_names, reason = "each name says its unit")]
 pub struct Peaks {
     /// Size of the file.
     pub file_bytes: u64,
