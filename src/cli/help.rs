@@ -13,7 +13,7 @@ use super::args::Cli;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output};
 use crate::api::inspect::doctor::shell::word;
-use crate::guide::{PAGES, Page};
+use crate::guide::{GROUPS, PAGES, Page};
 
 const DONE: Ending<'static> = Ending::none(Outcome::Done, None);
 
@@ -22,16 +22,41 @@ pub fn guide(context: &Context) -> Result<Outcome, Failure> {
     let name = context.get::<String>("page");
     let Some(page) = PAGES.iter().find(|page| Some(page.name) == name.as_deref()) else {
         let pages = PAGES.iter().map(|page| json!({ "name": page.name, "about": page.about }));
-        return context.tell(&DONE, &json!({ "pages": pages.collect::<Vec<_>>() }), || {
-            let pages = PAGES.iter().map(|page| format!("  {:<13} {}\n", page.name, page.about));
-            format!("`dotfill guide PAGE` shows a page:\n\n{}", pages.collect::<String>())
-        });
+        return context.tell(&DONE, &json!({ "pages": pages.collect::<Vec<_>>() }), list_pages);
     };
-    let text = plain(page);
+    let mut text = plain(page);
+    if page.name == "commands" {
+        let mut program = Cli::command();
+        program.build();
+        append_help(&mut text, &mut program, "dotfill");
+    }
     if !context.flag("json") && std::io::stdout().is_terminal() && page_through(&text) {
         return Ok(Outcome::Done);
     }
     context.tell(&DONE, &json!({ "page": page.name, "text": &text }), || text.clone())
+}
+
+/// The names of the pages, under their headings.
+fn list_pages() -> String {
+    let mut text = "`dotfill guide PAGE` shows a page.\n".to_owned();
+    for page in PAGES {
+        if let Some((heading, _)) = GROUPS.iter().find(|(_, first)| *first == page.name) {
+            let _ = writeln!(text, "\n{heading}:");
+        }
+        let _ = writeln!(text, "  {:<16} {}", page.name, page.about);
+    }
+    text
+}
+
+/// Appends the help of `command`, which the user calls as `path`, and that of its subcommands.
+fn append_help(text: &mut String, command: &mut clap::Command, path: &str) {
+    let _ = write!(text, "\n## {path}\n\n{}", command.render_help());
+    for inner in command.get_subcommands_mut() {
+        if !inner.is_hide_set() && inner.get_name() != "help" {
+            let path = format!("{path} {}", inner.get_name());
+            append_help(text, inner, &path);
+        }
+    }
 }
 
 /// A page without the marks that only a browser needs.

@@ -38,32 +38,55 @@ macro_rules! pages {
     };
 }
 
+/// The headings of the list of pages, each with the name of its first page.
+#[cfg(feature = "cli")]
+pub(crate) const GROUPS: [(&str, &str); 5] = [
+    ("Start", "application"),
+    ("SQL files", "sql"),
+    ("Derived values and replicas", "columns"),
+    ("Operating", "tuning"),
+    ("Reference", "commands"),
+];
+
 pages! {
-    sql: "run a SQL file online: statements, guarantees, rollback",
-    rebuilds: "change a type, key or constraint, or build an index, without locking writers out",
+    application: "what the application needs to tolerate a second writer",
     tools: "keep dbmate, Drizzle, goose, Prisma or another migration tool, and run its folder online",
     django: "one app makes `manage.py migrate` run online",
     alembic: "one call makes `alembic upgrade` run online",
-    python: "the Python package: commands as functions, results and exceptions",
-    recipes: "Node.js, deploy scripts and Litestream",
-    versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
-    columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
+    deploy: "prepare a migration ahead, and switch during the deploy",
+    recipes: "call dotfill from a deploy script or from Node.js",
+
+    sql: "run a SQL file online: statements, guarantees, rollback",
+    cutover: "how a whole file takes effect at one moment, and which files cannot",
+    rebuilds: "change a type, key or constraint without locking writers out",
+    search: "add full-text search to a live table",
+    purging: "delete old rows, and get the space back",
     functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",
-    indexes: "build and verify an index",
-    files: "migrate thousands of databases, such as one per customer, with one command",
-    tuning: "throttle, pause and monitor a migration; several processes at once",
-    results: "exit codes and JSON output",
-    servers: "migrate at service startup; indexes and constraints on PostgreSQL and CockroachDB",
+    versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
+
+    columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
+    indexes: "build and verify an index, online if it is large",
     fleets: "replicated tables on cr-sqlite and Corrosion",
     clusters: "start, control and finish a migration on every node of a cluster",
     deltas: "copy derived values to replicas that join late or cannot derive",
     sets: "convert a list column into a replicated set: a complete example",
     modes: "the five rollout stages of a set, and late writes from old clients",
     operations: "admit: for systems that replicate operations instead of rows",
+    trust: "what is guaranteed for derived values, and the limits of all guarantees",
+
+    tuning: "throttle, pause and monitor a migration; several processes at once",
+    files: "migrate thousands of databases, such as one per customer, with one command",
+    servers: "migrate at service startup; indexes and constraints on PostgreSQL and CockroachDB",
+    backups: "backups and Litestream during a migration",
+    state: "the tables that dotfill keeps; when to `close` or `forget`",
+    troubleshooting: "messages and symptoms, with cause and remedy",
     upgrading: "move to a new release; scripts and programs written for an earlier one",
-    trust: "what is guaranteed, and what is not",
-    design: "why dotfill works the way it does",
+
+    commands: "every command with all its flags",
+    results: "exit codes and JSON output",
+    python: "the Python package: commands as functions, results and exceptions",
     measurements: "benchmark results, with commands and hardware",
+    design: "why dotfill works the way it does",
     glossary: "the terms used in the output and in this guide",
     development: "tests, tools, releases and the layout of the source",
 }

@@ -54,8 +54,10 @@ macro_rules! pages {
 }
 
 pages! {
-    alembic clusters columns deltas design development django files fleets functions glossary indexes measurements modes operations python rebuilds recipes results
-    servers sets sql tools trust tuning upgrading versions
+    alembic application backups clusters columns commands cutover deltas deploy design development
+    django files fleets functions glossary indexes measurements modes operations purging python
+    rebuilds recipes results search servers sets sql state tools troubleshooting trust tuning
+    upgrading versions
 }
 
 #[test]
@@ -67,4 +69,12 @@ fn readme() {
 fn a_wrong_page_names_the_one_that_was_meant() {
     let refused = common::dotfill(&["guide", "flets"]).expect_code(2);
     assert!(refused.stderr.contains("'fleets'"), "{}", refused.stderr);
+}
+
+#[test]
+fn the_reference_has_the_help_of_nested_commands() {
+    let page = common::dotfill(&["guide", "commands"]).expect_code(0).stdout;
+    for part in ["## dotfill run\n", "--max-lock", "## dotfill fleet close\n"] {
+        assert!(page.contains(part), "{part} is missing from:\n{page}");
+    }
 }
