@@ -161,7 +161,7 @@ fn program() -> Command {
     Command::new("dotfill")
         .version(version())
         .max_term_width(100)
-        .about("Backfills live SQLite databases without blocking the application")
+        .about("Runs SQLite migrations beside a live application, without downtime")
         .after_help(EXIT_CODES)
         .disable_help_subcommand(true)
         .subcommand_required(true)
@@ -181,12 +181,12 @@ fn version() -> &'static str {
 
 const EXIT_CODES: &str = "\
 Examples:
-  dotfill plan backfill.sql --db app.db                     preview a SQL file
-  dotfill run backfill.sql --db app.db                      run it
-  dotfill rollback backfill.sql --db app.db                 undo it, before running a corrected file
-  dotfill run backfill.sql --db app.db --skip-errors        skip the rows that fail
-  dotfill run backfill.sql --db app.db --functions text.py  call Python functions from the SQL
-  dotfill run migrations --db app.db                        run a folder of files in name order
+  dotfill plan changes.sql --db app.db                      preview a SQL file
+  dotfill run changes.sql --db app.db                       run it
+  dotfill rollback changes.sql --db app.db                  undo it, before running a corrected file
+  dotfill run changes.sql --db app.db  --skip-errors        skip the rows that fail
+  dotfill run changes.sql --db app.db  --functions text.py  call Python functions from the SQL
+  dotfill run migrations --db app.db                        run your migration tool's folder
 
 `dotfill COMMAND --help` lists a command's flags.
 
@@ -289,7 +289,7 @@ fn application_sqlite() -> [Arg; 2] {
 /// What may change while a job runs; each has the name of its field in [`crate::job::throttle::Tuning`].
 fn limits() -> [Arg; 8] {
     [
-        arg!(--"hold-ms" <MS> "Maximum time that one transaction blocks other writers (1)"),
+        arg!(--"hold-ms" <MS> "How long one transaction should block other writers (1)"),
         arg!(--"batch-rows-max" <N> "Maximum rows per transaction (20000)").value_parser(count),
         arg!(--"records-per-transaction" <N> "Maximum change records per transaction, 1 to 1000 \
          (200)"),
@@ -434,6 +434,22 @@ fn sql_files() -> [Arg; 4] {
     .map(|arg| arg.help_heading("SQL files"))
 }
 
+/// What `run -h` shows; `--help` has the rest.
+const FIRST_FLAGS: [&str; 12] = [
+    "migration",
+    "db",
+    "dry-run",
+    "close",
+    "atomic",
+    "prepare",
+    "in-place",
+    "max-lock",
+    "foreign-keys",
+    "skip-errors",
+    "create",
+    "functions",
+];
+
 fn run() -> Command {
     let [migration, db] = several();
     let looking_on = [
@@ -478,6 +494,10 @@ fn run() -> Command {
         .args(looking_on.map(|arg| arg.help_heading("Monitoring")))
         .args(many.map(|arg| arg.help_heading("Several databases")))
         .args(tuning())
+        .mut_args(|arg| {
+            let is_first = FIRST_FLAGS.contains(&arg.get_id().as_str());
+            arg.hide_short_help(!is_first)
+        })
         .after_help(RUN_HELP)
 }
 
@@ -538,7 +558,7 @@ fn end() -> Vec<Command> {
 fn replicas() -> Vec<Command> {
     vec![
         Command::new("verify")
-            .about("Verify every row again, and optionally compare with another replica")
+            .about("Verify a migration again, and optionally compare with another replica")
             .args(several())
             .arg(tool_arg())
             .args([

@@ -98,7 +98,7 @@ fn forgotten(report: &ForgetReport) -> String {
     if let Some(why) = &report.unverified {
         return format!(
             "{id}: forgotten before it was closed: {why}\n  its triggers are removed; the values \
-             it wrote stay, unverified\n"
+             it wrote stay, and were not verified again\n"
         );
     }
     if report.triggers_kept.is_empty() {

@@ -50,7 +50,7 @@ fn list_pages() -> String {
 
 /// Appends the help of `command`, which the user calls as `path`, and that of its subcommands.
 fn append_help(text: &mut String, command: &mut clap::Command, path: &str) {
-    let _ = write!(text, "\n## {path}\n\n{}", command.render_help());
+    let _ = write!(text, "\n## {path}\n\n{}", command.render_long_help());
     for inner in command.get_subcommands_mut() {
         if !inner.is_hide_set() && inner.get_name() != "help" {
             let path = format!("{path} {}", inner.get_name());

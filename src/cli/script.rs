@@ -160,9 +160,10 @@ fn statement(report: &StatementReport) -> String {
     };
     let mut parts = vec![format!("{} {done}", rows(report.rows_written))];
     if verb == "rebuild"
-        && report.sql.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("create"))
+        && !report.sql.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("insert"))
     {
-        parts[0] = format!("{} for {}", parts[0], report.sql);
+        let copied = rows(report.rows_written.max(report.rows_visited));
+        parts[0] = format!("{copied} copied for {}", report.sql);
     }
     if !report.is_done {
         parts.push(format!(
@@ -188,7 +189,7 @@ pub(super) fn verified(report: &VerifyReport) -> String {
         return format!("{}: not verified: {reason}\n", report.migration);
     }
     let found = match (report.rows_compared, report.rows_dirty) {
-        (0, _) => "as recorded when it ran; it has no undo log to compare with".to_owned(),
+        (0, _) => "as recorded when it ran; no rows are compared again".to_owned(),
         (compared, 0) => {
             format!("{} compared with the undo log, all as they were written", rows(compared))
         }

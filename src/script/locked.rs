@@ -198,6 +198,7 @@ pub(super) fn record(
             Counters { rows_passed: change.rows_total, rows_written, ..Counters::default() };
         change.n = state::next_change_number(conn)?;
         change.insert(conn)?;
+        change.save(conn)?;
     }
     Ok(changes.iter().map(|change| change.counters.rows_written).sum())
 }

@@ -300,6 +300,25 @@ impl ChangeRow {
         )
     }
 
+    /// The change of a migration at `position`.
+    pub(crate) fn at(
+        conn: &Connection,
+        migration: &str,
+        position: usize,
+    ) -> Result<Option<Self>, DbError> {
+        let Some(table) = source(conn, "_dotfill_changes")? else { return Ok(None) };
+        let sql =
+            format!("SELECT {CHANGE_COLUMNS} FROM {table} WHERE migration = ?1 AND position = ?2");
+        Ok(conn.all("read a change", &sql, (migration, position), Self::from_row)?.pop())
+    }
+
+    /// The rows that the other changes of its migration have passed, and have in all.
+    pub(crate) fn rows_of_others(&self, conn: &Connection) -> Result<(u64, u64), DbError> {
+        let sql = "SELECT coalesce(sum(iif(filled, rows_total, rows_passed)), 0), coalesce(sum(rows_total), 0) \
+                   FROM _dotfill_changes WHERE migration = ?1 AND n <> ?2";
+        conn.query_row(sql, (&self.migration, self.n), |row| row.try_into()).doing("count rows")
+    }
+
     fn from_row(row: &Row<'_>) -> rusqlite::Result<Self> {
         let reads = serde_json::from_str(&row.get::<_, String>(19)?);
         let invalid =

@@ -153,12 +153,10 @@ pub(crate) fn run(
     let batched = Batched { pins, ..batched };
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
     let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
-    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
     let mut writer = Writer::new(
         runner,
         step,
         &batched,
-        changes,
         if is_whole { Source::Staged } else { Source::Ranges },
     )?;
     let reading = Reading::new(runner);
@@ -208,9 +206,7 @@ fn begin(
     let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
     let driver = batched.driver().map(|driver| driver.name.clone());
     let is_whole = needs_snapshot || batched.why_whole(runner.job.conn())?.is_some();
-    let change = ChangeRow::of(runner.job.conn(), id)?
-        .into_iter()
-        .find(|change| change.position == step.position);
+    let change = ChangeRow::at(runner.job.conn(), id, step.position)?;
     let mut change = change.ok_or(RunError::SchemaChanged)?;
     if change.counters.rows_written == 0 {
         let rows_total = batched
@@ -334,11 +330,8 @@ fn accept_correction(
     else {
         return Ok(());
     };
-    let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
-    let pass = changes
-        .iter()
-        .find(|change| change.position == step.position)
-        .and_then(|change| Writer::pass(step, batched, change, None));
+    let change = ChangeRow::at(runner.job.conn(), runner.job.id(), step.position)?;
+    let pass = change.and_then(|change| Writer::pass(step, batched, &change, None));
     runner.transact_drained(pass.as_ref(), |conn, ledger: &mut Ledger| {
         let key = Key::at(&position);
         if let Some(mark) = marks.get(conn, &key)? {

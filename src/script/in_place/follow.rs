@@ -15,7 +15,6 @@ use crate::db::application::quoted_text::with_strict_names;
 use crate::db::{self, DbError, Pick, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::state::ChangeRow;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
@@ -224,8 +223,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
             steps[..number].iter().rfind(is_same_table).map_or(0, |earlier| earlier.position + 1);
         enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
         runner.route(super::replicated::written(runner.job.conn(), step)?.is_some())?;
-        let changes = ChangeRow::of(runner.job.conn(), runner.job.id())?;
-        let mut writer = Writer::new(runner, step, batched, changes, Source::Followed)?;
+        let mut writer = Writer::new(runner, step, batched, Source::Followed)?;
         let condition = format!("follow BETWEEN {from} AND {}", step.position);
         is_behind |= verifying(runner, &mut writer, |runner, writer| {
             store_picked(runner, writer, reading, &condition, ROUNDS)

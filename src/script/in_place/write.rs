@@ -67,31 +67,22 @@ pub(crate) struct Writer<'w> {
     suspects: u64,
 }
 
-/// The rows that some statements have passed, and have in all.
-pub(crate) fn rows_of(changes: &[ChangeRow]) -> (u64, u64) {
-    let done = |change: &ChangeRow| {
-        if change.filled { change.rows_total } else { change.counters.rows_passed }
-    };
-    (changes.iter().map(done).sum(), changes.iter().map(|change| change.rows_total).sum())
-}
-
 impl<'w> Writer<'w> {
     pub fn new(
         runner: &Runner<'_, '_>,
         step: &'w Step,
         batched: &'w Batched,
-        changes: Vec<ChangeRow>,
         source: Source,
     ) -> Result<Self> {
-        let (own, others): (Vec<_>, Vec<_>) =
-            changes.into_iter().partition(|change| change.position == step.position);
-        let change = own.into_iter().next().ok_or(RunError::SchemaChanged)?;
+        let conn = runner.job.conn();
+        let change =
+            ChangeRow::at(conn, runner.job.id(), step.position)?.ok_or(RunError::SchemaChanged)?;
         let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
         Ok(Self {
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             feed: Feed::of(batched).filter(|_| !is_replicated),
-            others: rows_of(&others),
+            others: change.rows_of_others(conn)?,
             finds_collisions: batched.may_replace(),
             to_verify: None,
             evaluates_in_lock: false,
