@@ -259,3 +259,58 @@ fn many_updates_of_one_column_are_planned_in_little_time_and_memory() {
     scene.run();
     assert_eq!(scene.read("SELECT sum(n) FROM t"), (before + 95 * 40).to_string());
 }
+
+const FAMILY: &str = "CREATE TABLE u (id INTEGER PRIMARY KEY, n INT);
+    CREATE TABLE p (id INTEGER PRIMARY KEY, uid INT REFERENCES u, tags);
+    CREATE TABLE c (id INTEGER PRIMARY KEY, pid INT REFERENCES p);
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 600) INSERT INTO u SELECT i, 0 FROM n;
+    INSERT INTO p SELECT id, id, 0 FROM u; INSERT INTO c VALUES (1, 1);
+    CREATE VIEW v AS SELECT * FROM u;
+    CREATE TRIGGER v_update INSTEAD OF UPDATE ON v BEGIN UPDATE u SET n = new.n WHERE id = old.id; END;";
+
+fn atomic(sql: &str) -> Scene {
+    let mut scene = Scene::new(FAMILY, sql);
+    scene.options.sql.atomic = true;
+    scene
+}
+
+#[test]
+fn no_row_of_a_slice_cancels_the_violation_of_another() {
+    for sql in [
+        "UPDATE p SET uid = uid - 1 WHERE id < 3",
+        "DELETE FROM p WHERE id < 9",
+        "CREATE TABLE k (id INTEGER PRIMARY KEY, uid INT REFERENCES u); INSERT INTO k SELECT id, id FROM u;
+         INSERT OR REPLACE INTO k SELECT id, iif(id = 1, 0, id + 300) FROM u WHERE id < 9",
+    ] {
+        let scene = atomic(sql);
+        let error = scene.try_run().expect_err(sql).to_string();
+        assert!(error.contains("FOREIGN KEY"), "{sql}: {error}");
+        assert_eq!(scene.read("SELECT count(*) FROM pragma_foreign_key_check"), "0");
+    }
+}
+
+#[test]
+fn statements_that_slices_cannot_follow_still_run() {
+    let chain = "UPDATE u SET n = (SELECT count(*) FROM p WHERE uid = u.id) + n;
+                 UPDATE p SET tags = (SELECT n FROM u WHERE id = uid) % 7;";
+    for (sql, sum) in [("UPDATE v SET n = 1".to_owned(), "600"), (chain.repeat(16), "9600")] {
+        let scene = atomic(&sql);
+        scene.run();
+        assert_eq!(scene.read("SELECT sum(n) FROM u"), sum);
+    }
+}
+
+#[test]
+fn a_rollback_removes_a_new_constraint_before_it_restores_the_rows() {
+    for constraint in ["ALTER COLUMN n SET NOT NULL", "ADD CONSTRAINT filled CHECK (n IS NOT NULL)"]
+    {
+        let set_up = format!("{FAMILY} UPDATE u SET n = NULL WHERE id = 7");
+        let scene = Scene::new(
+            &set_up,
+            &format!("UPDATE u SET n = 1 WHERE n IS NULL; ALTER TABLE u {constraint}"),
+        );
+        scene.run();
+        scene.rollback();
+        assert_eq!(scene.read("SELECT id FROM u WHERE n IS NULL"), "7");
+    }
+}

@@ -311,7 +311,10 @@ pub(crate) fn change_schema(
     let created =
         created.map(|name| Ddl::Create { kind: "table".to_owned(), name: name.to_owned() });
     let Some(ddl) = created.as_ref().or(step.ddl()) else { return Ok(()) };
-    let mut inverse = Inverse::of(conn, ddl)?;
+    let mut inverse = match Inverse::of_constraint(conn, ddl, &step.sql)? {
+        None => Inverse::of(conn, ddl)?,
+        known => known,
+    };
     if step.is_effective
         && ledger.note_schema_change(ddl, step.statement.line, ledger.last_record(conn)?)
     {

@@ -100,6 +100,27 @@ impl Inverse {
         })
     }
 
+    /// What will remove the constraint that `sql` adds, if it can be named. The old rows may not meet it.
+    pub fn of_constraint(conn: &Connection, ddl: &Ddl, sql: &str) -> Result<Option<Self>, DbError> {
+        let (Ddl::Alter { table }, Ok(tokens)) = (ddl, Tokens::new(sql)) else { return Ok(None) };
+        let at = tokens.qualified_name(2).1;
+        let (named, altered) = (tokens.skip(at, "add constraint"), tokens.skip(at, "alter"));
+        let removal = if named > at {
+            format!("DROP CONSTRAINT {}", ident(&tokens.name(named)))
+        } else {
+            let column = tokens.skip(altered, "column");
+            let is_nullable = "SELECT 1 FROM pragma_table_info(?1) WHERE name = ?2 COLLATE NOCASE AND NOT \"notnull\"";
+            let name = tokens.name(column);
+            if !tokens.is(column + 1, "set")
+                || !conn.has("read the schema", is_nullable, (table, &name))?
+            {
+                return Ok(None);
+            }
+            format!("ALTER COLUMN {} DROP NOT NULL", ident(&name))
+        };
+        Ok(Some(Self::Execute(vec![format!("ALTER TABLE {} {removal}", ident(table))])))
+    }
+
     /// Creates `table` again, empty, with its indexes and triggers: earlier records of the undo log expect them.
     pub fn creating(conn: &Connection, table: &str) -> Result<Self, DbError> {
         let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND tbl_name = ?1 COLLATE NOCASE \

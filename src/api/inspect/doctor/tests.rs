@@ -304,7 +304,7 @@ struct Holder(Child, Lines<BufReader<ChildStdout>>);
 impl Holder {
     fn start(case: &Case, sql: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().expect("this test"))
-            .args(["--exact", "watch::doctor::tests::the_other_process", "--nocapture"])
+            .args(["--exact", "api::inspect::doctor::tests::the_other_process", "--nocapture"])
             .env(HOLD, format!("{}\n{sql}", case.db().display()))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

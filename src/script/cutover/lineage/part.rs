@@ -11,6 +11,8 @@ use super::value::{Collation, Value};
 
 /// The most nodes of one part. A chain of statements can double them at each step.
 const NODES_MAX: usize = 64;
+/// The longest chain of nodes. Each nests a subquery, and `SQLite` limits the depth of an expression.
+const DEPTH_MAX: usize = 12;
 
 /// Why a statement cannot be traced row by row.
 #[derive(Debug)]
@@ -212,7 +214,12 @@ impl Part {
         if let Some(at) = self.nodes.iter().position(|other| *other == node) {
             return Ok(at);
         }
-        if self.nodes.len() == NODES_MAX {
+        let above = |anchor: &Anchor| match anchor {
+            Anchor::Node(at) => Some(self.nodes[*at].anchor),
+            Anchor::Root | Anchor::Everywhere => None,
+        };
+        let depth = std::iter::successors(Some(node.anchor), above).count();
+        if self.nodes.len() == NODES_MAX || depth > DEPTH_MAX {
             return Err(Opaque("it depends on other rows in too many ways"));
         }
         self.nodes.push(node);

@@ -280,6 +280,9 @@ impl<'a> Tracer<'a> {
                 self.link_parents(&parent, rows, shape.columns.len(), parent.object == object)?;
             }
         }
+        if !matches!(event, Event::Delete) || self.may_violate(object, shape)? {
+            self.link_former_parents(object, shape, event, rows)?;
+        }
         for child in self.references(object, shape, false)? {
             if (matches!(event, Event::Delete) || event.sets_any(&child.own))
                 && child.action(event) == Action::Check
@@ -296,6 +299,30 @@ impl<'a> Tracer<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Makes rows that are removed, or get another parent, depend on the parent that they had. `SQLite` only counts
+    /// violations, and takes a row whose parent is missing from a slice for one that is being repaired.
+    pub(super) fn link_former_parents(
+        &mut self,
+        object: usize,
+        shape: &Shape,
+        event: &Event,
+        rows: &mut [Part],
+    ) -> Result<(), Opaque> {
+        for parent in self.references(object, shape, true)? {
+            if matches!(event, Event::Delete) || event.sets_any(&parent.own) {
+                self.link_parents(&parent, rows, 0, parent.object == object)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the statement can violate a foreign key while it deletes rows of `object`.
+    fn may_violate(&mut self, object: usize, shape: &Shape) -> Result<bool, Opaque> {
+        Ok(self.statement.any_defers_keys
+            || self.statement.will_write.len() > 1
+            || !self.references(object, shape, false)?.is_empty())
     }
 
     /// Makes `rows`, whose values begin at number `first`, depend on their parents.

@@ -46,6 +46,8 @@ pub(super) struct Current {
     pub checks_keys: bool,
     /// Whether any statement of the file does.
     pub any_checks_keys: bool,
+    /// Whether a violation may last from one statement of the file to another.
+    pub any_defers_keys: bool,
     pub is_temporary: bool,
     /// Whether no later statement can tell which hidden rowids its rows get.
     pub may_keep_rowids: bool,
@@ -97,6 +99,7 @@ impl Tracer<'_> {
         let new = |sql: String| Current {
             checks_keys: step.statement.foreign_keys,
             any_checks_keys: steps.iter().any(|step| step.statement.foreign_keys),
+            any_defers_keys: steps.iter().any(|step| step.prefers_one_transaction),
             is_temporary: step.statement.temporary == crate::migration::script::Temporary::Target,
             sql,
             ..Current::default()
@@ -243,6 +246,10 @@ impl Tracer<'_> {
             self.used.extend([Use::Trigger, Use::View].map(|used| used(name.to_ascii_lowercase())));
         }
         let (mut all, target) = (Part::default(), cut(&self.statement.sql).table);
+        if db::definition(&self.scratch, "view", &target)?.is_some() {
+            self.statement.rows.obstacle =
+                Some(format!("it writes through view {}", ident(&target)));
+        }
         // Whatever it writes may come from a column's default or from a trigger.
         self.statement.is_volatile = true;
         for &at in reads.union(writes) {

@@ -487,6 +487,9 @@ impl<'a> Tracer<'a> {
         {
             return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
         }
+        if is_deleting {
+            self.link_former_parents(target.object, shape, &Event::Delete, parts)?;
+        }
         let mut linking = 0;
         for key in &shape.unique_keys {
             let key = key.as_ref().ok_or(Opaque(
