@@ -217,7 +217,7 @@ impl Undo {
         let created = records
             .into_iter()
             .filter_map(|(position, data)| Some((position, serde_json::from_slice(&data).ok()?)));
-        let created = created.filter(|(_, inverse)| matches!(inverse, Inverse::Drop { kind, .. } if kind == "index" || kind == "trigger"));
+        let created = created.filter(|(_, inverse): &(usize, Inverse)| inverse.frees_rows());
         let has_former = passes.iter().any(|pass| pass.former.is_some());
         let needed = ledger
             .cutover

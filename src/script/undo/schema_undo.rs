@@ -121,6 +121,17 @@ impl Inverse {
         Ok(Some(Self::Execute(vec![format!("ALTER TABLE {} {removal}", ident(table))])))
     }
 
+    /// Whether it removes something that can refuse old rows or react to them. It may be applied twice.
+    pub fn frees_rows(&self) -> bool {
+        matches!(self, Self::Drop { kind, .. } if kind == "index" || kind == "trigger")
+            || self.drops_constraint()
+    }
+
+    fn drops_constraint(&self) -> bool {
+        let drops = |tokens: Tokens<'_>| tokens.is(0, "alter") && tokens.is_any(3, "drop alter");
+        matches!(self, Self::Execute(all) if all.len() == 1 && Tokens::new(&all[0]).is_ok_and(drops))
+    }
+
     /// Creates `table` again, empty, with its indexes and triggers: earlier records of the undo log expect them.
     pub fn creating(conn: &Connection, table: &str) -> Result<Self, DbError> {
         let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND tbl_name = ?1 COLLATE NOCASE \
@@ -231,6 +242,9 @@ impl Inverse {
         }
         match done {
             Ok(()) => Ok(Applied::Done),
+            Err(error) if self.drops_constraint() && plain(&error).starts_with("no such") => {
+                Ok(Applied::Done)
+            }
             Err(error) if db::is_row_error(&error) => {
                 Ok(Applied::Failed(format!("{what}: {}", plain(&error))))
             }
