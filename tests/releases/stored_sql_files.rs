@@ -13,7 +13,7 @@ const INDEXES: &str = "SELECT name FROM pragma_index_list('people')";
 fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     for release in &RELEASES[2..] {
         let scene = Scene::stored(release, name);
-        scene.done("status");
+        scene.ends(if name.ends_with("half") { 4 } else { 0 }, "status");
         test(&scene);
         scene.done(&format!("forget {id}"));
         assert_eq!(scene.rows(OURS), "", "{release}/{name}");
