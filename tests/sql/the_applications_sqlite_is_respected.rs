@@ -73,9 +73,10 @@ fn every_way_to_write_such_an_index_is_refused() {
 
 #[test]
 fn a_copy_of_a_table_writes_all_of_its_indexes() {
-    for (term, cause) in [("round(price, 2)", "round()"), ("sha3(note)", "sha3")] {
+    // Without the function the locked way is left, which `--max-lock` rules out.
+    for (term, code, cause) in [("round(price, 2)", 2, "round()"), ("sha3(note)", 6, "sha3")] {
         let program = with(&format!("CREATE INDEX i ON t ({term})"), "UPDATE t SET n = 0");
-        program.refuses("plan", &format!("m.sql --atomic --max-lock 0s {OLD}"), &[cause]);
+        program.ends(code, &format!("plan m.sql --atomic --max-lock 0s {OLD}")).says(&[cause]);
         program.ends(0, "run m.sql");
         assert_eq!(program.ask("SELECT sum(n) FROM t; PRAGMA integrity_check"), "0\nok");
     }
