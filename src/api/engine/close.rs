@@ -36,7 +36,7 @@ pub struct CloseReport {
 /// Closes a migration permanently: derives its dirty rows, verifies all rows, and stops following.
 ///
 /// # Errors
-/// [`RunError`]. The migration then goes on following, and the same call can be repeated.
+/// [`RunError`](super::RunError). The migration then goes on following, and the same call can be repeated.
 pub fn close(
     db: &Path,
     migration: &Migration,

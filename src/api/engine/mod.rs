@@ -1,5 +1,5 @@
 //! The commands that applications call. `run`, `verify`, `close` and `rollback` go to the migration's engine
-//! ([`choice`]); the other commands are only named here.
+//! (`choice`); the other commands are only named here.
 
 mod attach;
 mod attest;

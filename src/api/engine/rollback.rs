@@ -73,7 +73,7 @@ fn kept_columns(conn: &Connection, id: &str) -> Result<Vec<KeptColumn>> {
 /// columns kept, our triggers dropped.
 ///
 /// # Errors
-/// [`RunError`]; the same call continues.
+/// [`RunError`](super::RunError); the same call continues.
 pub fn rollback(
     db: &Path,
     migration: &Migration,

@@ -59,7 +59,7 @@ pub struct Plan {
     /// The indexes, in the order in which they are built.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub indexes: Vec<IndexPlan>,
-    /// The statements of a SQL file, which [`crate::derived::plan()`] adds.
+    /// The statements of a SQL file, which `plan` adds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub script: Option<super::ScriptPlan>,
     /// What the application needs in order to keep working meanwhile.
