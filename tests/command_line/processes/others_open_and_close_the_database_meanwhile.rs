@@ -10,7 +10,10 @@ fn nothing_of_theirs_is_lost() {
     let folder = Folder::with_rows(20_000);
     let running = folder.start("run", &["--rows-per-second", "10000", "--json"]);
     eventually("the run has begun", || folder.status()["percent"].as_f64() > Some(0.0));
-    if let Ok(locks) = std::fs::read_to_string("/proc/locks") {
+    // Not /proc/locks, which skips and repeats lines while other processes change their locks.
+    if let Ok(files) = std::fs::read_dir(format!("/proc/{}/fdinfo", running.id())) {
+        let locks: String =
+            files.flatten().filter_map(|file| std::fs::read_to_string(file.path()).ok()).collect();
         let inode = std::fs::metadata(folder.path("t.db")).unwrap().ino();
         let ours = |line: &&str| {
             line.contains(&format!(" READ {} ", running.id()))
