@@ -28,6 +28,7 @@ mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
 pub(crate) mod replace;
+pub(crate) mod size;
 mod split;
 mod sql;
 pub(crate) mod sql_tokens;

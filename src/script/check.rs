@@ -11,6 +11,7 @@ use super::conflicts::rules::RowStates;
 use super::conflicts::write_log::WriteLog;
 use super::in_place::follow;
 use super::ledger::Ledger;
+use super::locked::deadline::until_cancelled;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::quote::ident;
@@ -20,18 +21,28 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
 use crate::job::options::RunOptions;
+use crate::job::progress::listen;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 
+/// What the check before a run has found out.
+#[derive(Default)]
+pub(crate) struct Checked {
+    pub warnings: Vec<String>,
+    /// The plan of a cut-over, which the run need not make again.
+    pub(super) survey: Option<super::cutover::Survey>,
+}
+
 /// Refuses a file that cannot run on this database, or cannot continue there. Writes nothing.
-/// Returns the warnings about it.
-pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
+pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> Result<Checked> {
     let conn = reader(db)?;
-    let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-    let (_, steps, _) = judge(&snapshot, &mut None, migration, options)?;
-    let mut warnings = super::application::warnings(migration, &steps);
-    warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
-    Ok(warnings)
+    until_cancelled(&conn, &options.cancel, "checking the file", || {
+        let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
+        let (_, steps, choice) = judge(&snapshot, &mut None, migration, options)?;
+        let mut warnings = super::application::warnings(migration, &steps);
+        warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
+        Ok(Checked { warnings, survey: choice.survey })
+    })
 }
 
 /// Where a file stands, the statements that are left, and their way. `schema` is an empty database with the schema that earlier files
@@ -52,6 +63,7 @@ pub(super) fn judge(
         Some(schema) => schema,
         None => schema.insert(exact_scratch(conn, &equipment)?),
     };
+    listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
     check_is_free(conn, migration, &steps)?;
@@ -63,7 +75,8 @@ pub(super) fn judge(
     if options.follows_rows() || ledger.follows {
         follow::check(migration)?;
     }
-    let choice = super::way::choose((conn, found.as_ref()), migration, &ledger, &steps, options)?;
+    let choice =
+        super::way::choose((conn, found.as_ref()), migration, &ledger, &steps, options, None)?;
     if choice.way == super::way::Way::InPlace && found.is_none() {
         super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
     }

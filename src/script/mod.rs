@@ -37,7 +37,7 @@ mod warning;
 mod way;
 
 pub(crate) use analyse::calls::bottleneck;
-pub(crate) use check::{check, check_unedited};
+pub(crate) use check::{Checked, check, check_unedited};
 pub use conflicts::left::{LeftRow, rows_left};
 pub(crate) use end::{close, forget, record_as_closed, why_only_forget};
 pub(crate) use in_place::follow::{has_pending_rows, is_followed};

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
-use super::check::{check_intact, start};
+use super::check::{Checked, check_intact, start};
 use super::conflicts::rules::{Pass, RowStates, drain_all};
 use super::conflicts::write_log;
 use super::in_place::replicated::Route;
@@ -128,13 +128,13 @@ impl<'r, 'a> Runner<'r, 'a> {
     }
 
     /// Runs the statements that are left, and records that the file is verified.
-    fn run_statements(&mut self) -> Result<()> {
+    fn run_statements(&mut self, surveyed: Option<cutover::Survey>) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
         let mut scratch = scratch(self.job.conn(), &ledger.equipment(self.job.options))?;
         let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
         let (conn, options) = (self.job.conn(), self.job.options);
-        let choice = way::choose((conn, None), migration, ledger, &steps, options)?;
+        let choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
         if !steps.is_empty() {
             self.ledger.way = self
                 .ledger
@@ -284,14 +284,14 @@ impl<'a> AsMut<Job<'a>> for Runner<'_, 'a> {
 }
 
 /// Runs a SQL file under its lease: then follows or closes it, where the options ask for that.
-pub(crate) fn run(job: &mut Job<'_>, rows_written: &mut u64) -> Result<()> {
+pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u64) -> Result<()> {
     if statements(job.migration).is_empty() {
         job.monitor.warn(&format!("{} has no statement to run", job.migration.path.display()));
     }
     let Some(ledger) = start(job)? else { return Ok(()) };
     let mut runner = Runner::new(job, ledger)?;
     let done = runner.retry_on_schema_change(|runner| {
-        runner.run_statements()?;
+        runner.run_statements(checked.survey.take())?;
         follow::catch_up(runner, runner.job.options.follow && runner.ledger.follows)?;
         match runner.job.options {
             options if options.close => end::close_verified(runner),

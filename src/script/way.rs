@@ -141,12 +141,14 @@ fn forced_in_place<'s>(
 
 /// Chooses the way of `steps`, which are the ledger's next statements. `schema` is an empty database with the schema
 /// that they find, if that is not the one of `conn`. Refuses a way that cannot be taken now.
+/// `earlier` is a survey that this run has already made.
 pub(crate) fn choose(
     (conn, schema): (&Connection, Option<&Connection>),
     migration: &Migration,
     ledger: &Ledger,
     steps: &[Step],
     options: &RunOptions,
+    earlier: Option<Survey>,
 ) -> Result<Choice> {
     let refusal =
         |step: &Step, problem: String| Err(refused(migration, &step.statement, Refusal(problem)));
@@ -215,9 +217,11 @@ pub(crate) fn choose(
     if let Some(step) = steps.iter().find(|step| step.is_locked_only()) {
         return locks(step, "it writes sqlite_schema".to_owned());
     }
-    let survey = match Survey::new((conn, schema), ledger, steps, options) {
+    let survey = match Survey::new((conn, schema), ledger, steps, options, earlier) {
         Err(RunError::Db(error @ DbError::Sql { .. }))
-            if !error.is_of_file() && !error.is_busy() =>
+            if !error.is_of_file()
+                && !error.is_busy()
+                && !locked::deadline::is_cancelled(&options.cancel) =>
         {
             return locks(first, format!("the file cannot run on a copy ({error})"));
         }

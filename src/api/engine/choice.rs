@@ -26,6 +26,10 @@ pub(super) struct Call<'a, Options = RunOptions> {
     pub monitor: &'a dyn Monitor,
 }
 
+/// What the first step of a run has found out, so that the second need not repeat it.
+#[derive(Default)]
+pub(super) struct Findings(pub crate::script::Checked);
+
 /// What the commands need of an engine.
 pub(super) trait Engine {
     /// Refuses an option that this engine lacks.
@@ -44,14 +48,20 @@ pub(super) trait Engine {
         Ok(())
     }
 
-    /// The first step of a run: refuses it, or completes it where that needs no lease. `None` leads to [`Self::run`].
-    fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>>;
+    /// The first step of a run: refuses it, or completes it where that needs no lease. `None` leads to [`Self::run`],
+    /// which gets `findings`.
+    fn run_without_lease(
+        &self,
+        call: Call<'_>,
+        findings: &mut Findings,
+    ) -> Result<Option<RunReport>>;
 
     /// Claims the lease, and runs the migration until it is verified.
     fn run<'a>(
         &self,
         job: Unclaimed<'a>,
         claiming: Claiming,
+        findings: Findings,
         monitor: &'a dyn Monitor,
     ) -> Result<RunReport>;
 

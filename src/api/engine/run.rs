@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::attach::{Ended, Waiting, looking, stopped, told};
 use super::attest;
-use super::choice::{Call, engine_of};
+use super::choice::{Call, Findings, engine_of};
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::job::claim::Claiming;
@@ -46,7 +46,10 @@ pub fn run(
     engine.check_options(migration, options)?;
     engine.reconcile(Call { db, migration, options, monitor })?;
     let options = &begin_again_after_rollback(db, migration, options)?;
-    if let Some(report) = engine.run_without_lease(Call { db, migration, options, monitor })? {
+    let mut findings = Findings::default();
+    if let Some(report) =
+        engine.run_without_lease(Call { db, migration, options, monitor }, &mut findings)?
+    {
         return Ok(report);
     }
     // What is settled is told also of a file that cannot be written.
@@ -66,7 +69,9 @@ pub fn run(
     loop {
         let opened = conn.take().map_or_else(|| session::open(db), Ok).map_err(RunError::from);
         let job = opened.and_then(|conn| Unclaimed::with_connection(conn, db, migration, &options));
-        match job.and_then(|job| engine.run(job, claiming, monitor)) {
+        // After a wait or a change of the schema, the findings are out of date.
+        let findings = std::mem::take(&mut findings);
+        match job.and_then(|job| engine.run(job, claiming, findings, monitor)) {
             // The table is looked at again, and triggers that went with an old one are put back.
             Err(RunError::Altered { table, .. }) if altered < ALTERED_MAX => {
                 monitor.warn(&format!("table {table} was altered: reading its definition again"));

@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
-use super::choice::{Call, Engine};
+use super::choice::{Call, Engine, Findings};
 use super::{CloseReport, RollbackReport, close, rollback};
 use crate::db::make_durable;
 use crate::derived::plan::{self, Plan, PlanOptions};
 use crate::job::claim::Claiming;
-use crate::job::error::{Result, apart};
+use crate::job::error::{Result, RunError, Stop, apart};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
@@ -26,7 +26,7 @@ pub(super) struct ScriptEngine;
 
 impl Engine for ScriptEngine {
     fn check(&self, db: &Path, migration: &Migration, options: &RunOptions) -> Result<Vec<String>> {
-        script::check(db, migration, options)
+        Ok(script::check(db, migration, options)?.warnings)
     }
 
     fn plan(&self, call: Call<'_>, options: &PlanOptions) -> Result<Plan> {
@@ -38,9 +38,20 @@ impl Engine for ScriptEngine {
         super::history::reconcile(call.db, call.migration, call.options)
     }
 
-    fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>> {
-        for warning in script::check(call.db, call.migration, call.options)? {
-            call.monitor.warn(&warning);
+    fn run_without_lease(
+        &self,
+        call: Call<'_>,
+        findings: &mut Findings,
+    ) -> Result<Option<RunReport>> {
+        findings.0 = match script::check(call.db, call.migration, call.options) {
+            Err(RunError::Interrupted { .. }) => {
+                let report = super::attach::stopped(call.db, call.migration, &Stop::Interrupted)?;
+                return Ok(Some(RunReport { attached: false, ..report }));
+            }
+            checked => checked?,
+        };
+        for warning in &findings.0.warnings {
+            call.monitor.warn(warning);
         }
         script::take_over(call.db, call.migration, call.options)?;
         Ok(None)
@@ -50,6 +61,7 @@ impl Engine for ScriptEngine {
         &self,
         job: Unclaimed<'a>,
         claiming: Claiming,
+        findings: Findings,
         monitor: &'a dyn Monitor,
     ) -> Result<RunReport> {
         let mut job = job.claim(claiming, Start::default(), monitor)?;
@@ -60,13 +72,14 @@ impl Engine for ScriptEngine {
                     && row.digest == job.migration.digest
             })
         });
-        let result = apart(script::run(&mut job, &mut report.rows_written)).and_then(|done| {
-            script::report(job.conn(), job.migration, &mut report)?;
-            if let Some(script) = &mut report.script {
-                script.ran_earlier = was_finished && report.rows_written == 0;
-            }
-            Ok((report, done.err()))
-        });
+        let result =
+            apart(script::run(&mut job, findings.0, &mut report.rows_written)).and_then(|done| {
+                script::report(job.conn(), job.migration, &mut report)?;
+                if let Some(script) = &mut report.script {
+                    script.ran_earlier = was_finished && report.rows_written == 0;
+                }
+                Ok((report, done.err()))
+            });
         job.end_run(result)
     }
 

@@ -22,7 +22,8 @@ pub(in crate::cli) fn plan_in_order(
     options: &RunOptions,
 ) -> Result<Vec<Result<ScriptPlan, Failure>>, Failure> {
     let is_exact = context.get::<bool>("exact").unwrap_or(false);
-    let options = &RunOptions { functions: context.functions.clone(), ..options.clone() };
+    let (functions, cancel) = (context.functions.clone(), context.cancel.clone());
+    let options = &RunOptions { functions, cancel, ..options.clone() };
     let plans = crate::script::plan_in_order(&context.db, migrations, options, is_exact)?;
     if let Some(warning) = litestream_warning(&db::open(&context.db, db::Access::Read)?)? {
         log::warn!("{warning}");

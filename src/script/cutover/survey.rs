@@ -1,13 +1,16 @@
 //! What a cut-over would do, and whether it can run now. Writes nothing.
 
+use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use rusqlite::Connection;
 
 use super::lineage::{Role, Sizes};
 use super::plan::{Input, Plan, SMALL_ROWS_MAX};
-use crate::db::quote::{ident, list, text};
-use crate::db::{DbError, Sql};
+use crate::db::application::Definition;
+use crate::db::quote::ident;
+use crate::db::{DbError, Sql, size, used_bytes};
 use crate::function::{AskOptions, Remembered};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
@@ -16,6 +19,11 @@ use crate::script::ledger::Ledger;
 
 /// The room for the WAL that copies need, unless they are smaller.
 const WAL_BYTES: u64 = 64 << 20;
+
+/// The disk that copies of `bytes` need.
+fn with_wal(bytes: u64) -> u64 {
+    bytes + bytes.min(WAL_BYTES)
+}
 
 /// The size of the copies that need `disk_bytes`.
 pub(super) fn without_wal(disk_bytes: u64) -> u64 {
@@ -27,27 +35,58 @@ pub(crate) struct Survey {
     pub plan: Plan,
     pub(super) sizes: Sizes,
     pub(super) functions: Remembered,
+    basis: Option<Basis>,
+    disk_bytes: Cell<Option<u64>>,
+}
+
+/// What a survey was made from.
+#[derive(PartialEq)]
+struct Basis {
+    schema: Vec<Definition>,
+    statements: Vec<String>,
+    small: u64,
+    /// The sizes that an earlier run has recorded.
+    sizes: Sizes,
 }
 
 impl Survey {
     /// Plans `steps` as the cut-over that `ledger` has begun, if it has begun one. `schema` is as in [`Input`].
+    /// Returns the `earlier` survey of this run if nothing has changed that it depends on.
     pub fn new(
-        live: (&Connection, Option<&Connection>),
+        (live, schema): (&Connection, Option<&Connection>),
         ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,
+        earlier: Option<Self>,
     ) -> Result<Self> {
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
         let mut sizes = begun.map(|state| state.sizes.clone()).unwrap_or_default();
         let small =
             begun.map_or(SMALL_ROWS_MAX.min(options.tuning.batch_rows_max), |state| state.small);
-        // A table that was small when the cut-over began may be too large for the switch by now.
-        sizes.retain(|table, rows| {
+        // A table that was small when it was counted may be too large for the switch by now.
+        let is_current = |table: &String, rows: u64| {
             let sql =
                 format!("SELECT 1 FROM {} LIMIT 1 OFFSET {}", ident(table), 10 * SMALL_ROWS_MAX);
-            *rows > small || live.0.has("count rows", &sql, []).is_ok_and(|has_grown| !has_grown)
+            rows > small || live.has("count rows", &sql, []).is_ok_and(|has_grown| !has_grown)
+        };
+        sizes.retain(|table, rows| is_current(table, *rows));
+        let basis = Some(Basis {
+            schema: Definition::all(schema.unwrap_or(live))?,
+            statements: steps.iter().map(|step| step.sql.clone()).collect(),
+            small,
+            sizes: sizes.clone(),
         });
-        Self::with(live, ledger, steps, options, (small, sizes))
+        let holds = |earlier: &Self| {
+            earlier.basis == basis
+                && earlier.sizes.iter().all(|(name, rows)| is_current(name, *rows))
+        };
+        match earlier.filter(holds) {
+            Some(earlier) => Ok(earlier),
+            None => Ok(Self {
+                basis,
+                ..Self::with((live, schema), ledger, steps, options, (small, sizes))?
+            }),
+        }
     }
 
     /// Plans `steps` so that every statement runs in slices, where a failing row can be named or skipped.
@@ -75,7 +114,8 @@ impl Survey {
         let (functions, equipment) =
             (options.functions.remembering(asking), ledger.equipment(options));
         let input = Input { live, schema, steps, equipment: &equipment, functions: &functions };
-        Ok(Self { plan: Plan::new(&input, small, &mut sizes)?, sizes, functions })
+        let plan = Plan::new(&input, small, &mut sizes)?;
+        Ok(Self { plan, sizes, functions, basis: None, disk_bytes: Cell::new(None) })
     }
 
     /// Why the copies may never have every write, and the step that is to blame.
@@ -101,9 +141,14 @@ impl Survey {
         replaced.filter_map(|at| plan.objects[at].former_name.as_deref()).collect()
     }
 
-    /// The disk that the copies and their indexes need, about. Reads the inner pages of their sources.
+    /// The disk that the copies and their indexes need, about. Reads a few pages of each table, once.
     pub fn disk_bytes(&self, conn: &Connection) -> Result<u64, DbError> {
-        let (plan, what) = (&self.plan, "weigh the tables");
+        self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::estimated), Ok)
+    }
+
+    /// For each copy and each new index, its source tables, and the multiple of their size that it needs in quarters.
+    fn weights(&self) -> impl Iterator<Item = (Vec<&str>, u64)> {
+        let plan = &self.plan;
         let prebuilt =
             plan.prebuilt.iter().map(|one| (vec![plan.sources[one.source].table.name.as_str()], 1));
         // A copy that is computed whole also needs a temporary file, with its sources and itself.
@@ -111,19 +156,27 @@ impl Survey {
             .copies
             .iter()
             .map(|copy| (plan.roots_of(copy), if copy.flow.keeps_keys { 4 } else { 12 }));
-        let mut bytes = 0;
-        for (tables, quarters) in copies.chain(prebuilt) {
-            let tables = list(tables.into_iter().map(text));
-            let trees = format!(
-                "SELECT name FROM sqlite_schema WHERE tbl_name COLLATE NOCASE IN ({tables}) AND rootpage > 0"
-            );
-            for tree in conn.all(what, &trees, [], |row| row.get::<_, String>(0))? {
-                let sql = "SELECT coalesce(sum(pgsize), 0) FROM dbstat WHERE aggregate = TRUE AND name = ?1";
-                bytes += conn.value::<u64>(what, sql, [tree])? * quarters / 4;
+        copies.chain(prebuilt)
+    }
+
+    fn weigh(
+        &self,
+        conn: &Connection,
+        measure: fn(&Connection, &[String]) -> Result<Vec<u64>, DbError>,
+    ) -> Result<u64, DbError> {
+        let mut trees: BTreeMap<String, u64> = BTreeMap::new();
+        for (tables, quarters) in self.weights() {
+            for table in tables {
+                for tree in size::trees_of(conn, table)? {
+                    *trees.entry(tree).or_default() += quarters;
+                }
             }
         }
-        // And room for the WAL.
-        Ok(bytes + bytes.min(WAL_BYTES))
+        let sizes = measure(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
+        let bytes = sizes.iter().zip(trees.values()).map(|(bytes, quarters)| bytes * quarters / 4);
+        let bytes = with_wal(bytes.sum());
+        self.disk_bytes.set(Some(bytes));
+        Ok(bytes)
     }
 
     /// Why the cut-over cannot begin now, with the remedy.
@@ -152,11 +205,12 @@ impl Survey {
         let page_bytes: u64 = conn.setting("page_size")?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize)
             + page_bytes * conn.setting::<u64>("freelist_count")?;
-        let copies = (self.plan.copies.len() + self.plan.prebuilt.len()) as u64;
-        if free / 4 / copies.max(1) > page_bytes * conn.setting::<u64>("page_count")? {
+        let quarters: u64 = self.weights().map(|(_, quarters)| quarters).sum();
+        if free >= with_wal(used_bytes(conn)? * quarters / 4) {
             return Ok(None);
         }
-        let need = self.disk_bytes(conn)?;
+        // A refusal does not rest on a sample.
+        let need = self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::exact), Ok)?;
         Ok((free < need).then(|| {
             format!(
                 "its copies need about {need} bytes of disk, and {free} are free; free some space"

@@ -137,7 +137,7 @@ fn survey(
     (group, copy): (&[Step], &Step),
     options: &RunOptions,
 ) -> Result<Survey> {
-    let survey = Survey::new((conn, None), ledger, group, options)?;
+    let survey = Survey::new((conn, None), ledger, group, options, None)?;
     match survey
         .plan
         .obstacle

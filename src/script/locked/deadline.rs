@@ -1,10 +1,12 @@
-//! Interrupts the statements of a connection once they have taken too long.
+//! Interrupts the statements of a connection once they have taken too long, or at a signal.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
+
+use crate::job::error::{Result, RunError};
 
 /// How often the watching thread looks at the flag, and repeats an interruption: `SQLite` forgets one that arrives
 /// between two statements.
@@ -39,4 +41,16 @@ pub(crate) fn within<T>(
         done
     });
     (done, began.elapsed() >= limit)
+}
+
+/// Does `work`, which only reads. Once `cancel` is set, its statements fail and the result is [`RunError::Interrupted`].
+/// A progress handler would not do: `count(*)` is a single instruction.
+pub(crate) fn until_cancelled<T>(
+    conn: &Connection,
+    cancel: &AtomicBool,
+    doing: &'static str,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let (done, _) = within(conn, Some(Duration::MAX), cancel, work);
+    if is_cancelled(cancel) { Err(RunError::Interrupted { doing }) } else { done }
 }

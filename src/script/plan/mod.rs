@@ -22,6 +22,7 @@ use super::check::judge;
 use super::in_place::propose::row_error;
 use super::in_place::replicated;
 use super::ledger::Ledger;
+use super::locked::deadline::{is_cancelled, until_cancelled};
 use super::locked::{counts, estimate};
 use super::plan::sample::Sample;
 use super::warning::Concern;
@@ -33,6 +34,7 @@ use crate::db::{self, DbError, Table, used_bytes};
 use crate::derived::plan::{SampleRow, ScriptPlan, StatementPlan, Warning};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::progress::listen;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement, Temporary};
 
@@ -58,9 +60,22 @@ pub(crate) fn plan_in_order(
     options: &RunOptions,
     is_exact: bool,
 ) -> Result<Vec<Result<ScriptPlan>>> {
-    let (conn, mut schema, mut files, mut refusal) = (reader(db)?, None, Vec::new(), None);
+    let conn = reader(db)?;
+    until_cancelled(&conn, &options.cancel, "planning", || {
+        plan_each(&conn, db, migrations, options, is_exact)
+    })
+}
+
+fn plan_each(
+    conn: &Connection,
+    db: &Path,
+    migrations: &[&Migration],
+    options: &RunOptions,
+    is_exact: bool,
+) -> Result<Vec<Result<ScriptPlan>>> {
+    let (mut schema, mut files, mut refusal) = (None, Vec::new(), None);
     for migration in migrations {
-        match judge(&conn, &mut schema, migration, options) {
+        match judge(conn, &mut schema, migration, options) {
             Ok(file) => files.push(file),
             Err(error) => {
                 refusal = Some(error);
@@ -71,13 +86,14 @@ pub(crate) fn plan_in_order(
     let mut plans = Vec::new();
     if let Some((first, ..)) = files.first() {
         let steps: Vec<&Step> = files.iter().flat_map(|(_, steps, _)| steps).collect();
-        let mut sample = Sample::take(&conn, db, &steps, &first.equipment(options), is_exact)?;
-        let schema = scratch(&conn, &first.equipment(options))?;
+        let mut sample = Sample::take(conn, db, &steps, &first.equipment(options), is_exact)?;
+        let mut schema = scratch(conn, &first.equipment(options))?;
+        listen(&mut sample.conn, Some(&options.cancel))?;
+        listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {
             let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
-            let planned = plan_file(&conn, &mut sample, (ledger, &steps, choice.way), options);
-            let tried =
-                way::Tried { conn: &conn, migration, steps: &steps, options, on_empty_tables };
+            let planned = plan_file(conn, &mut sample, (ledger, &steps, choice.way), options);
+            let tried = way::Tried { conn, migration, steps: &steps, options, on_empty_tables };
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&choice, &mut plan)?;
                 plan.warnings.extend(reviewed);
@@ -107,6 +123,9 @@ fn plan_file(
     let locks = estimated_locks(conn, steps)?;
     let mut edits = SchemaEdits::default();
     for (step, lock) in steps.iter().zip(locks) {
+        if is_cancelled(&options.cancel) {
+            return Err(RunError::Interrupted { doing: "planning" });
+        }
         let mut planned = describe(step);
         edits.before(&sample.conn, step)?;
         planned.not_undone = not_undone(&sample.conn, &mut ledger, step)?;

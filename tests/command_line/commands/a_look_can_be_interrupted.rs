@@ -99,3 +99,14 @@ fn a_last_proof_ends_and_the_same_command_continues() {
         folder.run(command_name, &["--quiet"]).expect(0);
     }
 }
+
+#[test]
+fn the_plan_of_a_sql_file_ends() {
+    let folder = Folder::with_rows(2000);
+    let slow = "UPDATE t SET a = length(hex(zeroblob(8000000 + id)))";
+    for (sql, flag) in [(slow, "--exact"), (slow, "--atomic")] {
+        folder.write("m.sql", sql);
+        let args = ["plan", &folder.arg("m.sql"), "--db", &folder.arg("t.db"), flag];
+        ends_soon(command(&args), None).expect(4).says(&["interrupted", "nothing was written"]);
+    }
+}

@@ -11,7 +11,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::choice::{Call, Engine};
+use super::choice::{Call, Engine, Findings};
 use super::{CloseReport, RollbackReport};
 use crate::derived::pipeline::check::Purpose;
 use crate::derived::pipeline::{Planned, gone};
@@ -44,7 +44,7 @@ impl Engine for DerivedEngine {
         plan::plan(call.db, call.migration, options)
     }
 
-    fn run_without_lease(&self, call: Call<'_>) -> Result<Option<RunReport>> {
+    fn run_without_lease(&self, call: Call<'_>, _: &mut Findings) -> Result<Option<RunReport>> {
         preflight::accept_correction(call.db, call.migration, call.options)?;
         at_once::run(call.db, call.migration, call.options, call.monitor)
     }
@@ -53,6 +53,7 @@ impl Engine for DerivedEngine {
         &self,
         job: Unclaimed<'a>,
         claiming: Claiming,
+        _: Findings,
         monitor: &'a dyn Monitor,
     ) -> Result<RunReport> {
         run::run_job(Planned::check(job, Purpose::Derive)?.claim(claiming, monitor)?, None)
