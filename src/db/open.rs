@@ -169,6 +169,11 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
     }
     conn.set_prepared_statement_cache_capacity(64);
     absent::name_collations(&conn).doing(format!("read the schema of {}", path.display()))?;
+    // With `auto_vacuum`, the root of a new table takes the place of a page that is in use. That page's rows would stay in
+    // the root's free space, where no later `secure_delete` reaches them.
+    if access == Access::Write && super::Sql::setting::<u8>(&conn, "auto_vacuum")? != 0 {
+        conn.execute_batch("PRAGMA secure_delete = FAST").doing("configure the connection")?;
+    }
     application::configure(&conn)?;
     Ok(conn)
 }

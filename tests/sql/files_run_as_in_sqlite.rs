@@ -211,6 +211,19 @@ fn secure_delete_also_covers_the_undo_log() {
     assert!(!bytes.windows(7).any(|window| window == b"SECRET-"));
 }
 
+/// With `auto_vacuum`, the root of each new table takes the place of a page of the application's.
+#[test]
+fn secure_delete_also_covers_the_pages_that_auto_vacuum_moves() {
+    let scene = scene("PRAGMA secure_delete = ON; ALTER TABLE t DROP COLUMN note");
+    scene.write(
+        "PRAGMA secure_delete = ON; UPDATE t SET note = 'SECRET-' || hex(zeroblob(400));
+         PRAGMA auto_vacuum = FULL; VACUUM",
+    );
+    scene.run();
+    let bytes = std::fs::read(&scene.db).expect("the file");
+    assert!(!bytes.windows(7).any(|window| window == b"SECRET-"));
+}
+
 #[test]
 fn a_locked_file_that_takes_too_long_is_rolled_back() {
     let mut scene = scene(
