@@ -301,6 +301,40 @@ fn statements_that_slices_cannot_follow_still_run() {
 }
 
 #[test]
+fn these_kinds_of_statement_catch_up_row_by_row() {
+    for sql in [
+        "UPDATE v SET n = id WHERE id % 2",
+        "UPDATE u SET n = (SELECT group_concat(id) FROM (SELECT id FROM p WHERE uid = u.id ORDER BY id))",
+        "DELETE FROM p WHERE (uid, id) NOT IN (SELECT uid, min(id) FROM p GROUP BY uid)",
+        "CREATE TABLE k AS SELECT id FROM u WHERE id % 3 = 0; DELETE FROM p WHERE uid IN k",
+        "CREATE TABLE k (id INT, n); CREATE UNIQUE INDEX i ON k (id / 2) WHERE n = 0; INSERT OR IGNORE INTO k SELECT * FROM u",
+        "CREATE TABLE k AS WITH RECURSIVE r (id, n) AS (SELECT id, 2 FROM u UNION ALL SELECT id, n - 1 FROM r WHERE n) SELECT * FROM r",
+    ] {
+        let scene = atomic(sql);
+        scene.write(
+            "INSERT INTO u SELECT a.id + 600 * b.id, 0 FROM u AS a, u AS b WHERE b.id < 4;
+             INSERT INTO p SELECT id, id, 0 FROM u WHERE id > 600",
+        );
+        let mut plan = Command::new(env!("CARGO_BIN_EXE_dotfill"));
+        plan.arg("plan").arg(&scene.file).arg("--db").arg(&scene.db).args(["--atomic", "--json"]);
+        let plan = String::from_utf8(plan.output().expect(sql).stdout).expect(sql);
+        assert!(plan.contains(r#""way":"cut-over""#) && !plan.contains("row by row"), "{plan}");
+    }
+}
+
+#[test]
+fn a_rollback_undoes_a_write_through_a_view() {
+    let mut scene = atomic("UPDATE v SET n = id");
+    scene.options.tuning.batch_rows_max = 200;
+    assert_eq!(
+        (way(&scene).as_str(), scene.read("SELECT sum(n) FROM u").as_str()),
+        ("cut-over", "180300")
+    );
+    scene.rollback();
+    assert_eq!(scene.read("SELECT sum(n) FROM u"), "0");
+}
+
+#[test]
 fn a_rollback_removes_a_new_constraint_before_it_restores_the_rows() {
     for constraint in ["ALTER COLUMN n SET NOT NULL", "ADD CONSTRAINT filled CHECK (n IS NOT NULL)"]
     {

@@ -7,6 +7,7 @@ use std::path::Path;
 use dotfill::engine;
 use rusqlite::Connection;
 
+use crate::older::Older;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::scene::{AfterCommit, Contents, Scene, connect, contents};
 
@@ -31,8 +32,13 @@ const EXTRAS: [&str; 6] = [
     "CREATE TRIGGER tally AFTER DELETE ON b BEGIN UPDATE a SET g = g + 1 WHERE k = OLD.a; END",
 ];
 
+const INSTEAD: &str = "CREATE VIEW pairs AS SELECT id, w, v FROM b JOIN a ON k = a;
+    CREATE TRIGGER pair_set INSTEAD OF UPDATE OF w ON pairs BEGIN UPDATE b SET w = NEW.w WHERE id = OLD.id; END;
+    CREATE TRIGGER pair_out INSTEAD OF DELETE ON pairs WHEN OLD.w > 5 BEGIN DELETE FROM b WHERE id = OLD.id; END;
+    CREATE TRIGGER pair_in INSTEAD OF INSERT ON pairs BEGIN INSERT INTO log VALUES (NEW.id, NEW.v); END;";
+
 /// `@` is a definition of `a`, and `#` a number that no other statement of the file has.
-const STATEMENTS: [&str; 34] = [
+const STATEMENTS: [&str; 43] = [
     "UPDATE a SET v = v * 2 WHERE g < 20",
     "UPDATE a SET s = lower(s)",
     "UPDATE a SET g = (SELECT count(*) FROM b WHERE b.a = a.k)",
@@ -67,6 +73,15 @@ const STATEMENTS: [&str; 34] = [
     "CREATE TEMP TABLE h# AS SELECT g, min(k) AS first FROM a GROUP BY g; UPDATE b SET w = (SELECT first FROM h# WHERE g = b.w)",
     "INSERT OR IGNORE INTO c VALUES (50, 'new'); UPDATE c SET name = upper(name)",
     "CREATE INDEX i# ON b (w, a)",
+    "UPDATE a SET s = (SELECT group_concat(w) FROM (SELECT w FROM b WHERE b.a = a.k ORDER BY w LIMIT 2))",
+    "DELETE FROM a WHERE (g, k) NOT IN (SELECT g, max(k) FROM a GROUP BY g)",
+    "CREATE TEMP TABLE h# AS SELECT k FROM a WHERE v > 5; DELETE FROM b WHERE a IN h#",
+    "CREATE TABLE n# (k INT, s TEXT); CREATE UNIQUE INDEX u# ON n# (lower(s)); INSERT OR IGNORE INTO n# SELECT k, s FROM a ORDER BY k",
+    "CREATE TABLE n# (k INT, g INT, v INT); CREATE UNIQUE INDEX u# ON n# (g) WHERE v > 3; REPLACE INTO n# SELECT k, g, v FROM a ORDER BY k",
+    "CREATE TABLE n# AS WITH RECURSIVE r (g, i) AS (SELECT g, v FROM a UNION SELECT g, i - 3 FROM r WHERE i > 3) SELECT * FROM r",
+    "UPDATE pairs SET w = w + v WHERE v > 2",
+    "DELETE FROM pairs WHERE v = 4",
+    "INSERT INTO pairs (id, v) SELECT k, g FROM a",
 ];
 
 fn schema(dice: &mut Dice) -> String {
@@ -74,12 +89,14 @@ fn schema(dice: &mut Dice) -> String {
     format!(
         "CREATE TABLE a {}; CREATE TABLE b (id INTEGER PRIMARY KEY, a INT {}, w INT);
          CREATE TABLE c (code INTEGER PRIMARY KEY, name TEXT); CREATE TABLE log (k INT, v INT);
+         {}
          CREATE TEMP TABLE n AS WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 110) SELECT x FROM c;
          INSERT INTO a SELECT x * 2, nullif(x * 7 % 41, 5), x % 9, iif(x % 2, 'S', 's') || nullif(x % 47, 3) FROM n;
          INSERT INTO b SELECT x * 3, nullif((x * 13 % 90 + 1) * 2, 20), x % 31 FROM n;
          INSERT INTO c SELECT x, 'c' || x FROM n WHERE x < 7; {}",
         dice.pick(&KEYS),
         dice.pick(&ACTIONS),
+        if dice.below(3) == 0 { INSTEAD } else { "" },
         extras.join("; ")
     )
 }
@@ -141,26 +158,45 @@ fn check(seed: u64) {
     let mut dice = Dice(seed);
     let schema = schema(&mut dice);
     let sql = file(&mut dice, &schema);
+    check_file(seed, (&schema, &sql), dice, (random_write, 120));
+}
+
+/// Runs `sql` beside at most `left` random writes. Some of those come from one connection of an older `SQLite`, which stays
+/// open across the switch. Returns whether the file has succeeded.
+pub fn check_file(
+    seed: u64,
+    (schema, sql): (&str, &str),
+    mut dice: Dice,
+    (random_write, mut left): (fn(&mut Dice) -> String, u32),
+) -> bool {
     let about = format!("seed {seed}:\n{schema}\n{sql}");
-    let mut scene = Scene::new(&schema, &sql);
+    let mut scene = Scene::new(schema, sql);
     (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 40);
     let plain = scene.folder.path().join("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
-    let (application, model, mut left, context) =
-        (connect(&scene.db), connect(&plain), 120_u32, &about);
+    let (application, model, context) = (connect(&scene.db), connect(&plain), &about);
+    let mut older = Older::open(&scene.db);
+    older.ask("SELECT count(*) FROM c");
+    let shell = &mut older;
     let writes = AfterCommit(parking_lot::Mutex::new(move || {
         for _ in 0..if has_switched(&application) { 0 } else { left.min(1 + left % 3) } {
             let write = random_write(&mut dice);
             let outcome =
                 |conn: &Connection| conn.execute(&write, []).map_err(|error| error.to_string());
-            assert_eq!(outcome(&application), outcome(&model), "{write}: {context}");
+            let wanted = outcome(&model);
+            let got = if wanted.is_ok() && left % 8 == 0 {
+                Ok(shell.ask(&format!("{write}; SELECT changes()")).parse().expect("a number"))
+            } else {
+                outcome(&application)
+            };
+            assert_eq!(got, wanted, "{write}: {context}");
             left -= 1;
         }
     }));
     let ran = engine::run(&scene.db, &scene.migration(), &scene.options, &writes);
     drop(writes);
     let before = visible(&plain);
-    let in_one_go = connect(&plain).execute_batch(&sql);
+    let in_one_go = connect(&plain).execute_batch(sql);
     match ran {
         Ok(report) => assert_eq!(
             report.script.and_then(|script| script.way).as_deref(),
@@ -177,17 +213,21 @@ fn check(seed: u64) {
                 "{error}; {in_one_go:?}: {about}"
             );
             if in_one_go.is_err() {
-                return;
+                assert_eq!(visible(&scene.db), before, "{about}");
+                return false;
             }
         }
     }
     in_one_go.unwrap_or_else(|error| panic!("{error}: {about}"));
     assert_same(&contents(&scene.db), &contents(&plain), &about);
+    let seen = older.ask("SELECT *, (SELECT count(*) FROM switched) FROM pragma_integrity_check");
+    assert_eq!(seen, "ok|0", "{about}");
     // A rollback fires triggers, and does not undo what they have done.
     if !schema.contains("TRIGGER") && !sql.contains("DROP") {
         scene.rollback();
         assert_same(&contents(&scene.db), &before, &format!("rolled back: {about}"));
     }
+    true
 }
 
 fn assert_same(got: &Contents, wanted: &Contents, about: &str) {
@@ -205,10 +245,15 @@ fn assert_same(got: &Contents, wanted: &Contents, about: &str) {
     }
 }
 
-#[test]
-fn beside_a_random_application() {
+/// The first `count` seeds, unless the environment asks for others.
+pub fn seeds(count: u64) -> std::ops::Range<u64> {
     let number =
         |name, default| std::env::var(name).map_or(default, |n| n.parse().expect("a number"));
     let first = number("DOTFILL_TEST_SEED", 0);
-    (first..first + number("DOTFILL_TEST_FILES", 40)).for_each(check);
+    first..first + number("DOTFILL_TEST_FILES", count)
+}
+
+#[test]
+fn beside_a_random_application() {
+    seeds(40).for_each(check);
 }

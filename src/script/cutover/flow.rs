@@ -5,7 +5,9 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{Anchor, Key, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Source};
+use super::lineage::{
+    Anchor, Key, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Sizes, Source,
+};
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql};
 
@@ -91,7 +93,7 @@ pub(super) fn is_indexed(
 impl Flow {
     /// The flow of a table that the file leaves. `is_shared` if it must be computed together with others.
     pub fn new(
-        live: &Connection,
+        (live, sizes): (&Connection, &mut Sizes),
         sources: &[Source],
         object: &Object,
         shape: &Shape,
@@ -112,13 +114,14 @@ impl Flow {
             }
             let rows =
                 format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
-            if node.filter.is_empty()
-                || live.has(
-                    "count rows",
-                    &format!("{rows} LIMIT 1 OFFSET {SHARED_ROWS_MAX}"),
-                    [],
-                )?
-            {
+            // The search may read the whole table, so later runs get its result from `sizes`.
+            let sql = format!("{rows} LIMIT 1 OFFSET {SHARED_ROWS_MAX}");
+            let is_many = match sizes.get(&sql) {
+                Some(rows) => *rows > SHARED_ROWS_MAX,
+                None => node.filter.is_empty() || live.has("count rows", &sql, [])?,
+            };
+            sizes.insert(sql, SHARED_ROWS_MAX + u64::from(is_many));
+            if is_many {
                 flow.facet.clear();
             }
         }

@@ -106,7 +106,10 @@ impl Plan {
             lineage::trace((input.live, empty), input.steps, input.functions, sizes)?;
         let is_source =
             |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
-        definitions.retain(|one| one.kind == "view" || is_source(&one.table));
+        let views = definitions.iter().filter(|one| one.kind == "view");
+        let views: BTreeSet<String> = views.map(|one| one.name.to_ascii_lowercase()).collect();
+        definitions
+            .retain(|one| views.contains(&one.table.to_ascii_lowercase()) || is_source(&one.table));
         let (computed, copies, prebuilt, obstacle) = Default::default();
         let mut plan = Self {
             sources,
@@ -124,7 +127,7 @@ impl Plan {
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
-        plan.add_copies(input.live, &scratch, shared)?;
+        plan.add_copies((input.live, sizes), &scratch, shared)?;
         plan.add_prebuilt(schema, input.equipment)?;
         plan.obstacle = plan.obstacle.take().or_else(|| plan.find_obstacle());
         Ok(plan)
@@ -198,7 +201,7 @@ impl Plan {
 
     fn add_copies(
         &mut self,
-        live: &Connection,
+        (live, sizes): (&Connection, &mut Sizes),
         scratch: &Connection,
         mut shared: BTreeSet<usize>,
     ) -> Result<()> {
@@ -231,7 +234,7 @@ impl Plan {
                     .or_else(|| why_no_copy(scratch, storage, &shape).map(|why| (last, why)));
             }
             let is_shared = operations().any(|at| shared.contains(&at));
-            let flow = Flow::new(live, &self.sources, one, &shape, is_shared)?;
+            let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
             let opaque = operations().find_map(|at| match &self.operations[at] {
                 Operation { step, role: Role::Rows(rows), .. } => Some((*step, rows.opaque?)),
                 _ => None,

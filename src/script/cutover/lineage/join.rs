@@ -2,7 +2,7 @@
 
 use sqlite3_parser::ast::{
     As, Expr, FromClause, FunctionCallOrder, JoinConstraint, JoinOperator, JoinType, Operator,
-    Select, SelectTable,
+    Select, SelectTable, Stmt,
 };
 
 use super::Tracer;
@@ -23,11 +23,21 @@ pub(super) struct Item<'a> {
     on: Vec<&'a Expr<'a>>,
     using: Vec<String>,
     arguments: &'a [Expr<'a>],
+    /// Its query, if that refers to an outer one.
+    correlated: Option<&'a Select<'a>>,
 }
 
 impl Item<'_> {
     pub fn new(alias: String, relation: Relation) -> Self {
-        Self { alias, relation, is_outer: false, on: Vec::new(), using: Vec::new(), arguments: &[] }
+        Self {
+            alias,
+            relation,
+            is_outer: false,
+            on: Vec::new(),
+            using: Vec::new(),
+            arguments: &[],
+            correlated: None,
+        }
     }
 
     pub fn can_drive(&self) -> bool {
@@ -183,7 +193,9 @@ impl<'a> Tracer<'a> {
                 Ok(Item::new(alias(named, name.name.0), self.named(name)?))
             }
             SelectTable::Select(select, named) => {
-                Ok(Item::new(alias(named, "(subquery)"), self.relation(select)?))
+                let unresolved = self.unresolved;
+                let item = Item::new(alias(named, "(subquery)"), self.relation(select)?);
+                Ok(Item { correlated: (self.unresolved != unresolved).then_some(*select), ..item })
             }
             SelectTable::TableCall(name, arguments, named) => {
                 let function = unquoted(name.name.0).to_ascii_lowercase();
@@ -224,8 +236,13 @@ impl<'a> Tracer<'a> {
                 }
             }
         }
-        let mut unbound: Vec<usize> =
-            (0..join.items.len()).filter(|at| Some(*at) != driver).collect();
+        let mut unbound = Vec::new();
+        for (at, item) in join.items.iter().enumerate().filter(|(at, _)| Some(*at) != driver) {
+            match item.correlated.zip(outer) {
+                Some((select, outer)) => drop(self.look_up(select, outer, part)?),
+                None => unbound.push(at),
+            }
+        }
         while !unbound.is_empty() {
             let links = |at: usize| -> Vec<Link> {
                 join.items[at].relation.parts.iter().map(|one| join.link(at, one, &scope)).collect()
@@ -306,7 +323,14 @@ impl<'a> Tracer<'a> {
             Expr::InSelect { lhs, not, rhs } => {
                 self.look_up_members(lhs, rhs, is_condition && !not, scope, part)?;
             }
-            Expr::InTable { .. } => return Err(Opaque("it has IN with the name of a table")),
+            Expr::InTable { lhs, not, rhs, args: None } if rhs.db_name.is_none() => {
+                let Stmt::Select(all) = self.parse(&format!("SELECT * FROM {}", rhs.name.0))?
+                else {
+                    return Err(Opaque("its syntax is not understood"));
+                };
+                self.look_up_members(lhs, all, is_condition && !not, scope, part)?;
+            }
+            Expr::InTable { .. } => return Err(Opaque("it has IN with a table-valued function")),
             Expr::FunctionCall { filter_over, order_by, .. } => {
                 more.extend(filter_over.iter().flat_map(window_terms));
                 if let Some(FunctionCallOrder::SortList(terms)) = order_by {
@@ -353,7 +377,11 @@ impl<'a> Tracer<'a> {
             let is_traced = is_condition
                 || (is_right_known || null.is_some())
                     && (is_left_known || left.len() == 1 && other.is_exact);
-            for (from, to) in left.iter().zip(&other.values).filter(|_| is_traced) {
+            // Row values that differ in a column without NULL are unequal, whatever the other columns hold.
+            let decides = |(from, to): &(&Value, &Value)| {
+                is_traced || part.is_not_null(from) && other.is_not_null(to)
+            };
+            for (from, to) in left.iter().zip(&other.values).filter(decides) {
                 link.require(from, to, Collation::between(&from.collation, &to.collation), false);
             }
             links.push(link);

@@ -5,15 +5,18 @@
 //! all rows that it can read, which is always right and only costs more.
 
 mod catalog;
+mod conflicts;
 mod join;
 mod part;
 mod reactions;
+mod recursion;
 mod schema;
 mod scope;
 mod search;
 mod select;
 mod statement;
 mod value;
+mod view;
 mod write;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -126,7 +129,7 @@ pub(crate) struct Trace {
     pub scratch: Connection,
 }
 
-/// The number of rows of each source, up to some limit. A run keeps them, so that the next one decides alike.
+/// The number of rows of each source or query, up to some limit. A run keeps them, so that the next one decides alike.
 pub(crate) type Sizes = BTreeMap<String, u64>;
 
 /// Traces `steps`, which are to run on `live`. `scratch` is an empty database with its schema.

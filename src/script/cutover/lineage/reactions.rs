@@ -2,6 +2,7 @@
 //!
 //! Here a written row is a [`Part`] with the old values of its table's columns and then the new ones.
 
+use rusqlite::config::DbConfig;
 use sqlite3_parser::ast::{Expr, Stmt, TriggerCmd, TriggerEvent, TriggerTime};
 
 use super::catalog::{Kind, Shape};
@@ -89,6 +90,16 @@ fn fired(shape: &Shape, rows: &[Part]) -> Relation {
 }
 
 impl<'a> Tracer<'a> {
+    /// The name in lower case and the text of each trigger of a table or a view.
+    pub(super) fn stored_triggers(&mut self, table: &str) -> Result<Vec<(String, String)>, Opaque> {
+        if !self.scratch.db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER).unwrap_or(true) {
+            return Ok(Vec::new());
+        }
+        let sql = "SELECT lower(name), sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
+        let stored = self.scratch.all("list triggers", sql, [table], |row| row.try_into());
+        self.checked(stored)
+    }
+
     /// The triggers that fire for an event, apart from those that are running.
     fn triggers(
         &mut self,
@@ -96,19 +107,8 @@ impl<'a> Tracer<'a> {
         shape: &Shape,
         event: &Event,
     ) -> Result<Vec<Trigger<'a>>, Opaque> {
-        if !self
-            .scratch
-            .db_config(rusqlite::config::DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER)
-            .unwrap_or(true)
-        {
-            return Ok(Vec::new());
-        }
-        let sql = "SELECT lower(name), sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE";
-        let stored = self.scratch.all("list triggers", sql, [&self.objects[object].name], |row| {
-            <(String, String)>::try_from(row)
-        });
-        let mut all = Vec::new();
-        for (name, sql) in self.checked(stored)? {
+        let (table, mut all) = (self.objects[object].name.clone(), Vec::new());
+        for (name, sql) in self.stored_triggers(&table)? {
             let Stmt::CreateTrigger { time, event: on, when_clause, commands, .. } =
                 self.parse(&sql)?
             else {
@@ -427,7 +427,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// Does `work` inside a trigger, or inside a foreign key action, which has no name.
-    fn within(
+    pub(super) fn within(
         &mut self,
         name: String,
         work: impl FnOnce(&mut Self) -> Result<(), Opaque>,
@@ -442,7 +442,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// One statement of a trigger. It must not write the table `before` whose rows are not written yet.
-    fn command(
+    pub(super) fn command(
         &mut self,
         command: &'a TriggerCmd<'a>,
         fired: &Relation,

@@ -70,7 +70,7 @@ struct Combining<'a> {
     windows: Vec<&'a Over<'a>>,
 }
 
-fn arms<'a>(select: &'a Select<'a>) -> impl Iterator<Item = &'a OneSelect<'a>> {
+pub(super) fn arms<'a>(select: &'a Select<'a>) -> impl Iterator<Item = &'a OneSelect<'a>> {
     let later = select.body.compounds.iter().flat_map(|all| all.iter()).map(|one| &one.select);
     std::iter::once(&select.body.select).chain(later)
 }
@@ -106,6 +106,9 @@ impl<'a> Tracer<'a> {
             is_bare && unquoted(one.tbl_name.0).eq_ignore_ascii_case(&name)
         };
         let (select, columns) = if let Some(&defined) = self.defined.iter().rev().find(is_named) {
+            if let Some(relation) = self.recursion(defined)? {
+                return Ok(relation);
+            }
             (defined.select, defined.columns)
         } else if let Some(sql) = self.definition("view", &name)? {
             let Stmt::CreateView { select, columns, .. } = self.parse(&sql)? else {
@@ -188,7 +191,11 @@ impl<'a> Tracer<'a> {
     }
 
     /// The rows of one arm of a query.
-    fn arm(&mut self, arm: &'a OneSelect<'a>, order: &[&'a Expr<'a>]) -> Result<Relation, Opaque> {
+    pub(super) fn arm(
+        &mut self,
+        arm: &'a OneSelect<'a>,
+        order: &[&'a Expr<'a>],
+    ) -> Result<Relation, Opaque> {
         let OneSelect::Select { from: Some(from), where_clause, .. } = arm else {
             let mut part = Part::default();
             let (names, values) = self.look_up_arm(arm, order, None, &mut part)?;
@@ -292,7 +299,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// The names and values of an arm's result columns. `part` depends on the subqueries of all its later clauses.
-    fn outputs(
+    pub(super) fn outputs(
         &mut self,
         arm: &'a OneSelect<'a>,
         order: &[&'a Expr<'a>],
@@ -437,7 +444,7 @@ impl<'a> Tracer<'a> {
     }
 }
 
-fn renamed(
+pub(super) fn renamed(
     mut relation: Relation,
     columns: Option<&[sqlite3_parser::ast::IndexedColumn<'_>]>,
 ) -> Relation {

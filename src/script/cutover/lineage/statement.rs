@@ -37,6 +37,8 @@ pub(super) struct Current {
     pub unaffected: BTreeSet<usize>,
     /// The triggers and foreign key actions that are running.
     pub firing: Vec<String>,
+    /// The triggers that run in its place, if it writes a view.
+    pub instead: Vec<String>,
     /// The table and the columns that an `UPDATE` is setting.
     pub setting: Option<(usize, Vec<usize>)>,
     /// The table whose new ids it has tried to read.

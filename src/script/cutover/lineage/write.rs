@@ -2,18 +2,17 @@
 
 use sqlite3_parser::ast::{
     DistinctNames, Expr, FromClause, InsertBody, Operator, ResolveType, Select, Set, Stmt, Upsert,
-    UpsertDo,
 };
 
 use super::catalog::{Kind, Shape};
 use super::join::{Item, Join, conjuncts};
-use super::part::{Opaque, Part, group};
+use super::part::{Opaque, Part};
 use super::reactions::Event;
 use super::schema::default_of;
 use super::scope::{Scope, either, unquoted};
 use super::select::Relation;
-use super::value::{Collation, Value};
-use super::{Anchor, Counter, Tracer};
+use super::value::Value;
+use super::{Counter, Tracer};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, KeyKind};
 use crate::migration::script::clauses::{Body, Clauses, RowByRow};
@@ -32,7 +31,7 @@ pub(super) struct Target<'t> {
 
 impl Target<'_> {
     /// Whether a row that violates a constraint is left out or replaces others.
-    fn resolves_conflicts(&self) -> bool {
+    pub fn resolves_conflicts(&self) -> bool {
         match self.conflict {
             None => self.shape.table.resolves_conflicts,
             Some(resolve) => matches!(resolve, ResolveType::Ignore | ResolveType::Replace),
@@ -53,7 +52,11 @@ impl<'a> Tracer<'a> {
     }
 
     pub(super) fn write_statement(&mut self) -> Result<(), Opaque> {
-        match self.parse(&self.statement.sql)? {
+        let statement = self.parse(&self.statement.sql)?;
+        if self.write_view(statement)? {
+            return Ok(());
+        }
+        match statement {
             Stmt::Insert { with, or_conflict, tbl_name, columns, body, .. } => {
                 let target = self.target(tbl_name, None, *or_conflict)?;
                 let InsertBody::Select(select, upsert) = body else {
@@ -99,9 +102,12 @@ impl<'a> Tracer<'a> {
         self.objects[object].uses.extend(self.used.iter().cloned());
     }
 
-    /// Whether a statement of the file or a foreign key action is writing, and not a trigger.
+    /// Whether a statement of the file or a foreign key action is writing, and not a trigger of a table.
     pub(super) fn is_direct(&self) -> bool {
-        self.statement.firing.iter().all(String::is_empty)
+        self.statement
+            .firing
+            .iter()
+            .all(|name| name.is_empty() || self.statement.instead.contains(name))
     }
 
     /// The target's rows, joined with the other tables of an `UPDATE` or a `DELETE`.
@@ -469,101 +475,6 @@ impl<'a> Tracer<'a> {
             self.statement.rows.counters.push(Counter { object, name, source });
         }
         Ok(())
-    }
-
-    /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end.
-    fn resolve_conflicts(
-        &mut self,
-        target: &Target<'_>,
-        parts: &mut [Part],
-        upsert: Option<&'a Upsert<'a>>,
-    ) -> Result<(), Opaque> {
-        let shape = &target.shape;
-        let is_deleting =
-            target.conflict != Some(ResolveType::Ignore) && target.resolves_conflicts();
-        let updated = self.upserted_columns(shape, upsert)?;
-        if (is_deleting || !updated.is_empty())
-            && self.has_reactions(target.object, shape, is_deleting, &updated)?
-        {
-            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
-        }
-        if is_deleting {
-            self.link_former_parents(target.object, shape, &Event::Delete, parts)?;
-        }
-        let mut linking = 0;
-        for key in &shape.unique_keys {
-            let key = key.as_ref().ok_or(Opaque(
-                "its conflict clause concerns a partial index, or one on an expression",
-            ))?;
-            if key.iter().any(|(at, _)| updated.contains(at)) {
-                return Err(Opaque("its conflict clause updates a unique key"));
-            }
-            let mut colliding: Vec<&mut Part> = parts
-                .iter_mut()
-                .filter(|part| !key.iter().any(|(at, _)| part.values[*at].is_assigned))
-                .collect();
-            let keyed = |part: &&mut Part| {
-                let value = |(at, name): &(usize, String)| Value {
-                    collation: Collation::Explicit(name.clone()),
-                    ..part.values[*at].clone()
-                };
-                Part { values: key.iter().map(value).collect(), ..(**part).clone() }
-            };
-            let mut grouped: Vec<Part> = colliding.iter().map(keyed).collect();
-            group(&self.sources, &mut grouped, &(0..key.len()).collect::<Vec<_>>(), false)?;
-            let grows = colliding.iter().zip(&grouped).any(|(part, grouped)| {
-                grouped.nodes[part.nodes.len()..].iter().any(|node| {
-                    node.anchor != Anchor::Everywhere
-                        || !node.keys.is_empty()
-                        || node.filter.is_empty()
-                })
-            });
-            linking += usize::from(grows);
-            colliding
-                .iter_mut()
-                .zip(grouped)
-                .for_each(|(part, grouped)| part.nodes = grouped.nodes);
-        }
-        if linking > 1 {
-            return Err(Opaque("its conflict clause concerns several unique keys"));
-        }
-        for part in parts {
-            part.is_exact = false;
-            for at in &updated {
-                part.values[*at].lineage = None;
-            }
-        }
-        let names =
-            if is_deleting { (0..shape.table.columns.len()).collect::<Vec<_>>() } else { updated };
-        if self.is_direct() {
-            self.objects[target.object]
-                .updated
-                .extend(names.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
-        }
-        Ok(())
-    }
-
-    /// The columns that `DO UPDATE` sets.
-    fn upserted_columns(
-        &mut self,
-        shape: &Shape,
-        upsert: Option<&'a Upsert<'a>>,
-    ) -> Result<Vec<usize>, Opaque> {
-        let mut columns = Vec::new();
-        for clause in std::iter::successors(upsert, |clause| clause.next) {
-            let UpsertDo::Set { sets, where_clause } = &clause.do_clause else { continue };
-            let had_query = std::mem::take(&mut self.statement.has_query);
-            for expr in sets.iter().map(|set| &set.expr).chain(where_clause) {
-                self.visit(expr, &Scope::default(), &mut Part::default(), false)?;
-            }
-            if std::mem::replace(&mut self.statement.has_query, had_query) {
-                return Err(Opaque("its conflict clause has a subquery"));
-            }
-            let names = sets.iter().flat_map(|set| set.col_names.iter());
-            columns.extend(names.filter_map(|name| shape.position(&unquoted(name.0))));
-            columns.extend((0..shape.columns.len()).filter(|at| shape.columns[*at].is_generated));
-        }
-        Ok(columns)
     }
 }
 

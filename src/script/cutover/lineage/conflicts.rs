@@ -1,0 +1,155 @@
+//! The conflict clause of an `INSERT`, by which rows with the same unique key depend on one another.
+
+use sqlite3_parser::ast::{Expr, ResolveType, Stmt, Upsert, UpsertDo};
+
+use super::catalog::Shape;
+use super::part::{Opaque, Part, group};
+use super::reactions::Event;
+use super::scope::{Binding, Scope, unquoted};
+use super::value::{Collation, Value};
+use super::write::Target;
+use super::{Anchor, Tracer};
+use crate::db::{self, Sql};
+
+impl<'a> Tracer<'a> {
+    /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end.
+    pub(super) fn resolve_conflicts(
+        &mut self,
+        target: &Target<'_>,
+        parts: &mut [Part],
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<(), Opaque> {
+        let shape = &target.shape;
+        let is_deleting =
+            target.conflict != Some(ResolveType::Ignore) && target.resolves_conflicts();
+        let updated = self.upserted_columns(shape, upsert)?;
+        if (is_deleting || !updated.is_empty())
+            && self.has_reactions(target.object, shape, is_deleting, &updated)?
+        {
+            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
+        }
+        if is_deleting {
+            self.link_former_parents(target.object, shape, &Event::Delete, parts)?;
+        }
+        let mut linking = 0;
+        for key in shape.unique_keys.iter().flatten() {
+            if key.iter().any(|(at, _)| updated.contains(at)) {
+                return Err(Opaque("its conflict clause updates a unique key"));
+            }
+            linking += usize::from(self.link_equal(parts, &|part| {
+                let value = |(at, name): &(usize, String)| Value {
+                    collation: Collation::Explicit(name.clone()),
+                    ..part.values[*at].clone()
+                };
+                key.iter().map(value).collect()
+            })?);
+        }
+        for terms in self.computed_keys(target)? {
+            if !updated.is_empty() {
+                return Err(Opaque(
+                    "its DO UPDATE concerns a partial index, or one on an expression",
+                ));
+            }
+            // Rows that a partial index leaves out are linked too, which only reaches more rows.
+            linking += usize::from(self.link_equal(parts, &|part| {
+                let names = shape.table.columns.iter().map(|one| one.name.clone()).collect();
+                let row = Binding { names, values: part.values.clone(), ..Binding::default() };
+                let scope = Scope { bindings: vec![row], ..Scope::default() };
+                let value = |(term, name): &(&Expr<'_>, String)| Value {
+                    collation: Collation::Explicit(name.clone()),
+                    ..scope.value(term)
+                };
+                terms.iter().map(value).collect()
+            })?);
+        }
+        if linking > 1 {
+            return Err(Opaque("its conflict clause concerns several unique keys"));
+        }
+        for part in parts {
+            part.is_exact = false;
+            for at in &updated {
+                part.values[*at].lineage = None;
+            }
+        }
+        let names =
+            if is_deleting { (0..shape.table.columns.len()).collect::<Vec<_>>() } else { updated };
+        if self.is_direct() {
+            self.objects[target.object]
+                .updated
+                .extend(names.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
+        }
+        Ok(())
+    }
+
+    /// Makes rows depend on those with the same `key`. Returns whether that links a row to others.
+    fn link_equal(
+        &self,
+        parts: &mut [Part],
+        key: &dyn Fn(&Part) -> Vec<Value>,
+    ) -> Result<bool, Opaque> {
+        let is_given = |part: &&mut Part| !key(part).iter().any(|value| value.is_assigned);
+        let colliding: Vec<&mut Part> = parts.iter_mut().filter(is_given).collect();
+        let mut grouped: Vec<Part> =
+            colliding.iter().map(|part| Part { values: key(part), ..(**part).clone() }).collect();
+        let columns: Vec<usize> =
+            (0..grouped.first().map_or(0, |part| part.values.len())).collect();
+        group(&self.sources, &mut grouped, &columns, false)?;
+        let mut grows = false;
+        for (part, grouped) in colliding.into_iter().zip(grouped) {
+            grows |= grouped.nodes[part.nodes.len()..].iter().any(|node| {
+                node.anchor != Anchor::Everywhere || !node.keys.is_empty() || node.filter.is_empty()
+            });
+            part.nodes = grouped.nodes;
+        }
+        Ok(grows)
+    }
+
+    /// The terms and collations of the target's unique indexes that have an expression or a condition.
+    fn computed_keys(
+        &mut self,
+        target: &Target<'_>,
+    ) -> Result<Vec<Vec<(&'a Expr<'a>, String)>>, Opaque> {
+        let sql = "SELECT sql, (SELECT json_group_array(upper(coll)) FROM pragma_index_xinfo(list.name) WHERE key) \
+                   FROM pragma_index_list(?1) AS list JOIN sqlite_schema AS own ON own.name = list.name AND type = 'index' \
+                   WHERE \"unique\" AND (partial OR EXISTS (SELECT 1 FROM pragma_index_info(list.name) WHERE cid < 0))";
+        let table = &self.objects[target.object].name;
+        let stored = self.scratch.all("list unique indexes", sql, [table], |row| {
+            Ok((row.get::<_, String>(0)?, db::json_column::<Vec<String>>(row, 1)?))
+        });
+        let mut keys = Vec::new();
+        for (sql, collations) in self.checked(stored)? {
+            let Stmt::CreateIndex { columns, .. } = self.parse(&sql)? else {
+                return Err(Opaque("a unique index is not understood"));
+            };
+            // A quoted word that the parser takes for a text may name a column.
+            if columns.iter().any(|column| matches!(column.expr, Expr::Literal(_))) {
+                return Err(Opaque("a unique index is not understood"));
+            }
+            keys.push(columns.iter().map(|column| &column.expr).zip(collations).collect());
+        }
+        Ok(keys)
+    }
+
+    /// The columns that `DO UPDATE` sets.
+    fn upserted_columns(
+        &mut self,
+        shape: &Shape,
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<Vec<usize>, Opaque> {
+        let mut columns = Vec::new();
+        for clause in std::iter::successors(upsert, |clause| clause.next) {
+            let UpsertDo::Set { sets, where_clause } = &clause.do_clause else { continue };
+            let had_query = std::mem::take(&mut self.statement.has_query);
+            for expr in sets.iter().map(|set| &set.expr).chain(where_clause) {
+                self.visit(expr, &Scope::default(), &mut Part::default(), false)?;
+            }
+            if std::mem::replace(&mut self.statement.has_query, had_query) {
+                return Err(Opaque("its conflict clause has a subquery"));
+            }
+            let names = sets.iter().flat_map(|set| set.col_names.iter());
+            columns.extend(names.filter_map(|name| shape.position(&unquoted(name.0))));
+            columns.extend((0..shape.columns.len()).filter(|at| shape.columns[*at].is_generated));
+        }
+        Ok(columns)
+    }
+}
