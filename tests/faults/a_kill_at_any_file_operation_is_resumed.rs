@@ -38,3 +38,7 @@ fn check(case: Case) {
 }
 
 each_case!(check);
+each_case! { check;
+    run_of_an_atomic_file: Atomic, HalfRun, "run @m.sql --db @t.db --batch-rows-max 7 --atomic";
+    rollback_after_a_switch: Atomic, Run, "rollback @m.sql --db @t.db --batch-rows-max 7";
+}

@@ -82,9 +82,20 @@ fn contents(db: &Path) -> BTreeMap<String, String> {
     found
 }
 
-/// With `is_atomic`, the application must find everything as before the file or as after it.
+/// How a file runs. Except in place, the application must find everything as before the file or as after it.
+#[derive(Clone, Copy, PartialEq)]
+enum Way {
+    InPlace,
+    CutOver,
+    /// By `--atomic`. A rollback after the switch must restore everything.
+    Atomic,
+}
+
 #[track_caller]
-fn check(sql: &str, is_atomic: bool) {
+fn check(sql: &str, way: Way) {
+    let mut options = RunOptions::default();
+    options.sql.atomic = way == Way::Atomic;
+    let flag = if options.sql.atomic { "--atomic" } else { "" };
     let folder = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir()).unwrap();
     let root = folder.path().canonicalize().unwrap();
     let (live, plain, cut) = (root.join("live"), root.join("plain.db"), root.join("cut.db"));
@@ -95,7 +106,8 @@ fn check(sql: &str, is_atomic: bool) {
     fs::write(live.join("t.db"), &start).unwrap();
     Connection::open(&plain).unwrap().execute_batch(sql).unwrap();
     let (want, migration) = (contents(&plain), Migration::load(&live.join("m.sql")).unwrap());
-    let done = record(&words(&live, "run @m.sql --db @t.db --batch-rows-max 30"), &live);
+    let done =
+        record(&words(&live, &format!("run @m.sql --db @t.db --batch-rows-max 30 {flag}")), &live);
     assert!(
         after_cut("t.db", start.clone(), &done, Kept::All) == fs::read(live.join("t.db")).unwrap(),
         "the record is complete"
@@ -118,14 +130,19 @@ fn check(sql: &str, is_atomic: bool) {
         fs::write(cut.with_extension("db-wal"), &files[1]).unwrap();
         let (found, when) = (contents(&cut), format!("after {count} operations, keeping {kept:?}"));
         assert!(
-            found == want || count < done.len() && (found == before || !is_atomic),
+            found == want || count < done.len() && (found == before || way == Way::InPlace),
             "{when}: {found:?}"
         );
         // Recovery leaves the same file after many cuts.
         if seen.insert(fs::read(&cut).unwrap()) {
-            engine::run(&cut, &migration, &RunOptions::default(), &Quiet)
+            engine::run(&cut, &migration, &options, &Quiet)
                 .unwrap_or_else(|error| panic!("{when}: {error}"));
             assert_eq!(contents(&cut), want, "{when}");
+            if way == Way::Atomic {
+                engine::rollback(&cut, &migration, &options, &Quiet)
+                    .unwrap_or_else(|error| panic!("{when}: {error}"));
+                assert_eq!(contents(&cut), before, "{when}, rolled back");
+            }
         }
     }
     assert!(seen.len() > 10, "premise: the cuts left {} states", seen.len());
@@ -135,13 +152,18 @@ fn check(sql: &str, is_atomic: bool) {
 fn of_a_rebuild() {
     let sql = "PRAGMA foreign_keys = OFF; CREATE TABLE n (id INTEGER PRIMARY KEY, a TEXT NOT NULL, b INT);
                INSERT INTO n SELECT id, a, b * 2 FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t; CREATE UNIQUE INDEX t_a ON t (a)";
-    check(sql, true);
+    check(sql, Way::CutOver);
+}
+
+#[test]
+fn of_a_file_that_can_be_rolled_back_after_its_switch() {
+    check("UPDATE t SET b = b * 100, a = a || '!'; DELETE FROM t WHERE id > 80", Way::Atomic);
 }
 
 #[test]
 fn of_statements_in_batches() {
     check(
         "UPDATE t SET b = b * 100; CREATE TABLE x AS SELECT id, b FROM t WHERE id % 3; DELETE FROM t WHERE id > 80",
-        false,
+        Way::InPlace,
     );
 }

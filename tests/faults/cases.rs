@@ -30,6 +30,8 @@ pub enum Tables {
     Set,
     /// Plain, a SQL file that runs in place.
     Sql,
+    /// Plain, the same file by `--atomic`, which can be rolled back after its switch.
+    Atomic,
     /// Plain, a SQL file that rebuilds the table.
     Rebuild,
     /// Plain, a SQL file that renames the table and creates another in its place.

@@ -95,7 +95,7 @@ const PLACES: [&str; 4] = [
 
 impl Case {
     fn is_sql(self) -> bool {
-        matches!(self.tables, Tables::Sql | Tables::Rebuild | Tables::Replace)
+        matches!(self.tables, Tables::Sql | Tables::Atomic | Tables::Rebuild | Tables::Replace)
     }
 
     /// About how many operations the ordinary run tries with each fault. A SQL file takes longer.
@@ -148,7 +148,7 @@ impl Scene {
             Tables::Plain | Tables::Replicated => MIGRATION.to_owned(),
             Tables::Replicate => MIGRATION.replace("derive", "replicate"),
             Tables::Set => SET.to_owned(),
-            Tables::Sql => SQL.to_owned(),
+            Tables::Sql | Tables::Atomic => SQL.to_owned(),
             Tables::Rebuild => REBUILD.to_owned(),
             Tables::Replace => REPLACE.to_owned(),
         };
@@ -156,19 +156,22 @@ impl Scene {
         fs::write(template.join(file), migration).unwrap();
         let path = template.join("t.db");
         let client = database(&path, case.replicated());
+        let way = if case.tables == Tables::Atomic { "--atomic" } else { "" };
         match case.before {
             Before::Rows => {}
             Before::HalfRun => {
                 let stage = if case.is_sql() { 20 } else { 60 };
                 expect(
                     &template,
-                    &format!("run @{file} --db @t.db --batch-rows-max 7 --stage {stage}"),
+                    &format!("run @{file} --db @t.db --batch-rows-max 7 --stage {stage} {way}"),
                     4,
                 );
                 client.execute_batch(WRITES).unwrap();
             }
             Before::Run => {
-                expect(&template, &format!("run @{file} --db @t.db"), 0);
+                // With larger batches the table would count as small, and need no copy.
+                let batches = if way.is_empty() { "" } else { "--batch-rows-max 7" };
+                expect(&template, &format!("run @{file} --db @t.db {way} {batches}"), 0);
                 // A write to a table that replaces another would prevent the rollback.
                 if case.tables != Tables::Replace {
                     client.execute_batch(WRITES).unwrap();
@@ -242,7 +245,9 @@ impl Scene {
     pub fn dump(&self, place: &Path) -> Vec<String> {
         let mut dump = self.contents(place);
         // An undo log depends on where its batches ended, so it is judged by what it restores.
-        if self.case.tables == Tables::Sql && self.case.command.starts_with("run") {
+        if matches!(self.case.tables, Tables::Sql | Tables::Atomic)
+            && self.case.command.starts_with("run")
+        {
             expect(place, "rollback @m.sql --db @t.db", 0);
             dump.extend(self.contents(place).iter().map(|line| format!("rolled back: {line}")));
         }
