@@ -1,17 +1,28 @@
-//! Corrects the estimate of the bytes written where tables are copied: in a cut-over, and in a rebuild.
+//! Corrects the estimate of the time and the bytes written where tables are copied: in a cut-over, and in a rebuild.
+
+use std::time::Instant;
 
 use super::sample::{Sample, indexed_table};
 use super::written::by_copy;
-use crate::db::DbError;
+use crate::db::quote::ident;
+use crate::db::{DbError, Doing, Table};
 use crate::derived::plan::StatementPlan;
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
 
-/// Gives the statement that fills a copy the bytes of that copy, and the others that write it none. `sample` is as the
-/// file leaves it. Unless the file `cuts_over`, only its rebuilds copy.
+/// How many times as long as `SQLite` in memory a cut-over takes to copy rows, and to build their indexes. It also
+/// verifies both, and writes them to the disk.
+const ROWS_FACTOR: f64 = 8.0;
+const INDEXES_FACTOR: f64 = 2.5;
+/// The least of so many measurements counts: each takes about a millisecond, and any other process can lengthen it.
+const MEASUREMENTS: u32 = 3;
+
+/// Gives the statement that fills a copy the time and the bytes of that copy. The others that write it get no bytes, and
+/// only their seconds of `computing`. `sample` is as the file leaves it. Unless the file `cuts_over`, only its rebuilds copy.
 pub(super) fn charge_copies(
     sample: &Sample,
-    (steps, planned): (&[Step], &mut [StatementPlan]),
+    (steps, computing): (&[Step], &[f64]),
+    planned: &mut [StatementPlan],
     cuts_over: bool,
 ) -> Result<(), DbError> {
     // The present name of each copy, and the number of the first step that writes it.
@@ -35,6 +46,8 @@ pub(super) fn charge_copies(
         }
         for table in written {
             (planned[at].bytes_written, planned[at].bytes_written_beside_writers) = (0, 0);
+            // The verification computes the rows again.
+            planned[at].seconds = 2.0 * computing[at];
             if !is_copied(&copies, &table) {
                 copies.push((table, at));
             }
@@ -43,8 +56,35 @@ pub(super) fn charge_copies(
     for (table, at) in copies {
         let bytes = by_copy(sample, &table)?;
         planned[at].bytes_written += bytes;
+        planned[at].seconds += seconds_of_copy(sample, &table)?;
         // Each of the small batches also writes some pages of dotfill's own tables.
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
     }
     Ok(())
+}
+
+/// How long a copy of a table takes, from a copy of its sample.
+fn seconds_of_copy(sample: &Sample, name: &str) -> Result<f64, DbError> {
+    let (conn, what) = (&sample.conn, "copy the sample");
+    if Table::read_to_index(conn, name).is_err() {
+        return Ok(0.0);
+    }
+    let measure = |sql: String| {
+        let mut least = f64::MAX;
+        for _ in 0..if sample.is_whole { 1 } else { MEASUREMENTS } {
+            conn.execute_batch("SAVEPOINT measure").doing(what)?;
+            let began = Instant::now();
+            // A table that needs a function or a collation of the application is measured as far as it gets.
+            let _ = conn.execute_batch(&sql);
+            least = least.min(began.elapsed().as_secs_f64());
+            if !conn.is_autocommit() {
+                conn.execute_batch("ROLLBACK TO measure; RELEASE measure").doing(what)?;
+            }
+        }
+        Ok::<_, DbError>(least)
+    };
+    let table = ident(name);
+    let rows = measure(format!("CREATE TABLE _dotfill_measured AS SELECT * FROM {table}"))?;
+    let indexes = measure(format!("REINDEX main.{table}"))?;
+    Ok(sample.scale(name) * (ROWS_FACTOR * rows + INDEXES_FACTOR * indexes))
 }

@@ -121,7 +121,7 @@ fn plan_file(
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
     let locks = estimated_locks(conn, steps)?;
-    let mut edits = SchemaEdits::default();
+    let (mut edits, mut computing) = (SchemaEdits::default(), Vec::new());
     for (step, lock) in steps.iter().zip(locks) {
         if is_cancelled(&options.cancel) {
             return Err(RunError::Interrupted { doing: "planning" });
@@ -155,7 +155,7 @@ fn plan_file(
         {
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
-        try_step(conn, sample, step, options, (&mut planned, &mut warnings))?;
+        computing.push(try_step(conn, sample, step, options, (&mut planned, &mut warnings))?);
         if way != Way::InPlace {
             warnings.retain(|warning| warning.name != Concern::WriteAmplification.as_str());
         }
@@ -164,14 +164,14 @@ fn plan_file(
         if let Some(seconds) = lock {
             (planned.seconds, planned.lock_seconds) = (seconds, seconds);
         }
-        plan.seconds += planned.seconds;
         plan.lock_seconds = plan.lock_seconds.max(planned.lock_seconds);
         plan.undo_bytes += planned.undo_bytes;
         plan.statements.push(planned);
     }
     edits.finish(&sample.conn)?;
-    copies::charge_copies(sample, (steps, &mut plan.statements), way == Way::CutOver)?;
+    copies::charge_copies(sample, (steps, &computing), &mut plan.statements, way == Way::CutOver)?;
     for planned in &plan.statements {
+        plan.seconds += planned.seconds;
         plan.bytes_written += planned.bytes_written;
         plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
     }
@@ -190,13 +190,14 @@ fn estimated_locks(conn: &Connection, steps: &[Step]) -> Result<Vec<Option<f64>>
     Ok(each.map(|(step, time)| is_estimated(step).then_some(time.as_secs_f64())).collect())
 }
 
+/// Returns the seconds that computing the rows of `step` takes, without storing them.
 fn try_step(
     conn: &Connection,
     sample: &mut Sample,
     step: &Step,
     options: &RunOptions,
     (planned, warnings): (&mut StatementPlan, &mut Vec<Warning>),
-) -> Result<()> {
+) -> Result<f64> {
     // The sample has no rows for triggers to read, and enforces no foreign keys.
     sample.is_faithful &=
         planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
@@ -204,12 +205,16 @@ fn try_step(
     let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
     let statement = Statement { foreign_keys: false, ..step.statement.clone() };
     settings::set_up(&sample.conn, &statement)?;
+    let mut computing = 0.0;
     let tried = match &step.how {
         How::Batched { batched, create } => {
             let may_copy = step.rebuild.is_none() && replicated::written(conn, step)?.is_none();
-            try_batched(sample, (batched, create.as_deref()), options, planned).map(|written| {
-                warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy));
-            })
+            try_batched(sample, (batched, create.as_deref()), options, planned).map(
+                |(written, seconds)| {
+                    computing = seconds;
+                    warnings.extend(written.advice(step.statement.line, true).filter(|_| may_copy));
+                },
+            )
         }
         How::Plain { .. } => try_plain(sample, step, options, planned).map_err(RunError::from),
         How::Afterwards => Ok(()),
@@ -223,7 +228,7 @@ fn try_step(
     planned.stops_run = planned.failure.is_some() && is_faithful && !is_skipped;
     sample.is_faithful &= planned.failure.is_none();
     planned.rebuilds = step.rebuild.as_ref().map(|part| part.table.clone());
-    let Some(batched) = step.batched() else { return Ok(()) };
+    let Some(batched) = step.batched() else { return Ok(computing) };
     if step.rebuild.is_some() {
         let grown = used_bytes(&sample.conn)?.saturating_sub(before);
         (planned.undo_bytes, planned.copy_bytes) =
@@ -234,7 +239,7 @@ fn try_step(
         planned.fleet =
             Some(replicated::cost(batched, planned.rows_matching, row_bytes(&planned.sample)));
     }
-    Ok(())
+    Ok(computing)
 }
 
 /// Whether what `step` does to a row depends on rows that the sample does not have.

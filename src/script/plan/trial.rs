@@ -96,12 +96,13 @@ pub(super) fn scaled(count: u64, scale: f64) -> u64 {
     (count as f64 * scale).round() as u64
 }
 
+/// Returns what the statement writes, and the seconds that computing its rows takes without storing them.
 pub(super) fn try_batched(
     sample: &mut Sample,
     (batched, create): (&Batched, Option<&str>),
     options: &RunOptions,
     planned: &mut StatementPlan,
-) -> Result<Written> {
+) -> Result<(Written, f64)> {
     let conn = &sample.conn;
     let limit = if sample.is_whole { Duration::MAX } else { EVALUATION_TIME };
     planned.verb = Some(batched.verb.to_string());
@@ -143,7 +144,8 @@ pub(super) fn try_batched(
         crate::job::threads(options.tuning.threads)
     };
     let calling = resolver.work().seconds * ratio(1, options.functions.workers() as u64);
-    planned.seconds = scale * (writing + calling + evaluating * ratio(1, readers as u64));
+    let computing = scale * (calling + evaluating * ratio(1, readers as u64));
+    planned.seconds = scale * writing + computing;
     planned.undo_bytes = scaled(blocks.iter().map(|block| block.len() as u64).sum(), scale);
     let hold = Duration::from_millis(options.tuning.hold_ms).as_secs_f64();
     planned.lock_seconds = hold.max(writing * ratio(1, proposals.rows.len() as u64));
@@ -151,7 +153,7 @@ pub(super) fn try_batched(
     if batched.verb == Verb::Insert {
         sample.set_scale(&batched.clauses.table, scale.max(sample.scale(&batched.clauses.table)));
     }
-    Ok(written)
+    Ok((written, computing))
 }
 
 /// What a statement proposes for the sample.

@@ -43,7 +43,7 @@ pub(in crate::script) fn warning_if_wasteful<T>(
         let mut sample = Sample::take(&source, &db, &[step], &equipment, false)?;
         let gives_up = move || began.elapsed() > TIME_MAX || cancel.load(Ordering::Relaxed);
         sample.conn.progress_handler(10_000, Some(gives_up)).doing("limit an estimate")?;
-        let written =
+        let (written, _) =
             try_batched(&mut sample, (batched, None), options, &mut StatementPlan::default())?;
         if let Some(advice) = written.advice(step.statement.line, has_neighbour) {
             monitor.warn(&format!("{at}: {advice}. To change over, interrupt this run and use `dotfill rollback` first"));
