@@ -12,8 +12,8 @@ use rusqlite::{Connection, Transaction, TransactionBehavior};
 use super::analyse::rehearse::Step;
 use super::analyse::settings;
 use super::check::judge;
-use super::in_place::plain;
 use super::ledger::Ledger;
+use super::locked::statement;
 use super::undo::capture;
 use super::way::{Recorded, Way};
 use super::{application, history, locked};
@@ -163,7 +163,7 @@ fn apply(
     let limit = Some(options.sql.effective_max_lock());
     let (written, is_late) = locked::deadline::within(conn, limit, &options.cancel, || {
         locked::apply(conn, ledger, steps, &mut |step, ledger| {
-            plain::check_drop(conn, (migration, options), ledger, step)
+            statement::check_drop(conn, (migration, options), ledger, step)
         })
     });
     let is_cancelled = locked::deadline::is_cancelled(&options.cancel);

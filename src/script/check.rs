@@ -4,11 +4,11 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::analyse::connection::Equipment;
 use super::analyse::references::check_dangling;
 use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
 use super::conflicts::rules::RowStates;
 use super::conflicts::write_log::WriteLog;
+use super::connection::Equipment;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
@@ -69,7 +69,7 @@ pub(super) fn judge(
     check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {
-        super::in_place::replicated::check(conn, step, options)
+        super::replicated::check(conn, step, options)
             .map_err(|refusal| refused(migration, &step.statement, refusal))?;
     }
     if options.follows_rows() || ledger.follows {
@@ -117,7 +117,7 @@ fn check_statements(
             return Err(refused(migration, &step.statement, refusal));
         }
     }
-    super::afterwards::check(conn, migration, steps, options)
+    super::locked::afterwards::check(conn, migration, steps, options)
 }
 
 /// The ledger from which the file continues; `None` if it begins, also after a rollback.

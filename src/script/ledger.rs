@@ -7,7 +7,7 @@
 //!   without gaps. `data` is a [`super::undo::block`] if `kind` is `rows`, else a [`super::undo::schema_undo::Inverse`] as JSON.
 //!   `hash` is the BLAKE3 hash of `data`. A rollback has dealt with the last `undone` entries, and keeps
 //!   what it does not restore under negative ids ([`super::undo::kept`]).
-//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`super::conflicts::pins`]).
+//! - `_dotfill_pins_<n>`, while it is needed: the rows that a `DELETE` may take ([`super::in_place::pins`]).
 //! - `_dotfill_staged_<n>(first, data)`: the proposals of the current statement, if it is evaluated whole.
 //! - `_dotfill_answers_<n>(position, data)`: until then, what the user's functions have answered for it: zstd frames of
 //!   the blocks of a [`crate::function::Journal`].
@@ -15,15 +15,17 @@
 //! - `_dotfill_notes_<n>_<w>`, `_dotfill_marks_<n>_<w>`: the application's writes ([`super::conflicts::write_log`]).
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]).
 //!
-//! A file that is closed, or finished as part of a history, gives these tables up ([`super::packed`]).
+//! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
+
+pub(crate) mod cutover;
+pub(crate) mod packed;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::analyse::Verb;
-use super::analyse::connection::Equipment;
 use super::conflicts::write_log::WriteLog;
-use super::packed;
+use super::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
 use crate::job::application::sqlite_version;

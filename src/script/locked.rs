@@ -1,24 +1,24 @@
 //! The locked way: runs statements as they are written, in one transaction, with the same records as the other ways.
 
-pub(crate) mod counts;
+pub(crate) mod afterwards;
 pub(crate) mod deadline;
 pub(crate) mod estimate;
+pub(crate) mod statement;
 
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use self::counts::Counts;
 pub(crate) use self::estimate::estimate;
+use super::analyse::counts::Counts;
 use super::analyse::rehearse::{Step, place, statements};
 use super::analyse::schema_edits::SchemaEdits;
 use super::analyse::settings;
-use super::in_place::plain;
-use super::in_place::replicated;
+use super::history;
 use super::ledger::Ledger;
+use super::replicated;
 use super::run::Runner;
 use super::undo::capture;
-use super::{afterwards, history};
 use crate::db::{self, DbError, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
@@ -90,7 +90,7 @@ fn transact(
                 if must_end() {
                     return Err(RunError::Interrupted { doing: "running a file" });
                 }
-                plain::check_drop(conn, (migration, options), ledger, step)
+                statement::check_drop(conn, (migration, options), ledger, step)
             })
         });
         // An interruption may have cut dotfill's own records short, so late work is never committed.
@@ -110,7 +110,7 @@ fn transact(
     settings::restore(runner.job.conn(), &running.statement)?;
     match done {
         Err(_) if is_late => return Ok(Locked::TooLong),
-        Err(error) => return Err(plain::failure_of_all(migration, running, error)),
+        Err(error) => return Err(statement::failure_of_all(migration, running, error)),
         Ok(rows) => runner.rows_written += rows,
     }
     if let Some(warning) = overrun(held, options).filter(|_| limit.is_none()) {
@@ -136,7 +136,7 @@ pub(crate) fn apply<'s>(
     for step in steps {
         before(step, ledger)?;
         edits.before(conn, step)?;
-        written.push(plain::run_whole(conn, ledger, step, (&mut counts, keeps_undo))?);
+        written.push(statement::run_whole(conn, ledger, step, (&mut counts, keeps_undo))?);
         ledger.done.push(step.statement.digest.clone());
     }
     edits.finish(conn)?;

@@ -16,36 +16,37 @@
 //!
 //! The lease, the pace, pauses and limits are those of [`crate::job::Job`].
 
-mod afterwards;
 mod analyse;
 mod application;
 pub(crate) mod at_once;
 mod check;
 mod conflicts;
+mod connection;
 mod cutover;
 mod end;
 pub(crate) mod history;
 mod in_place;
 mod ledger;
 mod locked;
-mod packed;
 mod plan;
+mod replicated;
+mod rollback;
 mod run;
 mod status;
 mod undo;
 mod warning;
 mod way;
 
-pub(crate) use analyse::calls::bottleneck;
 pub(crate) use check::{Checked, check, check_unedited};
 pub use conflicts::left::{LeftRow, rows_left};
 pub(crate) use end::{close, forget, record_as_closed, why_only_forget};
+pub(crate) use in_place::calls::bottleneck;
 pub(crate) use in_place::follow::{has_pending_rows, is_followed};
 pub(crate) use in_place::verify::verify_record;
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;
+pub(crate) use rollback::rollback;
 pub(crate) use run::{report, run, take_over};
 pub use status::WayStatus;
 pub(crate) use undo::kept::has_kept_records;
-pub(crate) use undo::rollback::rollback;
 pub(crate) use warning::Concern;

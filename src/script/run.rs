@@ -10,9 +10,11 @@ use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
 use super::check::{Checked, check_intact, start};
 use super::conflicts::rules::{Pass, RowStates, drain_all};
 use super::conflicts::write_log;
-use super::in_place::replicated::Route;
-use super::in_place::{batches, follow, plain, rebuild, replicated};
+use super::in_place::{batches, follow, rebuild};
 use super::ledger::Ledger;
+use super::locked::statement;
+use super::replicated;
+use super::replicated::Route;
 use super::undo::capture;
 use super::undo::schema_undo::Inverse;
 use super::way::{self, Way};
@@ -169,8 +171,8 @@ impl<'r, 'a> Runner<'r, 'a> {
                 How::Batched { batched, create } => {
                     batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
                 }
-                How::Plain { .. } => plain::run_neighbours(self, rest),
-                How::Afterwards => super::afterwards::run(self, &rest[..1]).map(|()| 1),
+                How::Plain { .. } => statement::run_neighbours(self, rest),
+                How::Afterwards => super::locked::afterwards::run(self, &rest[..1]).map(|()| 1),
             }?;
             rest = &rest[taken..];
         }

@@ -6,11 +6,12 @@ use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
 use super::analyse::Refusal;
+use super::analyse::counts;
 use super::analyse::rehearse::{Step, place, refused};
 use super::cutover::{self, Outcome, Survey};
-use super::in_place::replicated;
 use super::ledger::Ledger;
 use super::locked::{self, Locked};
+use super::replicated;
 use super::run::Runner;
 use crate::compat::{self, Release};
 use crate::db::DbError;
@@ -229,7 +230,7 @@ pub(crate) fn choose(
     };
     let counting = steps
         .iter()
-        .position(|step| locked::counts::first_call(&step.sql).is_some())
+        .position(|step| counts::first_call(&step.sql).is_some())
         .filter(|_| !survey.plan.copies.is_empty());
     if let Some((at, why)) = survey
         .plan
@@ -285,7 +286,7 @@ pub(super) fn run_at_one_moment(
         survey = Survey::copying_all(runner.job.conn(), &runner.ledger, steps, options)?;
         if survey.plan.obstacle.is_some()
             || survey.plan.is_trivial()
-            || steps.iter().any(|step| locked::counts::first_call(&step.sql).is_some())
+            || steps.iter().any(|step| counts::first_call(&step.sql).is_some())
         {
             return Err(error);
         }
@@ -296,7 +297,7 @@ pub(super) fn run_at_one_moment(
         cutover::discard(runner)?;
     }
     match outcome? {
-        Outcome::Switched => super::afterwards::run(runner, steps),
+        Outcome::Switched => super::locked::afterwards::run(runner, steps),
         Outcome::Overtaken => {
             let (step, why) = survey.why_overtaken();
             let line = steps[step].statement.line;

@@ -1,9 +1,8 @@
 //! What a statement that writes rows reads and writes, and whether it can be evaluated range by range. Works on an
 //! empty copy of the schema, and compiles statements without running them.
 
-pub(crate) mod calls;
-pub(crate) mod connection;
 pub(crate) mod constants;
+pub(crate) mod counts;
 pub(crate) mod explain;
 pub(crate) mod order;
 pub(crate) mod query;
@@ -23,6 +22,7 @@ use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::analyse::query::{Query, Rows, declared};
 use super::analyse::rehearse::cut;
+use super::in_place::pins::Pins;
 use crate::db::effects::{Effects, TableWrites, Writes};
 use crate::db::expr::plain;
 use crate::db::foreign_keys::ForeignKey;
@@ -31,7 +31,6 @@ use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table
 use crate::function::{Calls, Functions};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
-use crate::script::conflicts::pins::Pins;
 
 /// Columns by table, as the schema spells them. A table may be read without any of its columns.
 pub(crate) type Reads = BTreeMap<String, BTreeSet<String>>;
@@ -98,7 +97,7 @@ pub(crate) fn analyse(
     functions: &Functions,
     sql: &str,
 ) -> Result<Option<Batched>, Refusal> {
-    let (sql, calls) = super::analyse::calls::find(scratch, functions, sql)?;
+    let (sql, calls) = super::in_place::calls::find(scratch, functions, sql)?;
     if calls.is_empty() {
         return analyse_clauses(scratch, cut(&sql), &sql, calls);
     }

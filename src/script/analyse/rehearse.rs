@@ -4,12 +4,12 @@
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::connection::Equipment;
 use super::constants::with_one_instant;
+use super::counts;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
 pub(crate) use super::step::{How, Step};
-use super::{Refusal, analyse, calls, quotes, reads, references, settings};
+use super::{Refusal, analyse, quotes, reads, references, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
@@ -22,8 +22,9 @@ use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
+use crate::script::connection::Equipment;
+use crate::script::in_place::calls;
 use crate::script::ledger::Ledger;
-use crate::script::locked::counts;
 
 /// The statements of a SQL file; none of another migration.
 pub(crate) fn statements(migration: &Migration) -> &[Statement] {

@@ -43,7 +43,7 @@ pub(crate) enum How {
     Batched { batched: Box<Batched>, create: Option<String> },
     /// As written, in one transaction.
     Plain { effects: Effects, reads: Reads },
-    /// By [`crate::script::afterwards`].
+    /// By [`crate::script::locked::afterwards`].
     Afterwards,
 }
 

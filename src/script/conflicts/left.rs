@@ -2,7 +2,7 @@
 //!
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
 //! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1; under lower
-//! positions it keeps notes of its own ([`crate::script::undo::restore`]).
+//! positions it keeps notes of its own ([`crate::script::rollback::restore`]).
 
 use std::path::Path;
 

@@ -1,6 +1,5 @@
 //! What the application writes while a file runs in place, and what that means for each row.
 
 pub(crate) mod left;
-pub(crate) mod pins;
 pub(crate) mod rules;
 pub(crate) mod write_log;

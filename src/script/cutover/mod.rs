@@ -24,21 +24,22 @@ mod counters;
 mod end;
 mod finish;
 mod flow;
-mod lineage;
+pub(crate) mod lineage;
 mod plan;
 mod rows;
 mod run;
 mod shadow;
 mod site;
 mod slice;
-mod state;
 mod storage;
 mod survey;
 mod switch;
-mod undo;
+pub(crate) mod undo;
 mod unique;
 mod verify;
 mod write_log;
+
+use super::ledger::cutover as state;
 
 pub(crate) use end::{discard, forget, tidy};
 pub(crate) use run::{Outcome, run};

@@ -18,8 +18,8 @@ use crate::function::Remembered;
 use crate::job::btree::schema;
 use crate::job::error::Result;
 use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::connection::Equipment;
 use crate::script::analyse::rehearse::{Step, scratch};
+use crate::script::connection::Equipment;
 
 /// The most rows of a table that a statement may go through in the switch.
 pub(crate) const SMALL_ROWS_MAX: u64 = 100;

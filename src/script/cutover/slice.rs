@@ -22,9 +22,9 @@ use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::migration::Migration;
-use crate::script::analyse::connection::Equipment;
 use crate::script::analyse::rehearse::{Step, place, run_to_end};
 use crate::script::analyse::settings;
+use crate::script::connection::Equipment;
 
 const WHAT: &str = "compute a slice of the rows";
 

@@ -27,12 +27,12 @@ use crate::job::options::RunOptions;
 use crate::job::track;
 use crate::migration::script::Temporary;
 use crate::script::analyse::Refusal;
+use crate::script::analyse::counts::Counts;
 use crate::script::analyse::references::check_dangling;
 use crate::script::analyse::rehearse::{Step, place, run_to_end, statements};
 use crate::script::analyse::settings;
-use crate::script::in_place::plain;
 use crate::script::ledger::Ledger;
-use crate::script::locked::counts::Counts;
+use crate::script::locked::statement;
 use crate::script::undo::capture;
 
 const WHAT: &str = "switch to the copies";
@@ -97,7 +97,7 @@ impl Cutover<'_, '_, '_> {
         done.map_err(|error| {
             capture::take_events();
             let _ = self.runner.job.conn().execute_batch("PRAGMA writable_schema = RESET");
-            plain::failure_of_all(self.shop.migration, &self.shop.steps[step], error)
+            statement::failure_of_all(self.shop.migration, &self.shop.steps[step], error)
         })
     }
 }
@@ -135,7 +135,7 @@ impl Switch<'_> {
             if operations.iter().any(|(_, one)| plan.is_late(one)) {
                 late.push(at);
             } else if !self.replace_step(ledger, step, &operations, &highest)? {
-                plain::run_whole(conn, ledger, step, (&mut counts, is_undoable))?;
+                statement::run_whole(conn, ledger, step, (&mut counts, is_undoable))?;
             }
             // Statements at the end that run afterwards record themselves.
             if steps[at..].iter().any(|step| step.upkeep().is_none()) {
@@ -145,7 +145,7 @@ impl Switch<'_> {
         self.exchange()?;
         for at in late {
             *self.running = at;
-            plain::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
+            statement::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
         }
         settings::drop_temporary_objects(conn)?;
         let undo = is_undoable
@@ -200,9 +200,11 @@ impl Switch<'_> {
                     let name = crate::script::analyse::rehearse::cut(&step.sql).table;
                     match created.filter(|_| step.statement.temporary == Temporary::Target) {
                         Some(sql) => run_to_end(conn, &sql).doing(WHAT)?,
-                        None => plain::change_schema(conn, ledger, step, Some(&name), &|conn| {
-                            run_to_end(conn, &operation.sql)
-                        })?,
+                        None => {
+                            statement::change_schema(conn, ledger, step, Some(&name), &|conn| {
+                                run_to_end(conn, &operation.sql)
+                            })?
+                        }
                     }
                 }
                 Role::Rows(rows) if is_computed => {
@@ -264,7 +266,7 @@ impl Switch<'_> {
             sql: Some(sql),
             ..index
         });
-        plain::change_schema(self.conn, ledger, step, None, &|_| Ok(()))?;
+        statement::change_schema(self.conn, ledger, step, None, &|_| Ok(()))?;
         if db::has_table(self.conn, "sqlite_stat1")? {
             self.conn.run(
                 WHAT,
@@ -304,7 +306,7 @@ impl Switch<'_> {
         if self.shop.plan.objects[counter.object].is_temporary {
             return Ok(());
         }
-        plain::start_counter(self.conn, &counter.name)?;
+        statement::start_counter(self.conn, &counter.name)?;
         self.conn
             .run(
                 WHAT,

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use super::calls::{self, Supply};
+use super::pins::Pins;
 use super::proposal::{Key, Piece};
 use super::propose::{Evaluation, PIECE_BYTES};
 use super::verify::verifying;
@@ -22,14 +24,12 @@ use crate::job::readers::Readers;
 use crate::job::state::{ChangeRow, Counters, Phase};
 use crate::job::wal::checkpointing;
 use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::calls::{self, Supply};
-use crate::script::analyse::connection::{Equipment, enforce_foreign_keys};
 use crate::script::analyse::constants::constants;
 use crate::script::analyse::rehearse::{Step, refused, run_to_end, scratch};
 use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
-use crate::script::conflicts::pins::Pins;
 use crate::script::conflicts::rules::{Pass, RowStates};
 use crate::script::conflicts::write_log;
+use crate::script::connection::{Equipment, enforce_foreign_keys};
 use crate::script::ledger::{Current, Ledger};
 use crate::script::plan::warning_if_wasteful;
 use crate::script::run::Runner;
@@ -238,7 +238,7 @@ fn begin(
     let pass = known.and_then(|_| Writer::pass(step, &batched, &change, None));
     runner.transact_drained(pass.as_ref(), |conn, ledger| {
         if let Some(create) = create {
-            super::plain::change_schema(
+            crate::script::locked::statement::change_schema(
                 conn,
                 ledger,
                 step,
@@ -248,9 +248,14 @@ fn begin(
             ledger.watch_all(conn, &write_log::wanted(steps))?;
         }
         if batched.verb == Verb::Insert {
-            super::plain::start_counter(conn, &batched.clauses.table)?;
+            crate::script::locked::statement::start_counter(conn, &batched.clauses.table)?;
         }
-        super::plain::note_unrecorded(conn, ledger, step, &batched.clauses.table)?;
+        crate::script::locked::statement::note_unrecorded(
+            conn,
+            ledger,
+            step,
+            &batched.clauses.table,
+        )?;
         ledger.note_reads(&others);
         ledger.current = Some(current.clone());
         Ok(change.save(conn)?)

@@ -18,7 +18,6 @@ use crate::job::monitor::Stage;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
-use crate::script::analyse::connection::enforce_foreign_keys;
 use crate::script::analyse::constants::with_one_instant;
 use crate::script::analyse::rehearse::{
     How, Step, cut, place, prepared, refused, scratch, statements,
@@ -26,6 +25,7 @@ use crate::script::analyse::rehearse::{
 use crate::script::analyse::{Refusal, analyse};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::RowStates;
+use crate::script::connection::enforce_foreign_keys;
 use crate::script::ledger::Ledger;
 use crate::script::run::Runner;
 
@@ -222,7 +222,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         let from =
             steps[..number].iter().rfind(is_same_table).map_or(0, |earlier| earlier.position + 1);
         enforce_foreign_keys(runner.job.conn(), step.statement.foreign_keys)?;
-        runner.route(super::replicated::written(runner.job.conn(), step)?.is_some())?;
+        runner.route(crate::script::replicated::written(runner.job.conn(), step)?.is_some())?;
         let mut writer = Writer::new(runner, step, batched, Source::Followed)?;
         let condition = format!("follow BETWEEN {from} AND {}", step.position);
         is_behind |= verifying(runner, &mut writer, |runner, writer| {

@@ -1,6 +1,5 @@
 //! `CREATE INDEX` and `DROP INDEX` of a file that runs in place, where the statement would hold the write lock for long.
 
-use super::plain::{change_schema, failure};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::migration::script::Ddl;
@@ -8,6 +7,7 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::conflicts::rules::RowStates;
 use crate::script::conflicts::write_log;
 use crate::script::locked;
+use crate::script::locked::statement::{change_schema, failure};
 use crate::script::plan::sample::indexed_table;
 use crate::script::run::Runner;
 

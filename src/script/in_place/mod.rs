@@ -1,16 +1,15 @@
 //! Runs a statement on the application's own tables, batch by batch.
 
 pub(crate) mod batches;
+pub(crate) mod calls;
 pub(crate) mod feed;
 pub(crate) mod follow;
 pub(crate) mod index;
-pub(crate) mod plain;
+pub(crate) mod pins;
 pub(crate) mod proposal;
 pub(crate) mod propose;
 pub(crate) mod rebuild;
 pub(crate) mod recheck;
-pub(crate) mod relay;
-pub(crate) mod replicated;
 pub(crate) mod staged;
 pub(crate) mod store;
 pub(crate) mod stragglers;

@@ -6,7 +6,6 @@
 
 use rusqlite::Connection;
 
-use super::plain::check_no_write_is_lost;
 use crate::db::Table;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
@@ -18,6 +17,7 @@ use crate::script::conflicts::rules::drain_all;
 use crate::script::conflicts::write_log;
 use crate::script::cutover::{self, Outcome, Survey};
 use crate::script::ledger::Ledger;
+use crate::script::locked::statement::check_no_write_is_lost;
 use crate::script::plan::sample::indexed_table;
 use crate::script::run::Runner;
 

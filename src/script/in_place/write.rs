@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 
 use crossbeam::channel::Sender;
 
+use super::calls::Balance;
 use super::feed::Feed;
 use super::proposal::{Key, Piece, Verdict};
-use super::replicated::{Route, records_per_row};
 use super::store::{Batch, Stored};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
@@ -16,11 +16,11 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::ChangeRow;
 use crate::script::analyse::Batched;
-use crate::script::analyse::calls::Balance;
 use crate::script::analyse::explain::with_remedy;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::{Frontier, Pass};
+use crate::script::replicated::{Route, records_per_row};
 use crate::script::run::Runner;
 use crate::script::undo::capture::{self, Capture};
 

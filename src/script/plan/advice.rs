@@ -5,9 +5,9 @@ use rusqlite::Connection;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
-use crate::script::analyse::connection::Equipment;
 use crate::script::analyse::rehearse::scratch;
 use crate::script::analyse::{Batched, Verb};
+use crate::script::connection::Equipment;
 
 /// The indexes on one column that turn a scan, which is repeated for each row, into a search.
 pub(super) fn advise_indexes(

@@ -15,16 +15,17 @@ use rusqlite::Connection;
 
 use self::trial::{scaled, try_batched, try_plain};
 pub(super) use self::wasteful::warning_if_wasteful;
+use super::analyse::counts;
 use super::analyse::rehearse::{How, Step, cut, scratch};
 use super::analyse::schema_edits::SchemaEdits;
 use super::analyse::settings;
 use super::check::judge;
 use super::in_place::propose::row_error;
-use super::in_place::replicated;
 use super::ledger::Ledger;
 use super::locked::deadline::{is_cancelled, until_cancelled};
-use super::locked::{counts, estimate};
+use super::locked::estimate;
 use super::plan::sample::Sample;
+use super::replicated;
 use super::warning::Concern;
 use super::way::Way;
 use crate::db::crdt::reader;
@@ -141,7 +142,7 @@ fn plan_file(
         }));
         warnings.extend(warning(&sample.conn, &mut ledger, (steps, way), step));
         if let Some(upkeep) = step.upkeep() {
-            let ignored = super::afterwards::why_ignored(conn, upkeep)?;
+            let ignored = super::locked::afterwards::why_ignored(conn, upkeep)?;
             warnings.extend(ignored.map(|why| {
                 Concern::IgnoredPragma.warning(line, why, "correct or remove the line")
             }));

@@ -13,10 +13,10 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::derived::plan::Warning;
 use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::script::analyse::connection::enforce_foreign_keys;
 use crate::script::analyse::rehearse::{How, Step, run_to_end, split_creation};
 use crate::script::analyse::schema_edits::SchemaEdits;
 use crate::script::analyse::settings;
+use crate::script::connection::enforce_foreign_keys;
 use crate::script::warning::Concern;
 
 const WHAT: &str = "review the file";

@@ -8,8 +8,8 @@ use rusqlite::{Connection, params_from_iter};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
-use crate::script::analyse::connection::Equipment;
 use crate::script::analyse::rehearse::{How, Step, scratch};
+use crate::script::connection::Equipment;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
 const ROWS: u64 = 4000;
@@ -49,7 +49,7 @@ impl Sample {
             page_bytes: source.setting("page_size")?,
             scales: HashMap::new(),
         };
-        crate::script::analyse::connection::enforce_foreign_keys(&sample.conn, false)?;
+        crate::script::connection::enforce_foreign_keys(&sample.conn, false)?;
         db::fire_triggers(&sample.conn, false)?;
         let (mut changed, mut looked_up): (Vec<String>, Vec<String>) = Default::default();
         for step in steps {

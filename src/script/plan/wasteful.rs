@@ -13,7 +13,7 @@ use crate::job::error::Result;
 use crate::job::state::ChangeRow;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::analyse::{Batched, Verb};
-use crate::script::in_place::replicated::Route;
+use crate::script::replicated::Route;
 use crate::script::run::Runner;
 
 /// With fewer rows, the estimate costs about as much as the statement.

@@ -18,8 +18,8 @@ use crate::db::quote::{ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::script::analyse::Verb;
-use crate::script::analyse::connection::packed;
 use crate::script::analyse::query::{declared, guards};
+use crate::script::connection::packed;
 use crate::script::in_place::proposal::{Key, values};
 
 /// What happened to one row.

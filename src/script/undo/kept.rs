@@ -32,7 +32,7 @@ impl Ledger {
     }
 
     /// Keeps a record that is earlier than all that are kept.
-    pub(super) fn keep(
+    pub fn keep(
         &self,
         conn: &Connection,
         (kind, foreign_keys): (&str, bool),
@@ -46,7 +46,7 @@ impl Ledger {
     }
 
     /// Moves the earliest kept record to the end of the log. Returns false if there is none.
-    pub(super) fn reinstate_one(&mut self, conn: &Connection) -> Result<bool, DbError> {
+    pub fn reinstate_one(&mut self, conn: &Connection) -> Result<bool, DbError> {
         let last = self.last_record(conn)?.max(0);
         // The ids after `last` are used again.
         self.created.retain(|table| table.since < last);
@@ -73,7 +73,7 @@ impl Ledger {
     }
 
     /// Has the kept records follow a change of the schema that the rollback has just made.
-    pub(super) fn adapt_kept(&self, conn: &Connection, done: &Inverse) -> Result<(), DbError> {
+    pub fn adapt_kept(&self, conn: &Connection, done: &Inverse) -> Result<(), DbError> {
         let rename = done.rename();
         if rename.is_none() && !matches!(done, Inverse::DropColumn { .. }) {
             return Ok(());
@@ -105,7 +105,7 @@ impl Ledger {
 
 impl Block {
     /// A block of some of its entries.
-    pub(super) fn part<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Self {
+    pub fn part<'e>(&self, entries: impl Iterator<Item = &'e Entry>) -> Self {
         let mut part = Self { shapes: self.shapes.clone(), ..Self::default() };
         for entry in entries {
             let keys = (entry.key.clone(), entry.former_key.clone());

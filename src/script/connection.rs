@@ -5,12 +5,12 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error};
 
+use super::in_place::{feed, propose};
+use super::undo::capture;
 use crate::db::application::quoted_text;
 use crate::db::application::settings::{Choice, set_real_digits};
 use crate::db::{self, Datum, DbError, Doing, SqliteVersion};
 use crate::function::Functions;
-use crate::script::in_place::{feed, propose};
-use crate::script::undo::capture;
 
 /// What the statements of one file may call.
 #[derive(Clone, Debug, Default)]
@@ -71,7 +71,7 @@ impl Equipment {
         })?;
         propose::register(conn)?;
         feed::register(conn)?;
-        crate::script::in_place::relay::register(conn)?;
+        super::replicated::relay::register(conn)?;
         capture::register(conn)
     }
 }

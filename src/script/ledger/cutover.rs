@@ -17,10 +17,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::lineage::Sizes;
-use super::undo::Undo;
+use crate::script::cutover::lineage::Sizes;
+use crate::script::cutover::undo::Undo;
 
-pub(super) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 1;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,20 +59,20 @@ pub(crate) struct State {
     pub stage: Stage,
     /// Whether it is only the steps of a rebuild, in a file that runs in place.
     pub is_part: bool,
-    /// See [`super::plan::Plan::digest`].
-    pub(super) digest: String,
-    pub(super) sizes: Sizes,
-    pub(super) small: u64,
+    /// The digest of the plan by which it copies.
+    pub digest: String,
+    pub sizes: Sizes,
+    pub small: u64,
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
-    pub(super) copies: Vec<Progress>,
+    pub copies: Vec<Progress>,
     /// Whether the statements have run that no copy needs.
-    pub(super) has_asserted: bool,
-    pub(super) is_verified: bool,
+    pub has_asserted: bool,
+    pub is_verified: bool,
     /// Whether the unique indexes were searched for duplicates.
-    pub(super) is_distinct: bool,
+    pub is_distinct: bool,
     /// Whether the copies have fingerprints, so that the switch can be rolled back.
-    pub(super) is_undoable: bool,
+    pub is_undoable: bool,
     /// Whether the application has lately written faster than the copies catch up.
     pub is_falling_behind: bool,
     /// The disk that the copies need, about.
@@ -84,12 +84,12 @@ pub(crate) struct State {
     /// When it has switched, in UTC.
     pub switched_at: Option<String>,
     /// What a rollback after the switch needs.
-    pub(super) undo: Option<Undo>,
+    pub undo: Option<Undo>,
 }
 
 /// How far one copy is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Progress {
+pub(crate) struct Progress {
     /// Whether it is computed range by range, and not whole.
     pub by_ranges: bool,
     /// The position up to which it is copied, as text.
@@ -116,7 +116,7 @@ impl State {
     }
 
     /// The rows that are copied, and all rows.
-    pub(super) fn rows(&self) -> (u64, u64) {
+    pub fn rows(&self) -> (u64, u64) {
         self.copies.iter().fold((0, 0), |(done, total), one| {
             (done + one.rows_done.min(one.rows_total), total + one.rows_total)
         })
@@ -124,6 +124,6 @@ impl State {
 }
 
 /// The beginning of the names of the cut-over of the file with the number `n`.
-pub(super) fn prefix(n: i64) -> String {
+pub(crate) fn prefix(n: i64) -> String {
     format!("_dotfill_cut_{n}_")
 }

@@ -5,13 +5,13 @@
 
 use rusqlite::Connection;
 
-use super::block::Block;
-use super::capture::{drop_temporary, is_filled_by_triggers};
 use crate::db::effects::application_triggers;
 use crate::db::quote::{ident, text};
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
+use crate::script::undo::block::Block;
+use crate::script::undo::capture::{drop_temporary, is_filled_by_triggers};
 
 /// How the error of a guard begins, if the rows that depend on the inserted one are the application's.
 pub(super) const DEPENDED_ON: &str = "a trigger would delete or unlink rows of";

@@ -1,5 +1,5 @@
 //! Goes through the undo log from its end. A record is deleted, or says how many of its entries are done, in the
-//! transaction that undoes them; that transaction also keeps the entries that stay ([`super::kept`]).
+//! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::script::undo::kept`]).
 //!
 //! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
 
@@ -9,12 +9,9 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::block::{Block, Entry};
 use super::guard;
-use super::kept::KEPT;
 use super::replaced::replacements;
 use super::restore::{ROLLBACK, Restored, Restorer, Stay};
-use super::schema_undo::{Applied, Inverse};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Doing, Sql};
@@ -23,9 +20,12 @@ use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::script::LeftRow;
-use crate::script::in_place::replicated::Route;
 use crate::script::ledger::{Ledger, Record};
+use crate::script::replicated::Route;
 use crate::script::run::Runner;
+use crate::script::undo::block::{Block, Entry};
+use crate::script::undo::kept::KEPT;
+use crate::script::undo::schema_undo::{Applied, Inverse};
 
 /// How often entries that wait for others are tried again, while that helps.
 const RETRIES: u32 = 16;
@@ -136,7 +136,7 @@ fn save(
 }
 
 /// Turns foreign keys on or off. Unlike the pragma, this works inside a transaction.
-pub(super) fn set_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
+pub(crate) fn set_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)
         .doing("configure foreign keys")
         .map(drop)

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::Refusal;
+use super::batches::Reading;
 use crate::db::{self, DbError, Sql};
 use crate::function::{AskOptions, Calls, Functions, Journal, Work};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Bottleneck;
-use crate::script::in_place::batches::Reading;
+use crate::script::analyse::Refusal;
 use crate::script::ledger::Ledger;
 use crate::script::run::Runner;
 use crate::script::undo::block::{compress, decompress};

@@ -11,15 +11,15 @@ use std::collections::{BTreeMap, HashSet};
 
 use rusqlite::Connection;
 
-use super::rules::RowStates;
+use super::proposal::{Key, Piece, Proposals, Verdict};
+use super::propose::Evaluation;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Ddl;
 use crate::script::analyse::query::{Query, Rows};
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
-use crate::script::in_place::proposal::{Key, Piece, Proposals, Verdict};
-use crate::script::in_place::propose::Evaluation;
+use crate::script::conflicts::rules::RowStates;
 use crate::script::ledger::Ledger;
 use crate::script::run::Runner;
 use crate::script::undo::block::{compress, decompress};

@@ -2,7 +2,6 @@
 
 use rusqlite::Connection;
 
-use super::replicated::Route;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::btree::{self, LargeIndexes};
@@ -12,6 +11,7 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Temporary};
+use crate::script::analyse::counts::{self, Counts};
 use crate::script::analyse::references::check_dangling;
 use crate::script::analyse::rehearse::{
     How, Step, cut, place, run_to_end, split_creation, with_foreign_key_hint,
@@ -20,10 +20,8 @@ use crate::script::analyse::{Refusal, settings};
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::conflicts::write_log::{self, label};
 use crate::script::ledger::Ledger;
-use crate::script::locked::{
-    self,
-    counts::{self, Counts},
-};
+use crate::script::locked;
+use crate::script::replicated::Route;
 use crate::script::run::Runner;
 use crate::script::undo::capture::{self, Capture};
 use crate::script::undo::schema_undo::Inverse;
@@ -49,12 +47,12 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     if !matches!(runner.route, Route::Local) {
         return run_replicated(runner, &steps[0]).map(|()| 1);
     }
-    if super::index::build_online(runner, steps)? {
+    if crate::script::in_place::index::build_online(runner, steps)? {
         return Ok(1);
     }
     let is_local = |step: &&Step| {
         step.rebuild.is_none()
-            && super::replicated::written(runner.job.conn(), step)
+            && crate::script::replicated::written(runner.job.conn(), step)
                 .is_ok_and(|table| table.is_none())
     };
     let local = 1 + steps[1..].iter().take_while(is_local).count();
@@ -64,7 +62,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;
-    let dropped = group.iter().filter_map(super::index::dropped_index);
+    let dropped = group.iter().filter_map(crate::script::in_place::index::dropped_index);
     let large = LargeIndexes::find(runner.job, dropped)?;
     let (mut running, mut began) = (&group[0], std::time::Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
@@ -72,7 +70,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
         locked::apply(conn, ledger, group, &mut |step, ledger| {
             running = step;
             check_drop(conn, (migration, options), ledger, step)?;
-            let dropped = super::index::dropped_index(step);
+            let dropped = crate::script::in_place::index::dropped_index(step);
             Ok(dropped
                 .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
         })?;

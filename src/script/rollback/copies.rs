@@ -8,9 +8,9 @@ use std::collections::{HashMap, HashSet};
 use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::block::Shape;
 use crate::db::Datum;
 use crate::script::in_place::proposal::values;
+use crate::script::undo::block::Shape;
 
 /// The rows of one table that have lost their values in the same columns.
 #[derive(Debug)]

@@ -10,7 +10,7 @@
 
 use rusqlite::Connection;
 
-use super::ledger::Ledger;
+use super::Ledger;
 use crate::db::{DbError, Doing, Sql};
 
 /// The most that one transaction moves: records or rows, and bytes of the undo log.
@@ -35,7 +35,7 @@ const KEPT: [(&str, &str); 2] = [
 const WITNESSES: [&str; 2] = ["rowids", "indexed_rowids"];
 
 /// The shared tables.
-pub(super) const TABLES: [&str; 4] = [
+pub(crate) const TABLES: [&str; 4] = [
     "_dotfill_packed_undo",
     "_dotfill_packed_left",
     "_dotfill_packed_rowids",
@@ -43,7 +43,7 @@ pub(super) const TABLES: [&str; 4] = [
 ];
 
 /// A subquery that reads like the table `what` of file `n`.
-pub(super) fn source(what: &str, n: i64) -> String {
+pub(crate) fn source(what: &str, n: i64) -> String {
     match KEPT.iter().find(|(name, _)| *name == what) {
         Some((_, columns)) => {
             format!("(SELECT {columns} FROM _dotfill_packed_{what} WHERE n = {n})")
@@ -122,12 +122,12 @@ impl Ledger {
 }
 
 /// Creates the shared tables, unless they exist.
-pub(super) fn create(conn: &Connection) -> Result<(), DbError> {
+pub(crate) fn create(conn: &Connection) -> Result<(), DbError> {
     conn.execute_batch(CREATE).doing(WHAT)
 }
 
 /// Deletes the rows of file `n` from the shared tables.
-pub(super) fn remove(conn: &Connection, n: i64) -> Result<(), DbError> {
+pub(crate) fn remove(conn: &Connection, n: i64) -> Result<(), DbError> {
     create(conn)?;
     conn.execute_batch(&TABLES.map(|table| format!("DELETE FROM {table} WHERE n = {n};")).concat())
         .doing(WHAT)

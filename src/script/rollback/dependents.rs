@@ -8,8 +8,6 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::block::Shape;
-use super::schema_undo::Inverse;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
 use crate::job::state::{MigrationRow, Phase};
@@ -19,6 +17,8 @@ use crate::migration::script::{Action, Ddl, Statement};
 use crate::script::analyse::Verb;
 use crate::script::analyse::rehearse::statements;
 use crate::script::ledger::Ledger;
+use crate::script::undo::block::Shape;
+use crate::script::undo::schema_undo::Inverse;
 
 /// A later file, and what it uses.
 pub(super) struct Dependent {

@@ -1,19 +1,25 @@
-//! Rolls a SQL file back: decides whether that is possible, and reports what stays. [`super::replay`] does the work.
+//! Rolls a SQL file back: decides whether that is possible, and reports what stays. [`super::rollback::replay`] does the work.
+
+mod copies;
+mod dependents;
+mod guard;
+mod replaced;
+pub(crate) mod replay;
+mod restore;
 
 use rusqlite::Connection;
 
-use super::block::{Block, Shape, Tables};
-use super::restore::ROLLBACK;
-use super::schema_undo::Inverse;
-use super::{dependents, replay};
+use self::restore::ROLLBACK;
+use super::analyse::Verb;
+use super::ledger::Ledger;
+use super::run::Runner;
+use super::undo::block::{Block, Shape, Tables};
+use super::undo::schema_undo::Inverse;
 use crate::db::{self, DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
-use crate::script::analyse::Verb;
-use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
 
 /// The rows that stay which the result names; `--left` lists all.
 const EXAMPLES: usize = 10;

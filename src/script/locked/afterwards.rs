@@ -5,13 +5,8 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::analyse::Refusal;
-use super::analyse::rehearse::{Step, place, refused, run_to_end};
-use super::analyse::settings;
-use super::in_place::batches::Reading;
-use super::in_place::plain::failure;
-use super::locked::{self, deadline};
-use super::run::Runner;
+use super::deadline;
+use super::statement::failure;
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
@@ -19,6 +14,12 @@ use crate::job::options::RunOptions;
 use crate::job::session::without_waiting;
 use crate::migration::Migration;
 use crate::migration::script::Upkeep;
+use crate::script::analyse::Refusal;
+use crate::script::analyse::rehearse::{Step, place, refused, run_to_end};
+use crate::script::analyse::settings;
+use crate::script::in_place::batches::Reading;
+use crate::script::locked;
+use crate::script::run::Runner;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;
@@ -94,7 +95,7 @@ fn run_one(runner: &mut Runner<'_, '_>, step: &Step, upkeep: &Upkeep) -> Result<
 }
 
 /// Why a pragma has no effect, if it would have one in `sqlite3` or looks like a mistake.
-pub(super) fn why_ignored(conn: &Connection, upkeep: &Upkeep) -> Result<Option<String>, DbError> {
+pub(crate) fn why_ignored(conn: &Connection, upkeep: &Upkeep) -> Result<Option<String>, DbError> {
     Ok(match upkeep {
         Upkeep::Unknown(name) => {
             Some(format!("SQLite has no PRAGMA {}, and ignores it", shown(name)))
@@ -164,7 +165,7 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
 }
 
 /// Refuses a `VACUUM` that is expected to block writers for longer than they may be blocked.
-pub(super) fn check(
+pub(crate) fn check(
     conn: &Connection,
     migration: &Migration,
     steps: &[Step],

@@ -1,11 +1,16 @@
 //! SQL files on tables that cr-sqlite or Corrosion replicates. A statement cannot be derived on each replica: it runs on one
 //! node, and writes as the application would, so that its changes travel as change records.
 
+pub(crate) mod relay;
+
 use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::relay::Relay;
+use self::relay::Relay;
+use super::analyse::rehearse::Step;
+use super::analyse::{Batched, Refusal, Verb};
+use super::ledger::Ledger;
 use crate::db::cluster::agent_of;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
@@ -16,9 +21,6 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::session::Committed;
-use crate::script::analyse::rehearse::Step;
-use crate::script::analyse::{Batched, Refusal, Verb};
-use crate::script::ledger::Ledger;
 
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
 const RECORD_BYTES: u64 = 56;

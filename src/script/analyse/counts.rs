@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use rusqlite::Connection;
 
+use super::rehearse::{Step, run_to_end};
 use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::{Step, run_to_end};
 
 /// The counters of a connection that has run only the file.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,10 +5,8 @@ mod row;
 use rusqlite::Connection;
 
 use self::row::Row;
-use super::block::{Block, Entry, Shape, Tables};
 use super::copies::Copies;
 use super::guard::DEPENDED_ON;
-use super::schema_undo::Rename;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Position, Sql};
@@ -17,6 +15,8 @@ use crate::script::conflicts::left::{LeftRow, shown};
 use crate::script::in_place::proposal::{Key, values};
 use crate::script::in_place::propose::row_error;
 use crate::script::ledger::Ledger;
+use crate::script::undo::block::{Block, Entry, Shape, Tables};
+use crate::script::undo::schema_undo::Rename;
 
 /// The position under which the list of left rows has those of a rollback.
 pub(crate) const ROLLBACK: i64 = -1;
@@ -33,7 +33,7 @@ const WHAT: &str = "restore a row";
 pub(super) enum Stay {
     /// A write of the application wins.
     Overtaken(String),
-    /// Its cell is still empty, but the row may be a new one ([`super::emptied`]).
+    /// Its cell is still empty, but the row may be a new one ([`crate::script::undo::emptied`]).
     Unsure,
     /// A later entry about its key stays, and is listed.
     Held,
