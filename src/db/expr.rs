@@ -14,6 +14,7 @@ use rusqlite::limits::Limit;
 use rusqlite::types::Value;
 use rusqlite::{Connection, Error};
 
+use super::DbError;
 use super::clock::CLOCKS;
 use super::quote::{ident, list};
 use super::{Column, Table};
@@ -194,6 +195,14 @@ pub(crate) const NEVER_FAIL: [&str; 20] = [
 
 pub(crate) fn never_fails(function: &str) -> bool {
     NEVER_FAIL.contains(&function)
+}
+
+/// What `SQLite` says of a row that has failed; any other failure is returned as it is.
+pub(crate) fn row_error(error: DbError) -> Result<String, DbError> {
+    match &error {
+        DbError::Sql { source, .. } if error.is_row_error() => Ok(plain(source)),
+        _ => Err(error),
+    }
 }
 
 #[cfg(test)]

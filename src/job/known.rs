@@ -64,3 +64,19 @@ pub(crate) fn another_file(known: &MigrationRow, migration: &Migration) -> Strin
         before.and_then(|before| before.difference(migration)).map(|it| format!(": {it}"));
     format!("has run another file under that id{}", differs.unwrap_or_default())
 }
+
+/// Refuses a file whose statements are not those that the database has run.
+pub(crate) fn check_unedited(known: &MigrationRow, migration: &Migration) -> Result<()> {
+    if known.digest == migration.digest {
+        return Ok(());
+    }
+    let remedy = format!(
+        "`dotfill run MIGRATION --db FILE` runs statements that were added; the id {} names the file as it was run",
+        known.id
+    );
+    Err(RunError::refused(
+        &known.id,
+        format!("{} has changed since it was run", migration.path.display()),
+        remedy,
+    ))
+}

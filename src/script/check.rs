@@ -6,23 +6,20 @@ use rusqlite::Connection;
 
 use super::analyse::references::check_dangling;
 use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
-use super::conflicts::rules::RowStates;
-use super::conflicts::write_log::WriteLog;
+use super::conflicts::checks::{check_is_free, lost};
 use super::connection::Equipment;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
-use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
 use crate::function::Functions;
-use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
 use crate::job::options::RunOptions;
 use crate::job::progress::listen;
-use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 
 /// What the check before a run has found out.
@@ -121,7 +118,7 @@ fn check_statements(
 }
 
 /// The ledger from which the file continues; `None` if it begins, also after a rollback.
-fn continued(
+pub(super) fn continued(
     conn: &Connection,
     migration: &Migration,
     options: &RunOptions,
@@ -150,13 +147,6 @@ fn continued(
     }
     check_edits(conn, migration, &mut ledger, phase)?;
     Ok(Some(ledger))
-}
-
-fn lost(id: &str, what: &str) -> RunError {
-    let remedy = format!(
-        "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
-    );
-    RunError::refused(id, format!("it can neither continue nor be rolled back: {what}"), remedy)
 }
 
 /// Refuses the text of a file that has run under another name.
@@ -237,169 +227,4 @@ fn check_edits(
         _ => remedy,
     };
     Err(RunError::refused(id, what, remedy))
-}
-
-/// Refuses a file whose statements are not those that the database has run.
-pub(crate) fn check_unedited(known: &MigrationRow, migration: &Migration) -> Result<()> {
-    if known.digest == migration.digest {
-        return Ok(());
-    }
-    let remedy = format!(
-        "`dotfill run MIGRATION --db FILE` runs statements that were added; the id {} names the file as it was run",
-        known.id
-    );
-    Err(RunError::refused(
-        &known.id,
-        format!("{} has changed since it was run", migration.path.display()),
-        remedy,
-    ))
-}
-
-/// Refuses a file while another unfinished one writes its tables, or works on a table that this one writes. Two files may
-/// start together, so this is repeated in the transaction that claims the tables.
-pub(super) fn check_is_free(
-    conn: &Connection,
-    migration: &Migration,
-    steps: &[Step],
-) -> Result<()> {
-    let mut used: Vec<String> =
-        super::conflicts::write_log::wanted(steps).into_iter().map(|(table, _)| table).collect();
-    let effects = steps.iter().filter_map(Step::effects);
-    let written: Vec<String> = effects.flat_map(|effects| effects.direct.keys().cloned()).collect();
-    used.extend(written.iter().cloned());
-    for step in steps {
-        used.extend(
-            step.batched().into_iter().flat_map(|batched| batched.other_reads.keys().cloned()),
-        );
-        used.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
-    }
-    let others =
-        Ledger::unpacked(conn)?.into_iter().filter(|(other, _)| other != migration.id.as_str());
-    let others: Vec<(String, Ledger)> = others.collect();
-    for table in &used {
-        let copies = |(_, ledger): &&(String, Ledger)| {
-            let open = ledger.cutover.iter().filter(|state| state.is_open());
-            open.flat_map(|state| &state.tables).any(|other| other.eq_ignore_ascii_case(table))
-        };
-        let earlier =
-            crate::compat::rebuilds::rebuilt_by_other(conn, migration.id.as_str(), table)?;
-        if let Some(other) =
-            earlier.or_else(|| others.iter().find(copies).map(|(id, _)| id.clone()))
-        {
-            return Err(RunError::refused(
-                migration.id.as_str(),
-                format!("migration {other} is rebuilding table {}", ident(table)),
-                format!(
-                    "finish it with `dotfill run {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
-                ),
-            ));
-        }
-    }
-    for (other, ledger) in others {
-        let is_shared = |watch: &&WriteLog| {
-            let is_same = |table: &String| table.eq_ignore_ascii_case(&watch.table);
-            watch.is_written && used.iter().any(is_same) || written.iter().any(is_same)
-        };
-        if let Some(watch) = ledger.watches.iter().find(is_shared) {
-            let verb = if watch.is_written { "writes" } else { "reads" };
-            let end =
-                if Phase::of(conn, &other)? == Some(Phase::Following) { "close" } else { "run" };
-            return Err(RunError::refused(
-                migration.id.as_str(),
-                format!(
-                    "migration {other} {verb} table {}, and is not finished",
-                    ident(&watch.table)
-                ),
-                format!(
-                    "finish it with `dotfill {end} {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
-                ),
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Refuses to continue if writes of the application may have gone unnoticed, or rows have got other numbers.
-pub(super) fn check_intact(
-    conn: &Connection,
-    migration: &Migration,
-    ledger: &Ledger,
-) -> Result<()> {
-    let id = migration.id.as_str();
-    for watch in &ledger.watches {
-        if !watch.is_intact(conn)? {
-            return Err(RunError::refused(
-                id,
-                format!(
-                    "table {} was dropped, renamed or rebuilt, or dotfill's triggers on it were removed, so the \
-                     application's writes since then are unknown",
-                    ident(&watch.table)
-                ),
-                format!(
-                    "`dotfill rollback {id} --db FILE` restores what it can, then run the file again; `dotfill forget {id} --db FILE` keeps the rows as they are"
-                ),
-            ));
-        }
-    }
-    let driver = ledger.current.as_ref().and_then(|current| current.driver.as_deref());
-    for marks in RowStates::all(conn, ledger)? {
-        let is_used = driver == Some(&marks.table.name)
-            || marks.watch.last_notes(conn)?.0 > 0
-            || marks.any(conn, "1")?;
-        if is_used && ledger.was_renumbered(conn, &marks.table)? {
-            let table = marks.table.sql();
-            return Err(lost(
-                id,
-                &format!(
-                    "a VACUUM or a restored dump may have renumbered the rows of {table}, which it walks by rowid"
-                ),
-            ));
-        }
-    }
-    Ok(())
-}
-
-/// Records that the file begins or continues, with its present text. `None` if it is closed.
-pub(super) fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
-    let (migration, options, id) = (job.migration, job.options, job.id());
-    if job.phase()? == Some(Phase::Closed) {
-        return Ok(None);
-    }
-    let started = job.session.transact_again(|conn| {
-        let mut ledger = if let Some(ledger) = continued(conn, migration, options)? {
-            ledger
-        } else {
-            let rolled_back = Ledger::read(conn, id)?;
-            ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
-            let mut ledger = Ledger::new(conn)?;
-            ledger.adopt(conn, id, options)?;
-            ledger.create(conn, id)?;
-            if let Some(rolled_back) = rolled_back {
-                ledger.inherit_kept(conn, &rolled_back)?;
-                rolled_back.remove(conn)?;
-            }
-            state::event(
-                conn,
-                id,
-                "started",
-                &format!("{} statements", statements(migration).len()),
-            )?;
-            ledger
-        };
-        let is_finished = ledger.done.len() == statements(migration).len();
-        // A file that is finished keeps its undo log.
-        ledger.keeps_undo &= !options.sql.no_undo || is_finished;
-        ledger.adopt(conn, id, options)?;
-        ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
-        ledger.save(conn)?;
-        super::history::begin(conn, id, options)?;
-        let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
-        conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
-        if !is_finished {
-            let sql = "UPDATE _dotfill_migrations SET phase = ?2, proof = NULL WHERE id = ?1";
-            conn.run("record the file", sql, (id, Phase::Filling))?;
-        }
-        Ok(ledger)
-    })?;
-    Ok(Some(started.value))
 }

@@ -5,8 +5,6 @@ use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Error};
 
-use super::in_place::{feed, propose};
-use super::undo::capture;
 use crate::db::application::quoted_text;
 use crate::db::application::settings::{Choice, set_real_digits};
 use crate::db::{self, Datum, DbError, Doing, SqliteVersion};
@@ -68,11 +66,7 @@ impl Equipment {
         })?;
         conn.create_scalar_function("_dotfill_pack", -1, pure, |call| {
             Ok(packed(call, 0..call.len()))
-        })?;
-        propose::register(conn)?;
-        feed::register(conn)?;
-        super::replicated::relay::register(conn)?;
-        capture::register(conn)
+        })
     }
 }
 
@@ -86,4 +80,21 @@ pub(crate) fn packed(call: &Context<'_>, arguments: std::ops::Range<usize>) -> V
 /// Turns foreign keys on or off. `SQLite` ignores that inside a transaction.
 pub(crate) fn enforce_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
     conn.pragma_update(None, "foreign_keys", on).doing("configure foreign keys")
+}
+
+/// Has `register` add functions to `conn`, unless the connection can compile `probe`, which calls one of them.
+pub(crate) fn register_once(
+    conn: &Connection,
+    probe: &str,
+    register: fn(&Connection) -> rusqlite::Result<()>,
+) -> Result<(), DbError> {
+    let known = conn.prepare_cached(probe).map(drop);
+    known.or_else(|_| register(conn)).doing("register dotfill's functions")
+}
+
+/// Turns foreign keys on or off. Unlike the pragma, this works inside a transaction.
+pub(crate) fn set_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)
+        .doing("configure foreign keys")
+        .map(drop)
 }

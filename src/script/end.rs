@@ -3,52 +3,24 @@
 use rusqlite::Connection;
 
 use super::analyse::rehearse::statements;
-use super::check::{check_intact, check_unedited};
+use super::conflicts::checks::check_intact;
 use super::conflicts::rules::RowStates;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::ledger::packed;
+use super::rollback::purge_log;
 use super::rollback::why_final;
-use super::run::Runner;
-use crate::db::{self, DbError, Sql};
+use super::runner::Runner;
+use crate::db::{DbError, Sql};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::known::check_unedited;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
 
 /// How often a followed file tries to find a moment without new writes.
 const TRIES: u32 = 200;
-
-/// Deletes all rows of one of our tables, at the job's pace: dropping a large one would hold the lock.
-pub(super) fn empty_in_batches(runner: &mut Runner<'_, '_>, table: &str) -> Result<()> {
-    let what = "empty a table of dotfill's";
-    let sql = format!("DELETE FROM {table} WHERE rowid IN (SELECT rowid FROM {table} LIMIT ?1)");
-    while db::has_table(runner.job.conn(), table)?
-        && runner.job.conn().has(what, &format!("SELECT 1 FROM {table}"), [])?
-    {
-        runner.job.turn()?;
-        let share = runner.job.pace.share();
-        let share = crate::job::share::Share { rows: u64::MAX, time: share.time / 4, ..share };
-        let done = runner
-            .job
-            .session
-            .transact(|conn| Ok(share.spend(|rows| conn.run(what, &sql, [rows]))?))?;
-        runner.job.pace.after_share(done, 0);
-    }
-    Ok(())
-}
-
-/// Deletes the undo log.
-pub(super) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
-    super::cutover::discard(runner)?;
-    empty_in_batches(runner, &runner.ledger.table("undo"))?;
-    runner.transact(|_, ledger| {
-        ledger.verified = 0;
-        Ok(())
-    })?;
-    Ok(())
-}
 
 /// Drops the tables of a finished file, if what they hold is small enough to move.
 pub(super) fn pack(runner: &mut Runner<'_, '_>) -> Result<()> {
@@ -153,5 +125,12 @@ pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
     crate::compat::rebuilds::forget(conn, id)?;
     crate::job::btree::forget(conn, id)?;
     super::history::forget(conn, id)?;
-    Ledger::read(conn, id)?.map_or(Ok(()), |ledger| ledger.remove(conn))
+    Ledger::read(conn, id)?.map_or(Ok(()), |ledger| remove_all(conn, &ledger))
+}
+
+/// Drops the copies, the triggers and the records of a file. The caller holds a write transaction.
+pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+    super::cutover::forget(conn, ledger)?;
+    ledger.watches.iter().try_for_each(|watch| watch.remove(conn))?;
+    ledger.remove(conn)
 }

@@ -18,13 +18,13 @@
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 
 pub(crate) mod cutover;
+pub(crate) mod forms;
 pub(crate) mod packed;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
-use super::analyse::Verb;
-use super::conflicts::write_log::WriteLog;
+use self::forms::{Recorded, Verb, WriteLog};
 use super::connection::Equipment;
 use crate::db::witness;
 use crate::db::{self, DbError, Doing, KeyKind, Sql, SqliteVersion, Table};
@@ -60,10 +60,10 @@ pub(super) struct Ledger {
     pub watches: Vec<WriteLog>,
     /// How it runs, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub way: Option<super::way::Recorded>,
+    pub way: Option<Recorded>,
     /// Its cut-over, once one has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cutover: Option<super::cutover::State>,
+    pub cutover: Option<cutover::State>,
     /// The last block whose rows were read back.
     pub verified: i64,
     /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
@@ -216,6 +216,18 @@ impl Ledger {
         witness::create(conn, &indexed, true)
     }
 
+    pub fn drop_pins(&self, conn: &Connection) -> Result<(), DbError> {
+        conn.execute_batch(&format!("DROP TABLE IF EXISTS {}", self.table("pins")))
+            .doing("drop dotfill's tables")
+    }
+
+    /// Drops its row and its tables, whatever is left of them.
+    pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
+        if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
+        let sql = "DELETE FROM _dotfill_scripts WHERE n = ?1";
+        conn.run("drop dotfill's tables", sql, [self.n]).map(drop)
+    }
+
     pub fn drop_tables(&self, conn: &Connection) -> Result<(), DbError> {
         self.drop_pins(conn)?;
         let drops = TABLES.map(|name| format!("DROP TABLE IF EXISTS {};", self.table(name)));
@@ -226,15 +238,6 @@ impl Ledger {
         let state = serde_json::to_string(self).unwrap_or_default();
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
         conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
-    }
-
-    /// Drops its row, its tables and its triggers, whatever is left of them.
-    pub fn remove(&self, conn: &Connection) -> Result<(), DbError> {
-        let what = "drop dotfill's tables";
-        super::cutover::forget(conn, self)?;
-        self.watches.iter().try_for_each(|watch| watch.remove(conn))?;
-        if self.is_packed { packed::remove(conn, self.n) } else { self.drop_tables(conn) }?;
-        conn.run(what, "DELETE FROM _dotfill_scripts WHERE n = ?1", [self.n]).map(drop)
     }
 
     /// Whether the whole file has copies that wait for its switch.

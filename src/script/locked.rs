@@ -17,7 +17,7 @@ use super::analyse::settings;
 use super::history;
 use super::ledger::Ledger;
 use super::replicated;
-use super::run::Runner;
+use super::runner::Runner;
 use super::undo::capture;
 use crate::db::{self, DbError, Table};
 use crate::job::error::{Result, RunError};

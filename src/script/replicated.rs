@@ -1,7 +1,7 @@
 //! SQL files on tables that cr-sqlite or Corrosion replicates. A statement cannot be derived on each replica: it runs on one
 //! node, and writes as the application would, so that its changes travel as change records.
 
-pub(crate) mod relay;
+mod relay;
 
 use std::path::Path;
 

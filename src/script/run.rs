@@ -7,15 +7,16 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
-use super::check::{Checked, check_intact, start};
-use super::conflicts::rules::{Pass, RowStates, drain_all};
+use super::check::{Checked, continued};
+use super::conflicts::checks::check_intact;
+use super::conflicts::rules::RowStates;
 use super::conflicts::write_log;
+use super::in_place::plain;
 use super::in_place::{batches, follow, rebuild};
 use super::ledger::Ledger;
-use super::locked::statement;
+use super::plan::warning_if_wasteful;
 use super::replicated;
-use super::replicated::Route;
-use super::undo::capture;
+use super::runner::Runner;
 use super::undo::schema_undo::Inverse;
 use super::way::{self, Way};
 use super::{cutover, end};
@@ -24,111 +25,13 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::report::RunReport;
 use crate::job::report::{ScriptReport, StatementReport};
-use crate::job::restart;
-use crate::job::session::Committed;
 use crate::job::state::lease::Holder;
 use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::{Job, btree};
 use crate::migration::Migration;
 
-/// A job that works on a SQL file.
-pub(super) struct Runner<'r, 'a> {
-    pub job: &'r mut Job<'a>,
-    /// As it was last committed.
-    pub ledger: Ledger,
-    pub marks: Vec<RowStates>,
-    /// Rows that this process has written.
-    pub rows_written: u64,
-    /// How the rows of the current statement are written.
-    pub route: Route,
-}
-
-impl<'r, 'a> Runner<'r, 'a> {
-    /// Sets the connection of `job` up for the file that `ledger` describes.
-    pub fn new(job: &'r mut Job<'a>, mut ledger: Ledger) -> Result<Self> {
-        if ledger.is_packed {
-            let unpack = |conn: &Connection| {
-                let mut unpacked = ledger.clone();
-                Ok(unpacked.unpack(conn).map(|()| unpacked)?)
-            };
-            ledger = job.session.transact_again(unpack)?.value;
-        }
-        let equipment = ledger.equipment(job.options);
-        let conn = job.session.conn_mut();
-        equipment.equip(conn)?;
-        write_log::hide_own_writes(conn, &ledger)?;
-        super::analyse::settings::delete_securely(conn, job.migration)?;
-        // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
-        job.session.set_fire_triggers(false, false)?;
-        if equipment.skips_triggers {
-            job.session.fire_only_other_migrations(ledger.n);
-        }
-        db::fire_triggers(job.conn(), true)?;
-        Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0, route: Route::Local })
-    }
-
-    /// Chooses how the rows of the next statement are written.
-    pub fn route(&mut self, is_replicated: bool) -> Result<()> {
-        if is_replicated == matches!(self.route, Route::Local) {
-            capture::drop_temporary(self.job.conn(), "_dotfill_journal_*")?;
-            self.route = if is_replicated { replicated::prepare(self.job)? } else { Route::Local };
-        }
-        Ok(())
-    }
-
-    /// Runs `body` in a transaction that also saves the ledger as `body` leaves it.
-    pub fn transact<T>(
-        &mut self,
-        body: impl FnOnce(&Connection, &mut Ledger) -> Result<T>,
-    ) -> Result<Committed<T>> {
-        let mut ledger = self.ledger.clone();
-        let mut marks = None;
-        let done = self.job.session.transact_interruptible(|conn| {
-            let value = body(conn, &mut ledger)?;
-            if ledger != self.ledger {
-                ledger.save(conn)?;
-                marks = Some(RowStates::all(conn, &ledger)?);
-            }
-            Ok(value)
-        })?;
-        self.ledger = ledger;
-        self.marks = marks.unwrap_or_else(|| std::mem::take(&mut self.marks));
-        Ok(done)
-    }
-
-    /// As [`Self::transact`], once every note has become a mark. That may take transactions of its own.
-    pub fn transact_drained<T>(
-        &mut self,
-        pass: Option<&Pass>,
-        mut body: impl FnMut(&Connection, &mut Ledger) -> Result<T>,
-    ) -> Result<T> {
-        loop {
-            let marks = self.marks.clone();
-            let done = self.transact(|conn, ledger| {
-                drain_all(conn, &marks, pass)?.then(|| body(conn, ledger)).transpose()
-            })?;
-            if let Some(value) = self.job.pace.after_share(done, 0) {
-                return Ok(value);
-            }
-            self.job.turn()?;
-        }
-    }
-
-    /// Runs `work`, and again after the application has changed the schema.
-    pub fn retry_on_schema_change<T>(
-        &mut self,
-        mut work: impl FnMut(&mut Self) -> Result<T>,
-    ) -> Result<T> {
-        let done = restart::retry(self, |runner, is_retry| {
-            if is_retry {
-                capture::uninstall(runner.job.conn())?;
-            }
-            work(runner)
-        });
-        done.map_err(|error| self.job.explain_interruption(error))
-    }
-
+impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
     fn run_statements(&mut self, surveyed: Option<cutover::Survey>) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
@@ -169,9 +72,10 @@ impl<'r, 'a> Runner<'r, 'a> {
             let taken = match &step.how {
                 _ if let Some(part) = &step.rebuild => rebuild::run(self, rest, part),
                 How::Batched { batched, create } => {
-                    batches::run(self, rest, batched, create.as_deref()).map(|()| 1)
+                    batches::run(self, rest, batched, create.as_deref(), warning_if_wasteful)
+                        .map(|()| 1)
                 }
-                How::Plain { .. } => statement::run_neighbours(self, rest),
+                How::Plain { .. } => plain::run_neighbours(self, rest),
                 How::Afterwards => super::locked::afterwards::run(self, &rest[..1]).map(|()| 1),
             }?;
             rest = &rest[taken..];
@@ -225,7 +129,7 @@ impl<'r, 'a> Runner<'r, 'a> {
         self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
             if ledger.watches.is_empty() {
-                super::check::check_is_free(conn, migration, steps)?;
+                super::conflicts::checks::check_is_free(conn, migration, steps)?;
             }
             ledger.watch_all(conn, &wanted)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
@@ -275,13 +179,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             )?;
             Ok(proof.save(conn, id, Phase::Following)?)
         })?;
-        if self.ledger.keeps_undo { Ok(()) } else { end::purge_log(self) }
-    }
-}
-
-impl<'a> AsMut<Job<'a>> for Runner<'_, 'a> {
-    fn as_mut(&mut self) -> &mut Job<'a> {
-        self.job
+        if self.ledger.keeps_undo { Ok(()) } else { super::rollback::purge_log(self) }
     }
 }
 
@@ -411,4 +309,49 @@ pub(crate) fn report(
     report.digest = Some(Proof::read(conn, id)?.digest).filter(|digest| !digest.is_empty());
     report.script = Some(script);
     Ok(())
+}
+
+/// Records that the file begins or continues, with its present text. `None` if it is closed.
+fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
+    let (migration, options, id) = (job.migration, job.options, job.id());
+    if job.phase()? == Some(Phase::Closed) {
+        return Ok(None);
+    }
+    let started = job.session.transact_again(|conn| {
+        let mut ledger = if let Some(ledger) = continued(conn, migration, options)? {
+            ledger
+        } else {
+            let rolled_back = Ledger::read(conn, id)?;
+            ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
+            let mut ledger = Ledger::new(conn)?;
+            ledger.adopt(conn, id, options)?;
+            ledger.create(conn, id)?;
+            if let Some(rolled_back) = rolled_back {
+                ledger.inherit_kept(conn, &rolled_back)?;
+                end::remove_all(conn, &rolled_back)?;
+            }
+            state::event(
+                conn,
+                id,
+                "started",
+                &format!("{} statements", statements(migration).len()),
+            )?;
+            ledger
+        };
+        let is_finished = ledger.done.len() == statements(migration).len();
+        // A file that is finished keeps its undo log.
+        ledger.keeps_undo &= !options.sql.no_undo || is_finished;
+        ledger.adopt(conn, id, options)?;
+        ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
+        ledger.save(conn)?;
+        super::history::begin(conn, id, options)?;
+        let sql = "UPDATE _dotfill_migrations SET digest = ?2, text = ?3 WHERE id = ?1";
+        conn.run("record the file", sql, (id, migration.digest, &migration.text))?;
+        if !is_finished {
+            let sql = "UPDATE _dotfill_migrations SET phase = ?2, proof = NULL WHERE id = ?1";
+            conn.run("record the file", sql, (id, Phase::Filling))?;
+        }
+        Ok(ledger)
+    })?;
+    Ok(Some(started.value))
 }

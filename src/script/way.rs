@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use rusqlite::Connection;
-use serde::{Deserialize, Serialize};
 
 use super::analyse::Refusal;
 use super::analyse::counts;
@@ -12,7 +11,7 @@ use super::cutover::{self, Outcome, Survey};
 use super::ledger::Ledger;
 use super::locked::{self, Locked};
 use super::replicated;
-use super::run::Runner;
+use super::runner::Runner;
 use crate::compat::{self, Release};
 use crate::db::DbError;
 use crate::job::error::{Result, RunError, Stop};
@@ -20,6 +19,7 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Temporary};
+pub(crate) use crate::script::ledger::forms::Recorded;
 
 words! {
     /// How a SQL file runs.
@@ -42,14 +42,6 @@ pub(crate) struct Choice {
     pub reason: String,
     /// The plan of a cut-over.
     pub survey: Option<Survey>,
-}
-
-/// What the ledger keeps of a [`Choice`].
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Recorded {
-    pub way: String,
-    pub line: Option<usize>,
-    pub reason: String,
 }
 
 impl Choice {
@@ -87,8 +79,7 @@ pub(super) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> 
         _ if !step.is_effective => return None,
         (_, Some(Ddl::Create { kind, .. })) if kind == "table" || kind == "view" => return None,
         (_, Some(Ddl::Create { kind, .. })) if kind == "index" => {
-            let is_on_new_table =
-                super::plan::sample::indexed_table(step).is_some_and(|table| is_new(&table));
+            let is_on_new_table = step.indexed_table().is_some_and(|table| is_new(&table));
             return (has("unique") && !is_on_new_table).then(|| "adds a unique index".to_owned());
         }
         (_, Some(Ddl::AddColumn { table, .. })) if !has("check") || is_new(table) => return None,

@@ -135,7 +135,7 @@ impl Engine for ScriptEngine {
         row: &MigrationRow,
         migration: &Migration,
     ) -> Result<bool> {
-        script::check_unedited(row, migration)?;
+        crate::job::known::check_unedited(row, migration)?;
         // Nothing promises that rows stay as the file has left them.
         Ok(true)
     }

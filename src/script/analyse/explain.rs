@@ -19,7 +19,7 @@ pub(crate) fn faulty_line(
     statement: &Statement,
     Refusal(problem): &Refusal,
 ) -> Option<usize> {
-    let renamed = crate::script::in_place::calls::find(scratch, functions, &statement.text);
+    let renamed = super::calls::find(scratch, functions, &statement.text);
     [renamed.ok()?.0, statement.text.clone()].iter().find_map(|text| match scratch.prepare(text) {
         Err(rusqlite::Error::SqlInputError { msg, offset, .. }) if problem.starts_with(&msg) => {
             Some(statement.line + text.get(..usize::try_from(offset).ok()?)?.matches('\n').count())

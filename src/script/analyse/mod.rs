@@ -1,12 +1,14 @@
 //! What a statement that writes rows reads and writes, and whether it can be evaluated range by range. Works on an
 //! empty copy of the schema, and compiles statements without running them.
 
+pub(crate) mod calls;
 pub(crate) mod constants;
 pub(crate) mod counts;
 pub(crate) mod explain;
 pub(crate) mod order;
 pub(crate) mod query;
 mod quotes;
+pub(crate) mod rebuild;
 pub(crate) mod references;
 pub(crate) mod rehearse;
 pub(crate) mod schema_edits;
@@ -15,14 +17,13 @@ mod step;
 mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, mpsc};
+use std::sync::mpsc;
 
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::analyse::query::{Query, Rows, declared};
 use super::analyse::rehearse::cut;
-use super::in_place::pins::Pins;
 use crate::db::effects::{Effects, TableWrites, Writes};
 use crate::db::expr::plain;
 use crate::db::foreign_keys::ForeignKey;
@@ -31,6 +32,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table
 use crate::function::{Calls, Functions};
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
+pub(crate) use crate::script::ledger::forms::Verb;
 
 /// Columns by table, as the schema spells them. A table may be read without any of its columns.
 pub(crate) type Reads = BTreeMap<String, BTreeSet<String>>;
@@ -41,18 +43,6 @@ pub(crate) struct Refusal(pub String);
 
 /// Stands in for the driver, so that reads of a row's own cells can be told from reads of other rows.
 pub(crate) const TWIN: &str = "_dotfill_own_row";
-
-words! {
-    /// What a statement does to rows.
-    pub enum Verb {
-        /// `UPDATE`.
-        Update = "update",
-        /// `DELETE`.
-        Delete = "delete",
-        /// `INSERT .. SELECT` or `CREATE TABLE .. AS`.
-        Insert = "insert",
-    }
-}
 
 /// A statement that runs in batches.
 #[derive(Clone, Debug)]
@@ -69,8 +59,6 @@ pub(crate) struct Batched {
     pub other_reads: Reads,
     /// Whether evaluating it again for the same rows is harmless, and gives the same result.
     pub is_repeatable: bool,
-    /// How it is tied to an earlier copy or a later `DELETE`; known once it begins to run.
-    pub pins: Arc<Pins>,
     /// Whether foreign keys have to wait for the end of a batch: its table refers to itself.
     pub defers_foreign_keys: bool,
 }
@@ -97,7 +85,7 @@ pub(crate) fn analyse(
     functions: &Functions,
     sql: &str,
 ) -> Result<Option<Batched>, Refusal> {
-    let (sql, calls) = super::in_place::calls::find(scratch, functions, sql)?;
+    let (sql, calls) = super::analyse::calls::find(scratch, functions, sql)?;
     if calls.is_empty() {
         return analyse_clauses(scratch, cut(&sql), &sql, calls);
     }
@@ -153,7 +141,6 @@ fn analyse_clauses(
     let mut batched = Batched {
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
         is_repeatable: !is_random(sql),
-        pins: Arc::default(),
         own_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
         verb,

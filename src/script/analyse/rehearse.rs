@@ -4,6 +4,7 @@
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
+use super::calls;
 use super::constants::with_one_instant;
 use super::counts;
 use super::explain::{explained, faulty_line};
@@ -23,7 +24,6 @@ use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::script::connection::Equipment;
-use crate::script::in_place::calls;
 use crate::script::ledger::Ledger;
 
 /// The statements of a SQL file; none of another migration.
@@ -149,7 +149,7 @@ pub(crate) fn rehearse(
     for (step, children) in steps.iter_mut().zip(cascades) {
         references::warn_of_cascade(scratch, step, &children)?;
     }
-    crate::script::in_place::rebuild::mark(&mut steps, has_begun);
+    super::rebuild::mark(&mut steps, has_begun);
     Ok(steps)
 }
 

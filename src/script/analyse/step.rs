@@ -31,7 +31,7 @@ pub(crate) struct Step {
     /// The foreign keys that still refer to the table that it drops when the file ends.
     pub dangling: Vec<Dangling>,
     /// Its part in a rebuild, if the file runs in place.
-    pub rebuild: Option<crate::script::in_place::rebuild::Part>,
+    pub rebuild: Option<super::rebuild::Part>,
     /// What the user should know before it runs.
     pub warnings: Vec<crate::derived::plan::Warning>,
 }
@@ -105,6 +105,13 @@ impl Step {
             Ddl::Drop { kind, name } if kind == "table" => Some(name),
             _ => None,
         }
+    }
+
+    /// The table of a `CREATE INDEX`.
+    pub fn indexed_table(&self) -> Option<String> {
+        let is_index = matches!(self.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
+        let tokens = Tokens::new(&self.sql).ok().filter(|_| is_index)?;
+        tokens.find(tokens.all(), "on").map(|on| tokens.name(on + 1))
     }
 
     /// What it writes.

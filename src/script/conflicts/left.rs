@@ -11,7 +11,7 @@ use serde::Serialize;
 
 use crate::db::{self, Access, DbError, Sql, Table};
 use crate::job::error::Result;
-use crate::script::in_place::proposal::Key;
+use crate::script::key::Key;
 use crate::script::ledger::Ledger;
 
 /// A row that a statement, or a rollback, has left as it was.

@@ -1,5 +1,6 @@
 //! What the application writes while a file runs in place, and what that means for each row.
 
+pub(crate) mod checks;
 pub(crate) mod left;
 pub(crate) mod rules;
 pub(crate) mod write_log;

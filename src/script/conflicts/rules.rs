@@ -19,7 +19,7 @@ use super::write_log::{WriteLog, label};
 use crate::db::keys::parameters;
 use crate::db::{self, Datum, DbError, Position, Range, ScanKey, Sql, Table};
 use crate::script::analyse::{Batched, Verb};
-use crate::script::in_place::proposal::Key;
+use crate::script::key::Key;
 use crate::script::ledger::Ledger;
 
 /// The notes that one transaction reads, of each table.

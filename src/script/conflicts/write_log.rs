@@ -11,11 +11,8 @@
 //!
 //! The triggers compare values and evaluate nothing, so they cannot make a write fail.
 
-use std::collections::BTreeSet;
-
 use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
-use serde::{Deserialize, Serialize};
 
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
@@ -24,20 +21,9 @@ use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Reads, Verb};
 use crate::script::ledger::Ledger;
+pub(crate) use crate::script::ledger::forms::WriteLog;
 
 const EVENTS: [&str; 3] = ["insert", "update", "delete"];
-
-/// A table whose writes are recorded.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct WriteLog {
-    /// `<n>_<w>`, in the names of its tables and triggers.
-    suffix: String,
-    pub table: String,
-    /// Whether the file writes the table.
-    pub is_written: bool,
-    /// The columns that statements have read of all its rows, as [`label`]s; `None` if none has read it.
-    pub read: Option<BTreeSet<String>>,
-}
 
 /// How notes and marks name a column.
 pub(crate) fn label(column: &str) -> String {

@@ -10,7 +10,7 @@ use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::state::{self, ChangeKind, ChangeRow};
-use crate::script::LeftRow;
+use crate::script::conflicts::left::LeftRow;
 use crate::script::ledger::Ledger;
 
 /// What a transaction has done for one copy.

@@ -8,7 +8,7 @@ use crate::db::{DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::job::{btree, track};
 use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 
 const WHAT: &str = "remove the copies";
 
@@ -46,7 +46,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     };
     let (prefix, kept) = (
         prefix(runner.ledger.n),
-        state.undo.as_ref().map(super::undo::Undo::tables).unwrap_or_default(),
+        state.undo.as_ref().map(super::state::Undo::tables).unwrap_or_default(),
     );
     btree::abandon(runner.job)?;
     for name in names(runner.job.conn(), &prefix, VIRTUAL)? {

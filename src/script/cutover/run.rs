@@ -22,7 +22,7 @@ use crate::job::state::{self, ChangeRow};
 use crate::job::wal::checkpointing;
 use crate::script::analyse::rehearse::Step;
 use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 
 /// What a file that runs in place does around the switch of one of its rebuilds. It gets whether rows keep their keys, and
 /// the switch; it returns false, and does not switch, if it must catch up first.
@@ -163,7 +163,7 @@ impl Cutover<'_, '_, '_> {
         let migration = self.shop.migration;
         self.runner.job.turn()?;
         let done = self.runner.transact(|conn, ledger| {
-            crate::script::check::check_is_free(conn, migration, steps)?;
+            crate::script::conflicts::checks::check_is_free(conn, migration, steps)?;
             site.create(conn)?;
             for old in ChangeRow::of(conn, id)?
                 .iter()

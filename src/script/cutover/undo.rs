@@ -5,12 +5,12 @@
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
 
 use rusqlite::{Connection, params_from_iter};
-use serde::{Deserialize, Serialize};
 
 use super::plan::{Copy, Layout, Plan};
 use super::rows::{self, Rows};
 use super::site::Site;
 use super::slice::Workshop;
+use super::state::{Pass, Undo};
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Position, Range, Splitter, Sql, Table};
@@ -19,9 +19,9 @@ use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::guards;
-use crate::script::in_place::proposal::Key;
+use crate::script::key::Key;
 use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 use crate::script::undo::block::{Block, Shape, fingerprint};
 use crate::script::undo::emptied::Defaults;
 use crate::script::undo::schema_undo::Inverse;
@@ -130,30 +130,6 @@ fn number(encoded: &[u8]) -> i64 {
 fn of_number(number: i64) -> [u8; 5] {
     let [low @ .., _, _, _] = number.to_le_bytes();
     low
-}
-
-/// What is still to be turned into undo records. They are replayed from the last to the first.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Undo {
-    /// The size of the former rows, as it was when the copy began.
-    pub(super) bytes: u64,
-    passes: Vec<Pass>,
-    /// The position up to which the first pass is done.
-    checkpoint: Option<String>,
-    /// The indexes and triggers that the file has created. They go first, or they would refuse or see the old rows.
-    created: Vec<(usize, Inverse)>,
-}
-
-/// The rows of one table that were deleted, updated or inserted.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-struct Pass {
-    position: usize,
-    shape: Shape,
-    fingerprints: String,
-    /// The table with the former rows, if there were any.
-    former: Option<String>,
-    /// For each guard and column of the shape, its name there; `None` for a column that the file has added.
-    origins: Vec<Option<String>>,
 }
 
 impl Undo {

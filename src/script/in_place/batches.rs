@@ -1,26 +1,22 @@
 //! Runs one statement in batches, from its checkpoint to its verified end: the threads, and the channels between them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::calls::{self, Supply};
+use super::calls::Supply;
 use super::pins::Pins;
-use super::proposal::{Key, Piece};
+use super::proposal::Piece;
 use super::propose::{Evaluation, PIECE_BYTES};
 use super::verify::verifying;
 use super::write::{Source, Writer};
 use super::{recheck, staged, stragglers};
 use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
-use crate::function::{self, AskOptions, Calls, Resolver};
-use crate::job::Job;
-use crate::job::cancellable::run_cancellable;
+use crate::function;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
-use crate::job::readers::Readers;
 use crate::job::state::{ChangeRow, Counters, Phase};
 use crate::job::wal::checkpointing;
 use crate::migration::script::tokens::Tokens;
@@ -29,10 +25,11 @@ use crate::script::analyse::rehearse::{Step, refused, run_to_end, scratch};
 use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
 use crate::script::conflicts::rules::{Pass, RowStates};
 use crate::script::conflicts::write_log;
-use crate::script::connection::{Equipment, enforce_foreign_keys};
+use crate::script::connection::enforce_foreign_keys;
+use crate::script::key::Key;
 use crate::script::ledger::{Current, Ledger};
-use crate::script::plan::warning_if_wasteful;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 use crate::script::undo::capture;
 
 /// The rows of the first ranges, and of the largest.
@@ -46,98 +43,11 @@ const RANGE_TIME: Duration = Duration::from_millis(20);
 const AHEAD_MAX: usize = 48;
 /// How long the writer waits for the user's functions before it attends to other things.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// Instructions of `SQLite` between two looks at the flags that end a reader.
-const INSTRUCTIONS: i32 = 10_000;
 
-/// How the readers of a statement get at the database.
-#[derive(Clone)]
-pub(crate) struct Reading {
-    readers: Arc<Readers>,
-    equipment: Equipment,
-    cancel: Arc<AtomicBool>,
-    skips_errors: bool,
-    /// Ends what is being read.
-    pub leave: Arc<AtomicBool>,
-}
-
-impl Reading {
-    pub fn new(runner: &Runner<'_, '_>) -> Self {
-        let (readers, cancel) =
-            (Arc::clone(&runner.job.pace.readers), Arc::clone(&runner.job.options.cancel));
-        Self {
-            readers,
-            equipment: runner.ledger.equipment(runner.job.options),
-            cancel,
-            skips_errors: runner.job.options.sql.skip_errors,
-            leave: Arc::default(),
-        }
-    }
-
-    /// Does `work` in one short snapshot.
-    pub fn snapshot<T>(&self, work: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
-        self.readers.read(|conn| self.within(conn, work))
-    }
-
-    /// Does `work` in one snapshot of any length, on another thread, while the job hears the operator.
-    pub fn long_snapshot<T: Send>(
-        &self,
-        runner: &mut Runner<'_, '_>,
-        work: impl FnOnce(&Connection) -> Result<T> + Send,
-    ) -> Result<T> {
-        run_cancellable(runner.job, &self.leave, &mut |_| Ok(()), |_| {
-            self.readers.read_long(|conn| self.within(conn, work))
-        })
-    }
-
-    /// How the user's functions are asked.
-    pub fn ask_options(&self) -> AskOptions {
-        let stop = vec![Arc::clone(&self.cancel), Arc::clone(&self.leave)];
-        AskOptions { skip_errors: self.skips_errors, stop, ..AskOptions::default() }
-    }
-
-    /// Does `pass` in short snapshots until its `calls` have their answers, which are returned too.
-    pub fn resolve<T>(
-        &self,
-        calls: &Calls,
-        mut pass: impl FnMut(&Connection) -> Result<T>,
-    ) -> Result<(T, Resolver)> {
-        let mut resolver = calls.resolver(self.ask_options());
-        Ok((resolver.resolve(|| self.snapshot(&mut pass))?, resolver))
-    }
-
-    /// The same in snapshots of any length, on another thread, while the job hears the operator.
-    pub fn resolve_long<T: Send>(
-        &self,
-        runner: &mut Runner<'_, '_>,
-        resolver: &mut Resolver,
-        meanwhile: &mut dyn FnMut(&mut Job<'_>) -> Result<()>,
-        mut pass: impl FnMut(&Connection) -> Result<T> + Send,
-    ) -> Result<T> {
-        runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
-        run_cancellable(runner.job, &self.leave, meanwhile, |_| {
-            resolver.resolve(|| self.readers.read_long(|conn| self.within(conn, &mut pass)))
-        })
-    }
-
-    fn within<T>(
-        &self,
-        conn: &mut Connection,
-        work: impl FnOnce(&Connection) -> Result<T>,
-    ) -> Result<T> {
-        let what = "begin a snapshot";
-        self.equipment.equip(conn)?;
-        let flags = [Arc::clone(&self.cancel), Arc::clone(&self.leave)];
-        let ends = move || flags.iter().any(|flag| flag.load(Ordering::Relaxed));
-        conn.progress_handler(INSTRUCTIONS, Some(ends)).doing(what)?;
-        let done = conn
-            .unchecked_transaction()
-            .doing(what)
-            .map_err(RunError::from)
-            .and_then(|snapshot| work(&snapshot));
-        conn.progress_handler(0, None::<fn() -> bool>).doing(what)?;
-        done
-    }
-}
+/// Calls its last argument, which writes the rows of a statement, and may advise the user meanwhile.
+pub(crate) type Advise =
+    fn(&mut Runner<'_, '_>, (&Step, &Batched, &ChangeRow), Work<'_>) -> Result<()>;
+pub(crate) type Work<'w> = &'w mut dyn FnMut(&mut Runner<'_, '_>) -> Result<()>;
 
 /// Runs the first of `steps`, whose rehearsal is `rehearsed`.
 pub(crate) fn run(
@@ -145,12 +55,12 @@ pub(crate) fn run(
     steps: &[Step],
     rehearsed: &Batched,
     create: Option<&str>,
+    advise: Advise,
 ) -> Result<()> {
     let step = &steps[0];
     crate::script::analyse::settings::set_up(runner.job.conn(), &step.statement)?;
-    let pins = Arc::new(Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?);
+    let pins = Pins::of(runner.job.conn(), &runner.ledger, steps, rehearsed)?;
     let batched = begin(runner, steps, rehearsed, create, pins.needs_snapshot())?;
-    let batched = Batched { pins, ..batched };
     batched.query.calls.register(runner.job.conn()).doing("register functions")?;
     let is_whole = runner.ledger.current.as_ref().is_some_and(|current| current.is_whole);
     let mut writer = Writer::new(
@@ -159,6 +69,7 @@ pub(crate) fn run(
         &batched,
         if is_whole { Source::Staged } else { Source::Ranges },
     )?;
+    writer.pins = pins;
     let reading = Reading::new(runner);
     let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
@@ -169,10 +80,11 @@ pub(crate) fn run(
         }?;
         stragglers::visit(runner, writer, &reading)
     };
-    let ((), had_parents) =
-        warning_if_wasteful(runner, (step, &batched, &writer.change.clone()), |runner| {
-            checkpointing(&db, &kicked, || verifying(runner, &mut writer, write))
-        })?;
+    let mut had_parents = false;
+    advise(runner, (step, &batched, &writer.change.clone()), &mut |runner| {
+        ((), had_parents) = checkpointing(&db, &kicked, || verifying(runner, &mut writer, write))?;
+        Ok(())
+    })?;
     capture::uninstall(runner.job.conn())?;
     stragglers::list_left(runner, &writer, &reading)?;
     let change = ChangeRow { filled: true, phase: Phase::Following, ..writer.change.clone() };
@@ -275,8 +187,9 @@ fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched)
         return Ok(step.sql.clone());
     }
     let scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
-    let (sql, calls) = calls::find(&scratch, &runner.job.options.functions, &step.sql)
-        .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
+    let (sql, calls) =
+        crate::script::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
+            .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
     let Ok(tokens) = Tokens::new(&sql) else { return Ok(step.sql.clone()) };
     let constants = constants(&scratch, &tokens, &rehearsed.clauses.with);
     let reading = Reading::new(runner);

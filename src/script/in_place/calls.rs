@@ -1,4 +1,4 @@
-//! Statements that call the user's functions: compiling them, keeping the workers busy, telling whether the workers
+//! Statements that call the user's functions: keeping the workers busy, telling whether the workers
 //! or the writer limit the pace, and saving the answers of a statement that is evaluated whole.
 
 use std::sync::Arc;
@@ -6,32 +6,20 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::batches::Reading;
 use crate::db::{self, DbError, Sql};
 use crate::function::{AskOptions, Calls, Functions, Journal, Work};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::job::monitor::Bottleneck;
-use crate::script::analyse::Refusal;
 use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 use crate::script::undo::block::{compress, decompress};
 
 /// The most readers of a statement with calls. They mostly wait, and each can keep many workers busy.
 const READERS_MAX: usize = 8;
 /// The time over which waiting is compared with writing.
 const COMPARE_TIME: Duration = Duration::from_secs(1);
-
-/// Returns `sql` with its calls renamed, which `conn` can then compile, and the calls.
-pub(crate) fn find(
-    conn: &Connection,
-    functions: &Functions,
-    sql: &str,
-) -> Result<(String, Calls), Refusal> {
-    let (sql, calls) = Calls::find(functions, sql).map_err(|error| Refusal(error.to_string()))?;
-    calls.register(conn)?;
-    Ok((sql, calls))
-}
 
 /// How ranges are cut so that no worker is idle, and little is computed ahead of the writer.
 #[derive(Clone, Copy, Debug)]
@@ -158,5 +146,5 @@ pub(crate) fn evaluate_whole<T: Send>(
 
 /// Deletes the answers that [`evaluate_whole`] has saved, once the statement's proposals are stored.
 pub(crate) fn discard_answers(runner: &mut Runner<'_, '_>) -> Result<()> {
-    crate::script::end::empty_in_batches(runner, &runner.ledger.table("answers"))
+    runner.empty_in_batches(&runner.ledger.table("answers"))
 }

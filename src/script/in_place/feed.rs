@@ -14,7 +14,7 @@ use rusqlite::Connection;
 
 use self::delete::Delete;
 use self::insert::Insert;
-pub(crate) use self::update::{Update, register};
+pub(crate) use self::update::Update;
 use super::proposal::Piece;
 use super::write::Source;
 use crate::db::DbError;

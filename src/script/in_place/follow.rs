@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::batches::Reading;
-use super::proposal::Key;
 use super::recheck::matching;
 use super::stragglers::store_picked;
 use super::verify::verifying;
@@ -26,8 +24,10 @@ use crate::script::analyse::{Refusal, analyse};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::RowStates;
 use crate::script::connection::enforce_foreign_keys;
+use crate::script::key::Key;
 use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 
 /// The time between two looks for new writes.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -239,7 +239,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         }
     }
     if !runner.ledger.keeps_undo {
-        crate::script::end::purge_log(runner)?;
+        crate::script::rollback::purge_log(runner)?;
     }
     Ok(is_behind)
 }

@@ -8,14 +8,13 @@ use crate::script::conflicts::rules::RowStates;
 use crate::script::conflicts::write_log;
 use crate::script::locked;
 use crate::script::locked::statement::{change_schema, failure};
-use crate::script::plan::sample::indexed_table;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 
 /// Runs the first of `steps` if it creates an index that is to be built online. Returns whether it has.
 pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<bool> {
     let step = &steps[0];
     let (Some(Ddl::Create { name, .. }), Some(table), true) =
-        (step.ddl(), indexed_table(step), step.is_effective)
+        (step.ddl(), step.indexed_table(), step.is_effective)
     else {
         return Ok(false);
     };

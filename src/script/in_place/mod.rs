@@ -6,6 +6,7 @@ pub(crate) mod feed;
 pub(crate) mod follow;
 pub(crate) mod index;
 pub(crate) mod pins;
+pub(crate) mod plain;
 pub(crate) mod proposal;
 pub(crate) mod propose;
 pub(crate) mod rebuild;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use rusqlite::Connection;
 
-use super::proposal::{Key, Piece, Proposals, Verdict};
+use super::proposal::{Piece, Proposals, Verdict};
 use super::propose::Evaluation;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
@@ -20,8 +20,9 @@ use crate::script::analyse::query::{Query, Rows};
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::rules::RowStates;
+use crate::script::key::Key;
 use crate::script::ledger::Ledger;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 use crate::script::undo::block::{compress, decompress};
 
 const NOT_COPIED: &str = "it did not match when an earlier statement copied rows";
@@ -209,12 +210,5 @@ impl Pins {
             }
         }
         Ok(())
-    }
-}
-
-impl Ledger {
-    pub fn drop_pins(&self, conn: &Connection) -> Result<(), DbError> {
-        conn.execute_batch(&format!("DROP TABLE IF EXISTS {}", self.table("pins")))
-            .doing("drop dotfill's tables")
     }
 }

@@ -1,113 +1,12 @@
-//! Proposed changes in memory: keys, old and new values.
+//! Proposed changes in memory: old and new values, by key.
 
 use std::collections::HashMap;
-use std::ops::Range as Span;
 
 use parking_lot::Mutex;
-use rusqlite::types::ValueRef;
-use rusqlite::{Row, Statement};
 
-use crate::db::{self, Datum, Position, Range};
+use crate::db::Range;
 use crate::function::Resolver;
-
-/// Where a row is stored: its rowid, or the encoded primary key of a table without one.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Key {
-    Integer(i64),
-    Encoded(Box<[u8]>),
-}
-
-impl Key {
-    /// The key that has these values.
-    #[inline]
-    pub fn of<'v>(mut values: impl ExactSizeIterator<Item = ValueRef<'v>>) -> Self {
-        let is_single = values.len() == 1;
-        match values.next() {
-            Some(ValueRef::Integer(key)) if is_single => Self::Integer(key),
-            first => {
-                let mut bytes = Vec::new();
-                first.into_iter().chain(values).for_each(|value| db::encode(value, &mut bytes));
-                Self::Encoded(bytes.into())
-            }
-        }
-    }
-
-    /// The key in these columns of a row.
-    #[inline]
-    pub fn in_row(row: &Row<'_>, columns: Span<usize>) -> Self {
-        Self::of(columns.map(|at| row.get_ref(at).unwrap_or(ValueRef::Null)))
-    }
-
-    pub fn at(position: &Position) -> Self {
-        Self::of(position.0.iter().map(Datum::as_ref))
-    }
-
-    pub fn position(&self) -> Position {
-        match self {
-            Self::Integer(key) => Position(vec![Datum::Integer(*key)]),
-            Self::Encoded(bytes) => Position(values(bytes).map(Datum::from).collect()),
-        }
-    }
-
-    /// Binds its values from parameter 1 on; returns the number of the next parameter.
-    pub fn bind(&self, statement: &mut Statement<'_>) -> rusqlite::Result<usize> {
-        match self {
-            Self::Integer(key) => statement.raw_bind_parameter(1, key).map(|()| 2),
-            Self::Encoded(bytes) => bind(statement, 1, bytes),
-        }
-    }
-
-    /// Appends it as one value. An integer is written as its distance from `previous`, which compresses well.
-    pub fn write(&self, previous: &mut i64, out: &mut Vec<u8>) {
-        match self {
-            Self::Integer(key) => {
-                db::encode(
-                    ValueRef::Integer(key.wrapping_sub(std::mem::replace(previous, *key))),
-                    out,
-                );
-            }
-            Self::Encoded(bytes) => db::encode(ValueRef::Blob(bytes), out),
-        }
-    }
-
-    /// Takes what [`Self::write`] wrote from the beginning of `bytes`.
-    pub fn read(previous: &mut i64, bytes: &mut &[u8]) -> Option<Self> {
-        match take(bytes)? {
-            ValueRef::Integer(distance) => {
-                *previous = previous.wrapping_add(distance);
-                Some(Self::Integer(*previous))
-            }
-            ValueRef::Blob(key) => Some(Self::Encoded(key.into())),
-            _ => None,
-        }
-    }
-}
-
-/// Takes one encoded value from the beginning of `bytes`.
-#[inline]
-pub(crate) fn take<'b>(bytes: &mut &'b [u8]) -> Option<ValueRef<'b>> {
-    let (value, rest) = db::decode(bytes)?;
-    *bytes = rest;
-    Some(value)
-}
-
-/// The values that are encoded in `bytes`.
-pub(crate) fn values(mut bytes: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
-    std::iter::from_fn(move || take(&mut bytes))
-}
-
-/// Binds encoded values from parameter `first` on; returns the number of the next parameter.
-pub(crate) fn bind(
-    statement: &mut Statement<'_>,
-    first: usize,
-    bytes: &[u8],
-) -> rusqlite::Result<usize> {
-    values(bytes).try_fold(first, |at, value| {
-        statement
-            .raw_bind_parameter(at, rusqlite::types::ToSqlOutput::Borrowed(value))
-            .map(|()| at + 1)
-    })
-}
+use crate::script::key::Key;
 
 /// One proposed change. Its values are in [`Proposals::bytes`].
 #[derive(Clone, Debug)]

@@ -8,10 +8,13 @@ use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Row, params_from_iter};
 
-use super::proposal::{Key, Piece, Proposal, Proposals, Verdict, take};
+use super::proposal::{Piece, Proposal, Proposals, Verdict};
+use crate::db::expr::row_error;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Pick, Range};
 use crate::function;
 use crate::script::analyse::query::{Query, Rows};
+use crate::script::connection::register_once;
+use crate::script::key::{Key, take};
 
 /// The size at which a range is cut short, in bytes. One row may have more.
 pub(crate) const PIECE_BYTES: usize = 1 << 20;
@@ -24,7 +27,7 @@ thread_local! {
     static SKIPPED: RefCell<HashSet<Key>> = RefCell::default();
 }
 
-pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
+fn register(conn: &Connection) -> rusqlite::Result<()> {
     conn.create_scalar_function("_dotfill_skips", -1, FunctionFlags::SQLITE_UTF8, |call| {
         let key = Key::of((0..call.len()).map(|at| call.get_raw(at)));
         Ok(SKIPPED.with_borrow(|skipped| skipped.contains(&key)))
@@ -52,6 +55,9 @@ impl Evaluation<'_> {
     ) -> Result<bool, DbError> {
         let (what, query) = ("evaluate the statement", self.query);
         SKIPPED.with_borrow_mut(|skipped| skipped.clone_from(self.skipped));
+        if !self.skipped.is_empty() {
+            register_once(conn, "SELECT _dotfill_skips()", register)?;
+        }
         let sql = query.sql(rows, !self.skipped.is_empty());
         function::begin_query(conn, &sql).doing(what)?;
         let mut statement = conn.prepare_cached(&sql).doing(what)?;
@@ -193,14 +199,6 @@ fn cut_short(piece: Piece, range: Range) -> Piece {
     Piece { range: Some(first), rest: Some(rest), ..piece }
 }
 
-/// What `SQLite` says of a row that has failed; any other failure is returned as it is.
-pub(crate) fn row_error(error: DbError) -> Result<String, DbError> {
-    match &error {
-        DbError::Sql { source, .. } if error.is_row_error() => Ok(db::expr::plain(source)),
-        _ => Err(error),
-    }
-}
-
 #[inline]
 fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlite::Result<()> {
     let mut bounds = [into.bytes.len(); 4];
@@ -220,7 +218,7 @@ fn push(query: &Query, row: &Row<'_>, key: Key, into: &mut Proposals) -> rusqlit
     for (width, column) in query.widths.iter().zip(column..) {
         match (*width, row.get_ref(column)?) {
             (1, value) => add(value),
-            (_, ValueRef::Blob(packed)) => super::proposal::values(packed).for_each(&mut add),
+            (_, ValueRef::Blob(packed)) => crate::script::key::values(packed).for_each(&mut add),
             (width, _) => (0..width).for_each(|_| add(ValueRef::Null)),
         }
     }

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::proposal::{Key, Piece, Proposals, Verdict};
+use super::proposal::{Piece, Proposals, Verdict};
 use super::propose::Evaluation;
 use crate::db::quote::all;
 use crate::db::{DbError, Pick, Range};
 use crate::script::analyse::query::{Query, Rows};
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::rules::RowStates;
+use crate::script::key::Key;
 
 const NO_LONGER: &str = "the application has written rows that decide whether it is deleted";
 

@@ -12,13 +12,13 @@ use std::path::Path;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::batches::Reading;
 use super::calls;
 use super::pins::Pins;
-use super::proposal::{Key, Piece, Proposal, Proposals, Verdict, take};
-use super::propose::{Evaluation, PIECE_BYTES, row_error};
+use super::proposal::{Piece, Proposal, Proposals, Verdict};
+use super::propose::{Evaluation, PIECE_BYTES};
 use super::recheck;
 use super::write::Writer;
+use crate::db::expr::row_error;
 use crate::db::mapped::SpillWriter;
 use crate::db::{self, DbError, Pick, Range, Splitter, Sql};
 use crate::function;
@@ -28,7 +28,9 @@ use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::place;
 use crate::script::conflicts::left::{LeftRow, shown};
 use crate::script::conflicts::rules::{RowState, RowStates};
-use crate::script::run::Runner;
+use crate::script::key::{Key, take};
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 use crate::script::undo::block::{compress, decompress};
 
 /// The proposals of one stored row, unless they are large.
@@ -148,7 +150,7 @@ struct Evaluated {
 /// Evaluates the statement and stores its proposals. Returns the last note of the other tables in their snapshot.
 fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading) -> Result<i64> {
     let table = runner.ledger.table("staged");
-    crate::script::end::empty_in_batches(runner, &table)?;
+    runner.empty_in_batches(&table)?;
     runner.transact_drained(writer.pass.as_ref(), |_, _| Ok(()))?;
     runner.job.pace.stage(Stage::Scanning, 0, 0);
     let (db, marks, skips_errors) =
@@ -156,7 +158,7 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
     let at = place(runner.job.migration, &writer.step.statement);
     let statement = (writer.step.position, &writer.batched.query.calls);
     let evaluated = calls::evaluate_whole(runner, reading, statement, |conn| {
-        let pinned = writer.batched.pins.take(conn)?;
+        let pinned = writer.pins.take(conn)?;
         Ok((evaluate(conn, (writer, &marks), &db, (skips_errors, at.clone()))?, pinned))
     });
     let (Evaluated { spill, seen, failures }, pinned) = evaluated?;

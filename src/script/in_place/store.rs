@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::feed::{Feed, Written};
-use super::proposal::{Key, Piece, Verdict, bind};
-use super::propose::row_error;
+use super::pins::Pins;
+use super::proposal::{Piece, Verdict};
 use super::write::Source;
 use super::{recheck, stragglers};
+use crate::db::expr::row_error;
 use crate::db::{DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::state::ChangeRow;
@@ -20,6 +21,7 @@ use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::rules::{Frontier, Pass, RowState, RowStates, drain_all};
 use crate::script::conflicts::write_log::label;
+use crate::script::key::{Key, bind};
 use crate::script::ledger::Ledger;
 use crate::script::undo::capture::{Capture, Event, SideEffect, take_events};
 
@@ -50,6 +52,7 @@ pub(crate) struct Stored {
 pub(crate) struct Batch<'b> {
     pub step: &'b Step,
     pub batched: &'b Batched,
+    pub pins: &'b Pins,
     pub source: Source,
     pub pass: Option<&'b Pass>,
     pub ledger: &'b Ledger,
@@ -143,7 +146,7 @@ impl Batch<'_> {
             recheck::under_lock(conn, self.batched, self.marks, piece, end, self.time)
                 .map(|checked| end = checked)?;
         }
-        self.batched.pins.leave_uncopied(conn, self.marks, piece, end)?;
+        self.pins.leave_uncopied(conn, self.marks, piece, end)?;
         let has_failed = |at: &usize| {
             matches!(piece.verdicts.get(&piece.proposals.rows[*at].key), Some(Verdict::Failed(_)))
         };

@@ -5,8 +5,7 @@ use std::collections::HashSet;
 
 use rusqlite::Connection;
 
-use super::batches::Reading;
-use super::proposal::{Key, Piece, Verdict};
+use super::proposal::{Piece, Verdict};
 use super::propose::Evaluation;
 use super::recheck::{matching, others_seen};
 use super::write::{Source, Writer};
@@ -15,7 +14,9 @@ use crate::job::error::Result;
 use crate::script::analyse::Batched;
 use crate::script::conflicts::left::{LeftRow, shown};
 use crate::script::conflicts::rules::RowStates;
-use crate::script::run::Runner;
+use crate::script::key::Key;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 
 /// The rows that are picked at once.
 const KEYS: usize = 256;

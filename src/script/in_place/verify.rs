@@ -13,8 +13,6 @@ use rayon::prelude::*;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
-use super::batches::Reading;
-use super::proposal::{Key, values};
 use super::write::Writer;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Doing};
@@ -28,8 +26,10 @@ use crate::migration::Migration;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::RowStates;
+use crate::script::key::{Key, values};
 use crate::script::ledger::{Ledger, Record};
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 use crate::script::undo::block::{Block, Entry, Tables};
 
 /// How many rows that differ a thread collects before it looks for their later records.
@@ -256,7 +256,7 @@ pub(crate) fn verify_record(
         let conn = conn.unchecked_transaction().doing("begin a snapshot")?;
         let row = crate::job::state::MigrationRow::read(&conn, id)?
             .ok_or_else(|| RunError::never_run(id, db))?;
-        crate::script::check_unedited(&row, migration)?;
+        crate::job::known::check_unedited(&row, migration)?;
         if !matches!(row.phase, Phase::Following | Phase::Closed) {
             return Err(RunError::not_verified(id, row.phase));
         }

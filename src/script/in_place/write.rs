@@ -8,7 +8,8 @@ use crossbeam::channel::Sender;
 
 use super::calls::Balance;
 use super::feed::Feed;
-use super::proposal::{Key, Piece, Verdict};
+use super::pins::Pins;
+use super::proposal::{Piece, Verdict};
 use super::store::{Batch, Stored};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
@@ -20,8 +21,9 @@ use crate::script::analyse::explain::with_remedy;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::{Frontier, Pass};
+use crate::script::key::Key;
 use crate::script::replicated::{Route, records_per_row};
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 use crate::script::undo::capture::{self, Capture};
 
 /// How long the writer waits for further proposals while it has some.
@@ -52,6 +54,8 @@ pub(crate) struct Writer<'w> {
     /// As it was last committed.
     pub change: ChangeRow,
     pub feed: Option<Feed>,
+    /// How the statement is tied to an earlier copy or a later `DELETE`.
+    pub pins: Pins,
     /// Takes the number of each block that is committed.
     pub to_verify: Option<Sender<i64>>,
     /// Whether the picked rows are evaluated again under the lock, because they keep changing.
@@ -90,6 +94,7 @@ impl<'w> Writer<'w> {
             queue: VecDeque::new(),
             capture: None,
             suspects: u64::MAX,
+            pins: Pins::default(),
             step,
             batched,
             source,
@@ -212,6 +217,7 @@ impl<'w> Writer<'w> {
         let mut batch = Batch {
             step: self.step,
             batched: self.batched,
+            pins: &self.pins,
             source: self.source,
             pass: self.pass.as_ref(),
             ledger: &runner.ledger,

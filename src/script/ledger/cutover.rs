@@ -15,10 +15,11 @@
 //! | `old<k>` | after the switch, the former rows of a table |
 //! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
-use crate::script::cutover::lineage::Sizes;
-use crate::script::cutover::undo::Undo;
+use super::forms::{Inverse, Shape};
 
 pub(crate) const VERSION: u32 = 1;
 
@@ -126,4 +127,31 @@ impl State {
 /// The beginning of the names of the cut-over of the file with the number `n`.
 pub(crate) fn prefix(n: i64) -> String {
     format!("_dotfill_cut_{n}_")
+}
+
+/// The number of rows of each source or query, up to some limit. A run keeps them, so that the next one decides alike.
+pub(crate) type Sizes = BTreeMap<String, u64>;
+
+/// What is still to be turned into undo records. They are replayed from the last to the first.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Undo {
+    /// The size of the former rows, as it was when the copy began.
+    pub bytes: u64,
+    pub passes: Vec<Pass>,
+    /// The position up to which the first pass is done.
+    pub checkpoint: Option<String>,
+    /// The indexes and triggers that the file has created. They go first, or they would refuse or see the old rows.
+    pub created: Vec<(usize, Inverse)>,
+}
+
+/// The rows of one table that were deleted, updated or inserted.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Pass {
+    pub position: usize,
+    pub shape: Shape,
+    pub fingerprints: String,
+    /// The table with the former rows, if there were any.
+    pub former: Option<String>,
+    /// For each guard and column of the shape, its name there; `None` for a column that the file has added.
+    pub origins: Vec<Option<String>>,
 }

@@ -58,8 +58,7 @@ pub(crate) fn source(what: &str, n: i64) -> String {
 impl Ledger {
     /// Whether the file tracks nothing any more, and has few enough records to move them in one short transaction.
     pub fn can_pack(&self, conn: &Connection) -> Result<bool, DbError> {
-        let has_copies =
-            self.cutover.as_ref().is_some_and(crate::script::cutover::State::has_tables);
+        let has_copies = self.cutover.as_ref().is_some_and(super::cutover::State::has_tables);
         if self.is_packed
             || has_copies
             || self.follows

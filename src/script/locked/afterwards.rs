@@ -17,9 +17,9 @@ use crate::migration::script::Upkeep;
 use crate::script::analyse::Refusal;
 use crate::script::analyse::rehearse::{Step, place, refused, run_to_end};
 use crate::script::analyse::settings;
-use crate::script::in_place::batches::Reading;
 use crate::script::locked;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
+use crate::script::runner::reading::Reading;
 
 /// The pages that one transaction of `incremental_vacuum` frees.
 const PAGES_PER_STEP: u64 = 128;

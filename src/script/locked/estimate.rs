@@ -12,7 +12,6 @@ use crate::db::{self, DbError, Sql, Table};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Upkeep};
 use crate::script::analyse::rehearse::{Step, cut};
-use crate::script::plan::sample::{indexed_table, ratio};
 
 // Assumed costs in seconds, on the slow side of a server with an SSD.
 const STATEMENT: f64 = 100e-6;
@@ -96,7 +95,7 @@ impl Sizes<'_> {
                 0.0
             }
             Ddl::Create { .. } => {
-                let Some(table) = indexed_table(step) else { return Ok(0.0) };
+                let Some(table) = step.indexed_table() else { return Ok(0.0) };
                 let size = self.of(&table)?;
                 size.indexes += 1.0;
                 size.read() + size.rows * INDEX_ENTRY
@@ -222,4 +221,9 @@ pub(crate) fn content_table(definition: &str) -> Option<String> {
     let tokens = Tokens::new(definition).ok().filter(|tokens| tokens.is(1, "virtual"))?;
     let option = tokens.all().find(|at| tokens.is(*at, "content") && tokens.is(at + 1, "="))?;
     Some(tokens.name(option + 2))
+}
+
+#[expect(clippy::cast_precision_loss, reason = "an estimate")]
+pub(crate) fn ratio(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
 }

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::sample::{Sample, indexed_table};
+use super::sample::Sample;
 use super::written::by_copy;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Table};
@@ -42,7 +42,7 @@ pub(super) fn charge_copies(
                 let renamed = copies.iter_mut().filter(|(name, _)| name.eq_ignore_ascii_case(from));
                 renamed.for_each(|(name, _)| name.clone_from(to));
             }
-            _ => written.extend(indexed_table(step).filter(|table| is_copied(&copies, table))),
+            _ => written.extend(step.indexed_table().filter(|table| is_copied(&copies, table))),
         }
         for table in written {
             (planned[at].bytes_written, planned[at].bytes_written_beside_writers) = (0, 0);

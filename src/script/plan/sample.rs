@@ -10,6 +10,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::rehearse::{How, Step, scratch};
 use crate::script::connection::Equipment;
+use crate::script::locked::estimate::ratio;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
 const ROWS: u64 = 4000;
@@ -57,7 +58,7 @@ impl Sample {
                 step.effects().into_iter().flat_map(|effects| effects.direct.keys().cloned()),
             );
             changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
-            changed.extend(indexed_table(step));
+            changed.extend(step.indexed_table());
             match &step.how {
                 How::Batched { batched, .. } => {
                     changed.extend(batched.driver().map(|driver| driver.name.clone()));
@@ -172,17 +173,4 @@ impl Sample {
     pub fn set_scale(&mut self, table: &str, scale: f64) {
         self.scales.insert(table.to_ascii_lowercase(), scale);
     }
-}
-
-/// The table of a `CREATE INDEX`.
-pub(crate) fn indexed_table(step: &Step) -> Option<String> {
-    let is_index = matches!(step.ddl(), Some(crate::migration::script::Ddl::Create { kind, .. }) if kind == "index");
-    let tokens =
-        crate::migration::script::tokens::Tokens::new(&step.sql).ok().filter(|_| is_index)?;
-    tokens.find(tokens.all(), "on").map(|on| tokens.name(on + 1))
-}
-
-#[expect(clippy::cast_precision_loss, reason = "an estimate")]
-pub(crate) fn ratio(part: u64, whole: u64) -> f64 {
-    part as f64 / whole.max(1) as f64
 }

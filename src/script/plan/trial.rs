@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use rusqlite::{Connection, ErrorCode, params_from_iter};
 
 use super::advice::advise_indexes;
+use super::sample::Sample;
 use super::written::{self, Layout, Trial, Written};
+use crate::db::expr::row_error;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
 use crate::derived::plan::{IndexWays, SampleRow, StatementPlan};
 use crate::function::AskOptions;
@@ -19,10 +21,11 @@ use crate::script::analyse::rehearse::{Step, cut, run_to_end};
 use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
 use crate::script::in_place::feed::Feed;
-use crate::script::in_place::proposal::{Proposal, Proposals, bind, values};
-use crate::script::in_place::propose::{Evaluation, row_error};
+use crate::script::in_place::proposal::{Proposal, Proposals};
+use crate::script::in_place::propose::Evaluation;
 use crate::script::in_place::staged::failing_rows;
-use crate::script::plan::sample::{Sample, indexed_table, ratio};
+use crate::script::key::{bind, values};
+use crate::script::locked::estimate::ratio;
 use crate::script::undo::capture::{self, Capture};
 
 /// The rows that are shown of each statement.
@@ -52,7 +55,7 @@ pub(super) fn try_plain(
             sample.set_scale(to, sample.scale(from));
             None
         }
-        _ => indexed_table(step).or(step.dropped_table().map(str::to_owned)),
+        _ => step.indexed_table().or(step.dropped_table().map(str::to_owned)),
     };
     let seconds = began.elapsed().as_secs_f64();
     let widest = step.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
@@ -73,7 +76,7 @@ pub(super) fn try_plain(
     if step.rebuild.is_some() {
         // In the swap it runs on an empty table.
         (planned.lock_seconds, planned.copy_bytes) = (seconds.min(0.01), index_bytes);
-    } else if step.is_effective && indexed_table(step).is_some() {
+    } else if step.is_effective && step.indexed_table().is_some() {
         let ways = IndexWays::estimate(planned.seconds, index_bytes, options);
         if ways.is_online {
             (planned.seconds, planned.lock_seconds) = (ways.online_seconds, seconds.min(0.01));

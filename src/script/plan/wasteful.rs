@@ -13,8 +13,9 @@ use crate::job::error::Result;
 use crate::job::state::ChangeRow;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::analyse::{Batched, Verb};
+use crate::script::in_place::batches::Work;
 use crate::script::replicated::Route;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 
 /// With fewer rows, the estimate costs about as much as the statement.
 const ROWS_MIN: u64 = 10_000;
@@ -22,11 +23,11 @@ const ROWS_MIN: u64 = 10_000;
 const TIME_MAX: Duration = Duration::from_secs(3);
 
 /// Does `work` while another thread estimates the statement, unless an earlier run has begun it.
-pub(in crate::script) fn warning_if_wasteful<T>(
+pub(crate) fn warning_if_wasteful(
     runner: &mut Runner<'_, '_>,
     (step, batched, change): (&Step, &Batched, &ChangeRow),
-    work: impl FnOnce(&mut Runner<'_, '_>) -> Result<T>,
-) -> Result<T> {
+    work: Work<'_>,
+) -> Result<()> {
     // A call of the user's functions may cost money, and a replicated table is never copied.
     let may_try = batched.query.calls.is_empty() && matches!(runner.route, Route::Local);
     let is_large = change.rows_total >= ROWS_MIN;

@@ -20,7 +20,7 @@ use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::derived::plan::Warning;
 use crate::job::throttle::{Politeness, Tuning};
 use crate::script::analyse::{Batched, Verb};
-use crate::script::in_place::proposal::Key;
+use crate::script::key::Key;
 use crate::script::undo::block::Block;
 use crate::script::warning::Concern;
 

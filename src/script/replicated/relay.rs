@@ -18,6 +18,7 @@ use crate::db::{self, Datum, DbError, Doing, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::session::{Committed, Session};
 use crate::job::state::lease::Fence;
+use crate::script::connection::register_once;
 use crate::script::ledger::Ledger;
 
 const WHAT: &str = "prepare a transaction for the agent";
@@ -33,7 +34,7 @@ thread_local! {
     static JOURNAL: RefCell<Option<Vec<String>>> = RefCell::default();
 }
 
-pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
+fn register(conn: &Connection) -> rusqlite::Result<()> {
     conn.create_scalar_function("_dotfill_literal", 1, FunctionFlags::SQLITE_UTF8, |call| {
         Ok(match call.get_raw(0) {
             ValueRef::Text(bytes) if bytes.contains(&0) || std::str::from_utf8(bytes).is_err() => {
@@ -81,6 +82,7 @@ impl Relay {
         body: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<Option<Committed<T>>> {
         if self.journalled != Some(session.schema_version()) {
+            register_once(session.conn(), "SELECT _dotfill_journal()", register)?;
             journal_all(session.conn(), ledger)?;
             self.journalled = Some(session.schema_version());
         }

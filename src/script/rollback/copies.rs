@@ -9,7 +9,7 @@ use rusqlite::types::ValueRef;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::db::Datum;
-use crate::script::in_place::proposal::values;
+use crate::script::key::values;
 use crate::script::undo::block::Shape;
 
 /// The rows of one table that have lost their values in the same columns.

@@ -4,7 +4,7 @@ mod copies;
 mod dependents;
 mod guard;
 mod replaced;
-pub(crate) mod replay;
+mod replay;
 mod restore;
 
 use rusqlite::Connection;
@@ -12,7 +12,7 @@ use rusqlite::Connection;
 use self::restore::ROLLBACK;
 use super::analyse::Verb;
 use super::ledger::Ledger;
-use super::run::Runner;
+use super::runner::Runner;
 use super::undo::block::{Block, Shape, Tables};
 use super::undo::schema_undo::Inverse;
 use crate::db::{self, DbError, Sql};
@@ -164,5 +164,16 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
         row.line == 0
     })?;
     cleared.kept.extend((rows > 0).then(|| format!("{rows} more rows; --left FILE lists all")));
+    Ok(())
+}
+
+/// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible.
+pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    super::cutover::discard(runner)?;
+    runner.empty_in_batches(&runner.ledger.table("undo"))?;
+    runner.transact(|_, ledger| {
+        ledger.verified = 0;
+        Ok(())
+    })?;
     Ok(())
 }

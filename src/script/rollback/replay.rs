@@ -7,22 +7,22 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
-use rusqlite::config::DbConfig;
 
 use super::guard;
 use super::replaced::replacements;
 use super::restore::{ROLLBACK, Restored, Restorer, Stay};
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, shown};
-use crate::db::{DbError, Doing, Sql};
+use crate::db::{DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
-use crate::script::LeftRow;
+use crate::script::conflicts::left::LeftRow;
+use crate::script::connection::set_foreign_keys;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::replicated::Route;
-use crate::script::run::Runner;
+use crate::script::runner::Runner;
 use crate::script::undo::block::{Block, Entry};
 use crate::script::undo::kept::KEPT;
 use crate::script::undo::schema_undo::{Applied, Inverse};
@@ -80,7 +80,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         } else {
             runner.transact(|conn, ledger| begin(conn, ledger, id))?;
         }
-        crate::script::end::empty_in_batches(runner, &runner.ledger.table("staged"))?;
+        runner.empty_in_batches(&runner.ledger.table("staged"))?;
         crate::compat::rebuilds::discard(runner.job)?;
         btree::abandon(runner.job)?;
         if !is_atomic {
@@ -133,13 +133,6 @@ fn save(
             .map(drop);
     }
     conn.run(what, &format!("DELETE FROM {log} WHERE id = ?1"), [record.id]).map(drop)
-}
-
-/// Turns foreign keys on or off. Unlike the pragma, this works inside a transaction.
-pub(crate) fn set_foreign_keys(conn: &Connection, on: bool) -> Result<(), DbError> {
-    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, on)
-        .doing("configure foreign keys")
-        .map(drop)
 }
 
 impl Replay<'_> {

@@ -22,13 +22,13 @@ use std::sync::Arc;
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
-use serde::{Deserialize, Serialize};
 
 use super::emptied::Defaults;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, Position, Table};
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::{Key, take, values};
+use crate::script::key::{Key, take, values};
+pub(crate) use crate::script::ledger::forms::Shape;
 
 const VERSION: u8 = 1;
 
@@ -47,17 +47,6 @@ thread_local! {
 pub(crate) fn fingerprint(encoded: &[u8]) -> Fingerprint {
     let [low @ .., _, _, _] = xxhash_rust::xxh3::xxh3_64(encoded).to_le_bytes();
     low
-}
-
-/// One kind of entry: what was done to which columns of a table.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Shape {
-    pub table: String,
-    pub verb: Verb,
-    /// The columns whose old values are kept.
-    pub columns: Vec<String>,
-    /// Further columns that the fingerprint covers.
-    pub guards: Vec<String>,
 }
 
 impl Shape {

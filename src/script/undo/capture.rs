@@ -20,7 +20,8 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::{declared, guards};
 use crate::script::connection::packed;
-use crate::script::in_place::proposal::{Key, values};
+use crate::script::connection::register_once;
+use crate::script::key::{Key, values};
 
 /// What happened to one row.
 #[derive(Clone, Debug)]
@@ -39,7 +40,7 @@ thread_local! {
     static EVENTS: RefCell<Vec<Event>> = RefCell::default();
 }
 
-pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
+fn register(conn: &Connection) -> rusqlite::Result<()> {
     // The arguments are the shape, whether it is a collision, the width of a key, two keys, and old values.
     conn.create_scalar_function("_dotfill_capture", -1, FunctionFlags::SQLITE_UTF8, |call| {
         let width: usize = if call.len() > 2 { call.get(2)? } else { call.len() };
@@ -97,6 +98,7 @@ impl Capture {
         colliding: Option<&str>,
     ) -> Result<Self, DbError> {
         uninstall(conn)?;
+        register_once(conn, "SELECT _dotfill_capture()", register)?;
         let (mut capture, mut triggers) = (Self::default(), Vec::new());
         for (name, writes) in writes.iter().filter(|(name, _)| !name.starts_with("sqlite_")) {
             let Some(table) = capture.tables.get(conn, name)?.cloned() else { continue };

@@ -11,7 +11,7 @@ use crate::db::effects::application_triggers;
 use crate::db::{self, Affinity, Datum, DbError, Doing, Table};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::{Key, values};
+use crate::script::key::{Key, values};
 
 /// The declared defaults of some columns.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use super::block::{Block, Entry};
 use super::schema_undo::{Inverse, Rename};
 use crate::db::{self, DbError, Sql};
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::values;
+use crate::script::key::values;
 use crate::script::ledger::Ledger;
 
 /// The position of a record that an earlier rollback has kept.

@@ -1,4 +1,4 @@
-//! The undo log of a SQL file: what each transaction did, and how `rollback` reverses it.
+//! The undo log of a SQL file: what each transaction did. [`super::rollback`] replays it.
 
 pub(crate) mod block;
 pub(crate) mod capture;

@@ -2,7 +2,6 @@
 //! holds it.
 
 use rusqlite::Connection;
-use serde::{Deserialize, Serialize};
 
 use crate::db::expr::plain;
 use crate::db::quote::ident;
@@ -10,25 +9,7 @@ use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
 use crate::script::ledger::Ledger;
-
-/// What undoes one statement.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Inverse {
-    /// Drops an index, a view or a trigger; a table only if it is empty.
-    Drop {
-        kind: String,
-        name: String,
-    },
-    /// Drops a column in which every row has the default.
-    DropColumn {
-        table: String,
-        column: String,
-    },
-    Execute(Vec<String>),
-    /// Nothing can undo it; this is what the result says.
-    Impossible(String),
-}
+pub(crate) use crate::script::ledger::forms::Inverse;
 
 /// What became of an [`Inverse`].
 #[derive(Debug)]
@@ -268,7 +249,7 @@ fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
 fn rename_as_legacy(conn: &Connection, sql: &str, from: &str) -> Result<bool, DbError> {
     let what = "roll back a change of the schema";
     // Only with foreign keys on do the references of children follow.
-    crate::script::rollback::replay::set_foreign_keys(conn, true)?;
+    crate::script::connection::set_foreign_keys(conn, true)?;
     conn.pragma_update(None, "legacy_alter_table", true).doing(what)?;
     let renamed = conn.execute(sql, []);
     conn.pragma_update(None, "legacy_alter_table", false).doing(what)?;

@@ -7,7 +7,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::{Frontier, NOTES_PER_BATCH, Pass, RowState, RowStates};
 use crate::db::{DbError, Range, Sql};
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::Key;
+use crate::script::key::Key;
 
 /// One write of the application.
 struct Note {

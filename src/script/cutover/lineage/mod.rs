@@ -19,7 +19,7 @@ mod value;
 mod view;
 mod write;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 use sqlite3_parser::ast::{Cmd, CommonTableExpr, Stmt};
@@ -34,6 +34,7 @@ use crate::db::{DbError, Sql};
 use crate::function::Remembered;
 use crate::job::error::Result;
 use crate::script::analyse::rehearse::Step;
+pub(crate) use crate::script::ledger::cutover::Sizes;
 
 /// The most rows that every slice may load in addition to its own.
 pub(crate) const SHARED_ROWS_MAX: u64 = 2000;
@@ -128,9 +129,6 @@ pub(crate) struct Trace {
     /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.
     pub scratch: Connection,
 }
-
-/// The number of rows of each source or query, up to some limit. A run keeps them, so that the next one decides alike.
-pub(crate) type Sizes = BTreeMap<String, u64>;
 
 /// Traces `steps`, which are to run on `live`. `scratch` is an empty database with its schema.
 pub(crate) fn trace(

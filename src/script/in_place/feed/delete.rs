@@ -8,7 +8,8 @@ use rusqlite::Connection;
 use super::Written;
 use crate::db::{DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::{Key, Proposals};
+use crate::script::in_place::proposal::Proposals;
+use crate::script::key::Key;
 use crate::script::undo::block::{Block, Entry, Fingerprint, Shape, read_rows};
 
 /// The most rows that are deleted between two looks at the clock.

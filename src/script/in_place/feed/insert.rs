@@ -13,8 +13,9 @@ use crate::migration::script::clauses::Body;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::query::declared;
 use crate::script::analyse::{Batched, Verb};
-use crate::script::in_place::proposal::{Key, Piece, Proposals, bind, values};
+use crate::script::in_place::proposal::{Piece, Proposals};
 use crate::script::in_place::propose::encode_as_stored;
+use crate::script::key::{Key, bind, values};
 use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 
 /// The rows of the statements. Larger ones take longer to compile, and gain nothing.

@@ -14,7 +14,9 @@ use crate::db::quote::{ident, list};
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::Query;
-use crate::script::in_place::proposal::{Key, Proposals, take, values};
+use crate::script::connection::register_once;
+use crate::script::in_place::proposal::Proposals;
+use crate::script::key::{Key, take, values};
 use crate::script::undo::block::{Block, Shape, Tables, fingerprint};
 use crate::script::undo::emptied::Defaults;
 
@@ -66,7 +68,7 @@ impl FedProposals {
     }
 }
 
-pub(crate) fn register(conn: &Connection) -> rusqlite::Result<()> {
+fn register(conn: &Connection) -> rusqlite::Result<()> {
     let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DIRECTONLY;
     conn.create_scalar_function("_dotfill_is_proposed", -1, flags, |call| {
         Ok(SOURCE.with_borrow_mut(|source| source.is_proposed(call)))
@@ -132,6 +134,7 @@ impl Update {
         block: Option<Vec<u8>>,
         keeps_undo: bool,
     ) -> Result<Option<Written>, DbError> {
+        register_once(conn, "SELECT _dotfill_is_proposed()", register)?;
         let block = match block {
             Some(block) => block,
             None => self.block(proposals, wanted.iter().copied(), keeps_undo)?,

@@ -6,7 +6,6 @@ use crate::db::quote::{ident, list};
 use crate::migration::script::Ddl;
 use crate::script::analyse::Verb;
 use crate::script::analyse::rehearse::Step;
-use crate::script::plan::sample::indexed_table;
 use crate::script::warning::Concern;
 
 /// A warning, with the statement that it is about.
@@ -35,7 +34,7 @@ pub(super) fn subject(step: &Step) -> Option<String> {
         {
             Some(name)
         }
-        ddl => ddl.changed_table().map(str::to_owned).or_else(|| indexed_table(step)),
+        ddl => ddl.changed_table().map(str::to_owned).or_else(|| step.indexed_table()),
     }
 }
 

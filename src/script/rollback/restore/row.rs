@@ -8,7 +8,7 @@ use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
-use crate::script::in_place::proposal::{Key, bind, values};
+use crate::script::key::{Key, bind, values};
 use crate::script::rollback::copies::Copies;
 use crate::script::undo::block::{Entry, Shape, fingerprint, read_rows};
 use crate::script::undo::emptied::Defaults;

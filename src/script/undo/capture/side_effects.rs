@@ -15,7 +15,7 @@ use crate::db::{DbError, Table};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::guards;
-use crate::script::in_place::proposal::Key;
+use crate::script::key::Key;
 #[cfg(doc)]
 use crate::script::undo::block::Shape;
 

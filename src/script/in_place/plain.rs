@@ -1,0 +1,91 @@
+//! Runs the statements of a file that need no batches: neighbours in one transaction, with the checkpoint.
+
+use crate::db;
+use crate::job::btree::{self, LargeIndexes};
+use crate::job::error::Result;
+use crate::job::monitor::Stage;
+use crate::migration::script::Ddl;
+use crate::script::analyse::rehearse::{How, Step, place};
+use crate::script::conflicts::rules::RowStates;
+use crate::script::conflicts::write_log;
+use crate::script::locked;
+use crate::script::locked::statement::{check_drop, failure, run_one};
+use crate::script::replicated::{self, Route};
+use crate::script::runner::Runner;
+
+/// How many of the first `steps` share a transaction. An index takes long, so it gets its own, unless it belongs to a
+/// table that has just been replaced: the application must not see that table without its constraints.
+pub(crate) fn neighbours(steps: &[Step]) -> usize {
+    let is_index =
+        |step: &Step| matches!(step.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
+    let mut has_dropped = false;
+    for (count, step) in steps.iter().enumerate() {
+        let needs_its_own = count > 0 && (is_index(step) || is_index(&steps[count - 1]));
+        if !matches!(step.how, How::Plain { .. }) || needs_its_own && !has_dropped {
+            return count;
+        }
+        has_dropped |= step.dropped_table().is_some();
+    }
+    steps.len()
+}
+
+/// Runs the first of `steps` with its neighbours; returns how many these are.
+pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<usize> {
+    if !matches!(runner.route, Route::Local) {
+        return run_replicated(runner, &steps[0]).map(|()| 1);
+    }
+    if super::index::build_online(runner, steps)? {
+        return Ok(1);
+    }
+    let is_local = |step: &&Step| {
+        step.rebuild.is_none()
+            && replicated::written(runner.job.conn(), step).is_ok_and(|table| table.is_none())
+    };
+    let local = 1 + steps[1..].iter().take_while(is_local).count();
+    let (group, later) = steps.split_at(neighbours(&steps[..local]));
+    let (migration, options) = (runner.job.migration, runner.job.options);
+    let wanted = write_log::wanted(later);
+    runner.job.turn()?;
+    runner.job.pace.stage(Stage::Preparing, 0, 0);
+    db::fire_triggers(runner.job.conn(), true)?;
+    let dropped = group.iter().filter_map(super::index::dropped_index);
+    let large = LargeIndexes::find(runner.job, dropped)?;
+    let (mut running, mut began) = (&group[0], std::time::Instant::now());
+    let done = runner.transact_drained(None, |conn, ledger| {
+        began = std::time::Instant::now();
+        locked::apply(conn, ledger, group, &mut |step, ledger| {
+            running = step;
+            check_drop(conn, (migration, options), ledger, step)?;
+            let dropped = super::index::dropped_index(step);
+            Ok(dropped
+                .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
+        })?;
+        Ok(ledger.watch_all(conn, &wanted)?)
+    });
+    done.map_err(|error| failure(migration, running, error))?;
+    if let Some(warning) = locked::overrun(began.elapsed(), options) {
+        runner.job.monitor.warn(&format!("{}: {warning}", place(migration, &group[0].statement)));
+    }
+    btree::finish_drops(runner.job).map(|()| group.len())
+}
+
+/// Runs one statement that writes a replicated table.
+fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+    db::fire_triggers(runner.job.conn(), true)?;
+    loop {
+        runner.job.turn()?;
+        let mut ledger = runner.ledger.clone();
+        let done = runner.route.transact(runner.job, &runner.ledger, |conn| {
+            run_one(conn, &mut ledger, step)?;
+            ledger.done.push(step.statement.digest.clone());
+            ledger.verified = ledger.last_record(conn)?;
+            Ok(ledger.save(conn)?)
+        });
+        if let Some(done) = done.map_err(|error| failure(runner.job.migration, step, error))? {
+            runner.job.pace.after_share(done, 0);
+            runner.marks = RowStates::all(runner.job.conn(), &ledger)?;
+            runner.ledger = ledger;
+            return Ok(());
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! The types that the ledger and the undo log store as JSON. Their methods are in the parts that use them.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+words! {
+    /// What a statement does to rows.
+    pub enum Verb {
+        /// `UPDATE`.
+        Update = "update",
+        /// `DELETE`.
+        Delete = "delete",
+        /// `INSERT .. SELECT` or `CREATE TABLE .. AS`.
+        Insert = "insert",
+    }
+}
+
+/// The way of a file, and what has decided it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Recorded {
+    pub way: String,
+    pub line: Option<usize>,
+    pub reason: String,
+}
+
+/// A table whose writes are recorded.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct WriteLog {
+    /// `<n>_<w>`, in the names of its tables and triggers.
+    pub suffix: String,
+    pub table: String,
+    /// Whether the file writes the table.
+    pub is_written: bool,
+    /// The columns that statements have read of all its rows, as their labels; `None` if none has read it.
+    pub read: Option<BTreeSet<String>>,
+}
+
+/// One kind of entry: what was done to which columns of a table.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Shape {
+    pub table: String,
+    pub verb: Verb,
+    /// The columns whose old values are kept.
+    pub columns: Vec<String>,
+    /// Further columns that the fingerprint covers.
+    pub guards: Vec<String>,
+}
+
+/// What undoes one statement.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Inverse {
+    /// Drops an index, a view or a trigger; a table only if it is empty.
+    Drop {
+        kind: String,
+        name: String,
+    },
+    /// Drops a column in which every row has the default.
+    DropColumn {
+        table: String,
+        column: String,
+    },
+    Execute(Vec<String>),
+    /// Nothing can undo it; this is what the result says.
+    Impossible(String),
+}

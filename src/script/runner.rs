@@ -1,0 +1,140 @@
+//! What every way to run a file, and its rollback, works with: the job, the ledger, and transactions that save both.
+
+pub(crate) mod reading;
+
+use rusqlite::Connection;
+
+use super::conflicts::rules::{Pass, RowStates, drain_all};
+use super::conflicts::write_log;
+use super::ledger::Ledger;
+use super::replicated::{self, Route};
+use super::undo::capture;
+use crate::db::{self, Sql};
+use crate::job::error::Result;
+use crate::job::session::Committed;
+use crate::job::share::Share;
+use crate::job::{Job, restart};
+
+/// A job that works on a SQL file.
+pub(super) struct Runner<'r, 'a> {
+    pub job: &'r mut Job<'a>,
+    /// As it was last committed.
+    pub ledger: Ledger,
+    pub marks: Vec<RowStates>,
+    /// Rows that this process has written.
+    pub rows_written: u64,
+    /// How the rows of the current statement are written.
+    pub route: Route,
+}
+
+impl<'r, 'a> Runner<'r, 'a> {
+    /// Sets the connection of `job` up for the file that `ledger` describes.
+    pub fn new(job: &'r mut Job<'a>, mut ledger: Ledger) -> Result<Self> {
+        if ledger.is_packed {
+            let unpack = |conn: &Connection| {
+                let mut unpacked = ledger.clone();
+                Ok(unpacked.unpack(conn).map(|()| unpacked)?)
+            };
+            ledger = job.session.transact_again(unpack)?.value;
+        }
+        let equipment = ledger.equipment(job.options);
+        let conn = job.session.conn_mut();
+        equipment.equip(conn)?;
+        write_log::hide_own_writes(conn, &ledger)?;
+        super::analyse::settings::delete_securely(conn, job.migration)?;
+        // The application's triggers fire unless they are skipped, and other migrations see these writes as the application's.
+        job.session.set_fire_triggers(false, false)?;
+        if equipment.skips_triggers {
+            job.session.fire_only_other_migrations(ledger.n);
+        }
+        db::fire_triggers(job.conn(), true)?;
+        Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0, route: Route::Local })
+    }
+
+    /// Chooses how the rows of the next statement are written.
+    pub fn route(&mut self, is_replicated: bool) -> Result<()> {
+        if is_replicated == matches!(self.route, Route::Local) {
+            capture::drop_temporary(self.job.conn(), "_dotfill_journal_*")?;
+            self.route = if is_replicated { replicated::prepare(self.job)? } else { Route::Local };
+        }
+        Ok(())
+    }
+
+    /// Runs `body` in a transaction that also saves the ledger as `body` leaves it.
+    pub fn transact<T>(
+        &mut self,
+        body: impl FnOnce(&Connection, &mut Ledger) -> Result<T>,
+    ) -> Result<Committed<T>> {
+        let mut ledger = self.ledger.clone();
+        let mut marks = None;
+        let done = self.job.session.transact_interruptible(|conn| {
+            let value = body(conn, &mut ledger)?;
+            if ledger != self.ledger {
+                ledger.save(conn)?;
+                marks = Some(RowStates::all(conn, &ledger)?);
+            }
+            Ok(value)
+        })?;
+        self.ledger = ledger;
+        self.marks = marks.unwrap_or_else(|| std::mem::take(&mut self.marks));
+        Ok(done)
+    }
+
+    /// As [`Self::transact`], once every note has become a mark. That may take transactions of its own.
+    pub fn transact_drained<T>(
+        &mut self,
+        pass: Option<&Pass>,
+        mut body: impl FnMut(&Connection, &mut Ledger) -> Result<T>,
+    ) -> Result<T> {
+        loop {
+            let marks = self.marks.clone();
+            let done = self.transact(|conn, ledger| {
+                drain_all(conn, &marks, pass)?.then(|| body(conn, ledger)).transpose()
+            })?;
+            if let Some(value) = self.job.pace.after_share(done, 0) {
+                return Ok(value);
+            }
+            self.job.turn()?;
+        }
+    }
+
+    /// Runs `work`, and again after the application has changed the schema.
+    pub fn retry_on_schema_change<T>(
+        &mut self,
+        mut work: impl FnMut(&mut Self) -> Result<T>,
+    ) -> Result<T> {
+        let done = restart::retry(self, |runner, is_retry| {
+            if is_retry {
+                capture::uninstall(runner.job.conn())?;
+            }
+            work(runner)
+        });
+        done.map_err(|error| self.job.explain_interruption(error))
+    }
+
+    /// Deletes all rows of one of our tables, at the job's pace: dropping a large one would hold the lock.
+    pub fn empty_in_batches(&mut self, table: &str) -> Result<()> {
+        let what = "empty a table of dotfill's";
+        let sql =
+            format!("DELETE FROM {table} WHERE rowid IN (SELECT rowid FROM {table} LIMIT ?1)");
+        while db::has_table(self.job.conn(), table)?
+            && self.job.conn().has(what, &format!("SELECT 1 FROM {table}"), [])?
+        {
+            self.job.turn()?;
+            let share = self.job.pace.share();
+            let share = Share { rows: u64::MAX, time: share.time / 4, ..share };
+            let done = self
+                .job
+                .session
+                .transact(|conn| Ok(share.spend(|rows| conn.run(what, &sql, [rows]))?))?;
+            self.job.pace.after_share(done, 0);
+        }
+        Ok(())
+    }
+}
+
+impl<'a> AsMut<Job<'a>> for Runner<'_, 'a> {
+    fn as_mut(&mut self) -> &mut Job<'a> {
+        self.job
+    }
+}
