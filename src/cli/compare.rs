@@ -25,7 +25,8 @@ const BYTES_MAX: u64 = 4 << 20;
 /// Runs `digest`. Its result is JSON for people and machines alike.
 pub fn digest(context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.look());
-    let report = context.watch(|show| engine::digest(&context.db, &migration, &options, show))?;
+    let report =
+        context.with_progress(|show| engine::digest(&context.db, &migration, &options, show))?;
     output::print(&output::json(&Ending::done(&report.migration), &report)?)?;
     Ok(Outcome::Done)
 }
@@ -35,7 +36,7 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
     let (db, migration) = (&context.db, context.migration()?);
     let other = context.get::<PathBuf>("against").map(|other| resolve(&other)).transpose()?;
     let look = LookOptions { integrity: context.flag("integrity"), ..context.look() };
-    let mut report = context.watch(|show| match &other {
+    let mut report = context.with_progress(|show| match &other {
         None => engine::verify(db, &migration, &look, show),
         Some(other) => {
             let LookOptions { threads, cancel, .. } = look;

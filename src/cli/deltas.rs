@@ -39,8 +39,9 @@ pub fn export(context: &Context) -> Result<Outcome, Failure> {
             "-" => SnapshotTo::Stream(Box::new(std::io::stdout())),
             file => SnapshotTo::File(PathBuf::from(file)),
         };
-        let report = context
-            .watch(|show| engine::snapshot(&context.db, &migration, to, &context.cancel, show))?;
+        let report = context.with_progress(|show| {
+            engine::snapshot(&context.db, &migration, to, &context.cancel, show)
+        })?;
         return context.tell(&Ending::done(&report.migration), &report, || snapshot(&report));
     }
     let options = ExportOptions {
@@ -50,7 +51,7 @@ pub fn export(context: &Context) -> Result<Outcome, Failure> {
         ..ExportOptions::default()
     };
     let deltas: String = context.get("deltas").unwrap_or_default();
-    let report = context.watch(|show| {
+    let report = context.with_progress(|show| {
         engine::export(&context.db, &migration, destination(&deltas), &options, show)
     })?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
@@ -109,7 +110,8 @@ pub fn apply(context: &Context) -> Result<Outcome, Failure> {
         "-" => Deltas::Stream(Box::new(std::io::stdin())),
         folder => Deltas::Folder(PathBuf::from(folder)),
     };
-    let report = context.watch(|show| engine::apply(&context.db, deltas, &options, show))?;
+    let report =
+        context.with_progress(|show| engine::apply(&context.db, deltas, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     context.tell(&ending, &report, || applied(&report, &from, &context.db))
 }
@@ -169,7 +171,7 @@ pub fn inspect(context: &Context) -> Result<Outcome, Failure> {
     let rows = context.get("rows").unwrap_or_default();
     let mut progress = Progress { phase: Stage::Inspecting, ..Progress::default() };
     let mut shown: Option<Instant> = None;
-    let found = context.watch(|show| {
+    let found = context.with_progress(|show| {
         let mut go_on = |found: &Survey| {
             if shown.is_none_or(|at| at.elapsed() >= SHOW_EVERY) {
                 shown = Some(Instant::now());

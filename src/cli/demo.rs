@@ -185,7 +185,7 @@ impl Demo<'_> {
             let cancel = Arc::clone(&self.context.cancel);
             let options = RunOptions { cancel, ..RunOptions::default() };
             let run = |show: &Show| engine::run(&replica.path, migration, &options, show);
-            let report = self.context.watch(run)?;
+            let report = self.context.with_progress(run)?;
             if report.outcome != engine::Outcome::Complete {
                 return Err(Failure::new(Outcome::Stopped, INTERRUPTED));
             }

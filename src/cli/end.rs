@@ -12,7 +12,8 @@ use crate::migration::Migration;
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.options()?);
-    let report = context.watch(|show| engine::close(&context.db, &migration, &options, show))?;
+    let report =
+        context.with_progress(|show| engine::close(&context.db, &migration, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     context.tell(&ending, &report, || closed(&report, context))
 }
@@ -44,7 +45,8 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
         return modes::back(to, context);
     }
     let (migration, options) = (context.migration()?, context.options()?);
-    let report = context.watch(|show| engine::rollback(&context.db, &migration, &options, show));
+    let report =
+        context.with_progress(|show| engine::rollback(&context.db, &migration, &options, show));
     if report.is_err() && migration.script().is_some() {
         // The rows that have met an obstacle are on the list. The rollback's own error matters more than the list's.
         let _ = super::script::list_left(context, migration.id.as_str());

@@ -27,7 +27,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = Migration::load(Path::new(context.name()))?;
     let target = Target::parse(&context.get::<String>("url").unwrap_or_default())?;
     let began = Instant::now();
-    let report = context.watch(|show| {
+    let report = context.with_progress(|show| {
         let (timeout, no_wait, retry) =
             (context.get("timeout"), context.flag("no-wait"), context.flag("retry"));
         let call = Call { timeout, no_wait, retry, ..call(context, show) };
@@ -47,7 +47,7 @@ pub fn status(url: &str, context: &Context) -> Result<Outcome, Failure> {
     let migration = Migration::load(Path::new(context.name()))?;
     let target = Target::parse(url)?;
     let report =
-        context.watch(|show| ensure::inspect(&migration, &target, &call(context, show)))?;
+        context.with_progress(|show| ensure::inspect(&migration, &target, &call(context, show)))?;
     let phase = report.state();
     let (outcome, reason) = match phase {
         State::Verified => (Outcome::Done, None),

@@ -133,7 +133,7 @@ fn wait(
     context: &Context,
 ) -> Result<(Fleet, Conclusion), Failure> {
     let began = Instant::now();
-    context.watch(|show| {
+    context.with_progress(|show| {
         loop {
             let fleet = fleet::look(&context.db, id)?;
             if !fleet.order.wanted.has_goal_of(&order.wanted) {

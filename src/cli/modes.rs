@@ -22,8 +22,8 @@ pub fn advance(context: &Context) -> Result<Outcome, Failure> {
         export: context.get("export"),
         no_export: context.flag("no-export"),
     };
-    let report =
-        context.watch(|show| engine::advance(&context.db, &migration, &asked, &options, show))?;
+    let report = context
+        .with_progress(|show| engine::advance(&context.db, &migration, &asked, &options, show))?;
     let ended = (report.gate.then_some(report.outcome), report.reason.as_deref());
     tell(&report.migration, ended, &report.conditions, &report, context, || {
         advanced(&report, asked.percent.is_some(), context)
@@ -33,8 +33,8 @@ pub fn advance(context: &Context) -> Result<Outcome, Failure> {
 /// Runs `rollback --to`.
 pub fn back(to: Mode, context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.options()?);
-    let report =
-        context.watch(|show| engine::roll_back_to(&context.db, &migration, to, &options, show))?;
+    let report = context
+        .with_progress(|show| engine::roll_back_to(&context.db, &migration, to, &options, show))?;
     let (id, reason) = (&report.migration, report.reason.as_deref());
     let ended = (report.safe.then_some(report.outcome), reason);
     tell(id, ended, &report.conditions, &report, context, || {

@@ -99,7 +99,7 @@ impl Show {
 
 impl Context {
     /// Does what takes long, and shows how far it is meanwhile.
-    pub fn watch<T, E: Into<Failure>>(
+    pub fn with_progress<T, E: Into<Failure>>(
         &self,
         work: impl FnOnce(&Show) -> Result<T, E>,
     ) -> Result<T, Failure> {

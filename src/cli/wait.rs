@@ -65,7 +65,8 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 /// Says that it is verified, once that has been looked at.
 fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.look());
-    let proof = context.watch(|show| engine::attest(&context.db, &migration, &options, show))?;
+    let proof =
+        context.with_progress(|show| engine::attest(&context.db, &migration, &options, show))?;
     context.tell(&Ending::done(&seen.id), &proof, || {
         let how = if proof.counted { "counted again now" } else { "as recorded" };
         let rows = output::counted(

@@ -163,9 +163,9 @@ impl<'a> Server<'a> {
     }
 
     /// Runs the next statement of a build. The caller looks again afterwards.
-    pub fn build(&self, watch: ShouldContinue<'_>) -> Result<(), Fault> {
+    pub fn build(&self, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
         match self.inspect(Work::Build)? {
-            Inspection { next: Some(step), .. } => self.run(&step, watch),
+            Inspection { next: Some(step), .. } => self.run(&step, should_continue),
             // `PostgreSQL` validates the index of a partitioned table only when a part is attached, not when
             // the last partition without one is dropped.
             Inspection { found: Some(Found { whole: false, drop, .. }), .. } => {
@@ -179,24 +179,28 @@ impl<'a> Server<'a> {
     }
 
     /// Removes what a build has left. Returns what remains of a constraint.
-    pub fn remove(&self, work: Work, watch: ShouldContinue<'_>) -> Result<Option<Found>, Fault> {
+    pub fn remove(
+        &self,
+        work: Work,
+        should_continue: ShouldContinue<'_>,
+    ) -> Result<Option<Found>, Fault> {
         loop {
             match self.inspect(work)? {
-                Inspection { next: Some(step), .. } => self.run(&step, watch)?,
+                Inspection { next: Some(step), .. } => self.run(&step, should_continue)?,
                 Inspection { found, .. } => return Ok(found),
             }
         }
     }
 
     /// Runs a statement with the limits that its lock needs, and says what a failure means.
-    fn run(&self, step: &Step, watch: ShouldContinue<'_>) -> Result<(), Fault> {
+    fn run(&self, step: &Step, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
         let session = self.place()?.session;
         if let Lock::WhenIdle { tables, blocks_readers } = &step.lock {
-            postgres::await_idle(session, tables, *blocks_readers, &mut || watch(None))?;
+            postgres::await_idle(session, tables, *blocks_readers, &mut || should_continue(None))?;
         }
         let is_brief = !matches!(step.lock, Lock::Concurrent);
         set_limits(session, if is_brief { ["1s", "10s"] } else { ["0", "0"] })?;
-        let Err(fault) = self.run_watched(step, watch) else { return Ok(()) };
+        let Err(fault) = self.run_while(step, should_continue) else { return Ok(()) };
         Err(match (&step.lock, self.wanted) {
             _ if fault.nature == Nature::Building => fault,
             (_, Wanted::Index(_)) if self.lease.is_some() => cockroach::judge(fault, "42P07"),
@@ -211,7 +215,7 @@ impl<'a> Server<'a> {
 
     /// Runs a statement while a second session watches its progress. A concurrent statement that queues for
     /// the table's lock is cancelled, because other builds would wait for its snapshot.
-    fn run_watched(&self, step: &Step, watch: ShouldContinue<'_>) -> Result<(), Fault> {
+    fn run_while(&self, step: &Step, should_continue: ShouldContinue<'_>) -> Result<(), Fault> {
         let Place { session, table, dialect } = self.place()?;
         let name = self.wanted.name();
         // Listing jobs is expensive.
@@ -238,7 +242,7 @@ impl<'a> Server<'a> {
                 (progress, is_queued) = seen.unwrap_or_default();
                 is_queued &= matches!(step.lock, Lock::Concurrent);
             }
-            is_cancelled = !watch(progress.as_ref())?;
+            is_cancelled = !should_continue(progress.as_ref())?;
             Ok(!is_cancelled && !is_queued)
         });
         match done {
@@ -273,12 +277,12 @@ impl<'a> Server<'a> {
     pub fn examples(
         &self,
         limit: u32,
-        watch: &mut dyn FnMut() -> Result<bool, Fault>,
+        should_continue: &mut dyn FnMut() -> Result<bool, Fault>,
     ) -> Result<Vec<(Example, String)>, Fault> {
         let (place, learnt) = (self.place()?, self.learnt()?);
         let query = as_json(&learnt.examples_query(place, limit)?);
         set_limits(place.session, ["0", "0"])?;
-        let examples: Vec<Example> = parsed(&place.session.work(&query, watch)?)?;
+        let examples: Vec<Example> = parsed(&place.session.work(&query, should_continue)?)?;
         Ok(examples.into_iter().map(|one| (one.clone(), learnt.describe(&one))).collect())
     }
 

@@ -56,12 +56,12 @@ impl Session {
         Ok(row.and_then(|row| row.into_values().next()).flatten())
     }
 
-    /// Runs one statement that may take long, and asks `watch` meanwhile whether to continue: `false`
+    /// Runs one statement that may take long, and asks `should_continue` meanwhile whether to continue: `false`
     /// ends it on the server, an error leaves it to the server.
     pub(super) fn work(
         &self,
         sql: &str,
-        watch: &mut dyn FnMut() -> Result<bool, Fault>,
+        should_continue: &mut dyn FnMut() -> Result<bool, Fault>,
     ) -> Result<Vec<Row>, Fault> {
         let (mut asked, mut cancelled) = (pin!(self.client.query_typed(sql, &[])), None);
         loop {
@@ -70,7 +70,7 @@ impl Session {
                 (Ok(answer), _) => {
                     return answer.map_err(|error| Fault::of(&error).during(doing(sql)));
                 }
-                (Err(_), None) if !watch()? => {
+                (Err(_), None) if !should_continue()? => {
                     // If the server cannot be asked, the statement's end shows it.
                     let token = self.client.cancel_token();
                     let _ = self.link.wait(CANCEL_MAX, token.cancel_query(self.link.tls.clone()));

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::share::Share;
+use super::budget::TransactionBudget;
 use crate::db::{DbError, Doing, PagesWritten};
 
 /// Instructions of `SQLite`'s machine between two looks: a few rows.
@@ -15,14 +15,14 @@ const INSTRUCTIONS: i32 = 200;
 /// A statement that takes less is let alone: the machine may have had other things to do.
 const PATIENCE: Duration = Duration::from_millis(20);
 
-/// Does `work`, whose statements are ended once they take longer or write more than `share` allows; also
+/// Does `work`, whose statements are ended once they take longer or write more than `budget` allows; also
 /// says whether they were.
-pub(crate) fn watch<T>(
+pub(crate) fn within<T>(
     conn: &mut Connection,
-    share: Share,
+    budget: TransactionBudget,
     work: impl FnOnce(&Connection) -> T,
 ) -> Result<(T, bool), DbError> {
-    let alarm = Alarm::set(conn, share)?;
+    let alarm = Alarm::set(conn, budget)?;
     let done = work(conn);
     Ok((done, alarm.end(conn)?))
 }
@@ -33,12 +33,12 @@ pub(crate) struct Alarm(Arc<AtomicBool>);
 
 impl Alarm {
     /// Watches until [`Self::end`].
-    pub(crate) fn set(conn: &mut Connection, share: Share) -> Result<Self, DbError> {
+    pub(crate) fn set(conn: &mut Connection, budget: TransactionBudget) -> Result<Self, DbError> {
         let rang = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&rang);
         let written = PagesWritten::of(conn);
-        let (before, most) = (written.now(), share.pages);
-        let time = (share.time * 4).max(PATIENCE);
+        let (before, most) = (written.now(), budget.pages);
+        let time = (budget.time * 4).max(PATIENCE);
         // Waiting for the lock does not count.
         let mut began = None;
         let look = move || {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, RecvTimeoutError, bounded};
 
 use super::Job;
-use super::progress::Watch;
+use super::progress::ReadProgress;
 use crate::db::threads;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Quiet, Stage};
@@ -24,20 +24,20 @@ pub(crate) fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
     job: &mut E,
     leave: &Arc<AtomicBool>,
     meanwhile: Meanwhile<'_, E>,
-    work: impl FnOnce(&Watch<'_>) -> Result<T> + Send,
+    work: impl FnOnce(&ReadProgress<'_>) -> Result<T> + Send,
 ) -> Result<T> {
     if let Some(stop) = job.as_mut().pace.asked_to_stop() {
         return Err(RunError::Stopped(stop));
     }
-    let watch = Watch::new(Stage::Verifying, "verifying", leave, &Quiet);
+    let read_progress = ReadProgress::new(Stage::Verifying, "verifying", leave, &Quiet);
     let (end, ended) = bounded::<()>(0);
     std::thread::scope(|scope| {
-        let watch = &watch;
+        let read_progress = &read_progress;
         let verifying = threads::spawn(scope, move || {
             let _end = end;
-            work(watch)
+            work(read_progress)
         })?;
-        let polled = poll_until_done(job, watch, &ended, meanwhile);
+        let polled = poll_until_done(job, read_progress, &ended, meanwhile);
         leave.store(polled.is_err(), Ordering::Relaxed);
         let verified = verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
         polled.and(verified)
@@ -47,14 +47,14 @@ pub(crate) fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
 /// Reports progress until the worker drops its end of the channel.
 fn poll_until_done<'a, E: AsMut<Job<'a>>>(
     job: &mut E,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
     ended: &Receiver<()>,
     meanwhile: Meanwhile<'_, E>,
 ) -> Result<()> {
     let mut shown = 0;
     loop {
         let is_over = ended.recv_timeout(LOOK_EVERY) == Err(RecvTimeoutError::Disconnected);
-        let rows = watch.rows();
+        let rows = read_progress.rows();
         job.as_mut().pace.passed(rows - std::mem::replace(&mut shown, rows));
         if is_over {
             return Ok(());

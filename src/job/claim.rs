@@ -16,7 +16,7 @@ use crate::migration::Migration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claiming {
     /// It finds out within a lease period whether the holder works.
-    Watch,
+    SilenceTimer,
     /// It takes a lease that is free, or whose holder was seen to stand still: with this token, at
     /// this heartbeat.
     Now(Option<(i64, i64)>),
@@ -25,7 +25,7 @@ pub(crate) enum Claiming {
 impl Claiming {
     /// Waits to see whether the holder is running, unless the options forbid waiting.
     pub fn of(options: &RunOptions) -> Self {
-        if options.no_wait { Self::Now(None) } else { Self::Watch }
+        if options.no_wait { Self::Now(None) } else { Self::SilenceTimer }
     }
 }
 
@@ -51,7 +51,7 @@ pub(crate) fn lease(
     };
     let mut claim = Claim { migration: id, lease: options.lease, expired: None };
     let attempt = match claiming {
-        Claiming::Watch => acquire(conn, claim, clock, &options.cancel, &begin)?,
+        Claiming::SilenceTimer => acquire(conn, claim, clock, &options.cancel, &begin)?,
         Claiming::Now(expired) => {
             claim.expired = expired;
             match held_by(conn, id)? {

@@ -246,7 +246,7 @@ pub enum RunError {
 }
 
 /// Separates a requested stop (the inner error) from a failure (the outer one).
-pub(crate) fn apart<T>(result: Result<T>) -> Result<Result<T, Stop>> {
+pub(crate) fn split_stop<T>(result: Result<T>) -> Result<Result<T, Stop>> {
     match result {
         Err(RunError::Stopped(stop)) => Ok(Err(stop)),
         other => other.map(Ok),

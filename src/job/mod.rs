@@ -7,6 +7,7 @@ pub(crate) mod alarm;
 pub(crate) mod application;
 pub(crate) mod ask;
 pub(crate) mod btree;
+pub(crate) mod budget;
 pub(crate) mod cancellable;
 pub(crate) mod claim;
 pub(crate) mod error;
@@ -24,7 +25,6 @@ pub(crate) mod report;
 pub(crate) mod restart;
 pub(crate) mod session;
 pub(crate) mod settings;
-pub(crate) mod share;
 #[doc(hidden)]
 pub mod state;
 #[doc(hidden)]

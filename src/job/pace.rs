@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+use super::budget::TransactionBudget;
 use super::options::RunOptions;
 use super::session::{Committed, Session};
 use super::settings::Settings;
-use super::share::Share;
 use super::wal::Wal;
 use crate::db::PinnedFile;
 use crate::db::crdt::environment;
@@ -386,9 +386,13 @@ impl<'a> Pace<'a> {
     }
 
     /// What a transaction may do now that learns on the way how long its rows take.
-    pub(crate) fn share(&self) -> Share {
+    pub(crate) fn budget(&self) -> TransactionBudget {
         let rows = self.throttles.batch_rows_max(&self.work).min(self.tuning.batch_rows_max);
-        Share { rows: rows.max(1), time: self.politeness.hold(), pages: self.wal.batch_pages() }
+        TransactionBudget {
+            rows: rows.max(1),
+            time: self.politeness.hold(),
+            pages: self.wal.batch_pages(),
+        }
     }
 
     /// A batch of `rows` rows was not written, because it would have been too large.
@@ -451,9 +455,9 @@ impl<'a> Pace<'a> {
         self.work.rows -= rows.min(self.work.rows);
     }
 
-    /// As [`Self::after_batch`], for a transaction that was sized by [`Self::share`]: what its rows
+    /// As [`Self::after_batch`], for a transaction that was sized by [`Self::budget`]: what its rows
     /// cost says nothing of those of other batches.
-    pub(crate) fn after_share<T>(&mut self, done: Committed<T>, rows: u64) -> T {
+    pub(crate) fn after_transaction<T>(&mut self, done: Committed<T>, rows: u64) -> T {
         self.politeness.set_tight(false);
         let value = self.leave_turn(done, rows, 0);
         self.finish_gap();
@@ -526,23 +530,23 @@ impl<'a> Pace<'a> {
 /// Rows per second over about the last two seconds.
 #[derive(Debug)]
 struct RateMeter {
-    marks: std::collections::VecDeque<(Duration, u64)>,
+    samples: std::collections::VecDeque<(Duration, u64)>,
 }
 
 impl RateMeter {
     fn new() -> Self {
-        Self { marks: std::collections::VecDeque::with_capacity(32) }
+        Self { samples: std::collections::VecDeque::with_capacity(32) }
     }
 
     #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
     fn update(&mut self, now: Duration, rows: u64) -> f64 {
-        self.marks.push_back((now, rows));
-        while self.marks.len() > 2
-            && self.marks.front().is_some_and(|(at, _)| now.saturating_sub(*at).as_secs() >= 2)
+        self.samples.push_back((now, rows));
+        while self.samples.len() > 2
+            && self.samples.front().is_some_and(|(at, _)| now.saturating_sub(*at).as_secs() >= 2)
         {
-            self.marks.pop_front();
+            self.samples.pop_front();
         }
-        match self.marks.front() {
+        match self.samples.front() {
             Some((at, then)) if now > *at => {
                 rows.saturating_sub(*then) as f64 / (now.saturating_sub(*at)).as_secs_f64()
             }

@@ -28,7 +28,7 @@ pub struct LookOptions {
 }
 
 /// The progress of a long read, and its flag for cancelling. Any of its threads may report rows.
-pub(crate) struct Watch<'w> {
+pub(crate) struct ReadProgress<'w> {
     pub cancel: Arc<AtomicBool>,
     doing: &'static str,
     monitor: &'w dyn Monitor,
@@ -41,7 +41,7 @@ struct Seen {
     shown: Instant,
 }
 
-impl<'w> Watch<'w> {
+impl<'w> ReadProgress<'w> {
     pub(crate) fn new(
         stage: Stage,
         doing: &'static str,

@@ -10,8 +10,8 @@ use rusqlite::hooks::Wal;
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::alarm::Alarm;
+use super::budget::TransactionBudget;
 use super::firing::Firing;
-use super::share::Share;
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
@@ -74,7 +74,7 @@ pub struct Session<'a> {
     began: Instant,
     /// When it was written down how far the job is, and whether it paused.
     sampled: Option<(Instant, bool)>,
-    within: Option<Share>,
+    within: Option<TransactionBudget>,
     cancel: Arc<AtomicBool>,
     agent_start: AgentStart,
 }
@@ -289,9 +289,9 @@ impl<'a> Session<'a> {
         self.conn.setting("data_version")
     }
 
-    /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `share` allows.
-    pub fn within(&mut self, share: Share) {
-        self.within = Some(share);
+    /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
+    pub fn within(&mut self, budget: TransactionBudget) {
+        self.within = Some(budget);
     }
 
     /// Runs `body` in one write transaction that also checks the fencing token and the schema.
@@ -307,8 +307,8 @@ impl<'a> Session<'a> {
     }
 
     fn transact_watched(&mut self, body: Body<'_>) -> Result<Committed<()>> {
-        let Some(share) = self.within.take() else { return self.transact_all(body) };
-        let alarm = Alarm::set(&mut self.conn, share)?;
+        let Some(budget) = self.within.take() else { return self.transact_all(body) };
+        let alarm = Alarm::set(&mut self.conn, budget)?;
         let result = self.transact_all(body);
         if alarm.end(&mut self.conn)? && result.is_err() { Err(RunError::TooMuch) } else { result }
     }

@@ -95,7 +95,7 @@ impl<'a> Unclaimed<'a> {
             monitor.warn(&why);
         }
         give_up_soon(&mut conn)?;
-        let agent_start = AgentStart::watch(db, &conn)?;
+        let agent_start = AgentStart::new(db, &conn)?;
         agent_start.wait();
         pace.wal.begin(&conn)?;
         let lease = claim::lease(

@@ -80,7 +80,7 @@ pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
                 return Ok(false);
             }
             ledger.follows = false;
-            ledger.unwatch_all(conn)?;
+            ledger.stop_tracking(conn)?;
             for change in ChangeRow::of(conn, id)? {
                 ChangeRow { phase: Phase::Closed, ..change }.save(conn)?;
             }
@@ -131,6 +131,6 @@ pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
 /// Drops the copies, the triggers and the records of a file. The caller holds a write transaction.
 pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     super::cutover::forget(conn, ledger)?;
-    ledger.watches.iter().try_for_each(|watch| watch.remove(conn))?;
+    ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)
 }

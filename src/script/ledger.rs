@@ -57,7 +57,8 @@ pub(super) struct Ledger {
     pub current: Option<Current>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
-    pub watches: Vec<WriteLog>,
+    #[serde(rename = "watches")]
+    pub write_logs: Vec<WriteLog>,
     /// How it runs, and why.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub way: Option<Recorded>,
@@ -338,9 +339,9 @@ impl Ledger {
         }
     }
 
-    /// The watch on a table.
-    pub fn watch(&self, table: &str) -> Option<&WriteLog> {
-        self.watches.iter().find(|watch| watch.table.eq_ignore_ascii_case(table))
+    /// The write log of a table.
+    pub fn write_log(&self, table: &str) -> Option<&WriteLog> {
+        self.write_logs.iter().find(|write_log| write_log.table.eq_ignore_ascii_case(table))
     }
 
     /// Whether the rowids of `table` may have changed since the file began.

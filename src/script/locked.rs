@@ -130,7 +130,7 @@ pub(crate) fn apply<'s>(
     let (mut counts, mut edits) = (Counts::new(steps), SchemaEdits::default());
     let keeps_undo = can_roll_back_after(ledger, steps);
     if steps.iter().any(|step| step.ddl().is_some()) {
-        ledger.watches.iter().try_for_each(|watch| watch.drop_triggers(conn))?;
+        ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
     }
     let mut written = Vec::new();
     for step in steps {
@@ -142,7 +142,7 @@ pub(crate) fn apply<'s>(
     edits.finish(conn)?;
     settings::drop_temporary_objects(conn)?;
     ledger.verified = ledger.last_record(conn)?;
-    ledger.watch_all(conn, &[])?;
+    ledger.track_writes(conn, &[])?;
     Ok(written)
 }
 

@@ -65,7 +65,7 @@ impl Runner<'_, '_> {
     }
 
     fn run_in_place(&mut self, steps: &[Step]) -> Result<()> {
-        self.watch_and_count(steps)?;
+        self.track_and_count(steps)?;
         let mut rest = steps;
         while let Some(step) = rest.first() {
             self.route(replicated::written(self.job.conn(), step)?.is_some())?;
@@ -83,8 +83,8 @@ impl Runner<'_, '_> {
         Ok(())
     }
 
-    /// Watches the tables that `steps` need, and gives each statement that runs in batches its row of counters.
-    fn watch_and_count(&mut self, steps: &[Step]) -> Result<()> {
+    /// Tracks the tables that `steps` need, and gives each statement that runs in batches its row of counters.
+    fn track_and_count(&mut self, steps: &[Step]) -> Result<()> {
         let (id, conn) = (self.job.id(), self.job.conn());
         let begun = self.ledger.done.len() + usize::from(self.ledger.current.is_some());
         // A rebuild that has begun keeps its counters.
@@ -128,10 +128,10 @@ impl Runner<'_, '_> {
         let migration = self.job.migration;
         self.transact(|conn, ledger| {
             // Of two files that have both passed their first check, the one without triggers gives way.
-            if ledger.watches.is_empty() {
+            if ledger.write_logs.is_empty() {
                 super::conflicts::checks::check_is_free(conn, migration, steps)?;
             }
-            ledger.watch_all(conn, &wanted)?;
+            ledger.track_writes(conn, &wanted)?;
             for unbegun in ChangeRow::of(conn, id)?.iter().filter(|change| change.position >= begun)
             {
                 unbegun.remove(conn)?;
@@ -167,9 +167,9 @@ impl Runner<'_, '_> {
             let is_followed =
                 |table: &str| followed.iter().any(|other| other.eq_ignore_ascii_case(table));
             let (kept, ended): (Vec<_>, Vec<_>) =
-                ledger.watches.drain(..).partition(|watch| is_followed(&watch.table));
-            ended.iter().try_for_each(|watch| watch.remove(conn))?;
-            ledger.watches = kept;
+                ledger.write_logs.drain(..).partition(|write_log| is_followed(&write_log.table));
+            ended.iter().try_for_each(|write_log| write_log.remove(conn))?;
+            ledger.write_logs = kept;
             ledger.drop_pins(conn)?;
             state::event(
                 conn,

@@ -10,9 +10,9 @@ use super::ledger::Ledger;
 use super::replicated::{self, Route};
 use super::undo::capture;
 use crate::db::{self, Sql};
+use crate::job::budget::TransactionBudget;
 use crate::job::error::Result;
 use crate::job::session::Committed;
-use crate::job::share::Share;
 use crate::job::{Job, restart};
 
 /// A job that works on a SQL file.
@@ -91,7 +91,7 @@ impl<'r, 'a> Runner<'r, 'a> {
             let done = self.transact(|conn, ledger| {
                 drain_all(conn, &marks, pass)?.then(|| body(conn, ledger)).transpose()
             })?;
-            if let Some(value) = self.job.pace.after_share(done, 0) {
+            if let Some(value) = self.job.pace.after_transaction(done, 0) {
                 return Ok(value);
             }
             self.job.turn()?;
@@ -121,13 +121,13 @@ impl<'r, 'a> Runner<'r, 'a> {
             && self.job.conn().has(what, &format!("SELECT 1 FROM {table}"), [])?
         {
             self.job.turn()?;
-            let share = self.job.pace.share();
-            let share = Share { rows: u64::MAX, time: share.time / 4, ..share };
+            let budget = self.job.pace.budget();
+            let budget = TransactionBudget { rows: u64::MAX, time: budget.time / 4, ..budget };
             let done = self
                 .job
                 .session
-                .transact(|conn| Ok(share.spend(|rows| conn.run(what, &sql, [rows]))?))?;
-            self.job.pace.after_share(done, 0);
+                .transact(|conn| Ok(budget.spend(|rows| conn.run(what, &sql, [rows]))?))?;
+            self.job.pace.after_transaction(done, 0);
         }
         Ok(())
     }

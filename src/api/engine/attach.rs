@@ -25,7 +25,7 @@ use crate::job::monitor::{Monitor, Progress, Stage};
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::report::{Outcome, RunReport};
-use crate::job::state::lease::{Holder, SILENT, Seen, Watch};
+use crate::job::state::lease::{Holder, SILENT, Seen, SilenceTimer};
 use crate::job::state::proof::recorded;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase, percent};
 use crate::job::throttle::Clock;
@@ -101,7 +101,7 @@ impl Waiting<'_> {
     /// Waits for whoever has the lease. `first` is the token of the first runner that was found.
     pub(super) fn wait(&self, first: &mut Option<i64>) -> Result<Ended> {
         let file = NamedFile::at(self.db);
-        let mut watched: Option<(i64, Watch)> = None;
+        let mut watched: Option<(i64, SilenceTimer)> = None;
         let mut shown = Shown::default();
         loop {
             if self.options.cancel.load(Ordering::Relaxed) {
@@ -122,15 +122,15 @@ impl Waiting<'_> {
             }
             let period = holder.lease.unwrap_or_default().max(self.options.lease);
             if watched.as_ref().is_none_or(|(token, _)| *token != holder.token) {
-                watched = Some((holder.token, Watch::new(period)));
+                watched = Some((holder.token, SilenceTimer::new(period)));
             }
-            let Some((_, watch)) = &mut watched else { continue };
+            let Some((_, timer)) = &mut watched else { continue };
             let now = self.clock.now().monotonic;
-            if watch.look(now, holder.token, holder.heartbeat) == Seen::Expired {
+            if timer.look(now, holder.token, holder.heartbeat) == Seen::Expired {
                 return Ok(Ended::Free(Some((holder.token, holder.heartbeat))));
             }
             shown.show(&look, holder, now, self.monitor);
-            self.clock.sleep(watch.poll());
+            self.clock.sleep(timer.poll());
         }
     }
 

@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::choice::{Call, engine_of};
 use crate::derived::kind::set::epoch::standing;
 use crate::job::Job;
-use crate::job::error::{Result, Stop, apart};
+use crate::job::error::{Result, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::Outcome;
@@ -53,7 +53,7 @@ pub(super) fn end(
     result: Result<()>,
     rows_verified: u64,
 ) -> Result<CloseReport> {
-    let result = apart(result);
+    let result = split_stop(result);
     let triggers_kept = standing(job.conn(), job.id());
     let stop = job.end(result)?.err();
     Ok(CloseReport {

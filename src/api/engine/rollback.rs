@@ -10,7 +10,7 @@ use crate::db::Sql;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
 use crate::job::Job;
-use crate::job::error::{Result, Stop, apart};
+use crate::job::error::{Result, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::{Cleared, Outcome};
@@ -89,7 +89,7 @@ pub(super) fn end(
     result: Result<()>,
     cleared: Cleared,
 ) -> Result<RollbackReport> {
-    let result = apart(result);
+    let result = split_stop(result);
     let columns_kept = kept_columns(job.conn(), job.id());
     let stop = job.end(result)?.err();
     Ok(RollbackReport {

@@ -10,7 +10,7 @@ use super::{CloseReport, RollbackReport, close, rollback};
 use crate::db::make_durable;
 use crate::derived::plan::{self, Plan, PlanOptions};
 use crate::job::claim::Claiming;
-use crate::job::error::{Result, RunError, Stop, apart};
+use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
@@ -72,8 +72,8 @@ impl Engine for ScriptEngine {
                     && row.digest == job.migration.digest
             })
         });
-        let result =
-            apart(script::run(&mut job, findings.0, &mut report.rows_written)).and_then(|done| {
+        let result = split_stop(script::run(&mut job, findings.0, &mut report.rows_written))
+            .and_then(|done| {
                 script::report(job.conn(), job.migration, &mut report)?;
                 if let Some(script) = &mut report.script {
                     script.ran_earlier = was_finished && report.rows_written == 0;

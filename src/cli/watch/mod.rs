@@ -55,7 +55,7 @@ pub fn beside<T>(
     work: impl FnOnce(&dyn Monitor) -> Result<T>,
 ) -> Result<T, Failure> {
     let db = &context.db;
-    context.watch(|show| {
+    context.with_progress(|show| {
         let jobs = Arc::default();
         let meter = WriteMeter::start();
         let serve = |address| serve(address, db, id, &jobs, meter.count());

@@ -6,10 +6,10 @@
 use crate::derived::kind::rows::{Drained, Then};
 use crate::derived::kind::{Drain, Subject};
 use crate::derived::pipeline::DerivedJob;
+use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::session::{Committed, Session};
-use crate::job::share::Share;
 use crate::job::state::{ChangeRow, Strategy, any_dirty, rows_dirty};
 
 /// Notes from which on a round that leaves as many as it began with is the last one: others note them
@@ -73,26 +73,26 @@ pub fn drain(
     if !any_dirty(job.conn(), change.n)? {
         return Ok(Drained::default());
     }
-    let mut share = job.pace.share().at_most(most);
+    let mut budget = job.pace.budget().at_most(most);
     if change.strategy == Strategy::Replicate {
         // A drained key costs several look-ups, and a change record.
-        share = share.at_most((rows / 4).min(job.pace.tuning().records_per_transaction).max(1));
+        budget = budget.at_most((rows / 4).min(job.pace.tuning().records_per_transaction).max(1));
     }
-    let done = transact(&mut job.session, &*drainer, change, share)?;
+    let done = transact(&mut job.session, &*drainer, change, budget)?;
     let notes = done.value.notes;
     if then == Then::Derive {
         job.touched.entry(change.n).or_default().add(&done.value.keys);
         job.pace.passed(notes);
     }
-    Ok(job.pace.after_share(done, notes))
+    Ok(job.pace.after_transaction(done, notes))
 }
 
-/// Takes as many notes as `share` allows in one transaction; fewer if the database takes that back.
+/// Takes as many notes as `budget` allows in one transaction; fewer if the database takes that back.
 fn transact(
     session: &mut Session<'_>,
     drainer: &dyn Drain,
     change: &mut ChangeRow,
-    share: Share,
+    budget: TransactionBudget,
 ) -> Result<Committed<Drained>> {
     let done = session.transact_change(change, |conn, change| {
         let mut all = Drained::default();
@@ -104,17 +104,17 @@ fn transact(
         };
         if change.strategy == Strategy::Replicate {
             // Each call publishes a version of its own.
-            take(share.rows)?;
+            take(budget.rows)?;
         } else {
-            share.spend(take)?;
+            budget.spend(take)?;
         }
         change.counters += all.counters;
         change.null_clocks |= all.null_clocks;
         Ok(all)
     });
     match done {
-        Err(RunError::TakenBack { .. }) if share.rows > 1 => {
-            transact(session, drainer, change, share.at_most(share.rows / 2))
+        Err(RunError::TakenBack { .. }) if budget.rows > 1 => {
+            transact(session, drainer, change, budget.at_most(budget.rows / 2))
         }
         Err(RunError::TakenBack { message }) => session.transact_change(change, |conn, change| {
             change.counters.rows_skipped += 1;

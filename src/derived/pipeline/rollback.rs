@@ -76,8 +76,8 @@ fn clear(
         let (range, rest) =
             if whole.rows > rows { whole.cut(job.conn(), &table, rows)? } else { (whole, None) };
         if range.rows > 1 {
-            let share = job.pace.share();
-            job.session.within(share);
+            let budget = job.pace.budget();
+            job.session.within(budget);
         }
         match job.session.transact(|conn| subject.clear(conn, &range)) {
             Err(RunError::TooMuch) => job.pace.was_too_much(range.rows),

@@ -155,8 +155,8 @@ impl<'w> Writer<'w> {
             job.pace.finish_gap();
         }
         if input.is_divisible() {
-            let share = job.pace.share();
-            job.session.within(share);
+            let budget = job.pace.budget();
+            job.session.within(budget);
         }
         let done = match self.commit(&mut job.session, &input) {
             Err(RunError::TooMuch) => {

@@ -39,21 +39,21 @@ pub(super) fn transact<T>(
     body: impl FnOnce(&Connection, &mut Budget) -> Result<T>,
 ) -> Result<T> {
     job.turn()?;
-    let (share, bytes_left) =
-        (job.pace.share(), job.pace.wal.next_batch_bytes(job.pace.has_neighbour()));
+    let (budget, bytes_left) =
+        (job.pace.budget(), job.pace.wal.next_batch_bytes(job.pace.has_neighbour()));
     // The commit takes the rest.
-    let time = share.time * 3 / 4;
+    let time = budget.time * 3 / 4;
     let mut rows = 0;
     let done = job.session.transact_interruptible(|conn| {
         let began = Instant::now();
         let mut budget =
-            Budget { time, rows_max: share.rows, bytes_left, began, step_began: began, rows };
+            Budget { time, rows_max: budget.rows, bytes_left, began, step_began: began, rows };
         let value = body(conn, &mut budget)?;
         rows = budget.rows;
         Ok(value)
     });
     let done = done.map_err(|error| job.explain_interruption(error))?;
-    Ok(job.pace.after_share(done, rows))
+    Ok(job.pace.after_transaction(done, rows))
 }
 
 /// The pages of a table or an index, counted up to `limit`.

@@ -17,7 +17,7 @@ use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
-use crate::job::progress::{Watch, listen};
+use crate::job::progress::{ReadProgress, listen};
 
 const WHAT: &str = "compare an index with its table";
 
@@ -56,12 +56,13 @@ pub(super) fn compare(
         })
     })?;
     job.pace.stage(Stage::Verifying, 0, 0);
-    run_cancellable(job, &leave, &mut |_| Ok(()), move |watch| {
+    run_cancellable(job, &leave, &mut |_| Ok(()), move |read_progress| {
         let log = match expected {
             Expected::Table(log) => log,
             Expected::Scanned(scanned) => {
                 drop(of_table);
-                let held = read_holder(&of_holder, (index, holder), &HashSet::new(), watch)?;
+                let held =
+                    read_holder(&of_holder, (index, holder), &HashSet::new(), read_progress)?;
                 return Ok((held == scanned).then_some(held.entries));
             }
         };
@@ -74,7 +75,7 @@ pub(super) fn compare(
                 })?;
                 Ok::<_, RunError>(checksum)
             })?;
-            let held = read_holder(&of_holder, (index, holder), pending, watch)?;
+            let held = read_holder(&of_holder, (index, holder), pending, read_progress)?;
             let table = table.join().map_err(|_| RunError::Panicked { doing: "verifying" })??;
             Ok((held == table).then_some(held.entries))
         })
@@ -102,7 +103,7 @@ fn read_holder(
     conn: &Connection,
     (index, holder): (&Definition, &Holder),
     pending: &HashSet<u128>,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
 ) -> Result<Checksum> {
     let sql = index.select_held(&holder.open(conn, &index.layout)?);
     let (mut checksum, mut entry, mut read) = (Checksum::default(), Vec::new(), 0);
@@ -112,7 +113,7 @@ fn read_holder(
         add(&mut checksum, &entry, pending);
         read += 1;
         if read % REPORT_EVERY == 0 {
-            watch.passed(REPORT_EVERY);
+            read_progress.passed(REPORT_EVERY);
         }
         Ok(true)
     })?;

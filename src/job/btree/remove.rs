@@ -152,9 +152,9 @@ fn fit_one_drop<'n>(
 
 fn has_nulls(job: &mut Job<'_>, index: &str, layout: &Layout) -> Result<bool> {
     let db = job.db.clone();
-    run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |watch| {
+    run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |read_progress| {
         let mut conn = reader(&db)?;
-        watch.guard(&mut conn)?;
+        read_progress.guard(&mut conn)?;
         let conn = conn.transaction().doing("begin a snapshot")?;
         let Some(index) = Object::named(&conn, index)? else { return Err(RunError::SchemaChanged) };
         let is_null: Vec<String> =

@@ -24,7 +24,7 @@ use crate::exchange::digest::compare::{Compared, compare_leaves};
 use crate::exchange::digest::tree::{Tree, leaves_of};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::migration::Migration;
 
 /// Bytes of differing rows that are kept in memory.
@@ -128,8 +128,8 @@ fn compare_once(
     if let Some(path) = &options.diff {
         check_output(path, "--diff", |head| head.starts_with(DIFF_BEGINS))?;
     }
-    let watch = Watch::new(Stage::Comparing, "comparing", &options.cancel, monitor);
-    let (here, other) = open(db, migration, against, &watch)?;
+    let read_progress = ReadProgress::new(Stage::Comparing, "comparing", &options.cancel, monitor);
+    let (here, other) = open(db, migration, against, &read_progress)?;
     let mut comparing = Comparing {
         id: migration.id.to_string(),
         report: VerifyReport::new(migration),
@@ -148,7 +148,7 @@ fn compare_once(
             comparing.finish((&here, Some(&there)), there.db.display().to_string(), digest)
         }
     };
-    watch.end();
+    read_progress.end();
     make_durable(db)?;
     report.seconds = began.elapsed().as_secs_f64();
     Ok(report)
@@ -168,9 +168,9 @@ fn open<'a>(
     db: &Path,
     migration: &Migration,
     against: &'a Against,
-    watch: &'a Watch<'a>,
+    read_progress: &'a ReadProgress<'a>,
 ) -> Result<(Replica<'a>, Other<'a>)> {
-    let here = Replica::open(db, migration, watch)?;
+    let here = Replica::open(db, migration, read_progress)?;
     here.must_have_values()?;
     here.require_tracking()?;
     let path = match against {
@@ -188,7 +188,7 @@ fn open<'a>(
              printed there",
         ));
     }
-    let there = Replica::open(path, migration, watch)?;
+    let there = Replica::open(path, migration, read_progress)?;
     there.require_tracking()?;
     if here.cannot_derive.is_none() && there.cannot_derive.is_none() {
         return Ok((here, Other::Replica(Box::new(there))));

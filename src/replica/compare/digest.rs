@@ -9,7 +9,7 @@ use crate::exchange::digest::tree::{leaves_of, root};
 use crate::exchange::digest::{ChangeDigest, DigestReport, Leaf, RangeDigest};
 use crate::job::error::Result;
 use crate::job::monitor::{Monitor, Stage};
-use crate::job::progress::{LookOptions, Watch};
+use crate::job::progress::{LookOptions, ReadProgress};
 use crate::migration::Migration;
 
 /// The digest tree of every change of a verified migration. Writes nothing and needs no lease.
@@ -32,8 +32,9 @@ fn digest_once(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<DigestReport> {
-    let watch = Watch::new(Stage::Verifying, "reading rows", &options.cancel, monitor);
-    let replica = Replica::open(db, migration, &watch)?;
+    let read_progress =
+        ReadProgress::new(Stage::Verifying, "reading rows", &options.cancel, monitor);
+    let replica = Replica::open(db, migration, &read_progress)?;
     replica.must_derive()?;
     replica.must_have_values()?;
     let mut sums = Sums::new(&replica, migration)?;
@@ -42,7 +43,7 @@ fn digest_once(
         let (findings, tree) = replica.tree(index, options.threads, leaves)?;
         sums.add(&replica, index, &findings, tree.sources, tree.leaves);
     }
-    watch.end();
+    read_progress.end();
     make_durable(db)?;
     Ok(sums.finish())
 }

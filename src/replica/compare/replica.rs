@@ -18,7 +18,7 @@ use crate::derived::pipeline::verify::{Expected, Facts, Findings, Look, ROUNDS, 
 use crate::exchange::digest::tree::Tree;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Cut;
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::readers::Readers;
 use crate::job::state::{ChangeRow, MigrationRow, Phase, is_noted, proof, rows_dirty};
 use crate::migration::Migration;
@@ -69,7 +69,7 @@ pub(crate) struct Replica<'w> {
     pub readers: Readers,
     /// Dropped after them: it may be the one that has to remove the WAL.
     pub conn: Connection,
-    watch: &'w Watch<'w>,
+    read_progress: &'w ReadProgress<'w>,
 }
 
 impl<'w> Replica<'w> {
@@ -77,7 +77,11 @@ impl<'w> Replica<'w> {
     ///
     /// # Errors
     /// [`RunError::Refused`] if the migration is not verified there.
-    pub(crate) fn open(db: &Path, migration: &Migration, watch: &'w Watch<'w>) -> Result<Self> {
+    pub(crate) fn open(
+        db: &Path,
+        migration: &Migration,
+        read_progress: &'w ReadProgress<'w>,
+    ) -> Result<Self> {
         let mut conn = reader(db)?;
         let row = check_verified(&conn, db, migration)?;
         // What was fed by deltas is not followed either.
@@ -100,15 +104,15 @@ impl<'w> Replica<'w> {
                     changes.push(known);
                 }
                 ResolvedChange::Index(resolved) => {
-                    watch.expect(change.rows_total);
+                    read_progress.expect(change.rows_total);
                     indexes.push(resolved.target);
                 }
                 ResolvedChange::Gone => {}
             }
         }
         let cannot_derive = cannot_derive.or(not_derived.map(str::to_owned));
-        watch.guard(&mut conn)?;
-        watch.expect(changes.iter().map(|change| change.rows_total).sum());
+        read_progress.guard(&mut conn)?;
+        read_progress.expect(changes.iter().map(|change| change.rows_total).sum());
         let (db, readers, values_only) = (db.to_owned(), Readers::new(db), false);
         Ok(Self {
             db,
@@ -121,7 +125,7 @@ impl<'w> Replica<'w> {
             values_only,
             readers,
             conn,
-            watch,
+            read_progress,
         })
     }
 
@@ -168,7 +172,7 @@ impl<'w> Replica<'w> {
 
     /// The proof of one index; `integrity` looks every row up in it.
     pub(crate) fn verify_index(&self, target: &IndexTarget, integrity: bool) -> Result<IndexProof> {
-        index::verify_on(&self.readers, target, integrity, self.watch)
+        index::verify_on(&self.readers, target, integrity, self.read_progress)
     }
 
     /// Keys that wait to be derived again.
@@ -220,13 +224,18 @@ impl<'w> Replica<'w> {
     ) -> Result<Findings> {
         let Known { subject, noted, .. } = &self.changes[index];
         let threads = crate::job::readers(&self.db, threads);
-        let look = Look { readers: &self.readers, subject, detail, watch: Some(self.watch) };
+        let look = Look {
+            readers: &self.readers,
+            subject,
+            detail,
+            read_progress: Some(self.read_progress),
+        };
         let cut: Cut<'_, Task> = &|to| match cut {
             Some(cut) => cut(&mut |range| to((range, Expected::Nothing))),
             None => look.split(None, to),
         };
         let found = look.verify_all(threads, cut, facts);
-        let mut findings = self.watch.unless_cancelled(found)?;
+        let mut findings = self.read_progress.unless_cancelled(found)?;
         let proof = &mut findings.proof;
         if self.values_only {
             *proof = RangeProof { digest: proof.digest, ..RangeProof::default() };

@@ -17,7 +17,7 @@ use crate::derived::pipeline::verify::Findings;
 use crate::exchange::digest::RangeDigest;
 use crate::job::error::Result;
 use crate::job::monitor::{Monitor, Stage};
-use crate::job::progress::{LookOptions, Watch};
+use crate::job::progress::{LookOptions, ReadProgress};
 use crate::job::report::SetReport;
 use crate::job::state::Phase;
 use crate::migration::Migration;
@@ -121,10 +121,11 @@ pub fn verify(
     monitor: &dyn Monitor,
 ) -> Result<VerifyReport> {
     repeat_if_changed(db, || {
-        let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
-        let replica = Replica::open(db, migration, &watch)?;
+        let read_progress =
+            ReadProgress::new(Stage::Verifying, "verifying", &options.cancel, monitor);
+        let replica = Replica::open(db, migration, &read_progress)?;
         replica.must_derive()?;
-        verify_replica(&replica, migration, options, &watch)
+        verify_replica(&replica, migration, options, &read_progress)
     })
 }
 
@@ -135,19 +136,19 @@ pub(crate) fn verify_fed(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<Option<VerifyReport>> {
-    let watch = Watch::new(Stage::Verifying, "verifying", &options.cancel, monitor);
-    let replica = Replica::open(db, migration, &watch)?;
+    let read_progress = ReadProgress::new(Stage::Verifying, "verifying", &options.cancel, monitor);
+    let replica = Replica::open(db, migration, &read_progress)?;
     if replica.cannot_derive.is_some() {
         return Ok(None);
     }
-    verify_replica(&replica, migration, options, &watch).map(Some)
+    verify_replica(&replica, migration, options, &read_progress).map(Some)
 }
 
 fn verify_replica(
     replica: &Replica<'_>,
     migration: &Migration,
     options: &LookOptions,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
 ) -> Result<VerifyReport> {
     let began = Instant::now();
     let mut report = VerifyReport::new(migration);
@@ -172,7 +173,7 @@ fn verify_replica(
     report.judge_indexes();
     report.wait_for(replica.undecided()?);
     report.judge_marks();
-    watch.end();
+    read_progress.end();
     make_durable(&replica.db)?;
     report.seconds = began.elapsed().as_secs_f64();
     Ok(report)

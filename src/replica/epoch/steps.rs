@@ -26,7 +26,7 @@ use crate::derived::pipeline::Planned;
 use crate::derived::pipeline::change::Ready;
 use crate::derived::pipeline::check::Purpose;
 use crate::job::Job;
-use crate::job::error::{Result, RunError, apart};
+use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::Outcome;
@@ -166,7 +166,7 @@ fn walk(
     let mut job = Planned::new(Purpose::Tend, db, migration, options)?.begin(monitor)?;
     let result = Walk::new(&mut job).and_then(|mut walk| {
         let from = walk.row.mode;
-        let stop = apart(go(&mut walk))?.err();
+        let stop = split_stop(go(&mut walk))?.err();
         let mut stand = Vec::new();
         for set in &walk.sets {
             let prefix = format!("_dotfill_{}_", set.target.n);

@@ -34,7 +34,7 @@ use crate::derived::pipeline::check::{Applying, Purpose};
 use crate::derived::pipeline::prepare::{Prepared, prepare};
 use crate::derived::pipeline::{seed, tracking};
 use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Rows, Scope};
-use crate::job::error::{Result, RunError, apart};
+use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
 use crate::job::report::Outcome;
@@ -195,7 +195,7 @@ impl<'r, 'a> Apply<'r, 'a> {
     }
 
     fn run(mut self, chain: ChainReader, again: AgainKeys) -> Result<ApplyReport> {
-        let done = apart(self.all(chain, again))?;
+        let done = split_stop(self.all(chain, again))?;
         for change in self.changes.iter().filter(|change| change.is_shipped) {
             self.report.orphans += orphans(self.job.conn(), change.ready.change.n)?;
         }

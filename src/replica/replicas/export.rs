@@ -21,7 +21,7 @@ use crate::derived::pipeline::check::check_verified;
 use crate::exchange::segment::{ChainHeader, ChainWriter, Scope, SegmentSize, StreamSink};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::report::Outcome;
 use crate::job::state::Phase;
 use crate::migration::Migration;
@@ -118,10 +118,10 @@ pub fn export(
         None
     };
     let mut chain = Chain::new(db, writer, EXPORTED, options.segments, monitor);
-    let watch = Watch::new(Stage::Exporting, "exporting", &options.cancel, monitor);
+    let read_progress = ReadProgress::new(Stage::Exporting, "exporting", &options.cancel, monitor);
     let done = crate::db::unlocked::fail_if_changed(db, || match &only {
         Some(only) => only.export(&sources, &mut chain),
-        None => chain.all(&sources, crate::job::readers(db, options.threads), &watch),
+        None => chain.all(&sources, crate::job::readers(db, options.threads), &read_progress),
     });
     if let Err(RunError::Db(crate::db::DbError::Changed { .. })) = &done {
         let problem = "another program wrote the database, and this user cannot lock it";

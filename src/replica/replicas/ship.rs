@@ -26,9 +26,9 @@ use crate::exchange::segment::{ChainHeader, ChainWriter, DeltaError, Scope};
 use crate::job::Job;
 use crate::job::Unclaimed;
 use crate::job::cancellable::run_cancellable;
-use crate::job::error::{Result, RunError, Stop, apart};
+use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::{Monitor, Quiet, Stage};
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::report::RunReport;
 use crate::job::state::{self, ChangeRow, Phase, ShippedRow, Strategy, side_drop};
 use crate::replica::epoch::{chain, rows_waiting};
@@ -171,8 +171,10 @@ impl Ship<'_> {
         let total = self.sources.iter().filter(|s| s.ownership.is_some()).map(|s| s.rows_total);
         job.pace.stage(Stage::Exporting, 0, total.sum());
         let threads = job.threads();
-        let work = |chain: &mut Chain<'_>, sources: &[ExportedChange], watch: &Watch<'_>| {
-            chain.all(sources, threads, watch)
+        let work = |chain: &mut Chain<'_>,
+                    sources: &[ExportedChange],
+                    read_progress: &ReadProgress<'_>| {
+            chain.all(sources, threads, read_progress)
         };
         if !self.beside(job, followed, work)? {
             return Err(stopped(job));
@@ -289,7 +291,7 @@ impl Ship<'_> {
             leave.store(true, Ordering::Relaxed);
         })?;
         let whole = self.all(job, &mut []).and_then(|()| self.write_manifest(job));
-        apart(whole).map(drop)
+        split_stop(whole).map(drop)
     }
 
     /// Has `work` done while the job looks after its lease and drains what others note of the changes that
@@ -298,7 +300,7 @@ impl Ship<'_> {
         &mut self,
         job: &mut DerivedJob<'_>,
         followed: &mut [Ready],
-        work: impl FnOnce(&mut Chain<'_>, &[ExportedChange], &Watch<'_>) -> Result<T> + Send,
+        work: impl FnOnce(&mut Chain<'_>, &[ExportedChange], &ReadProgress<'_>) -> Result<T> + Send,
     ) -> Result<T> {
         let Self { chain, sources, leave, .. } = self;
         if !self.is_ending {
@@ -306,9 +308,12 @@ impl Ship<'_> {
                 let mut followed = followed.iter_mut().filter(|ready| ready.is_followed());
                 followed.try_for_each(|ready| ready.drain_batch(job).map(drop))
             };
-            return run_cancellable(job, leave, &mut drain, |watch| work(chain, sources, watch));
+            return run_cancellable(job, leave, &mut drain, |read_progress| {
+                work(chain, sources, read_progress)
+            });
         }
-        match work(chain, sources, &Watch::new(Stage::Exporting, "exporting", leave, &Quiet)) {
+        match work(chain, sources, &ReadProgress::new(Stage::Exporting, "exporting", leave, &Quiet))
+        {
             Err(RunError::Delta(DeltaError::Stuck { .. } | DeltaError::Latched { .. })) => {
                 Err(stopped(job))
             }

@@ -52,19 +52,19 @@ pub(crate) fn check_is_free(
         }
     }
     for (other, ledger) in others {
-        let is_shared = |watch: &&WriteLog| {
-            let is_same = |table: &String| table.eq_ignore_ascii_case(&watch.table);
-            watch.is_written && used.iter().any(is_same) || written.iter().any(is_same)
+        let is_shared = |write_log: &&WriteLog| {
+            let is_same = |table: &String| table.eq_ignore_ascii_case(&write_log.table);
+            write_log.is_written && used.iter().any(is_same) || written.iter().any(is_same)
         };
-        if let Some(watch) = ledger.watches.iter().find(is_shared) {
-            let verb = if watch.is_written { "writes" } else { "reads" };
+        if let Some(write_log) = ledger.write_logs.iter().find(is_shared) {
+            let verb = if write_log.is_written { "writes" } else { "reads" };
             let end =
                 if Phase::of(conn, &other)? == Some(Phase::Following) { "close" } else { "run" };
             return Err(RunError::refused(
                 migration.id.as_str(),
                 format!(
                     "migration {other} {verb} table {}, and is not finished",
-                    ident(&watch.table)
+                    ident(&write_log.table)
                 ),
                 format!(
                     "finish it with `dotfill {end} {other} --db FILE`, or undo it with `dotfill rollback {other} --db FILE`"
@@ -82,14 +82,14 @@ pub(crate) fn check_intact(
     ledger: &Ledger,
 ) -> Result<()> {
     let id = migration.id.as_str();
-    for watch in &ledger.watches {
-        if !watch.is_intact(conn)? {
+    for write_log in &ledger.write_logs {
+        if !write_log.is_intact(conn)? {
             return Err(RunError::refused(
                 id,
                 format!(
                     "table {} was dropped, renamed or rebuilt, or dotfill's triggers on it were removed, so the \
                      application's writes since then are unknown",
-                    ident(&watch.table)
+                    ident(&write_log.table)
                 ),
                 format!(
                     "`dotfill rollback {id} --db FILE` restores what it can, then run the file again; `dotfill forget {id} --db FILE` keeps the rows as they are"
@@ -100,7 +100,7 @@ pub(crate) fn check_intact(
     let driver = ledger.current.as_ref().and_then(|current| current.driver.as_deref());
     for marks in RowStates::all(conn, ledger)? {
         let is_used = driver == Some(&marks.table.name)
-            || marks.watch.last_notes(conn)?.0 > 0
+            || marks.write_log.last_notes(conn)?.0 > 0
             || marks.any(conn, "1")?;
         if is_used && ledger.was_renumbered(conn, &marks.table)? {
             let table = marks.table.sql();

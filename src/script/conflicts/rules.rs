@@ -121,19 +121,19 @@ impl Pass {
 /// The marks of one table.
 #[derive(Clone, Debug)]
 pub(crate) struct RowStates {
-    pub watch: WriteLog,
+    pub write_log: WriteLog,
     pub table: Table,
     scan: ScanKey,
 }
 
 impl RowStates {
-    /// The marks of every table that a file watches.
+    /// The marks of every table that a file tracks.
     pub fn all(conn: &Connection, ledger: &Ledger) -> Result<Vec<Self>, DbError> {
-        let open = |watch: &WriteLog| {
-            let table = Table::read_to_index(conn, &watch.table)?;
-            Ok(Self { watch: watch.clone(), scan: table.scan.over('k'), table })
+        let open = |write_log: &WriteLog| {
+            let table = Table::read_to_index(conn, &write_log.table)?;
+            Ok(Self { write_log: write_log.clone(), scan: table.scan.over('k'), table })
         };
-        ledger.watches.iter().map(open).collect()
+        ledger.write_logs.iter().map(open).collect()
     }
 
     /// Those of one table among `all`.
@@ -154,7 +154,7 @@ impl RowStates {
         values: impl rusqlite::Params,
         limit: usize,
     ) -> Result<Vec<(Key, RowState)>, DbError> {
-        let (keys, marks, order) = (self.scan.columns(), self.watch.marks(), self.scan.order());
+        let (keys, marks, order) = (self.scan.columns(), self.write_log.marks(), self.scan.order());
         let limit = i64::try_from(limit).unwrap_or(-1);
         let sql = format!(
             "SELECT mark, {keys} FROM {marks} WHERE {condition} ORDER BY {order} LIMIT {limit}"
@@ -183,14 +183,15 @@ impl RowStates {
     /// The key of the last mark.
     pub fn last_key(&self, conn: &Connection) -> Result<Option<Key>, DbError> {
         let (keys, backwards) = (self.scan.columns(), self.scan.sorted("", true));
-        let sql = format!("SELECT {keys} FROM {} ORDER BY {backwards} LIMIT 1", self.watch.marks());
+        let sql =
+            format!("SELECT {keys} FROM {} ORDER BY {backwards} LIMIT 1", self.write_log.marks());
         conn.first("read the application's writes", &sql, [], |row| {
             Ok(Key::in_row(row, 0..self.scan.terms.len()))
         })
     }
 
     pub fn any(&self, conn: &Connection, condition: &str) -> Result<bool, DbError> {
-        let sql = format!("SELECT 1 FROM {} WHERE {condition}", self.watch.marks());
+        let sql = format!("SELECT 1 FROM {} WHERE {condition}", self.write_log.marks());
         conn.has("read the application's writes", &sql, [])
     }
 
@@ -216,14 +217,14 @@ impl RowStates {
         ]);
         let sql = format!(
             "INSERT OR REPLACE INTO {} VALUES ({})",
-            self.watch.marks(),
+            self.write_log.marks(),
             parameters(values.len())
         );
         conn.run("record the application's writes", &sql, params_from_iter(values)).map(drop)
     }
 
     pub fn remove(&self, conn: &Connection, key: &Key) -> Result<(), DbError> {
-        let sql = format!("DELETE FROM {} WHERE {}", self.watch.marks(), self.scan.is_at());
+        let sql = format!("DELETE FROM {} WHERE {}", self.write_log.marks(), self.scan.is_at());
         conn.run("record the application's writes", &sql, params_from_iter(key.position().0))
             .map(drop)
     }
@@ -239,7 +240,7 @@ impl RowStates {
         let (new, former) = (self.scan.is_at(), self.table.scan.over('o').is_at());
         let sql = format!(
             "SELECT 1 FROM {} WHERE ({new}) OR ({former}) OR {}",
-            self.watch.notes(),
+            self.write_log.notes(),
             u8::from(is_missing)
         );
         Ok(self.get(conn, key)?.is_some()
@@ -254,7 +255,7 @@ impl RowStates {
     pub fn has_note(&self, conn: &Connection, key: &Key) -> Result<bool, DbError> {
         let sql = format!(
             "SELECT 1 FROM {} WHERE verb IS NOT NULL AND {}",
-            self.watch.notes(),
+            self.write_log.notes(),
             self.scan.is_at()
         );
         conn.has("read the application's writes", &sql, params_from_iter(key.position().0))
@@ -263,18 +264,18 @@ impl RowStates {
     /// Has the marks follow a column that the file renames.
     pub fn rename_column(
         conn: &Connection,
-        watch: &mut WriteLog,
+        write_log: &mut WriteLog,
         from: &str,
         to: &str,
     ) -> Result<(), DbError> {
         let (from, to) = (label(from), label(to));
-        let sql = format!("UPDATE {} SET mark = replace(mark, ?1, ?2)", watch.marks());
+        let sql = format!("UPDATE {} SET mark = replace(mark, ?1, ?2)", write_log.marks());
         conn.run(
             "record the application's writes",
             &sql,
             [format!("\"{from}\""), format!("\"{to}\"")],
         )?;
-        if let Some(read) = &mut watch.read
+        if let Some(read) = &mut write_log.read
             && read.remove(&from)
         {
             read.insert(to);

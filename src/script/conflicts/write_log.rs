@@ -44,7 +44,7 @@ pub(crate) fn hide_own_writes(conn: &mut Connection, ledger: &Ledger) -> Result<
     .doing("configure the connection")
 }
 
-/// The tables that must be watched from the first of `steps` on, by the names that they have then, and whether the
+/// The tables that must be tracked from the first of `steps` on, by the names that they have then, and whether the
 /// file writes them.
 pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
     let (mut wanted, mut dropped): (Vec<(String, bool)>, Vec<String>) = (Vec::new(), Vec::new());
@@ -91,48 +91,54 @@ pub(crate) fn wanted(steps: &[Step]) -> Vec<(String, bool)> {
 }
 
 impl Ledger {
-    /// Watches the ordinary tables among `wanted`, and renews the triggers of all watches for the columns that their
+    /// Tracks the ordinary tables among `wanted`, and renews the triggers of all write logs for the columns that their
     /// tables have now. The caller holds a write transaction.
-    pub fn watch_all(
+    pub fn track_writes(
         &mut self,
         conn: &Connection,
         wanted: &[(String, bool)],
     ) -> Result<(), DbError> {
         for (name, is_written) in wanted {
-            if self.watch(name).is_none() {
+            if self.write_log(name).is_none() {
                 let Some([kind, table, _]) = db::relation(conn, name)? else { continue };
                 if kind != "table" || table.starts_with("sqlite_") {
                     continue;
                 }
                 let suffixes = (1..).map(|w| format!("{}_{w}", self.n));
-                let mut free = suffixes
-                    .filter(|suffix| self.watches.iter().all(|watch| watch.suffix != *suffix));
-                let watch = WriteLog {
+                let mut free = suffixes.filter(|suffix| {
+                    self.write_logs.iter().all(|write_log| write_log.suffix != *suffix)
+                });
+                let write_log = WriteLog {
                     suffix: free.next().unwrap_or_default(),
                     table,
                     is_written: false,
                     read: None,
                 };
-                watch.create_tables(conn)?;
-                self.watches.push(watch);
+                write_log.create_tables(conn)?;
+                self.write_logs.push(write_log);
             }
-            let watches =
-                self.watches.iter_mut().filter(|watch| watch.table.eq_ignore_ascii_case(name));
-            watches.for_each(|watch| watch.is_written |= is_written);
+            let write_logs = self
+                .write_logs
+                .iter_mut()
+                .filter(|write_log| write_log.table.eq_ignore_ascii_case(name));
+            write_logs.for_each(|write_log| write_log.is_written |= is_written);
         }
-        self.watches.iter().try_for_each(|watch| watch.create_triggers(conn))
+        self.write_logs.iter().try_for_each(|write_log| write_log.create_triggers(conn))
     }
 
-    /// Ends all watches.
-    pub fn unwatch_all(&mut self, conn: &Connection) -> Result<(), DbError> {
-        self.watches.drain(..).try_for_each(|watch| watch.remove(conn))
+    /// Removes all write logs.
+    pub fn stop_tracking(&mut self, conn: &Connection) -> Result<(), DbError> {
+        self.write_logs.drain(..).try_for_each(|write_log| write_log.remove(conn))
     }
 
     /// Records that `reads` are read from now on.
     pub fn note_reads(&mut self, reads: &Reads) {
-        for watch in &mut self.watches {
-            if let Some(columns) = reads.get(&watch.table) {
-                watch.read.get_or_insert_default().extend(columns.iter().map(|name| label(name)));
+        for write_log in &mut self.write_logs {
+            if let Some(columns) = reads.get(&write_log.table) {
+                write_log
+                    .read
+                    .get_or_insert_default()
+                    .extend(columns.iter().map(|name| label(name)));
             }
         }
     }

@@ -498,7 +498,7 @@ impl Cutover<'_, '_, '_> {
             let fresh = |change: &Change| {
                 if let Change::Insert(row) = change { Some(row.clone()) } else { None }
             };
-            let time = self.runner.job.pace.share().time / 2 * self.urgency;
+            let time = self.runner.job.pace.budget().time / 2 * self.urgency;
             let done = self.runner.job.session.transact(|conn| {
                 if let Some(rows) = changes[..rows]
                     .iter()
@@ -523,7 +523,7 @@ impl Cutover<'_, '_, '_> {
             changes = &changes[if is_first {
                 pace.after_batch(done, count as u64, 0)
             } else {
-                pace.after_share(done, 0)
+                pace.after_transaction(done, 0)
             }..];
         }
         Ok(())
@@ -571,7 +571,7 @@ impl Cutover<'_, '_, '_> {
         let (site, shop, limit) = (self.site, self.shop, Limit::default());
         let mut has_all = true;
         for (number, unique) in site.uniques.iter().enumerate() {
-            let search = |_: &crate::job::progress::Watch<'_>| {
+            let search = |_: &crate::job::progress::ReadProgress<'_>| {
                 shop.read_within(&limit, |conn| Ok(unique.search(conn)?))
             };
             let found = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), search)?;

@@ -320,7 +320,7 @@ impl Cutover<'_, '_, '_> {
         let shop = self.shop;
         let all: Vec<&Copy> = copies.iter().map(|at| &shop.plan.copies[*at]).collect();
         let limit = Limit::default();
-        let compute = |_: &crate::job::progress::Watch<'_>| match shop.compute(
+        let compute = |_: &crate::job::progress::ReadProgress<'_>| match shop.compute(
             Input::All(&all, is_first),
             false,
             &limit,
@@ -381,7 +381,7 @@ impl Cutover<'_, '_, '_> {
                     tally.total_written = next.is_none().then(|| slice.written.clone());
                     Ok(())
                 })?;
-                self.runner.job.pace.after_share(done, 0);
+                self.runner.job.pace.after_transaction(done, 0);
                 self.count_passed(new.len() as u64);
             }
             let Some(next) = next else { return Ok(()) };

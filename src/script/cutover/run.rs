@@ -183,7 +183,7 @@ impl Cutover<'_, '_, '_> {
             ledger.cutover = Some(state);
             Ok(())
         })?;
-        self.runner.job.pace.after_share(done, 0);
+        self.runner.job.pace.after_transaction(done, 0);
         self.changes = changes;
         Ok(())
     }
@@ -233,7 +233,7 @@ impl Cutover<'_, '_, '_> {
             change(&mut tally.progress);
             Ok(())
         })?;
-        self.runner.job.pace.after_share(done, 0);
+        self.runner.job.pace.after_transaction(done, 0);
         Ok(())
     }
 
@@ -246,7 +246,7 @@ impl Cutover<'_, '_, '_> {
                 ledger.cutover = Some(state);
                 Ok(())
             })?;
-            self.runner.job.pace.after_share(done, 0);
+            self.runner.job.pace.after_transaction(done, 0);
         }
         Ok(())
     }
@@ -271,7 +271,7 @@ impl Cutover<'_, '_, '_> {
     pub fn paced<T>(&mut self, body: impl FnOnce(&Connection) -> Result<T>) -> Result<T> {
         self.runner.job.turn()?;
         let done = self.runner.job.session.transact(body)?;
-        Ok(self.runner.job.pace.after_share(done, 0))
+        Ok(self.runner.job.pace.after_transaction(done, 0))
     }
 
     pub fn count_passed(&mut self, rows: u64) {

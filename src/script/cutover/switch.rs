@@ -67,7 +67,7 @@ impl Cutover<'_, '_, '_> {
             }
         });
         let done = self.after_failure(done, running)?;
-        Ok(self.runner.job.pace.after_share(done, 0))
+        Ok(self.runner.job.pace.after_transaction(done, 0))
     }
 
     /// Switches and rolls that back, so that whatever would fail does so now. Returns how long it has taken, unless the

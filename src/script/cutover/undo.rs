@@ -404,7 +404,7 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
                 });
                 Ok(())
             })?;
-        runner.job.pace.after_share(done, 0);
+        runner.job.pace.after_transaction(done, 0);
     }
     super::end::discard(runner)
 }

@@ -157,7 +157,7 @@ fn begin(
                 Some(&batched.clauses.table),
                 &|conn| run_to_end(conn, create),
             )?;
-            ledger.watch_all(conn, &write_log::wanted(steps))?;
+            ledger.track_writes(conn, &write_log::wanted(steps))?;
         }
         if batched.verb == Verb::Insert {
             crate::script::locked::statement::start_counter(conn, &batched.clauses.table)?;
@@ -292,7 +292,7 @@ impl Walk<'_> {
         let mut evaluate = |conn: &Connection| {
             let began = Instant::now();
             let driver = RowStates::of_driver(&self.marks, self.batched);
-            let seen = driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.1;
+            let seen = driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;

@@ -45,7 +45,7 @@ fn updates(migration: &Migration) -> Vec<(usize, &Statement, Clauses)> {
     .collect()
 }
 
-/// The tables that following a file watches.
+/// The tables that following a file tracks.
 pub(crate) fn tables(migration: &Migration) -> Vec<String> {
     updates(migration).into_iter().map(|(.., clauses)| clauses.table).collect()
 }
@@ -175,7 +175,7 @@ pub(crate) fn is_followed(conn: &Connection, id: &str) -> Result<bool, DbError> 
 
 fn is_any_pending(conn: &Connection, all: &[RowStates]) -> Result<bool, DbError> {
     for marks in all {
-        let (last, read) = marks.watch.last_notes(conn)?;
+        let (last, read) = marks.write_log.last_notes(conn)?;
         if last > read || marks.any(conn, "1")? {
             return Ok(true);
         }
@@ -231,7 +231,7 @@ fn apply_again(runner: &mut Runner<'_, '_>, steps: &[Step], reading: &Reading) -
         .0;
         crate::script::undo::capture::uninstall(runner.job.conn())?;
         if !steps[number + 1..].iter().any(|later| is_same_table(&later)) {
-            let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.watch.marks());
+            let sql = format!("DELETE FROM {} WHERE follow > ?1", marks.write_log.marks());
             runner.transact(|conn, ledger| {
                 ledger.verified = ledger.last_record(conn)?;
                 Ok(conn.run("forget rows that are done", &sql, [step.position])?)

@@ -31,12 +31,12 @@ pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Resul
         btree::build_recorded(runner.job, &[index], Writers::Application, &mut |conn, create| {
             ledger.clone_from(&runner.ledger);
             // A unique index changes the triggers that look for the rows that REPLACE removes.
-            ledger.watches.iter().try_for_each(|watch| watch.drop_triggers(conn))?;
+            ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
             change_schema(conn, &mut ledger, step, None, &|_| Ok(()))?;
             create()?;
             ledger.done.push(step.statement.digest.clone());
             ledger.verified = ledger.last_record(conn)?;
-            ledger.watch_all(conn, &wanted)?;
+            ledger.track_writes(conn, &wanted)?;
             Ok(ledger.save(conn)?)
         });
     let migration = runner.job.migration;

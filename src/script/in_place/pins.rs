@@ -184,7 +184,7 @@ impl Pins {
                 let sql = format!("INSERT INTO {table} VALUES (?1, {position}, ?2)");
                 Ok(some.iter().try_for_each(|(digest, frame)| conn.run(WHAT, &sql, (digest, frame)).map(drop))?)
             })?;
-            runner.job.pace.after_share(done, 0);
+            runner.job.pace.after_transaction(done, 0);
         }
         Ok(())
     }
@@ -198,7 +198,7 @@ impl Pins {
         end: usize,
     ) -> Result<(), DbError> {
         let has_written = |any: bool, marks: &RowStates| {
-            Ok::<_, DbError>(any || marks.watch.last_notes(conn)?.0 > 0)
+            Ok::<_, DbError>(any || marks.write_log.last_notes(conn)?.0 > 0)
         };
         if self.matched.is_empty() || !marks.iter().try_fold(false, has_written)? {
             return Ok(());

@@ -60,7 +60,7 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
             Ok(dropped
                 .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
         })?;
-        Ok(ledger.watch_all(conn, &wanted)?)
+        Ok(ledger.track_writes(conn, &wanted)?)
     });
     done.map_err(|error| failure(migration, running, error))?;
     if let Some(warning) = locked::overrun(began.elapsed(), options) {
@@ -82,7 +82,7 @@ fn run_replicated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
             Ok(ledger.save(conn)?)
         });
         if let Some(done) = done.map_err(|error| failure(runner.job.migration, step, error))? {
-            runner.job.pace.after_share(done, 0);
+            runner.job.pace.after_transaction(done, 0);
             runner.marks = RowStates::all(runner.job.conn(), &ledger)?;
             runner.ledger = ledger;
             return Ok(());

@@ -89,20 +89,20 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
         left_behind.iter().try_for_each(|column| {
             check_no_write_is_lost(conn, migration, ledger, copy, (table, Some(&column.name)))
         })?;
-        ledger.watches.iter().try_for_each(|watch| watch.drop_triggers(conn))?;
+        ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
         // The marks of the table stay valid if its rows keep their places.
         let kept = ledger
-            .watches
+            .write_logs
             .iter()
-            .position(|watch| watch.table.eq_ignore_ascii_case(table) && keeps_keys);
-        let kept = kept.map(|at| ledger.watches.remove(at));
+            .position(|write_log| write_log.table.eq_ignore_ascii_case(table) && keeps_keys);
+        let kept = kept.map(|at| ledger.write_logs.remove(at));
         switch(ledger)?;
         // The copy is in no undo log, even if the file has created the table that it replaces.
         let dropping =
             group.iter().find(|step| step.is_effective && step.dropped_table().is_some());
         ledger.dropped_at = ledger.dropped_at.or(dropping.map(|step| step.statement.line));
-        ledger.watches.extend(kept);
-        ledger.watch_all(conn, &write_log::wanted(later))?;
+        ledger.write_logs.extend(kept);
+        ledger.track_writes(conn, &write_log::wanted(later))?;
         Ok(true)
     };
     match cutover::run(runner, group, &survey, Some(&around))? {

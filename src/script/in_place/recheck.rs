@@ -20,7 +20,7 @@ use crate::script::key::Key;
 
 const NO_LONGER: &str = "the application has written rows that decide whether it is deleted";
 
-/// The watched tables on whose other rows the condition of a `DELETE` depends.
+/// The tracked tables on whose other rows the condition of a `DELETE` depends.
 fn deciding<'m>(
     batched: &'m Batched,
     marks: &'m [RowStates],
@@ -41,7 +41,7 @@ pub(crate) fn others_seen(
     batched: &Batched,
     marks: &[RowStates],
 ) -> Result<i64, DbError> {
-    deciding(batched, marks).map(|marks| Ok(marks.watch.last_notes(conn)?.0)).sum()
+    deciding(batched, marks).map(|marks| Ok(marks.write_log.last_notes(conn)?.0)).sum()
 }
 
 /// The queries that must all find a row for it to be deleted; none if nothing has happened since `seen`.
@@ -58,9 +58,9 @@ fn queries(
         (others_seen(conn, batched, marks)? > seen).then(|| batched.query.keys_only()),
     );
     let mut hidden = Vec::new();
-    for marks @ RowStates { watch, table, .. } in deciding(batched, marks) {
+    for marks @ RowStates { write_log, table, .. } in deciding(batched, marks) {
         let is_driver = batched.driver().is_some_and(|driver| driver.name == table.name);
-        if watch.read.is_some() && !is_driver && marks.any(conn, "is_behind")? {
+        if write_log.read.is_some() && !is_driver && marks.any(conn, "is_behind")? {
             let same = all(table
                 .scan
                 .terms
@@ -70,7 +70,7 @@ fn queries(
             hidden.push(format!(
                 "{0} AS NOT MATERIALIZED (SELECT * FROM main.{0} AS t WHERE NOT EXISTS (SELECT 1 FROM {1} AS m WHERE {same} AND m.is_behind))",
                 table.sql(),
-                watch.marks()
+                write_log.marks()
             ));
         }
     }

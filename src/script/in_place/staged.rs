@@ -205,14 +205,14 @@ fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64
     let sql = format!("INSERT INTO {table} VALUES (?1, ?2)");
     while frames.peek().is_some() {
         runner.job.turn()?;
-        let share = runner.job.pace.share();
+        let budget = runner.job.pace.budget();
         let map = file.map_from(offset).map_err(failed)?;
         let mut rest = &map[..];
         let done = runner.job.session.transact(|conn| {
             let (began, start) = (std::time::Instant::now(), offset);
             while let Some((rows, bytes)) = frames.next_if(|_| {
                 offset == start
-                    || began.elapsed() < share.time / 4 && offset - start < share.pages * 512
+                    || began.elapsed() < budget.time / 4 && offset - start < budget.pages * 512
             }) {
                 let frame = rest.split_off(..bytes);
                 let frame = frame.ok_or_else(|| failed(io::ErrorKind::UnexpectedEof.into()))?;
@@ -221,7 +221,7 @@ fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64
             }
             Ok(())
         })?;
-        runner.job.pace.after_share(done, 0);
+        runner.job.pace.after_transaction(done, 0);
     }
     Ok(first)
 }
@@ -235,7 +235,7 @@ fn evaluate(
     let batched = writer.batched;
     let driver = RowStates::of_driver(marks, batched);
     let seen = (
-        driver.map_or(Ok((0, 0)), |marks| marks.watch.last_notes(conn))?.0,
+        driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.0,
         recheck::others_seen(conn, batched, marks)?,
     );
     let skipped = driver

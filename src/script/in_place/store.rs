@@ -132,7 +132,7 @@ impl Batch<'_> {
     /// stop: at `end`, or at a row that has failed.
     fn screen(&mut self, conn: &Connection, piece: &mut Piece, mut end: usize) -> Result<usize> {
         if let Some(marks) = self.driver() {
-            let last = marks.watch.last_notes(conn)?.0;
+            let last = marks.write_log.last_notes(conn)?.0;
             if self.evaluates_in_lock && last > piece.seen {
                 end = stragglers::evaluate_again(conn, self.batched, piece, last)?;
             }
@@ -297,7 +297,8 @@ impl Batch<'_> {
             let Some(mark) = mark.filter(|mark| !mark.is_gone) else { continue };
             let overwrites =
                 || shape.columns.iter().any(|column| mark.changed.contains(&label(column)));
-            let is_uncopied = marks.watch.read.is_some() && (mark.is_inserted || mark.is_behind);
+            let is_uncopied =
+                marks.write_log.read.is_some() && (mark.is_inserted || mark.is_behind);
             let is_protected = match (is_target, self.batched.verb, shape.verb) {
                 _ if shape.is_witness() => {
                     is_uncopied && capture.side_effect(event) == Some(SideEffect::Removed)

@@ -75,7 +75,7 @@ pub(crate) fn store_picked(
         runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
         let (mut piece, answers) = reading.resolve(&batched.query.calls, |conn| {
             let (seen, others_seen) =
-                (marks.watch.last_notes(conn)?.1, others_seen(conn, batched, &all)?);
+                (marks.write_log.last_notes(conn)?.1, others_seen(conn, batched, &all)?);
             Ok(Piece { seen, others_seen, ..evaluate(conn, batched, &keys)? })
         })?;
         piece.answers = answers.into();

@@ -203,7 +203,7 @@ impl<'w> Writer<'w> {
             self.capture =
                 Some(capture.with_side_effects(conn, &self.batched.effects, &recorded)?);
         }
-        // The watch triggers do nothing for our own writes, but they make an update of a range take two passes.
+        // The tracking triggers do nothing for our own writes, but they make an update of a range take two passes.
         let others = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name NOT GLOB ?2";
         let own = format!("_dotfill_watch_{}_*", runner.ledger.n);
         let fires =
@@ -227,7 +227,7 @@ impl<'w> Writer<'w> {
             skips_errors: runner.job.options.sql.skip_errors,
             evaluates_in_lock: self.evaluates_in_lock,
             gives_up: self.gives_up,
-            time: runner.job.pace.share().time,
+            time: runner.job.pace.budget().time,
             stored: Stored::default(),
         };
         let (queue, mut change) = (&mut self.queue, self.change.clone());

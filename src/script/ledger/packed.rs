@@ -62,7 +62,7 @@ impl Ledger {
         if self.is_packed
             || has_copies
             || self.follows
-            || !self.watches.is_empty()
+            || !self.write_logs.is_empty()
             || self.current.is_some()
         {
             return Ok(false);

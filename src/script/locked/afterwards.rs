@@ -143,7 +143,7 @@ fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<Option<String>
         Ok(())
     })?;
     let warning = locked::overrun(done.hold, runner.job.options);
-    runner.job.pace.after_share(done, 0);
+    runner.job.pace.after_transaction(done, 0);
     Ok(warning)
 }
 
@@ -158,7 +158,7 @@ fn free_pages(runner: &mut Runner<'_, '_>, pages: Option<u64>) -> Result<()> {
         let sql = format!("PRAGMA incremental_vacuum({})", left.min(PAGES_PER_STEP));
         runner.job.turn()?;
         let done = runner.transact(|conn, _| Ok(run_to_end(conn, &sql).doing(WHAT)?))?;
-        runner.job.pace.after_share(done, 0);
+        runner.job.pace.after_transaction(done, 0);
         left = left.saturating_sub(PAGES_PER_STEP);
     }
     Ok(())

@@ -214,7 +214,7 @@ fn record(
     ledger.append(conn, (step.position, false), "schema", &data).map(drop)
 }
 
-/// Has `run` change the schema as `step` says, or create the table `created`; records the way back, and has the watches
+/// Has `run` change the schema as `step` says, or create the table `created`; records the way back, and has the write logs
 /// follow.
 pub(crate) fn change_schema(
     conn: &Connection,
@@ -238,15 +238,15 @@ pub(crate) fn change_schema(
     run(conn).doing("change the schema")?;
     inverse.map_or(Ok(()), |inverse| record(conn, ledger, step, &inverse))?;
     let Some(at) = ddl.changed_table().and_then(|table| {
-        ledger.watches.iter().position(|watch| watch.table.eq_ignore_ascii_case(table))
+        ledger.write_logs.iter().position(|write_log| write_log.table.eq_ignore_ascii_case(table))
     }) else {
         return Ok(());
     };
     match ddl {
-        Ddl::Drop { .. } => ledger.watches.remove(at).remove(conn)?,
-        Ddl::RenameTable { to, .. } => ledger.watches[at].table.clone_from(to),
+        Ddl::Drop { .. } => ledger.write_logs.remove(at).remove(conn)?,
+        Ddl::RenameTable { to, .. } => ledger.write_logs[at].table.clone_from(to),
         Ddl::RenameColumn { from, to, .. } => {
-            RowStates::rename_column(conn, &mut ledger.watches[at], from, to)?;
+            RowStates::rename_column(conn, &mut ledger.write_logs[at], from, to)?;
         }
         _ => {}
     }
@@ -264,7 +264,7 @@ pub(crate) fn check_no_write_is_lost(
     let all = RowStates::all(conn, ledger)?;
     let Some(marks) = RowStates::of(&all, table) else { return Ok(()) };
     if !marks
-        .watch
+        .write_log
         .read
         .as_ref()
         .is_some_and(|read| column.is_none_or(|column| read.contains(&label(column))))

@@ -103,9 +103,9 @@ impl Relay {
             ledger,
             &format!("{is_ours} AND (SELECT coalesce(max(id), 0) FROM {log}) = {record}"),
         );
-        // In the agent's connection the triggers of the watches fire for these writes too.
+        // In the agent's connection the triggers of the write logs fire for these writes too.
         let notes: Vec<String> = ledger
-            .watches
+            .write_logs
             .iter()
             .map(crate::script::conflicts::write_log::WriteLog::notes)
             .collect();
@@ -159,7 +159,9 @@ fn journal_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     let names = |sql: &str| conn.all(WHAT, sql, [], |row| row.get::<_, String>(0));
     crate::script::undo::capture::drop_temporary(conn, "_dotfill_journal_*")?;
     let mut own: Vec<String> = ["undo", "staged", "left"].map(|name| ledger.table(name)).into();
-    own.extend(ledger.watches.iter().flat_map(|watch| [watch.notes(), watch.marks()]));
+    own.extend(
+        ledger.write_logs.iter().flat_map(|write_log| [write_log.notes(), write_log.marks()]),
+    );
     own.extend(["_dotfill_scripts", "_dotfill_changes"].map(str::to_owned));
     let applications = names(
         "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'sqlite_*' \

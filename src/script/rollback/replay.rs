@@ -108,7 +108,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
 fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
     (ledger.follows, ledger.is_blocked) = (false, false);
     ledger.drop_pins(conn)?;
-    ledger.unwatch_all(conn)?;
+    ledger.stop_tracking(conn)?;
     Restorer::forget_stays(conn, ledger)?;
     Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
 }
@@ -140,7 +140,7 @@ impl Replay<'_> {
         while runner.ledger.has_kept(runner.job.conn())? {
             runner.job.turn()?;
             let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
-            runner.job.pace.after_share(done, 0);
+            runner.job.pace.after_transaction(done, 0);
         }
         let mut position = None;
         while let Some(record) = last_record(runner.job.conn(), &runner.ledger)? {
@@ -155,7 +155,7 @@ impl Replay<'_> {
                 runner.route(false)?;
                 runner.job.turn()?;
                 let done = runner.transact(|conn, ledger| self.undo_schema(conn, ledger))?;
-                runner.job.pace.after_share(done, 0);
+                runner.job.pace.after_transaction(done, 0);
             }
         }
         self.obstacle.take().map_or(Ok(()), |obstacle| Err(self.blocked(&obstacle)))
@@ -301,7 +301,7 @@ impl Replay<'_> {
                     .turn()?
                     .min(suspects)
                     .min(runner.route.rows_max(runner.job, records)),
-                time: runner.job.pace.share().time,
+                time: runner.job.pace.budget().time,
                 may_wait: suspects >= block.entries.len() as u64,
             };
             let (ledger, mut tried, obstacle) = (&runner.ledger, 0, self.obstacle.clone());

@@ -20,7 +20,8 @@ use crate::derived::kind::rows::{DrainedKeys, Input};
 use crate::derived::pipeline::verify::range::{RangeProof, Verifier};
 use crate::derived::pipeline::{application, tracking};
 use crate::exchange::digest::RangeDigest;
-use crate::job::alarm::watch;
+use crate::job::alarm::within;
+use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::journal::SMALL_BYTES_MAX;
 use crate::job::monitor::Monitor;
@@ -28,7 +29,6 @@ use crate::job::options::RunOptions;
 use crate::job::report::{ChangeReport, Outcome, RunReport};
 use crate::job::session::connect;
 use crate::job::settings::Settings;
-use crate::job::share::Share;
 use crate::job::state::proof::{self, Proof};
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase, any_dirty, note_schema_drop};
 use crate::job::throttle::Tuning;
@@ -59,7 +59,7 @@ pub(crate) fn run(
         return Ok(None);
     }
     let rows_max = options.tuning.batch_rows_max;
-    let share = Share { rows: u64::MAX, time: HOLD / 4, pages: u64::MAX };
+    let budget = TransactionBudget { rows: u64::MAX, time: HOLD / 4, pages: u64::MAX };
     if found.is_known {
         if options.close || Settings::read(&conn, migration.id.as_str())? != Settings::default() {
             return Ok(None);
@@ -68,7 +68,7 @@ pub(crate) fn run(
             return Ok(None);
         }
         let (verified, _) =
-            watch(&mut conn, share, |conn| verify(conn, migration, &fit.subjects, rows_max))?;
+            within(&mut conn, budget, |conn| verify(conn, migration, &fit.subjects, rows_max))?;
         return Ok(verified.unwrap_or(None).map(|report| report.timed(began)));
     }
     if fit.order.fires_triggers {
@@ -76,7 +76,7 @@ pub(crate) fn run(
     }
     conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
     let _ = db::absent::has_compared();
-    let (done, _) = watch(&mut conn, share, |conn| {
+    let (done, _) = within(&mut conn, budget, |conn| {
         let tx = Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
             .doing("begin a migration")?;
         if tx.setting::<i64>("schema_version")? != found.schema_version {

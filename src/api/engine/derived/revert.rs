@@ -22,7 +22,7 @@ use rusqlite::Connection;
 use crate::db::DbError;
 use crate::derived::pipeline::DerivedJob;
 use crate::derived::pipeline::rollback::take_back;
-use crate::job::error::{Result, RunError, apart};
+use crate::job::error::{Result, RunError, split_stop};
 use crate::job::report::Cleared;
 use crate::job::state::{self, ChangeRow, IndexRow, MigrationRow, Phase, ShippedRow};
 use crate::migration::{Migration, OnFailure};
@@ -61,7 +61,7 @@ pub(super) fn fail(job: &mut DerivedJob<'_>, error: &RunError) -> Result<RunErro
         Ok(MigrationRow::set_phase(conn, id, Phase::Failed, None)?)
     })?;
     // A stop leaves the rest to the next runner; the failure stands.
-    let _ = apart(revert(job))?;
+    let _ = split_stop(revert(job))?;
     Ok(failed(job.conn(), id)?)
 }
 

@@ -20,7 +20,7 @@ use crate::derived::pipeline::fill::fill;
 use crate::derived::pipeline::together::{SharedPass, fill_together};
 use crate::derived::pipeline::verify::Findings;
 use crate::derived::pipeline::{index, seed};
-use crate::job::error::{Result, RunError, Stop, apart};
+use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::report::{ChangeReport, IndexReport, RunReport};
@@ -87,7 +87,7 @@ impl Run<'_, '_> {
         if self.check_phase()? == Some(Phase::Closed) {
             let changes = ChangeRow::of(self.job.conn(), self.job.id())?;
             self.report.rows_total = changes.iter().map(|change| change.rows_total).sum();
-            let completed = apart(self.complete_chain())?;
+            let completed = split_stop(self.complete_chain())?;
             return self.finish(&[], completed.err());
         }
         match &self.ship {
@@ -97,7 +97,7 @@ impl Run<'_, '_> {
         fed::adopt(self.job)?;
         let mut prepared = Vec::new();
         let order = self.job.order.changes.clone();
-        let done = apart(self.work(&order, &mut prepared))?;
+        let done = split_stop(self.work(&order, &mut prepared))?;
         let changes = std::mem::take(&mut self.report.changes);
         let mut changes: Vec<_> = order.iter().zip(changes).collect();
         changes.sort_by_cached_key(|(index, _)| **index);

@@ -31,14 +31,14 @@ const POLL_EVERY: Duration = Duration::from_millis(20);
 pub(crate) struct AgentStart(Option<Arc<Mutex<AgentState>>>);
 
 impl AgentStart {
-    pub fn watch(db: &Path, conn: &Connection) -> Result<Self, DbError> {
-        let watch = environment(conn)?.corrosion.then(|| AgentState::new(db));
-        Ok(Self(watch.map(|watch| Arc::new(Mutex::new(watch)))))
+    pub fn new(db: &Path, conn: &Connection) -> Result<Self, DbError> {
+        let state = environment(conn)?.corrosion.then(|| AgentState::new(db));
+        Ok(Self(state.map(|state| Arc::new(Mutex::new(state)))))
     }
 
     /// Whether an agent is starting. Costs one system call while the agent is up.
     pub fn is_under_way(&self) -> bool {
-        self.0.as_ref().is_some_and(|watch| watch.lock().is_starting(Instant::now()))
+        self.0.as_ref().is_some_and(|state| state.lock().is_starting(Instant::now()))
     }
 
     /// Waits while an agent is starting, at most [`START_MAX`]. Call it before a write transaction.
@@ -144,9 +144,9 @@ mod tests {
         for (name, text) in [("c.toml", &*config), ("state.db", ""), ("wait", script)] {
             std::fs::write(folder.path().join(name), text).expect("the set-up");
         }
-        let mut watch = AgentState::new(&folder.path().join("state.db"));
+        let mut state = AgentState::new(&folder.path().join("state.db"));
         let began = Instant::now();
-        let mut is_starting_at = |minute| watch.is_starting(began + Duration::from_mins(minute));
+        let mut is_starting_at = |minute| state.is_starting(began + Duration::from_mins(minute));
         assert!(!is_starting_at(0), "a database without an agent may be written");
         let mut first = start_agent(folder.path());
         assert!(!is_starting_at(1), "it listens");

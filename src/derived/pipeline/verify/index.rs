@@ -18,7 +18,7 @@ use crate::derived::pipeline::index::look::problem;
 use crate::job::Job;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
-use crate::job::progress::{Watch, interruptible};
+use crate::job::progress::{ReadProgress, interruptible};
 use crate::job::readers::Readers;
 use crate::job::wal::checkpointing;
 
@@ -78,10 +78,11 @@ impl IndexProof {
 pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexProof> {
     job.pace.stage(Stage::Verifying, 0, ready.change.rows_total);
     job.turn()?;
-    let watch = Watch::new(Stage::Verifying, "counting entries", &job.options.cancel, job.monitor);
+    let read_progress =
+        ReadProgress::new(Stage::Verifying, "counting entries", &job.options.cancel, job.monitor);
     // The index is copied out of the WAL while its entries are counted.
     job.pace.wal.copy_now();
-    let count = || verify_on(&job.pace.readers, &ready.target, false, &watch);
+    let count = || verify_on(&job.pace.readers, &ready.target, false, &read_progress);
     match checkpointing(&job.db, &job.pace.wal.kicked(), count) {
         Err(RunError::Interrupted { .. }) => Err(RunError::Stopped(Stop::Interrupted)),
         Err(error) => Err(error),
@@ -107,26 +108,26 @@ pub(crate) fn verify_on(
     readers: &Readers,
     target: &IndexTarget,
     integrity: bool,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
 ) -> Result<IndexProof> {
     let look = |conn: &Connection| {
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
-        Ok(look(&snapshot, target, integrity, watch)?)
+        Ok(look(&snapshot, target, integrity, read_progress)?)
     };
-    let found = readers.read_long(|conn| interruptible(conn, &watch.cancel, look));
-    found.or_else(|error| watch.unless_cancelled(Err(error)))
+    let found = readers.read_long(|conn| interruptible(conn, &read_progress.cancel, look));
+    found.or_else(|error| read_progress.unless_cancelled(Err(error)))
 }
 
 fn look(
     conn: &Connection,
     target: &IndexTarget,
     integrity: bool,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
 ) -> Result<IndexProof, DbError> {
     let what = "count the entries of an index";
     let count = |sql: &str| conn.query_row(sql, [], |row| row.get::<_, u64>(0)).doing(what);
     let mut proof = IndexProof { rows: count(&target.count_rows())?, ..IndexProof::default() };
-    watch.passed(proof.rows);
+    read_progress.passed(proof.rows);
     proof.lost = match Found::look(conn, target)? {
         Found::Same => None,
         Found::Absent => Some("it is gone".to_owned()),

@@ -45,7 +45,7 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, HandOut, ordered};
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::progress::interruptible;
 use crate::job::readers::Readers;
 
@@ -91,7 +91,7 @@ pub(crate) struct Look<'p> {
     /// Whether the rows' facts are collected.
     pub detail: Option<Detail<'p>>,
     /// Hears of it.
-    pub watch: Option<&'p Watch<'p>>,
+    pub read_progress: Option<&'p ReadProgress<'p>>,
 }
 
 /// A range, what was found in it, and the facts of its rows if these are collected.
@@ -130,8 +130,10 @@ impl Look<'_> {
 
     /// Verifies one range.
     pub fn verify(self, task: Task) -> Result<VerifiedRange> {
-        self.readers.read(|conn| match self.watch {
-            Some(watch) => interruptible(conn, &watch.cancel, |conn| self.verify_on(conn, task)),
+        self.readers.read(|conn| match self.read_progress {
+            Some(read_progress) => {
+                interruptible(conn, &read_progress.cancel, |conn| self.verify_on(conn, task))
+            }
             None => self.verify_on(conn, task),
         })
     }
@@ -145,8 +147,8 @@ impl Look<'_> {
             Expected::Touched => verifier.verify_derived(&range)?,
             Expected::Derived(checked) => verifier.verify(&range, Some(checked))?,
         };
-        if let Some(watch) = self.watch {
-            watch.passed(proof.digest.rows);
+        if let Some(read_progress) = self.read_progress {
+            read_progress.passed(proof.digest.rows);
         }
         Ok((range, proof, verifier.rows))
     }
@@ -191,8 +193,8 @@ pub(crate) fn verify_cancellable(
     cut: impl Fn(&Look<'_>, HandOut<'_, Task>) -> Result<()> + Sync + Send,
 ) -> Result<Findings> {
     let (threads, readers) = (job.threads(), &*Arc::clone(&job.pace.readers));
-    run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |watch| {
-        let look = Look { readers, subject, detail: None, watch: Some(watch) };
+    run_cancellable(job, &Arc::default(), &mut |_| Ok(()), |read_progress| {
+        let look = Look { readers, subject, detail: None, read_progress: Some(read_progress) };
         look.verify_all(threads, &|send| cut(&look, send), &mut |_| Ok(()))
     })
 }

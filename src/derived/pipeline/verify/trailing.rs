@@ -44,7 +44,7 @@ pub(crate) fn findings(changes: usize, found: Vec<Found>) -> Vec<Findings> {
 pub(crate) fn verify(readers: &Readers, subjects: &[Subject], task: Task) -> Result<Proofs> {
     if let [subject] = subjects {
         let (range, proof, _) =
-            Look { readers, subject, detail: None, watch: None }.verify(task)?;
+            Look { readers, subject, detail: None, read_progress: None }.verify(task)?;
         return Ok((range, vec![proof]));
     }
     let (range, _) = task;

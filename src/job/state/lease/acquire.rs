@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, TransactionBehavior};
 
-use super::{Holder, Lease, Owner, Seen, Watch, milliseconds, record_rows};
+use super::{Holder, Lease, Owner, Seen, SilenceTimer, milliseconds, record_rows};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::state::{self, ChangeRow};
 use crate::job::throttle::Clock;
@@ -47,7 +47,7 @@ pub fn acquire<E: From<DbError>>(
     cancel: &AtomicBool,
     begin: &dyn Fn(&Connection) -> Result<(), E>,
 ) -> Result<Attempt, E> {
-    let mut watch: Option<Watch> = None;
+    let mut timer: Option<SilenceTimer> = None;
     loop {
         let holder = if state::exists(conn)? { Holder::read(conn, claim.migration)? } else { None };
         let Some(holder) = holder.filter(|holder| !holder.is_free()) else {
@@ -58,14 +58,14 @@ pub fn acquire<E: From<DbError>>(
             Err(error) if error.is_busy() => {}
             asked => {
                 if asked? {
-                    watch = None;
+                    timer = None;
                     continue;
                 }
             }
         }
         let period = holder.lease.unwrap_or_default().max(claim.lease);
-        let watch = watch.get_or_insert_with(|| Watch::new(period));
-        match watch.look(clock.now().monotonic, holder.token, holder.heartbeat) {
+        let timer = timer.get_or_insert_with(|| SilenceTimer::new(period));
+        match timer.look(clock.now().monotonic, holder.token, holder.heartbeat) {
             Seen::Moved => return Ok(Attempt::Held(holder)),
             Seen::Expired => {
                 let expired = Some((holder.token, holder.heartbeat));
@@ -80,7 +80,7 @@ pub fn acquire<E: From<DbError>>(
         if cancel.load(Ordering::Relaxed) {
             return Err(DbError::Interrupted { doing: "take the lease".to_owned() }.into());
         }
-        clock.sleep(watch.poll());
+        clock.sleep(timer.poll());
     }
 }
 

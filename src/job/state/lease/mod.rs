@@ -57,7 +57,7 @@ use crate::db::{DbError, Doing, Sql};
 use crate::job::state;
 
 pub use acquire::{Attempt, Claim, acquire, take};
-pub use expiry::{Seen, Watch};
+pub use expiry::{Seen, SilenceTimer};
 pub use owner::{Owner, this_host};
 
 /// How long [`Lease::release`] waits for a lock: longer than an agent takes to apply a version of

@@ -23,7 +23,7 @@ use crate::exchange::segment::{
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Monitor;
 use crate::job::ordered::{Cut, ordered};
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::readers::Readers;
 
 /// How the checkpoints of an export begin.
@@ -108,17 +108,17 @@ impl<'c> Chain<'c> {
         Self { db, writer, word, size, monitor, blocks: Vec::new(), left_out, missing: 0 }
     }
 
-    /// Exports what the chain lacks of every change; false if `watch` was told to end.
+    /// Exports what the chain lacks of every change; false if `read_progress` was told to end.
     pub(crate) fn all(
         &mut self,
         sources: &[ExportedChange],
         threads: usize,
-        watch: &Watch<'_>,
+        read_progress: &ReadProgress<'_>,
     ) -> Result<bool> {
         let shipped = sources.iter().filter(|source| source.ownership.is_some());
-        watch.expect(shipped.map(|source| source.rows_total).sum());
+        read_progress.expect(shipped.map(|source| source.rows_total).sum());
         for (change, source) in sources.iter().enumerate() {
-            if source.ownership.is_some() && !self.change(change, source, threads, watch)? {
+            if source.ownership.is_some() && !self.change(change, source, threads, read_progress)? {
                 self.blocks.clear();
                 return Ok(false);
             }
@@ -131,7 +131,7 @@ impl<'c> Chain<'c> {
         change: usize,
         source: &ExportedChange,
         threads: usize,
-        watch: &Watch<'_>,
+        read_progress: &ReadProgress<'_>,
     ) -> Result<bool> {
         let mut at = match self.writer.checkpoint(change) {
             None => Reached::default(),
@@ -141,7 +141,7 @@ impl<'c> Chain<'c> {
                 None => return Ok(true),
             },
         };
-        watch.passed(self.writer.stats().rows[change]);
+        read_progress.passed(self.writer.stats().rows[change]);
         let (header, rows) = (self.writer.header(), self.size.block_rows);
         let readers = Readers::new(&self.db);
         let read = |range: Range| {
@@ -163,12 +163,12 @@ impl<'c> Chain<'c> {
                 at.through =
                     left.as_ref().and_then(|left| left.after.clone()).or(Some(range.through));
                 rest = left;
-                watch.passed(found.passed);
+                read_progress.passed(found.passed);
                 self.blocks.extend(blocks);
                 if self.is_full() {
                     self.push(change, at.checkpoint(self.word))?;
                 }
-                if watch.is_cancelled() {
+                if read_progress.is_cancelled() {
                     return Ok(false);
                 }
             }

@@ -45,7 +45,7 @@ use crate::db::{Datum, DbError, Doing, Sql, hex, to_json};
 use crate::derived::kind::Kind;
 use crate::derived::kind::set::SetTarget;
 use crate::derived::kind::set::mode::EpochSet;
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::state::ModeRow;
 use crate::migration::Migration;
 use crate::replica::epoch::site;
@@ -146,7 +146,7 @@ impl<W: Write> Lines<W> {
         &mut self,
         conn: &Connection,
         set: &EpochSet,
-        watch: &Watch<'_>,
+        read_progress: &ReadProgress<'_>,
     ) -> Result<(), Failed> {
         let what = "read the new form";
         let target = &set.target;
@@ -161,7 +161,7 @@ impl<W: Write> Lines<W> {
                 let next = ObjectLine { key, elements: Vec::new() };
                 if let Some(done) = object.replace(next) {
                     self.object(target, done)?;
-                    self.tell(watch);
+                    self.tell(read_progress);
                 }
             }
             if let Some(object) = &mut object {
@@ -171,13 +171,13 @@ impl<W: Write> Lines<W> {
         if let Some(last) = object {
             self.object(target, last)?;
         }
-        watch.passed(self.counts.objects % SHOWN_EVERY);
+        read_progress.passed(self.counts.objects % SHOWN_EVERY);
         Ok(())
     }
 
-    fn tell(&self, watch: &Watch<'_>) {
+    fn tell(&self, read_progress: &ReadProgress<'_>) {
         if self.counts.objects.is_multiple_of(SHOWN_EVERY) {
-            watch.passed(SHOWN_EVERY);
+            read_progress.passed(SHOWN_EVERY);
         }
     }
 

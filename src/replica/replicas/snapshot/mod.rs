@@ -24,7 +24,7 @@ use crate::db::{Doing, make_durable};
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
-use crate::job::progress::Watch;
+use crate::job::progress::ReadProgress;
 use crate::job::report::Outcome;
 use crate::job::state::{Mode, ModeRow};
 use crate::migration::Migration;
@@ -83,20 +83,21 @@ pub fn snapshot(
         check_output(path, "--snapshot", |head| head.contains(lines::FORMAT))?;
     }
     let began = Instant::now();
-    let watch = Watch::new(Stage::Exporting, "writing the snapshot", cancel, monitor);
+    let read_progress =
+        ReadProgress::new(Stage::Exporting, "writing the snapshot", cancel, monitor);
     // Refuses what is not verified, or was another file.
-    drop(Replica::open(db, migration, &watch)?);
+    drop(Replica::open(db, migration, &read_progress)?);
     let (path, result) = match to {
         SnapshotTo::Stream(out) => {
-            (None, write(db, migration, out, &watch).map_err(|e| e.at("standard output")))
+            (None, write(db, migration, out, &read_progress).map_err(|e| e.at("standard output")))
         }
         SnapshotTo::File(path) => {
-            let result = to_file(db, migration, &path, &watch);
+            let result = to_file(db, migration, &path, &read_progress);
             (Some(path), result)
         }
     };
-    let (mode, whole) = watch.unless_cancelled(result)?;
-    watch.end();
+    let (mode, whole) = read_progress.unless_cancelled(result)?;
+    read_progress.end();
     Ok(SnapshotReport {
         migration: migration.id.to_string(),
         outcome: Outcome::Complete,
@@ -138,11 +139,11 @@ fn to_file(
     db: &Path,
     migration: &Migration,
     path: &Path,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
 ) -> Result<(Mode, lines::Whole)> {
     let failed = |error: io::Error| Failed::Io(error).at(path);
     let mut file = NewFile::create(path, Some(db)).map_err(failed)?;
-    let written = write(db, migration, &mut file, watch).map_err(|e| e.at(path))?;
+    let written = write(db, migration, &mut file, read_progress).map_err(|e| e.at(path))?;
     file.finish().map_err(failed)?;
     Ok(written)
 }
@@ -151,10 +152,10 @@ fn write(
     db: &Path,
     migration: &Migration,
     out: impl Write,
-    watch: &Watch<'_>,
+    read_progress: &ReadProgress<'_>,
 ) -> Result<(Mode, lines::Whole), Failed> {
     let mut conn = reader(db)?;
-    watch.guard(&mut conn)?;
+    read_progress.guard(&mut conn)?;
     conn.execute_batch("BEGIN").doing("begin a snapshot")?;
     let row = ModeRow::read(&conn, migration.id.as_str())?;
     let sets = sets_in(&conn, migration)?;
@@ -171,7 +172,7 @@ fn write(
     let mut lines = Lines::new(BufWriter::new(out));
     lines.header(&conn, migration, &sets, row)?;
     for set in &sets {
-        lines.objects(&conn, set, watch)?;
+        lines.objects(&conn, set, read_progress)?;
         lines.removes(&conn, set)?;
     }
     // The last line makes it whole.

@@ -23,8 +23,8 @@ struct Note {
 impl RowStates {
     /// Turns notes into marks, inside the caller's write transaction. Returns whether none is left.
     pub fn drain(&self, conn: &Connection, pass: Option<&Pass>) -> Result<bool, DbError> {
-        let (what, notes) = ("read the application's writes", self.watch.notes());
-        let number = self.watch.note_number();
+        let (what, notes) = ("read the application's writes", self.write_log.notes());
+        let number = self.write_log.note_number();
         let pass = pass.filter(|pass| pass.driver == self.table.name);
         let (former, width) = (self.table.scan.over('o'), self.scan.terms.len());
         let passed = match pass.map(|pass| &pass.frontier) {
@@ -82,7 +82,7 @@ impl RowStates {
             Frontier::Through(_) if mark.todo_by == Some(pass.position) => false,
             Frontier::Through(_) => note.is_passed || mark.done_by == Some(pass.position),
         });
-        let is_behind = is_read || self.watch.read.is_some();
+        let is_behind = is_read || self.write_log.read.is_some();
         // A row that the application has inserted and deleted again was never read.
         let gone = RowState {
             is_gone: true,
@@ -103,7 +103,7 @@ impl RowStates {
         }
         let has_moved = note.key != note.former_key;
         let read_now = pass.filter(|_| is_read).map(|pass| &pass.reads);
-        let read = self.watch.read.iter().chain(read_now).flatten();
+        let read = self.write_log.read.iter().chain(read_now).flatten();
         let unread: Vec<String> =
             read.filter(|column| note.changed.contains(*column)).cloned().collect();
         if let Some(pass) = pass {

@@ -7,7 +7,7 @@ const FEW: u64 = 16;
 
 /// What one transaction may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Share {
+pub struct TransactionBudget {
     /// Rows at most.
     pub rows: u64,
     /// How long it may take; for a few rows, four times as long.
@@ -16,13 +16,13 @@ pub struct Share {
     pub pages: u64,
 }
 
-impl Share {
+impl TransactionBudget {
     /// The same with at most `rows` rows.
     pub fn at_most(self, rows: u64) -> Self {
         Self { rows: self.rows.min(rows), ..self }
     }
 
-    /// Has `step` do one row, and more at a time as it continues, until the share is used up or `step`
+    /// Has `step` do one row, and more at a time as it continues, until the budget is used up or `step`
     /// did fewer than it was asked for. A step is half of what was done before, so that what it takes
     /// is known from that.
     pub fn spend<E>(&self, mut step: impl FnMut(u64) -> Result<u64, E>) -> Result<(), E> {
