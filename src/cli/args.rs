@@ -94,19 +94,26 @@ impl Cli {
         always.contains(&self.verb.as_str()) || to.contains(&Some("-"))
     }
 
-    /// The program with all of its commands: under headings, which clap has none for.
+    /// The program with all of its commands. Its help describes the first ones, and only names the others.
     pub fn command() -> Command {
-        let (mut program, mut list) = (program(), String::new());
+        let (mut program, mut more) = (program(), String::new());
         for (heading, commands) in GROUPS {
-            list.extend(heading.map(|heading| format!("\n{heading}:\n")));
+            more.extend(heading.map(|heading| format!("\n  {heading:<8} ")));
             for command in commands() {
-                let about = command.get_about().unwrap_or_default().ansi().to_string();
-                let _ = writeln!(list, "  {:<11}  {about}", command.get_name());
+                if !FIRST_COMMANDS.contains(&command.get_name()) {
+                    let _ = write!(more, " {}", command.get_name());
+                }
                 program = program.subcommand(typed(command));
             }
         }
+        let first: String = FIRST_COMMANDS
+            .iter()
+            .filter_map(|name| {
+                Some(format!("  {name:<8}  {}\n", program.find_subcommand(name)?.get_about()?))
+            })
+            .collect();
         program.help_template(format!(
-            "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
+            "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{first}\nMore commands:{more}\n\n{FIRST_STEPS}"
         ))
     }
 }
@@ -140,15 +147,28 @@ fn repeat_db_flag(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
 type Group = (Option<&'static str>, fn() -> Vec<Command>);
 
 const GROUPS: [Group; 8] = [
-    (Some("Every day"), begin),
+    (Some("control"), begin),
     (None, steer),
     (None, end),
-    (Some("Replicas"), replicas),
+    (Some("replicas"), replicas),
     (None, || vec![fleet()]),
-    (Some("Set migrations"), sets),
-    (Some("Servers"), || vec![ensure()]),
-    (Some("Help"), help),
+    (Some("sets"), sets),
+    (Some("other"), || vec![ensure()]),
+    (None, help),
 ];
+
+/// The commands that `dotfill --help` describes.
+const FIRST_COMMANDS: [&str; 8] =
+    ["demo", "plan", "run", "status", "rollback", "close", "doctor", "guide"];
+
+const FIRST_STEPS: &str = "\
+Examples:
+  dotfill run changes.sql --db app.db    run a SQL file
+  dotfill run migrations --db app.db     run your migration tool's folder
+
+`dotfill COMMAND -h` shows a command's flags, and `dotfill guide commands` all of them.
+`dotfill guide results` explains the exit codes and --json; `dotfill --version` names the release.
+";
 
 /// The program without its commands.
 fn program() -> Command {
@@ -180,16 +200,6 @@ fn version() -> &'static str {
 }
 
 const EXIT_CODES: &str = "\
-Examples:
-  dotfill plan changes.sql --db app.db                      preview a SQL file
-  dotfill run changes.sql --db app.db                       run it
-  dotfill rollback changes.sql --db app.db                  undo it, before running a corrected file
-  dotfill run changes.sql --db app.db  --skip-errors        skip the rows that fail
-  dotfill run changes.sql --db app.db  --functions text.py  call Python functions from the SQL
-  dotfill run migrations --db app.db                        run your migration tool's folder
-
-`dotfill COMMAND --help` lists a command's flags.
-
 Exit codes: 0 done and verified; 1 failed; 2 invalid usage, or refused; 3 rows differ; 4 interrupted
 or stopped; 5 another process is running it; 6 a precondition is not met; 7 a budget was exceeded.
 After 4 and 7, repeat the command to continue.";
@@ -401,7 +411,7 @@ fn left() -> Arg {
 /// How a SQL file is read, and which way it runs.
 fn ways() -> [Arg; 6] {
     [
-        arg!(--atomic "Make the whole file take effect at one moment, even if it could run in place"),
+        arg!(--atomic "Make the file take effect at one moment, even if it could run in place"),
         arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
         arg!(--"in-place" "Run statement by statement; the application sees each batch")
             .conflicts_with_all(["atomic", "prepare"]),
@@ -435,20 +445,8 @@ fn sql_files() -> [Arg; 4] {
 }
 
 /// What `run -h` shows; `--help` has the rest.
-const FIRST_FLAGS: [&str; 12] = [
-    "migration",
-    "db",
-    "dry-run",
-    "close",
-    "atomic",
-    "prepare",
-    "in-place",
-    "max-lock",
-    "foreign-keys",
-    "skip-errors",
-    "create",
-    "functions",
-];
+const FIRST_FLAGS: [&str; 8] =
+    ["migration", "db", "close", "atomic", "prepare", "max-lock", "skip-errors", "functions"];
 
 fn run() -> Command {
     let [migration, db] = several();
@@ -498,7 +496,8 @@ fn run() -> Command {
             let is_first = FIRST_FLAGS.contains(&arg.get_id().as_str());
             arg.hide_short_help(!is_first)
         })
-        .after_help(RUN_HELP)
+        .after_help("Example: dotfill run changes.sql --db app.db")
+        .after_long_help(format!("{RUN_HELP}\n\n{EXIT_CODES}"))
 }
 
 fn steer() -> Vec<Command> {

@@ -24,8 +24,9 @@ use crate::migration::Migration;
 /// What one types for a database of one's own.
 const YOUR_OWN: &str = "
 == Your own database
-  dotfill plan backfill.sql --db FILE    previews a SQL file; writes nothing
-  dotfill run backfill.sql --db FILE     runs it in batches, and verifies every row
+  dotfill plan changes.sql --db FILE     previews a SQL file; writes nothing
+  dotfill run changes.sql --db FILE      runs it beside your application, and verifies the result
+  dotfill run FOLDER --db FILE           runs the pending files of your migration tool
   dotfill init TABLE.COLUMN --db FILE    writes a migration for a derived column
 ";
 

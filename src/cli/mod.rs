@@ -52,12 +52,12 @@ pub use failure::Failure;
 
 /// What somebody gets who only types the name.
 const WITHOUT_ARGUMENTS: &str = "\
-dotfill backfills live SQLite databases without blocking the application.
+dotfill runs SQLite migrations beside a live application, without downtime.
 
-  dotfill run backfill.sql --db FILE   run a SQL file in batches; `plan` previews it
-  dotfill init --db FILE               generate a migration for a derived column
-  dotfill demo                         compare a plain UPDATE with dotfill
-  dotfill --help                       list all commands
+  dotfill run changes.sql --db FILE    run a SQL file; `plan` previews it
+  dotfill run migrations --db FILE     run your migration tool's folder
+  dotfill demo                         compare a plain migration with dotfill
+  dotfill --help                       list the commands
 ";
 
 /// Reads the arguments; an error is the exit code, with everything said.

@@ -60,23 +60,30 @@ fn help_fits_into_a_hundred_columns() {
 }
 
 #[test]
-fn every_command_is_listed_once_under_a_heading() {
+fn every_command_is_listed_once() {
     let help = call(&["--help"]).expect(0).stdout;
-    let list =
-        help.split("\nEvery day:\n").nth(1).and_then(|rest| rest.split("\nOptions:\n").next());
-    let lines = list.unwrap().lines().filter_map(|line| line.strip_prefix("  "));
-    let listed: Vec<_> = lines.filter_map(|line| line.split_whitespace().next()).collect();
-    let commands = Cli::command();
-    assert_eq!(listed, commands.get_subcommands().map(clap::Command::get_name).collect::<Vec<_>>());
-    for heading in ["Replicas", "Set migrations", "Servers", "Help"] {
-        assert_eq!(help.matches(&format!("\n\n{heading}:\n")).count(), 1, "{heading} in {help}");
+    let (first, more) = help.split_once("More commands:").unwrap();
+    let first = first.lines().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let more = more.split("\n\n").next().unwrap().lines();
+    let mut listed: Vec<_> =
+        first.chain(more.flat_map(|line| line.split_whitespace().skip(1))).collect();
+    listed.push("dotfill");
+    listed.sort_unstable();
+    assert_eq!(listed, Vec::from_iter(names()));
+}
+
+#[test]
+fn the_first_help_fits_one_screen() {
+    for args in [&["-h"][..], &["--help"], &["run", "-h"]] {
+        let help = call(args).expect(0).stdout;
+        assert!(help.lines().count() <= 30, "{help}");
     }
 }
 
 #[test]
 fn without_arguments_it_says_how_to_begin() {
     let none: [&str; 0] = [];
-    call(&none).expect(2).says(&["dotfill init --db FILE", "dotfill demo", "dotfill --help"]);
+    call(&none).expect(2).says(&["dotfill run changes.sql", "dotfill demo", "dotfill --help"]);
 }
 
 /// What the examples of `plan` and `run` show is what they do.
