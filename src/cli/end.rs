@@ -15,18 +15,26 @@ pub fn close(context: &Context) -> Result<Outcome, Failure> {
     let report =
         context.with_progress(|show| engine::close(&context.db, &migration, &options, show))?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    context.tell(&ending, &report, || closed(&report, context))
+    context.tell(&ending, &report, || closed(&report, &migration, context))
 }
 
-fn closed(report: &CloseReport, context: &Context) -> String {
+fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> String {
     let id = &report.migration;
     if Outcome::from(report.outcome) != Outcome::Done {
         let reason = report.reason.as_deref().unwrap_or_default();
         let next = output::next(context.command("close"), "continues");
         return format!("{id}: not closed yet: {reason}\n{}", output::aligned(&next));
     }
+    let is_sql = migration.script().is_some();
     let mut lines = vec![
-        ("rows", format!("{} verified", units::count(report.rows_verified))),
+        if is_sql {
+            ("undo log", "deleted".to_owned())
+        } else {
+            (
+                super::run::unit(migration.changes.len()),
+                format!("{} verified", units::count(report.rows_verified)),
+            )
+        },
         ("time", units::seconds(report.seconds)),
         ("final", "it can no longer be rolled back".to_owned()),
     ];
@@ -35,7 +43,12 @@ fn closed(report: &CloseReport, context: &Context) -> String {
         lines.push(("stays", format!("{names}: old writes are refused as before")));
     }
     let forget = context.command("forget");
-    lines.extend(output::next(forget, "removes dotfill's tables; the values stay"));
+    let what = if is_sql {
+        "optional: removes its record, so that `run` would apply the file again"
+    } else {
+        "removes dotfill's tables; the values stay"
+    };
+    lines.extend(output::next(forget, what));
     format!("{id}: closed\n{}", output::aligned(&lines))
 }
 
@@ -67,7 +80,14 @@ fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context
         ("rows", format!("{} {what}", units::count(report.rows_cleared))),
         ("time", units::seconds(report.seconds)),
     ];
-    lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
+    if migration.changes.iter().all(|change| matches!(change, crate::migration::Change::Index(_))) {
+        lines.remove(0);
+    }
+    // That list also says what has become of each index, even if it was dropped.
+    lines.extend(report.kept.iter().map(|kept| match kept.strip_prefix("index ") {
+        Some(index) => ("index", index.to_owned()),
+        None => ("kept", kept.clone()),
+    }));
     let state = if Outcome::from(report.outcome) == Outcome::Done {
         for kept in &report.columns_kept {
             let (table, column) = (ident(&kept.table), ident(&kept.column));

@@ -148,7 +148,12 @@ impl Monitor for Show {
 /// `filling 61.3 % of 1,000,000 rows, 410,000 rows/s, 0.9 s left`.
 fn line(progress: &Progress) -> String {
     let (done, total, rate) = (progress.rows_done, progress.rows_total, progress.rows_per_second);
-    let mut line = progress.phase.to_string();
+    let mut line = match progress.phase {
+        // SQL files have these stages too, but neither derive nor clear anything.
+        Stage::Deriving => "catching up".to_owned(),
+        Stage::Clearing => "rolling back".to_owned(),
+        phase => phase.to_string(),
+    };
     if total > 0 && progress.phase != Stage::Following {
         let _ = write!(line, " {} of {} rows", units::percent(done, total), units::count(total));
     } else if done > 0 {

@@ -53,6 +53,11 @@ pub(super) fn written(bytes: u64) -> (&'static str, String) {
     ("written", format!("{} to the database, its WAL and temporary files", units::bytes(bytes)))
 }
 
+/// What the counts of a TOML migration count: with several changes, a row has a value for each.
+pub(super) fn unit(changes: usize) -> &'static str {
+    if changes > 1 { "values" } else { "rows" }
+}
+
 /// Tells what a run did.
 pub(super) fn tell(
     report: &RunReport,
@@ -74,7 +79,7 @@ fn render(&Metered { report, bytes_written }: &Metered<'_>, context: &Context) -
     let indexes_only = !indexes.is_empty() && indexes.len() == report.changes.len();
     let mut lines = Vec::new();
     if !indexes_only {
-        lines.push(("rows", rows(report)));
+        lines.push((unit(report.changes.len() - indexes.len()), rows(report)));
     }
     if report.change_records_written > 0 {
         let (records, bytes) = (report.change_records_written, units::bytes(report.wire_bytes));

@@ -43,7 +43,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
 
 /// `1 row`, `2 rows`.
 fn rows(count: u64) -> String {
-    format!("{} {}", units::count(count), if count == 1 { "row" } else { "rows" })
+    units::several(count, "row")
 }
 
 /// What a run has done.
@@ -51,8 +51,11 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     let outcome = Outcome::from(report.outcome);
     let labels: Vec<String> =
         script.statements.iter().map(|statement| format!("line {}", statement.line)).collect();
-    let mut lines: Vec<(&str, String)> =
-        labels.iter().map(String::as_str).zip(script.statements.iter().map(statement)).collect();
+    let mut lines: Vec<(&str, String)> = labels
+        .iter()
+        .map(String::as_str)
+        .zip(script.statements.iter().map(|one| statement(one, script.prepared)))
+        .collect();
     if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
         lines.push(("way", format!("{way}, because {}", shown(reason))));
     }
@@ -66,7 +69,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             },
         ));
     }
-    if script.rows_left > 0 || report.rows_skipped > 0 {
+    if script.rows_left_matching > 0 || report.rows_skipped > 0 {
         let list = context.get::<PathBuf>("left").map_or_else(
             || format!("`{} --left FILE`", context.command("verify")),
             |path| path.display().to_string(),
@@ -149,7 +152,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     format!("{}: {state}\n{}", report.migration, output::aligned(&lines))
 }
 
-fn statement(report: &StatementReport) -> String {
+fn statement(report: &StatementReport, is_prepared: bool) -> String {
     let Some(verb) = &report.verb else {
         return format!("{}{}", if report.is_done { "" } else { "not run yet: " }, report.sql);
     };
@@ -158,24 +161,25 @@ fn statement(report: &StatementReport) -> String {
         "rebuild" => "copied".to_owned(),
         _ => format!("{verb}d"),
     };
-    let mut parts = vec![format!("{} {done}", rows(report.rows_written))];
+    let place = if is_prepared && verb != "rebuild" { " in the copy" } else { "" };
+    let mut parts = vec![format!("{} {done}{place}", rows(report.rows_written))];
     if verb == "rebuild"
         && !report.sql.get(..6).is_some_and(|word| word.eq_ignore_ascii_case("insert"))
     {
         let copied = rows(report.rows_written.max(report.rows_visited));
         parts[0] = format!("{copied} copied for {}", report.sql);
     }
-    if !report.is_done {
+    if !report.is_done && !is_prepared {
         parts.push(format!(
             "{} of {} visited",
             units::count(report.rows_visited),
-            units::count(report.rows_total)
+            units::count(report.rows_total.max(report.rows_visited))
         ));
     }
-    if report.rows_left > 0 {
-        let (left, matching) =
-            (units::count(report.rows_left), units::count(report.rows_left_matching));
-        parts.push(format!("{left} left as the application wrote them ({matching} still match)"));
+    // A row that no longer matches the statement needs nothing.
+    if report.rows_left_matching > 0 {
+        let left = units::count(report.rows_left_matching);
+        parts.push(format!("{left} left as the application wrote them"));
     }
     if report.rows_skipped > 0 {
         parts.push(format!("{} skipped after an error", units::count(report.rows_skipped)));

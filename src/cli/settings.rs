@@ -94,8 +94,8 @@ pub fn stop(context: &Context) -> Result<Outcome, Failure> {
         } else {
             (Outcome::Refused, "there is nothing to stop".to_owned())
         };
-        let message =
-            format!("migration {id}: no process is running it, it is {}; {then}", seen.phase);
+        let phase = reader.shown_phase(&seen)?;
+        let message = format!("migration {id}: no process is running it ({phase}); {then}");
         return Err(Failure::new(outcome, message));
     };
     let about = json!({ "owner": owner });

@@ -39,6 +39,7 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
                     stored: status,
                     way: reader.way(&status.id)?,
                     shown_phase: reader.shown_phase(status)?,
+                    table_rows: reader.table_rows(&status.id)?,
                 })
             })
             .collect::<Result<Vec<_>, Failure>>()?;
@@ -63,6 +64,8 @@ struct Status<'s> {
     way: Option<WayStatus>,
     #[serde(skip)]
     shown_phase: &'static str,
+    #[serde(skip)]
+    table_rows: (u64, u64),
 }
 
 /// The JSON of `status`.
@@ -111,7 +114,7 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
     }
     let mut rows =
         vec![["migration", "phase", "done", "rows", "dirty", "running"].map(str::to_owned)];
-    rows.extend(all.iter().map(|Status { stored: one, way, shown_phase }| {
+    rows.extend(all.iter().map(|Status { stored: one, way, shown_phase, table_rows }| {
         let stage = way
             .as_ref()
             .and_then(|way| way.stage)
@@ -122,13 +125,21 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             one.id.clone(),
             stage.map_or_else(|| phase(one, shown_phase), str::to_owned),
             percent + " %",
-            format!("{} of {}", units::count(one.rows_passed), units::count(one.rows_total)),
+            format!("{} of {}", units::count(table_rows.0), units::count(table_rows.1)),
             units::count(one.rows_dirty),
             running(one),
         ]
     }));
     let notes: String =
         all.iter().map(|one| notes(one.stored, one.way.as_ref(), context)).collect();
+    // Only derived values have dirty rows.
+    if all.iter().all(|one| one.stored.is_sql && one.stored.rows_dirty == 0) {
+        let rows: Vec<_> = rows
+            .into_iter()
+            .map(|[id, phase, done, rows, _, running]| [id, phase, done, rows, running])
+            .collect();
+        return output::table("", &rows, 2..4) + &notes;
+    }
     output::table("", &rows, 2..5) + &notes
 }
 

@@ -26,6 +26,11 @@ pub fn count(n: u64) -> String {
     indicatif::HumanCount(n).to_string()
 }
 
+/// `1 row`, `2 rows`, for a noun whose plural ends in "s".
+pub(super) fn several(n: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(n), if n == 1 { "" } else { "s" })
+}
+
 /// `512 B`, `1.2 GiB`: powers of 1024, three digits at most before the unit.
 pub fn bytes(n: u64) -> String {
     const UNITS: [&str; 6] = ["KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];

@@ -68,9 +68,17 @@ fn done(seen: &MigrationStatus, context: &Context) -> Result<Outcome, Failure> {
     let proof =
         context.with_progress(|show| engine::attest(&context.db, &migration, &options, show))?;
     context.tell(&Ending::done(&seen.id), &proof, || {
+        if seen.is_sql {
+            let closed = if seen.phase == Phase::Closed { ", closed" } else { "" };
+            return format!("{}: done and verified{closed}\n", seen.id);
+        }
         let how = if proof.counted { "counted again now" } else { "as recorded" };
         let rows = output::counted(
-            format!("{} rows, {how}", units::count(proof.rows)),
+            format!(
+                "{} {}, {how}",
+                units::count(proof.rows),
+                super::run::unit(migration.changes.len())
+            ),
             &[
                 (proof.rows_user_owned, "user-owned, kept"),
                 (proof.rows_dirty, "changed since, waiting to be derived again"),
@@ -87,7 +95,12 @@ fn over(seen: &MigrationStatus, why: &str) -> Failure {
         Some(owner) => (Outcome::InProgress, format!("{owner} runs it")),
         None => (Outcome::Stopped, "no process is running it".to_owned()),
     };
-    let message = format!("migration {}: {why}; {who}, {:.1} % done", seen.id, seen.percent);
+    let progress = if seen.phase == Phase::Filling && seen.percent >= 100.0 {
+        "prepared for its switch".to_owned()
+    } else {
+        format!("{:.1} % done", seen.percent)
+    };
+    let message = format!("migration {}: {why}; {who}, {progress}", seen.id);
     Failure::new(code, message)
         .with("owner", seen.owner.clone())
         .with("host", seen.host.clone())

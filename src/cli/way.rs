@@ -14,7 +14,7 @@ pub(super) fn lines(status: &WayStatus) -> Vec<String> {
             lines.push(format!("switched at {at} UTC, with a lock of {lock}"));
         }
         (Some(stage), _, lock) => {
-            let behind = format!("{} writes behind", units::count(status.writes_behind));
+            let behind = format!("{} behind", units::several(status.writes_behind, "write"));
             let disk = status
                 .disk_bytes
                 .map(|bytes| format!("needs about {} of disk", units::bytes(bytes)));

@@ -151,7 +151,8 @@ pub enum RunError {
     },
     /// The rows were verified before, and no longer hold the expected values.
     #[error(
-        "migration {migration}: {rows} rows do not hold the derived value{}; {remedy}",
+        "migration {migration}: {rows} {} not hold the expected value{}; {remedy}",
+        if *rows == 1 { "row does" } else { "rows do" },
         such_as(example.as_deref())
     )]
     Unverified {
@@ -275,25 +276,31 @@ impl RunError {
             migration,
             format!("{db} has never run it"),
             format!(
-                "`dotfill status --db {db}` lists its migrations, `dotfill run MIGRATION.toml \
-                 --db {db}` runs a migration file"
+                "`dotfill status --db {db}` lists its migrations, `dotfill run PATH \
+                 --db {db}` runs a .sql or .toml file"
             ),
         )
     }
 
     /// The command needs verified rows, and in this phase there are none.
     pub(crate) fn not_verified(migration: &str, phase: Phase) -> Self {
-        let remedy = match phase {
-            Phase::RollingBack | Phase::RolledBack => {
-                format!("`dotfill forget {migration} --db FILE`, then run it again")
+        let run = format!("dotfill run {migration} --db FILE");
+        let unverified = format!("it is {phase}, and its rows are not verified");
+        let (problem, remedy) = match phase {
+            Phase::RollingBack => (
+                "its rollback is unfinished",
+                format!("`dotfill rollback {migration} --db FILE` completes that"),
+            ),
+            Phase::RolledBack => ("it was rolled back", format!("`{run}` runs it again")),
+            Phase::Applying => {
+                (&*unverified, "`dotfill apply` of the same deltas completes it first".to_owned())
             }
-            Phase::Applying => "`dotfill apply` of the same deltas completes it first".to_owned(),
-            Phase::Failed => format!("`dotfill run {migration} --db FILE --retry` tries it again"),
+            Phase::Failed => ("it has failed", format!("`{run} --retry` tries it again")),
             Phase::Filling | Phase::Following | Phase::Closed | Phase::Applied => {
-                format!("`dotfill run {migration} --db FILE` fills and verifies them first")
+                (&*unverified, format!("`{run}` fills and verifies them first"))
             }
         };
-        Self::refused(migration, format!("it is {phase}, and its rows are not verified"), remedy)
+        Self::refused(migration, problem, remedy)
     }
 
     pub(crate) fn refused(

@@ -18,6 +18,7 @@ use super::undo::capture;
 use super::way::{Recorded, Way};
 use super::{application, history, locked};
 use crate::db::locks::LockWatch;
+use crate::db::written::WriteMeter;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::application::sqlite_version;
 use crate::job::error::Result;
@@ -102,7 +103,7 @@ impl Shared {
         options: &RunOptions,
         monitor: &dyn Monitor,
     ) -> Result<Option<RunReport>> {
-        let (began, id) = (Instant::now(), migration.id.as_str());
+        let (began, id, meter) = (Instant::now(), migration.id.as_str(), WriteMeter::start());
         let tx = Transaction::new_unchecked(&self.conn, TransactionBehavior::Immediate)
             .doing("begin a migration")?;
         let (conn, version): (&Connection, i64) = (&tx, tx.setting("schema_version")?);
@@ -129,11 +130,12 @@ impl Shared {
         let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
             return Ok(None);
         };
-        let report = complete(conn, (migration, options), &mut ledger)?;
+        let mut report = complete(conn, (migration, options), &mut ledger)?;
         self.schema_version = Some(conn.setting("schema_version")?);
         monitor.commit(false);
         tx.commit().doing("commit a migration")?;
         monitor.commit(true);
+        report.script.iter_mut().for_each(|script| script.bytes_written = meter.bytes());
         for warning in &application::warnings(migration, &steps) {
             monitor.warn(warning);
         }

@@ -56,8 +56,10 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
     if row.phase == Phase::Closed && ledger.as_ref().is_some_and(|ledger| ledger.is_packed) {
         return Ok(Proof::read(job.conn(), id)?.rows);
     }
-    let mut runner =
-        Runner::new(job, ledger.ok_or_else(|| RunError::not_verified(id, row.phase))?)?;
+    let Some(ledger) = ledger else {
+        return Err(crate::script::not_finished(job.conn(), id, row.phase)?);
+    };
+    let mut runner = Runner::new(job, ledger)?;
     runner.retry_on_schema_change(|runner| {
         check_intact(runner.job.conn(), runner.job.migration, &runner.ledger)?;
         runner.marks = RowStates::all(runner.job.conn(), &runner.ledger)?;

@@ -39,5 +39,6 @@ pub(crate) use plan::plan_in_order;
 pub(crate) use rollback::rollback;
 pub(crate) use run::{report, run, take_over};
 pub use status::WayStatus;
+pub(crate) use status::{is_prepared, not_finished, shown_phase};
 pub(crate) use undo::kept::has_kept_records;
 pub(crate) use warning::Concern;

@@ -182,7 +182,7 @@ pub(crate) fn choose(
             return Ok(Choice::new(
                 Way::InPlace,
                 None,
-                "it only adds to the schema and writes rows",
+                "it drops, renames and constrains nothing that exists",
             ));
         }
     };

@@ -112,13 +112,17 @@ fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>
         epoch::refuse_undecided(conn, id)?;
         return refuse_waiting(conn, id);
     }
-    Err(RunError::refused(
-        id,
-        format!("it is {}", row.phase),
-        format!(
-            "`dotfill close {id} --db FILE` or `dotfill rollback {id} --db FILE` ends it first"
-        ),
-    ))
+    let is_sql = crate::migration::script::is_stored_sql(&row.text);
+    let problem = match row.phase {
+        Phase::Following if is_sql => "it is done, but not closed".to_owned(),
+        phase if is_sql => return Err(crate::script::not_finished(conn, id, phase)?),
+        Phase::Failed => "it has failed".to_owned(),
+        phase => format!("it is {phase}"),
+    };
+    let remedy = format!(
+        "`dotfill close {id} --db FILE` or `dotfill rollback {id} --db FILE` ends it first"
+    );
+    Err(RunError::refused(id, problem, remedy))
 }
 
 /// The forgetting transaction.

@@ -43,6 +43,8 @@ pub(super) struct Tally {
     counts: BTreeMap<State, usize>,
     reasons: BTreeMap<PathBuf, (Outcome, String)>,
     rows: u64,
+    /// Of each database that has any: the rows that were skipped, and those that were left to the application.
+    untouched: BTreeMap<PathBuf, [u64; 2]>,
     /// The estimates of `plan`: rows, bytes of disk, seconds.
     planned: Vec<[f64; 3]>,
 }
@@ -77,6 +79,7 @@ impl Tally {
         *self.counts.entry(state).or_default() += 1;
         self.rows += rows;
         self.reasons.remove(path);
+        self.untouched.remove(path);
         self.missing.remove(path);
     }
 
@@ -87,6 +90,14 @@ impl Tally {
         let rows = ["rows_total", "rows_compared", "rows_verified"];
         let rows = rows.into_iter().find_map(|key| about[key].as_u64()).unwrap_or(0);
         self.set_with_rows(path, State::Ended(answer.outcome.code()), rows);
+        let counts = steps
+            .clone()
+            .chain([about])
+            .map(untouched)
+            .fold([0, 0], |sum, one| [sum[0] + one[0], sum[1] + one[1]]);
+        if counts != [0, 0] {
+            self.untouched.insert(path.to_owned(), counts);
+        }
         self.planned.extend(steps.chain([about]).flat_map(planned));
         if let Some(reason) = &answer.reason {
             self.reasons.insert(path.to_owned(), (answer.outcome, reason.clone()));
@@ -248,6 +259,17 @@ impl Tally {
             }
         };
         let mut lines = vec![("time", time)];
+        for (at, what) in
+            ["skipped after an error", "left as the application wrote them"].into_iter().enumerate()
+        {
+            let rows: u64 = self.untouched.values().map(|counts| counts[at]).sum();
+            if rows > 0 && verb == "run" {
+                lines.push((
+                    "rows",
+                    format!("{} {what}; --json has each database's count", units::count(rows)),
+                ));
+            }
+        }
         if !self.skipped.is_empty() {
             let names: Vec<_> =
                 self.skipped.iter().take(3).map(|path| path.to_string_lossy()).collect();
@@ -265,7 +287,11 @@ impl Tally {
         if is_resumable {
             lines.push(("next", "the same command continues".to_owned()));
         } else if verb == "run" && self.failed() > 0 {
-            lines.push(("next", "fix the causes, then repeat the command with --retry".to_owned()));
+            lines.push((
+                "next",
+                "fix the causes, then repeat the command (for a TOML file, with --retry)"
+                    .to_owned(),
+            ));
         }
         lines
     }
@@ -311,13 +337,22 @@ fn planned(about: &Value) -> impl Iterator<Item = [f64; 3]> {
     all.map(|numbers| numbers.map(|number| number.as_f64().unwrap_or(0.0)))
 }
 
+/// The skipped rows in the JSON of a run, and the rows that keep the application's value instead of the migration's.
+fn untouched(about: &Value) -> [u64; 2] {
+    let left = about["rows_left_matching"].as_u64().or(about["rows_user_owned"].as_u64());
+    [about["rows_skipped"].as_u64().unwrap_or(0), left.unwrap_or(0)]
+}
+
 /// Splits a message into the cause that databases can share, and the row if it names one.
 fn cause(message: &str, path: &Path) -> (String, Option<String>) {
     let path = format!("{}: ", path.display());
     let says = message.rsplit_once(&path).map_or(message, |(_, says)| says);
     let says = says.split_once(" has failed: ").map_or(says, |(_, why)| why);
     let says = says.strip_prefix("table ").unwrap_or(says);
-    let says = says.split_once("; ").map_or(says, |(says, _)| says);
+    let is_outside_parentheses =
+        |at: &usize| says[..*at].matches('(').count() <= says[..*at].matches(')').count();
+    let mut ends = says.match_indices("; ").map(|(at, _)| at);
+    let says = &says[..ends.find(is_outside_parentheses).unwrap_or(says.len())];
     let Some((table, rest)) = says.split_once(", row (") else { return (says.to_owned(), None) };
     match rest.split_once("): ") {
         Some((key, why)) => (format!("{table}: {why}"), Some(format!("row ({key})"))),

@@ -155,7 +155,17 @@ fn summarize(
     if let Some(tool) = sequence.tool {
         about["tool"] = tool.name.into();
         let (name, table, all) = (tool.name, tool.table, sequence.entries.len());
-        text = format!("{name} history in {table}: {foreign} of {all} applied without dotfill\n");
+        let all = super::units::several(all as u64, "migration");
+        let by_tool = if foreign > 0 {
+            format!(", {foreign} handled earlier by {name}")
+        } else {
+            String::new()
+        };
+        let is_complete = context.cli.verb == "run"
+            && not_started.is_empty()
+            && answers.iter().all(|answer| answer.outcome == Outcome::Done);
+        let pending = if is_complete { "; none is pending" } else { "" };
+        text = format!("{name} history in {table}: {all}{by_tool}{pending}\n");
     }
     if !not_started.is_empty() {
         text = format!("{text}not started: {}\n", not_started.join(", "));

@@ -265,7 +265,7 @@ impl Story {
         };
         let expected = |value: fn(&Estimate) -> String| self.estimate.as_ref().map(value);
         let rows = [
-            ("backfill time", expected(|plan| units::seconds(plan.seconds)), took),
+            ("time", expected(|plan| units::seconds(plan.seconds)), took),
             ("rows", expected(|plan| units::count(plan.rows)), units::count(status.rows_passed)),
             ("rows written", None, units::count(status.rows_written)),
             (

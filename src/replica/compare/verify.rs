@@ -267,8 +267,8 @@ impl VerifyReport {
     pub(crate) fn judge(&mut self, phase: Phase) {
         let unsure = match phase {
             Phase::Closed => Some(
-                "the migration is closed: rows are no longer followed, so a source may have \
-                 changed since, and dotfill may not know which cells it manages",
+                "the migration is closed, so this need not be a fault: the rows that differ may \
+                 hold the application's own values, or their sources may have changed since",
             ),
             Phase::Applied => Some(
                 "the values came from deltas, and sources are not followed: one may have changed \

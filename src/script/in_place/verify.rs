@@ -258,7 +258,7 @@ pub(crate) fn verify_record(
             .ok_or_else(|| RunError::never_run(id, db))?;
         crate::job::known::check_unedited(&row, migration)?;
         if !matches!(row.phase, Phase::Following | Phase::Closed) {
-            return Err(RunError::not_verified(id, row.phase));
+            return Err(crate::script::not_finished(&conn, id, row.phase)?);
         }
         let mut checked = Checked { proof: Proof::read(&conn, id)?, ..Checked::default() };
         let ledger = Ledger::read(&conn, id)?;

@@ -15,7 +15,7 @@ fn the_reason_has_the_key_and_stays_until_the_row_is_corrected() {
     let shown = folder.run("status", &[]).expect(1);
     assert!(shown.stdout.contains("malformed JSON"), "{shown:?}");
     folder.run("wait", &[]).expect(1).says(&["42", "malformed JSON"]);
-    folder.run("verify", &[]).expect(2).says(&["it is failed", "dotfill run"]);
+    folder.run("verify", &[]).expect(2).says(&["it has failed", "dotfill run"]);
 
     folder.conn().execute("UPDATE t SET a = '{\"x\": 2}' WHERE id = 42", []).unwrap();
     folder.run("run", &["--retry"]).expect(0);

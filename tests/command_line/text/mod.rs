@@ -2,6 +2,7 @@
 
 mod a_pipe_is_read_or_refused;
 mod a_refusal_names_what_is_wrong_and_changes_nothing;
+mod a_sql_file_is_described_in_its_own_terms;
 mod every_command_ends_in_the_same_way;
 mod every_hint_can_be_pasted;
 mod input_is_read_as_people_save_it;

@@ -55,7 +55,12 @@ pub fn failure(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
 
 /// Records the failure, rolls back what it leaves behind, and returns what everybody is told.
 pub(super) fn fail(job: &mut DerivedJob<'_>, error: &RunError) -> Result<RunError> {
-    let (id, message) = (job.id(), error.to_string());
+    let (id, mut message) = (job.id(), error.to_string());
+    let changes = ChangeRow::of(job.conn(), id)?;
+    let is_filled = |change: &ChangeRow| change.phase == Phase::Following;
+    if changes.iter().any(is_filled) && !changes.iter().all(is_filled) {
+        message += "; the earlier changes of the file stay";
+    }
     job.session.transact_again(|conn| {
         state::event(conn, id, FAILED, &message)?;
         Ok(MigrationRow::set_phase(conn, id, Phase::Failed, None)?)

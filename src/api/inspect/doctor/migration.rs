@@ -79,6 +79,14 @@ impl Doctor<'_> {
                 let retry = format!("{} --retry", command("run"));
                 Finding::wrong(what, self.failure(row)?, retry)
             }
+            Phase::Filling if crate::migration::script::is_stored_sql(&row.text) => {
+                let detail = if crate::script::is_prepared(&self.conn, &row.id)? {
+                    "prepared for its switch".to_owned()
+                } else {
+                    format!("{:.1} % done", percent(changes).min(99.9))
+                };
+                Finding::owed(what, detail, command("run"))
+            }
             Phase::Filling => {
                 Finding::owed(what, format!("{:.1} % filled", percent(changes)), command("run"))
             }

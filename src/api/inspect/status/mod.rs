@@ -4,6 +4,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::collections::HashMap;
 use std::path::Path;
 
 use rusqlite::Connection;
@@ -50,7 +51,7 @@ pub struct MigrationStatus {
     pub settings: Settings,
     /// The phase: `filling`, `following`, `closed` and so on.
     pub phase: Phase,
-    /// How many of its rows are done, from 0 to 100; 100 only when they are verified.
+    /// How many of its rows are done, from 0 to 100; 100 only when they are verified, which the copies of a prepared file are.
     pub percent: f64,
     /// Cells that were written, over all runs.
     pub rows_written: u64,
@@ -175,13 +176,31 @@ impl StatusReader {
         WayStatus::read(&*self.conn.unchecked_transaction().doing("begin a snapshot")?, id)
     }
 
-    /// The phase as people read it. A finished SQL file is stored as `following`, and JSON says so; it is shown as
-    /// `done` unless it still follows the application's writes.
+    /// The phase as people read it. JSON has the stored one.
     pub(crate) fn shown_phase(&self, status: &MigrationStatus) -> Result<&'static str, DbError> {
-        let is_done = status.is_sql
-            && status.phase == Phase::Following
-            && !crate::script::is_followed(&self.conn, &status.id)?;
-        Ok(if is_done { "done" } else { status.phase.as_str() })
+        if status.is_sql {
+            crate::script::shown_phase(&self.conn, &status.id, status.phase)
+        } else {
+            Ok(status.phase.as_str())
+        }
+    }
+
+    /// The rows that are done and all rows, with each table counted once: by its first unfinished change, or else
+    /// by its largest. The sums in [`MigrationStatus`] count a row once for each change.
+    pub(crate) fn table_rows(&self, id: &str) -> Result<(u64, u64), DbError> {
+        let mut tables: HashMap<String, (bool, u64, u64)> = HashMap::new();
+        for change in ChangeRow::of(&self.conn, id)? {
+            if change.kind == state::ChangeKind::Index {
+                continue;
+            }
+            let done = change.counters.rows_passed;
+            let this = (change.filled, done, change.rows_total.max(done));
+            let known = tables.entry(change.table).or_insert(this);
+            if known.0 && (!this.0 || this.2 > known.2) {
+                *known = this;
+            }
+        }
+        Ok(tables.values().fold((0, 0), |sum, one| (sum.0 + one.1, sum.1 + one.2)))
     }
 
     /// What others have noted of a migration and nobody has derived again.
@@ -230,6 +249,9 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
     let works = owner.is_some() && pause_reason.is_none() && rest > 0;
     let rate = if works { Sample::rate(&Sample::all(conn, id)?) } else { None };
     let events = state::events(conn, id, EVENTS)?;
+    let is_sql = crate::migration::script::is_stored_sql(&row.text);
+    let is_prepared =
+        is_sql && row.phase == Phase::Filling && crate::script::is_prepared(conn, id)?;
     Ok(MigrationStatus {
         mode: has_sets(&row).then_some(mode.mode),
         cohort_percent: mode.cohort_percent,
@@ -240,7 +262,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         disagreements: total(disagreements)?,
         settings: Settings::read(conn, id)?,
         phase: row.phase,
-        percent: percent(row.phase, &changes),
+        percent: if is_prepared { 100.0 } else { percent(row.phase, &changes) },
         rows_written: sum(|change| change.counters.rows_written),
         rows_total,
         rows_passed,
@@ -253,7 +275,7 @@ fn status(conn: &Connection, row: MigrationRow) -> Result<MigrationStatus, DbErr
         pid: holder.as_ref().and_then(|holder| Some(holder.process.as_ref()?.pid)),
         token,
         failure: if row.phase == Phase::Failed { engine::failure(conn, id)? } else { None },
-        is_sql: crate::migration::script::is_stored_sql(&row.text),
+        is_sql,
         problem: engine::problem(conn, &row)?,
         bottleneck: match (&owner, &pause_reason) {
             (Some(_), None) => crate::script::bottleneck(conn, id)?,
