@@ -14,13 +14,18 @@ const ACTIONS: [&str; 7] = [
 ];
 
 /// `?` is a small number, and `#` a number that no other statement of the file has.
-const STATEMENTS: [&str; 16] = [
+const STATEMENTS: [&str; 19] = [
     "DELETE FROM p WHERE id = ?",
     "DELETE FROM p WHERE id % 37 = ?",
     "DELETE FROM p WHERE id > 100 + ?",
     "DELETE FROM p WHERE id IN (SELECT one FROM c WHERE id % 31 = ?)",
     "DELETE FROM c WHERE id % 37 = ?",
     "DELETE FROM c WHERE other % 37 = ?",
+    "UPDATE c SET one = (SELECT min(b.id) FROM p AS a JOIN p AS b USING (n) WHERE a.id = one) WHERE id > ? * 2 - 8;
+     UPDATE c SET other = coalesce((SELECT min(b.id) FROM p AS a JOIN p AS b USING (n) WHERE a.id = other), other);
+     DELETE FROM p WHERE id NOT IN (SELECT min(id) FROM p GROUP BY n)",
+    "UPDATE c SET one = (SELECT n FROM p WHERE p.id = other) WHERE w = ?; DELETE FROM p WHERE id > 104",
+    "UPDATE g SET c = CASE WHEN id % 9 = ? THEN (SELECT other FROM c WHERE c.id = g.c) ELSE c END; DELETE FROM c WHERE id < ? * 9",
     "UPDATE p SET id = id + 200 WHERE id % 37 = ?",
     "UPDATE c SET one = one - ? WHERE id < 9",
     "UPDATE c SET other = one WHERE w < ?",
@@ -39,7 +44,7 @@ fn schema(dice: &mut Dice) -> String {
         "CREATE TABLE p (id INTEGER PRIMARY KEY, n INT);
          CREATE TABLE c (id INTEGER PRIMARY KEY, one INT DEFAULT 2 REFERENCES p {}, other INT DEFAULT 999 REFERENCES p {}, w INT);
          CREATE TABLE g (id INTEGER PRIMARY KEY, c INT REFERENCES c {});
-         WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 110) INSERT INTO p SELECT x, x FROM n;
+         WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < 110) INSERT INTO p SELECT x, x % 106 + x % 2 FROM n;
          INSERT INTO c SELECT id, id, CASE id % 4 WHEN 0 THEN 105 - id WHEN 1 THEN NULL ELSE id END, id % 9 FROM p WHERE id < 105;
          INSERT INTO g SELECT id, nullif(id, id / 3 * 3) FROM c WHERE id > {}",
         dice.pick(&ACTIONS),

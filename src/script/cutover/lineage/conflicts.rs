@@ -68,7 +68,7 @@ impl<'a> Tracer<'a> {
         for part in parts {
             part.is_exact = false;
             for at in &updated {
-                part.values[*at].lineage = None;
+                part.values[*at] = part.values[*at].without_lineage();
             }
         }
         let names =

@@ -302,6 +302,25 @@ impl<'a> Tracer<'a> {
         Ok(scope.value(expr))
     }
 
+    /// The values between which `expr` chooses by `coalesce` or `CASE`; else its own.
+    pub(super) fn branches(
+        &mut self,
+        expr: &'a Expr<'a>,
+        scope: &Scope<'_>,
+        part: &mut Part,
+    ) -> Result<Vec<Value>, Opaque> {
+        let is_coalesce =
+            |name: &str| ["coalesce", "ifnull"].iter().any(|one| one.eq_ignore_ascii_case(name));
+        let branches: Vec<&'a Expr<'a>> = match expr {
+            Expr::FunctionCall { name, .. } if is_coalesce(name.0) => operands(expr),
+            Expr::Case { when_then_pairs, else_expr, .. } => {
+                when_then_pairs.iter().map(|(_, then)| then).chain(*else_expr).collect()
+            }
+            _ => return Ok(vec![self.evaluate(expr, scope, part)?]),
+        };
+        branches.into_iter().map(|one| self.evaluate(one, scope, part)).collect()
+    }
+
     /// Makes `part` depend on the subqueries of `expr`. `is_condition` says that NULL and false mean the same there.
     pub(super) fn visit(
         &mut self,

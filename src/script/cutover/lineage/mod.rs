@@ -6,6 +6,7 @@
 
 mod catalog;
 mod conflicts;
+mod foreign_keys;
 mod join;
 mod part;
 mod reactions;
@@ -143,6 +144,7 @@ pub(crate) fn trace(
         functions: scratch.all("list functions", sql, [], |row| row.try_into())?,
         arena: &arena,
         live,
+        later: steps,
         scratch,
         sizes,
         sources: Vec::new(),
@@ -159,6 +161,7 @@ pub(crate) fn trace(
         unresolved: 0,
     };
     for at in 0..steps.len() {
+        tracer.later = &steps[at + 1..];
         tracer.step(steps, at, functions)?;
     }
     tracer.link_deferred_parents(steps)?;
@@ -169,6 +172,8 @@ pub(crate) fn trace(
 struct Tracer<'a> {
     arena: &'a Bump,
     live: &'a Connection,
+    /// The steps after the one that is being traced.
+    later: &'a [Step],
     scratch: Connection,
     sizes: &'a mut Sizes,
     /// Name, number of arguments, whether it is an aggregate, and whether it is deterministic.

@@ -1,4 +1,4 @@
-//! Triggers and foreign keys: what they check of the rows that a statement writes, and what they write in turn.
+//! What triggers check of the rows that a statement writes, and what they and foreign keys write in turn.
 //!
 //! Here a written row is a [`Part`] with the old values of its table's columns and then the new ones.
 
@@ -6,17 +6,14 @@ use rusqlite::config::DbConfig;
 use sqlite3_parser::ast::{Expr, Stmt, TriggerCmd, TriggerEvent, TriggerTime};
 
 use super::catalog::{Kind, Shape};
+use super::foreign_keys::Reference;
 use super::join::{Item, Join};
-use super::part::{Link, Opaque, Part, Reach};
+use super::part::{Opaque, Part};
 use super::scope::{ROWID, unquoted};
 use super::select::Relation;
-use super::value::Value;
-use super::write::Chosen;
 use super::{Search, Tracer, Use};
-use crate::db::foreign_keys::{Action, ForeignKey};
-use crate::db::{DbError, Sql};
+use crate::db::Sql;
 use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::Step;
 
 pub(super) enum Event {
     Insert,
@@ -25,7 +22,7 @@ pub(super) enum Event {
 }
 
 impl Event {
-    fn sets_any(&self, columns: &[usize]) -> bool {
+    pub fn sets_any(&self, columns: &[usize]) -> bool {
         matches!(self, Self::Update(set) if set.iter().any(|column| columns.contains(column)))
     }
 }
@@ -37,36 +34,6 @@ struct Trigger<'a> {
     is_before: bool,
     when: Option<&'a Expr<'a>>,
     commands: &'a [TriggerCmd<'a>],
-}
-
-/// A foreign key, with the table at its other end.
-struct Reference {
-    key: ForeignKey,
-    object: usize,
-    shape: Shape,
-    /// The columns of the key in this table, and in the other one.
-    own: Vec<usize>,
-    other: Vec<usize>,
-}
-
-impl Reference {
-    fn action(&self, event: &Event) -> Action {
-        if let Event::Delete = event { self.key.on_delete } else { self.key.on_update }
-    }
-}
-
-/// The link from `values` to the rows of `other` that have them in `columns`, by the collations of the parent's key.
-fn by_key(
-    values: &[&Value],
-    other: &Part,
-    columns: &[usize],
-    (parent, key): (&Shape, &[usize]),
-) -> Link {
-    let mut link = Link::default();
-    for ((value, column), key) in values.iter().zip(columns).zip(key) {
-        link.require(value, &other.values[*column], &parent.columns[*key].collation, false);
-    }
-    link
 }
 
 /// Written rows as a trigger names them.
@@ -181,37 +148,6 @@ impl<'a> Tracer<'a> {
         Ok(true)
     }
 
-    /// The foreign keys by which `object` refers to its parents, or its children refer to it.
-    fn references(
-        &mut self,
-        object: usize,
-        shape: &Shape,
-        to_parents: bool,
-    ) -> Result<Vec<Reference>, Opaque> {
-        let mut all = Vec::new();
-        for key in self.foreign_keys()? {
-            let (this, that) =
-                if to_parents { (&key.child, &key.parent) } else { (&key.parent, &key.child) };
-            if !this.eq_ignore_ascii_case(&self.objects[object].name) {
-                continue;
-            }
-            let (other, other_shape) = self.table(that)?;
-            let pairs = key
-                .columns
-                .iter()
-                .map(|(child, parent)| if to_parents { (child, parent) } else { (parent, child) });
-            let pairs =
-                pairs.map(|(own, other)| shape.position(own).zip(other_shape.position(other)));
-            let (own, columns) = pairs
-                .collect::<Option<Vec<_>>>()
-                .ok_or(Opaque("a foreign key names an unknown column"))?
-                .into_iter()
-                .unzip();
-            all.push(Reference { key, object: other, shape: other_shape, own, other: columns });
-        }
-        Ok(all)
-    }
-
     /// Whether deleting rows, or setting `columns`, does anything besides.
     pub(super) fn has_reactions(
         &mut self,
@@ -273,126 +209,7 @@ impl<'a> Tracer<'a> {
             }
             self.statement.firing.pop();
         }
-        for parent in self.references(object, shape, true)? {
-            let is_checked = matches!(event, Event::Insert) && parent.object != object
-                || event.sets_any(&parent.own);
-            if is_checked && self.statement.firing.last().is_none_or(|name| !name.is_empty()) {
-                self.link_parents(&parent, rows, shape.columns.len(), parent.object == object)?;
-            }
-        }
-        if !matches!(event, Event::Delete) || self.may_violate(object, shape)? {
-            self.link_former_parents(object, shape, event, rows)?;
-        }
-        for child in self.references(object, shape, false)? {
-            if (matches!(event, Event::Delete) || event.sets_any(&child.own))
-                && child.action(event) == Action::Check
-            {
-                let children = self.read(child.object, &child.shape).parts;
-                for row in rows.iter_mut() {
-                    for other in &children {
-                        let old: Vec<&Value> =
-                            child.own.iter().map(|at| &row.values[*at]).collect();
-                        let link = by_key(&old, other, &child.other, (shape, &child.own));
-                        row.graft(&self.sources, other, &link)?;
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes rows that are removed, or get another parent, depend on the parent that they had. `SQLite` only counts
-    /// violations, and takes a row whose parent is missing from a slice for one that is being repaired.
-    pub(super) fn link_former_parents(
-        &mut self,
-        object: usize,
-        shape: &Shape,
-        event: &Event,
-        rows: &mut [Part],
-    ) -> Result<(), Opaque> {
-        for parent in self.references(object, shape, true)? {
-            if matches!(event, Event::Delete) || event.sets_any(&parent.own) {
-                self.link_parents(&parent, rows, 0, parent.object == object)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Whether the statement can violate a foreign key while it deletes rows of `object`.
-    fn may_violate(&mut self, object: usize, shape: &Shape) -> Result<bool, Opaque> {
-        Ok(self.statement.any_defers_keys
-            || self.statement.will_write.len() > 1
-            || !self.references(object, shape, false)?.is_empty())
-    }
-
-    /// Makes `rows`, whose values begin at number `first`, depend on their parents.
-    fn link_parents(
-        &mut self,
-        parent: &Reference,
-        rows: &mut [Part],
-        first: usize,
-        is_own_table: bool,
-    ) -> Result<(), Opaque> {
-        let size = self.statement.rows.size;
-        let parents = self.read(parent.object, &parent.shape).parts;
-        self.statement.rows.size = size;
-        let is_unwritten = self.objects[parent.object].uses.is_empty();
-        for row in rows {
-            for other in &parents {
-                let values: Vec<&Value> =
-                    parent.own.iter().map(|at| &row.values[first + at]).collect();
-                if values.iter().any(|value| value.is_null()) {
-                    continue;
-                }
-                let mut link =
-                    by_key(&values, other, &parent.other, (&parent.shape, &parent.other));
-                if is_own_table && link.has_keys() && row.root() == other.root() {
-                    link.reach = Reach::Ancestors;
-                } else if is_unwritten {
-                    link.reach = Reach::Existence;
-                }
-                row.graft(&self.sources, other, &link)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Makes the rows of a table that refers to itself depend on their parents, which the same statement may insert.
-    pub(super) fn link_own_parents(&mut self, object: usize, shape: &Shape) -> Result<(), Opaque> {
-        for parent in
-            self.references(object, shape, true)?.iter().filter(|parent| parent.object == object)
-        {
-            let mut parts = self.objects[object].parts.clone();
-            self.link_parents(parent, &mut parts, 0, true)?;
-            self.objects[object].parts = parts;
-        }
-        Ok(())
-    }
-
-    /// A deferred foreign key is checked against the parents as the whole file leaves them.
-    pub(super) fn link_deferred_parents(&mut self, steps: &[Step]) -> Result<(), DbError> {
-        if !steps.iter().any(|step| step.prefers_one_transaction) {
-            return Ok(());
-        }
-        self.statement.checks_keys = true;
-        for object in 0..self.objects.len() {
-            let one = &self.objects[object];
-            let Some(shape) = one.shape.clone().filter(|_| one.lasts() && !one.uses.is_empty())
-            else {
-                continue;
-            };
-            let mut parts = one.parts.clone();
-            self.used.clear();
-            let linked = self.references(object, &shape, true).and_then(|parents| {
-                let mut others = parents.iter().filter(|parent| parent.object != object);
-                others.try_for_each(|parent| self.link_parents(parent, &mut parts, 0, false))
-            });
-            // Without these links a slice may fail, and is then computed with all rows.
-            if linked.is_ok() {
-                self.store(object, &shape, parts);
-            }
-        }
-        self.failure.take().map_or(Ok(()), Err)
+        self.guard_keys(object, shape, event, rows)
     }
 
     /// Traces what triggers and foreign key actions write for `rows`.
@@ -403,16 +220,7 @@ impl<'a> Tracer<'a> {
         event: &Event,
         rows: &[Part],
     ) -> Result<(), Opaque> {
-        for child in self.references(object, shape, false)? {
-            if (matches!(event, Event::Delete) || event.sets_any(&child.own))
-                && child.action(event) != Action::Check
-            {
-                if child.object == object {
-                    return Err(Opaque("a foreign key action writes the table itself"));
-                }
-                self.within(String::new(), |this| this.act(&child, shape, event, rows))?;
-            }
-        }
+        self.run_actions(object, shape, event, rows)?;
         let relation = fired(shape, rows);
         for trigger in self.triggers(object, shape, event)? {
             for command in trigger.commands {
@@ -468,46 +276,5 @@ impl<'a> Tracer<'a> {
             TriggerCmd::Delete { where_clause, .. } => self.delete(&target, where_clause.as_ref()),
             TriggerCmd::Select(_) => Ok(()),
         }
-    }
-
-    /// A foreign key action on the children of `rows`, which are rows of the table `parent`.
-    fn act(
-        &mut self,
-        child: &Reference,
-        parent: &Shape,
-        event: &Event,
-        rows: &[Part],
-    ) -> Result<(), Opaque> {
-        let width = child.shape.columns.len();
-        let mut before = self.read(child.object, &child.shape).parts;
-        for part in &mut before {
-            part.values.truncate(width);
-        }
-        let mut written = before.clone();
-        for part in &mut written {
-            for row in rows {
-                let values: Vec<&Value> = child.other.iter().map(|at| &part.values[*at]).collect();
-                let link = by_key(&values, row, &child.own, (parent, &child.own));
-                part.graft(&self.sources, row, &link)?;
-                self.shared.extend(&row.volatile);
-            }
-            part.is_exact = false;
-        }
-        if matches!(event, Event::Delete) && child.action(event) == Action::Cascade {
-            return self.remove_rows(child.object, &child.shape, &before, written, false);
-        }
-        for part in &mut written {
-            part.values.extend_from_within(..);
-            // The action keeps the key valid, so an unknown new value needs no parent of its own.
-            child.other.iter().for_each(|at| part.values[width + at] = Value::default());
-        }
-        let chosen: Vec<Chosen> = before.iter().map(|_| Chosen::Where(Value::default())).collect();
-        self.change_rows(
-            child.object,
-            &child.shape,
-            &before,
-            (child.other.clone(), &chosen),
-            written,
-        )
     }
 }

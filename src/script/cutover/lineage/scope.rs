@@ -127,7 +127,7 @@ impl Scope<'_> {
                 let collation =
                     collations.find(|one| inherits || matches!(one, Collation::Explicit(_)));
                 let collation = collation.cloned().unwrap_or_default();
-                Value { lineage: composed(expr, &operands), collation, is_assigned: false }
+                Value { lineage: composed(expr, &operands), collation, ..Value::default() }
             }
         }
     }

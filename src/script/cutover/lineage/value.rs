@@ -125,7 +125,13 @@ pub(crate) struct Value {
     pub collation: Collation,
     /// Whether `SQLite` has chosen it as a rowid, so that it depends on all other rows.
     pub is_assigned: bool,
+    /// For a column that an `UPDATE` has left without a lineage: it is NULL or equals one of these, if there are any.
+    /// Foreign keys follow them. No expression passes them on.
+    pub choices: Vec<Lineage>,
 }
+
+/// The most choices of a value.
+const CHOICES_MAX: usize = 6;
 
 impl Value {
     pub fn of(lineage: Lineage) -> Self {
@@ -157,7 +163,25 @@ impl Value {
     }
 
     pub fn without_lineage(&self) -> Self {
-        Self { lineage: None, ..self.clone() }
+        Self { lineage: None, choices: Vec::new(), ..self.clone() }
+    }
+
+    /// The values of which it is one: itself, unless it has choices.
+    pub fn alternatives(&self) -> Vec<Self> {
+        let chosen = |one: &Lineage| Self { lineage: Some(one.clone()), ..self.without_lineage() };
+        if self.choices.is_empty() {
+            vec![self.clone()]
+        } else {
+            self.choices.iter().map(chosen).collect()
+        }
+    }
+
+    /// The same, known to be NULL or one of `all`.
+    pub fn one_of(self, all: impl Iterator<Item = Self>) -> Self {
+        let impure = |one: Self| Some(Lineage { is_pure: false, ..one.lineage? });
+        let choices: Option<Vec<Lineage>> = all.filter(|one| !one.is_null()).map(impure).collect();
+        let choices = choices.filter(|all| self.lineage.is_none() && all.len() <= CHOICES_MAX);
+        Self { choices: choices.unwrap_or_default(), ..self }
     }
 
     /// The value, or NULL in its place.
@@ -181,7 +205,7 @@ impl Value {
                 && self.collation == collation,
             ..one
         });
-        Self { lineage, collation, is_assigned: false }
+        Self { lineage, collation, ..Self::default() }
     }
 
     /// The same with the node of its lineage replaced; without lineage where `node` gives none.
@@ -190,6 +214,6 @@ impl Value {
             None => Some(one.clone()),
             Some(old) => Some(Lineage { node: Some(node(old)?), ..one.clone() }),
         });
-        Self { lineage, ..self.clone() }
+        Self { lineage, ..self.without_lineage() }
     }
 }

@@ -218,10 +218,13 @@ impl<'a> Tracer<'a> {
             self.note_pinpoint(target, &join, &scope);
             let mut new = before.values[..shape.columns.len()].to_vec();
             for (column, expr) in &assigned {
-                new[*column] = expr
-                    .map(|expr| self.evaluate(expr, &scope, &mut part))
-                    .transpose()?
-                    .unwrap_or_default();
+                new[*column] = Value::default();
+                let Some(expr) = expr else { continue };
+                new[*column] = self.evaluate(expr, &scope, &mut part)?;
+                if matches!(expr, Expr::FunctionCall { .. } | Expr::Case { .. }) {
+                    let branches = self.branches(expr, &scope, &mut part)?;
+                    new[*column] = new[*column].clone().one_of(branches.into_iter());
+                }
             }
             for set in sets.iter().filter(|set| set.col_names.len() > 1) {
                 self.visit(&set.expr, &scope, &mut part, false)?;
@@ -276,11 +279,15 @@ impl<'a> Tracer<'a> {
                 ..before.clone()
             };
             for &at in &columns {
-                let new = updated.values[width + at].stored_in(&shape.columns[at]);
+                let (given, old) = (&updated.values[width + at], &before.values[at]);
+                let stored = |value: Value| value.stored_in(&shape.columns[at]);
+                let new =
+                    stored(given.clone()).one_of(given.alternatives().into_iter().map(stored));
                 part.values[at] = match chosen {
                     Chosen::All => new.clone(),
                     Chosen::Where(condition) => {
-                        either(condition.rooted(), &new, &before.values[at])
+                        let both = new.alternatives().into_iter().chain(old.alternatives());
+                        either(condition.rooted(), &new, old).one_of(both)
                     }
                 };
                 updated.values[width + at] = new;
