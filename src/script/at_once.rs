@@ -38,21 +38,31 @@ pub(crate) fn run(
     files: &mut dyn Iterator<Item = (&Migration, RunOptions)>,
     monitor: &dyn Monitor,
 ) -> Result<Vec<RunReport>> {
-    let (mut shared, mut reports) = (None, Vec::new());
+    let (mut shared, mut reports) = (None, Vec::<RunReport>::new());
+    let (meter, mut counted) = (WriteMeter::start(), 0);
+    let mut count_bytes = |report: &mut RunReport| {
+        let before = std::mem::replace(&mut counted, meter.bytes());
+        report.script.iter_mut().for_each(|script| script.bytes_written += counted - before);
+    };
     for (migration, options) in files.take_while(|(_, options)| fits(db, options)) {
         if shared.is_none() {
             shared = Shared::open(db).ok();
         }
         match shared.as_mut().map(|shared| shared.run(migration, &options, monitor)) {
-            Some(Ok(Some(report))) => reports.push(report),
+            Some(Ok(Some(mut report))) => {
+                count_bytes(&mut report);
+                reports.push(report);
+            }
             _ => break,
         }
     }
     // An interrupted statement leaves its rows there.
     capture::take_events();
     drop(shared);
-    if !reports.is_empty() {
+    if let Some(last) = reports.last_mut() {
         db::make_durable(db)?;
+        // The checkpoint that all files share counts for the last one.
+        count_bytes(last);
     }
     Ok(reports)
 }
@@ -103,7 +113,7 @@ impl Shared {
         options: &RunOptions,
         monitor: &dyn Monitor,
     ) -> Result<Option<RunReport>> {
-        let (began, id, meter) = (Instant::now(), migration.id.as_str(), WriteMeter::start());
+        let (began, id) = (Instant::now(), migration.id.as_str());
         let tx = Transaction::new_unchecked(&self.conn, TransactionBehavior::Immediate)
             .doing("begin a migration")?;
         let (conn, version): (&Connection, i64) = (&tx, tx.setting("schema_version")?);
@@ -130,12 +140,11 @@ impl Shared {
         let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
             return Ok(None);
         };
-        let mut report = complete(conn, (migration, options), &mut ledger)?;
+        let report = complete(conn, (migration, options), &mut ledger)?;
         self.schema_version = Some(conn.setting("schema_version")?);
         monitor.commit(false);
         tx.commit().doing("commit a migration")?;
         monitor.commit(true);
-        report.script.iter_mut().for_each(|script| script.bytes_written = meter.bytes());
         for warning in &application::warnings(migration, &steps) {
             monitor.warn(warning);
         }

@@ -48,6 +48,22 @@ fn the_result_of_each_engine_has_the_bytes_that_the_kernel_counts() {
 }
 
 #[test]
+fn the_files_of_a_small_folder_have_the_bytes_that_the_kernel_counts() {
+    let mut scene = Scene::new("PRAGMA journal_mode = WAL; CREATE TABLE t (n)", "");
+    scene.file.set_file_name("migrations");
+    std::fs::create_dir(&scene.file).unwrap();
+    for (name, text) in [("1.sql", "CREATE TABLE u (n)"), ("2.sql", "INSERT INTO u VALUES (1)")] {
+        std::fs::write(scene.file.join(name), text).unwrap();
+    }
+    let (code, json, log, kernel) = run(&scene, "");
+    let files = json["migrations"].as_array().expect(&log);
+    assert!(code == 0 && files.len() == 2 && json.to_string().contains("is small"), "{json}");
+    let bytes = [0, 1].map(|at| files[at]["bytes_written"].as_u64().expect("a number"));
+    let ours = bytes[0] + bytes[1];
+    assert!(!bytes.contains(&0) && ours <= kernel && kernel - ours < 8192, "{bytes:?} of {kernel}");
+}
+
+#[test]
 fn a_budget_stops_the_run_and_the_next_one_continues() {
     let scene = Scene::new(USERS, LOWER);
     let expected = scene.in_one_go().unwrap();
