@@ -19,7 +19,7 @@ use super::ledger::Ledger;
 use super::replicated;
 use super::runner::Runner;
 use super::undo::capture;
-use crate::db::{self, DbError, Table};
+use crate::db::{self, DbError};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::options::RunOptions;
@@ -164,18 +164,9 @@ pub(super) fn counters(
     steps: &[Step],
 ) -> Result<Vec<ChangeRow>, DbError> {
     let mut changes = Vec::new();
-    for (step, batched) in steps.iter().filter_map(|step| Some((step, step.batched()?))) {
-        let driver = batched.driver().and_then(|one| Table::read_to_index(conn, &one.name).ok());
-        let (table, verb) = match &step.rebuild {
-            Some(part) if part.copies => (&part.table, "rebuild"),
-            _ => (&batched.clauses.table, batched.verb.as_str()),
-        };
-        changes.push(ChangeRow {
-            rows_total: driver.map_or(Ok(0), |driver| driver.count_rows(conn))?,
-            filled: true,
-            phase: Phase::Following,
-            ..ChangeRow::for_statement(id, step.position, table, verb)
-        });
+    for step in steps {
+        let done = |change| ChangeRow { filled: true, phase: Phase::Following, ..change };
+        changes.extend(step.counters(conn, id)?.map(done));
     }
     Ok(changes)
 }

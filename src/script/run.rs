@@ -105,19 +105,7 @@ impl Runner<'_, '_> {
         let begun = begun + copying.sum::<usize>();
         let mut changes = Vec::new();
         for step in steps.iter().filter(|step| step.position >= begun) {
-            let (table, verb, driver) = match (step.batched(), &step.rebuild) {
-                (_, Some(part)) if part.copies => (&part.table, "rebuild", Some(&part.table)),
-                (Some(batched), _) => (
-                    &batched.clauses.table,
-                    batched.verb.as_str(),
-                    batched.driver().map(|driver| &driver.name),
-                ),
-                (None, _) => continue,
-            };
-            let driver = driver.and_then(|name| db::Table::read_to_index(conn, name).ok());
-            let rows_total = driver.map_or(Ok(0), |driver| driver.count_rows(conn))?;
-            let change = ChangeRow::for_statement(id, step.position, table, verb);
-            changes.push(ChangeRow { rows_total, ..change });
+            changes.extend(step.counters(conn, id)?);
         }
         let mut wanted = write_log::wanted(steps);
         if self.ledger.follows {

@@ -7,6 +7,9 @@
 use super::rehearse::{How, Step};
 use crate::migration::script::Ddl;
 
+/// What the counters of a statement that copies a whole table have as their verb.
+pub(crate) const REBUILD: &str = "rebuild";
+
 /// The most statements of a rebuild before its copy.
 const LEAD_MAX: usize = 200;
 

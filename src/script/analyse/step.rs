@@ -1,11 +1,16 @@
 //! A statement that `SQLite` has judged, with what it reads and writes and the ways in which it can run.
 
+use rusqlite::Connection;
+
 use super::query::Rows;
+use super::rebuild::{Part, REBUILD};
 use super::references::Dangling;
 use super::rehearse::{cut, split_creation};
 use super::{Batched, Reads, Refusal};
 use crate::db::effects::Effects;
 use crate::db::quote::ident;
+use crate::db::{DbError, Table};
+use crate::job::state::ChangeRow;
 use crate::migration::script::clauses::Body;
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Statement, Temporary, Upkeep};
@@ -31,7 +36,7 @@ pub(crate) struct Step {
     /// The foreign keys that still refer to the table that it drops when the file ends.
     pub dangling: Vec<Dangling>,
     /// Its part in a rebuild, if the file runs in place.
-    pub rebuild: Option<super::rebuild::Part>,
+    pub rebuild: Option<Part>,
     /// What the user should know before it runs.
     pub warnings: Vec<crate::derived::plan::Warning>,
 }
@@ -112,6 +117,25 @@ impl Step {
         let is_index = matches!(self.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
         let tokens = Tokens::new(&self.sql).ok().filter(|_| is_index)?;
         tokens.find(tokens.all(), "on").map(|on| tokens.name(on + 1))
+    }
+
+    /// The row of counters of a statement that runs in batches, with the rows that its table has now.
+    pub fn counters(&self, conn: &Connection, id: &str) -> Result<Option<ChangeRow>, DbError> {
+        let Some(batched) = self.batched() else { return Ok(None) };
+        let (table, verb, driver) = match &self.rebuild {
+            Some(part) if part.copies => (&part.table, REBUILD, Some(&part.table)),
+            _ => (
+                &batched.clauses.table,
+                batched.verb.as_str(),
+                batched.driver().map(|driver| &driver.name),
+            ),
+        };
+        let driver = driver.and_then(|name| Table::read_to_index(conn, name).ok());
+        let rows_total = driver.map_or(Ok(0), |driver| driver.count_rows(conn))?;
+        Ok(Some(ChangeRow {
+            rows_total,
+            ..ChangeRow::for_statement(id, self.position, table, verb)
+        }))
     }
 
     /// What it writes.

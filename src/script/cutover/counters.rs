@@ -9,7 +9,8 @@ use super::state::{Progress, State};
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::job::session::Committed;
-use crate::job::state::{self, ChangeKind, ChangeRow};
+use crate::job::state::{self, ChangeRow};
+use crate::script::analyse::rebuild::REBUILD;
 use crate::script::conflicts::left::LeftRow;
 use crate::script::ledger::Ledger;
 
@@ -74,19 +75,15 @@ impl Cutover<'_, '_, '_> {
                     .batched()
                     .map(|batched| batched.verb.as_str())
                     .filter(|verb| *verb != "insert" || !replaces);
-                let change = ChangeRow::new(
-                    0,
+                let change = ChangeRow::for_statement(
                     self.runner.job.id(),
                     step.position,
                     &copy.name,
-                    verb.unwrap_or("rebuild"),
+                    verb.unwrap_or(REBUILD),
                 );
                 let rows_total = state.copies.get(at).map_or(0, |progress| progress.rows_total);
                 if changes.iter().all(|(_, other)| other.position != step.position) {
-                    changes.push((
-                        at,
-                        ChangeRow { kind: ChangeKind::Statement, rows_total, ..change },
-                    ));
+                    changes.push((at, ChangeRow { rows_total, ..change }));
                 }
             }
         }

@@ -8,7 +8,7 @@ use super::shadow::Shadow;
 use super::undo::Fingerprints;
 use super::unique::{Suspects, Unique};
 use super::write_log::WriteLog;
-use crate::db::{self, DbError, Doing, Sql};
+use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
 
 /// What a cut-over has in the database.
@@ -74,13 +74,9 @@ impl<'p> Site<'p> {
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "create the copies";
-        let witness = format!(
-            "CREATE TABLE {0}witness (x); INSERT INTO {0}witness (rowid) VALUES (2)",
-            self.prefix
-        );
-        let mut tables =
-            self.logs.iter().map(WriteLog::create).chain([self.suspects.create(), witness]);
+        let mut tables = self.logs.iter().map(WriteLog::create).chain([self.suspects.create()]);
         tables.try_for_each(|sql| conn.execute_batch(&sql)).doing(what)?;
+        db::witness::create(conn, &format!("{}witness", self.prefix), false)?;
         self.shadows.iter().try_for_each(|shadow| shadow.create(conn))?;
         self.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))
     }
@@ -102,6 +98,6 @@ impl<'p> Site<'p> {
                 return Ok(false);
             }
         }
-        conn.has("look for a VACUUM", &format!("SELECT 1 FROM {witness} WHERE rowid = 2"), [])
+        Ok(!db::witness::was_renumbered(conn, &witness)?)
     }
 }
