@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
+use super::front::front_of;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, filled_in, output, units};
 use crate::api::engine;
@@ -57,11 +58,9 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
         Verdict::Inconclusive => Outcome::Failed,
     };
     let ending = Ending::new(&report.migration, outcome, report.reason.as_deref());
-    if migration.script().is_some() {
-        super::script::list_left(context, &report.migration)?;
-        return context.tell(&ending, &report, || super::script::verified(&report));
-    }
-    context.tell(&ending, &report, || render(&report))
+    let front = front_of(&migration);
+    front.list_left(context, &report.migration)?;
+    context.tell(&ending, &report, || front.verified(&report))
 }
 
 /// What `--against` names: the database file of another replica, or a digest that was printed there, in a
@@ -96,7 +95,7 @@ fn resolve(argument: &Path) -> Result<Against, Failure> {
     Ok(Against::Digest { name, digest: Box::new(report) })
 }
 
-fn render(report: &VerifyReport) -> String {
+pub(super) fn render(report: &VerifyReport) -> String {
     let count = units::count;
     let verdict = match (report.verdict, &report.comparison) {
         (Verdict::Equal, None) => "verified".to_owned(),

@@ -11,11 +11,13 @@ use serde_json::{Map, Value, json};
 
 use super::Failure;
 use super::args::Cli;
+use super::front::front_of;
 use super::part::Part;
 use crate::api::engine::{SqlOptions, check_options};
 use crate::api::inspect::doctor::shell::{dotfill, word};
 use crate::compat::Release;
 use crate::db::{self, Access, DbError};
+use crate::derived::pipeline::check::check_has_changes;
 use crate::function::Functions;
 use crate::job::error::RunError;
 use crate::job::options::RunOptions;
@@ -98,23 +100,14 @@ impl Context {
         let verb = self.cli.verb.split(' ').next().unwrap_or_default();
         let is_for_replicas =
             ["digest", "schema", "export", "advance", "ack", "fleet"].contains(&verb);
-        if migration.script().is_some() && is_for_replicas {
-            return Err(RunError::not_for_sql(migration.id.as_str()).into());
+        if is_for_replicas {
+            check_has_changes(&migration)?;
         }
-        let (is_given, problem, remedy) = if migration.script().is_some() {
-            let remedy = "leave the flag out; `PRAGMA integrity_check` checks every index";
-            (
-                self.flag("integrity"),
-                "--integrity is for TOML files, and this is a SQL file",
-                remedy,
-            )
-        } else {
-            let remedy = "leave the flag out; `dotfill verify` counts the rows that were kept";
-            let is_given = self.get::<PathBuf>("left").is_some();
-            (is_given, "--left is for SQL files, and this is a TOML file", remedy)
-        };
         // Among several files, a flag applies to those that have it.
-        if is_given && self.part.name.is_none() && !Release::Third.is_selected() {
+        if let Some((problem, remedy)) = front_of(&migration).foreign_flag(self)
+            && self.part.name.is_none()
+            && !Release::Third.is_selected()
+        {
             return Err(RunError::refused(migration.id.as_str(), problem, remedy).into());
         }
         Ok(migration)
@@ -122,22 +115,16 @@ impl Context {
 
     /// `options` for one migration. Among several files, the flags for SQL files apply to those alone.
     pub(super) fn narrowed(&self, migration: &Migration, options: RunOptions) -> RunOptions {
-        if migration.script().is_some() || self.part.name.is_none() {
-            return options;
-        }
-        RunOptions { sql: options.sql.for_toml_files(), ..options }
+        if self.part.name.is_none() { options } else { front_of(migration).narrow(options) }
     }
 
     /// Refuses flags for SQL files if none of several files is one.
     pub(super) fn check_flags_apply(&self) -> Result<(), RunError> {
-        let files = || self.part.sequence.iter().flat_map(|sequence| sequence.migrations());
-        match files().next() {
-            Some(first) if files().all(|one| one.script().is_none()) => {
-                let sql = SqlOptions { run_again: false, ..super::script::options(self) };
-                check_options(first, &RunOptions { sql, ..RunOptions::default() })
-            }
-            _ => Ok(()),
-        }
+        let Some(sequence) = &self.part.sequence else { return Ok(()) };
+        let sql = SqlOptions { run_again: false, ..super::script::options(self) };
+        let options = RunOptions { sql, ..RunOptions::default() };
+        let checks = sequence.migrations().map(|file| check_options(file, &options));
+        checks.reduce(|first, next| if next.is_ok() { next } else { first }).unwrap_or(Ok(()))
     }
 
     fn load_migration(&self) -> Result<Migration, Failure> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::front::front_of;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, modes, output, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
@@ -25,16 +26,9 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         let next = output::next(context.command("close"), "continues");
         return format!("{id}: not closed yet: {reason}\n{}", output::aligned(&next));
     }
-    let is_sql = migration.script().is_some();
+    let (first, what) = front_of(migration).closed(report, migration);
     let mut lines = vec![
-        if is_sql {
-            ("undo log", "deleted".to_owned())
-        } else {
-            (
-                super::run::unit(migration.changes.len()),
-                format!("{} verified", units::count(report.rows_verified)),
-            )
-        },
+        first,
         ("time", units::seconds(report.seconds)),
         ("final", "it can no longer be rolled back".to_owned()),
     ];
@@ -43,11 +37,6 @@ fn closed(report: &CloseReport, migration: &Migration, context: &Context) -> Str
         lines.push(("stays", format!("{names}: old writes are refused as before")));
     }
     let forget = context.command("forget");
-    let what = if is_sql {
-        "optional: removes its record, so that `run` would apply the file again"
-    } else {
-        "removes dotfill's tables; the values stay"
-    };
     lines.extend(output::next(forget, what));
     format!("{id}: closed\n{}", output::aligned(&lines))
 }
@@ -60,20 +49,22 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
     let (migration, options) = (context.migration()?, context.options()?);
     let report =
         context.with_progress(|show| engine::rollback(&context.db, &migration, &options, show));
-    if report.is_err() && migration.script().is_some() {
+    let front = front_of(&migration);
+    if report.is_err() {
         // The rows that have met an obstacle are on the list. The rollback's own error matters more than the list's.
-        let _ = super::script::list_left(context, migration.id.as_str());
+        let _ = front.list_left(context, migration.id.as_str());
     }
     let report = report?;
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
-    if migration.script().is_some() {
-        super::script::list_left(context, &report.migration)?;
-        return context.tell(&ending, &report, || super::script::rolled_back(&report, context));
-    }
-    context.tell(&ending, &report, || rolled_back(&report, &migration, context))
+    front.list_left(context, &report.migration)?;
+    context.tell(&ending, &report, || front.rolled_back(&report, &migration, context))
 }
 
-fn rolled_back(report: &RollbackReport, migration: &Migration, context: &Context) -> String {
+pub(super) fn rolled_back(
+    report: &RollbackReport,
+    migration: &Migration,
+    context: &Context,
+) -> String {
     let is_set = migration.has_sets();
     let what = if is_set { "cells emptied or adds deleted" } else { "cells emptied" };
     let mut lines = vec![

@@ -11,6 +11,7 @@ pub mod ensure;
 mod failure;
 mod files;
 mod fleet;
+mod front;
 mod functions;
 mod help;
 mod history;

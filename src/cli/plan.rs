@@ -3,6 +3,7 @@
 
 use serde_json::json;
 
+use super::front::front_of;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, output, units};
 use crate::api::engine;
@@ -16,6 +17,7 @@ use crate::derived::plan::{
 use crate::job::options::RunOptions;
 use crate::job::state::Strategy;
 use crate::job::triggers;
+use crate::migration::Migration;
 
 /// Columns of a terminal that the text fits into.
 const WIDTH: usize = 100;
@@ -24,24 +26,26 @@ const WIDTH: usize = 100;
 pub fn run(context: &Context) -> Result<Outcome, Failure> {
     let migration = context.migration()?;
     let run = context.narrowed(&migration, run_options(context, migration.id.as_str())?);
-    if migration.script().is_some() {
-        if context.get::<String>("deltas").is_some() {
-            return Err(engine::RunError::not_for_sql(migration.id.as_str()).into());
-        }
-        return super::script::plan(context, &migration, &run);
-    }
-    for warning in engine::check_runnable(&context.db, &migration, &run)? {
+    front_of(&migration).plan(context, &migration, &run)
+}
+
+/// Plans a TOML file.
+pub(super) fn plan_derived(
+    context: &Context,
+    migration: &Migration,
+    run: &RunOptions,
+) -> Result<Outcome, Failure> {
+    for warning in engine::check_runnable(&context.db, migration, run)? {
         log::warn!("{warning}");
     }
     let (replicas, exact) = (context.get("replicas").unwrap_or(1), context.flag("exact"));
     let options = PlanOptions { replicas, exact, ..PlanOptions::default() };
-    let mut plan = plan::plan(&context.db, &migration, &options)?;
+    let mut plan = plan::plan(&context.db, migration, &options)?;
     if run.user_triggers_skipped {
         plan.changes.iter_mut().for_each(|change| change.triggers.clear());
     }
-    context.tell(&Ending::done(&plan.migration), &plan, || {
-        render(&plan) + &online_indexes(&plan, &run)
-    })
+    context
+        .tell(&Ending::done(&plan.migration), &plan, || render(&plan) + &online_indexes(&plan, run))
 }
 
 /// What each new index costs online, and whether a run builds it that way.

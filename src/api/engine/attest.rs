@@ -81,10 +81,7 @@ pub fn attest(
             (proof, phase)
         }
         (_, Phase::Failed) => return Err(crate::api::engine::derived::revert::failed(&conn, id)?),
-        (_, phase) if migration.script().is_some() => {
-            return Err(crate::script::not_finished(&conn, id, phase)?);
-        }
-        (_, phase) => return Err(RunError::not_verified(id, phase)),
+        (_, phase) => return Err(engine_of(migration).not_finished(&conn, id, phase)?),
     };
     let pending = (rows_waiting(&conn, id)?, crate::replica::epoch::undecided(&conn, id)?);
     if holds && !crate::compat::options::given().recheck {

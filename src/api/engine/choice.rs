@@ -10,12 +10,12 @@ use super::{CloseReport, RollbackReport, VerifyReport};
 use crate::derived::plan::{Plan, PlanOptions};
 use crate::job::Unclaimed;
 use crate::job::claim::Claiming;
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
 use crate::job::progress::LookOptions;
 use crate::job::report::RunReport;
-use crate::job::state::MigrationRow;
+use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
 
 /// The arguments of a command.
@@ -56,6 +56,11 @@ pub(super) trait Engine {
         findings: &mut Findings,
     ) -> Result<Option<RunReport>>;
 
+    /// Completes a run on a small, idle database in one transaction, if the engine can do that for a single migration.
+    fn run_at_once(&self, _: Call<'_>) -> Result<Option<RunReport>> {
+        Ok(None)
+    }
+
     /// Claims the lease, and runs the migration until it is verified.
     fn run<'a>(
         &self,
@@ -70,9 +75,19 @@ pub(super) trait Engine {
         Ok(())
     }
 
+    /// Whether `run` starts a migration again that was rolled back.
+    fn runs_again_after_rollback(&self) -> bool {
+        true
+    }
+
     /// Whether a migration that was rolled back still has values that its next run must not discard.
     fn keeps_values_after_rollback(&self, _: &Connection, _: &str) -> Result<bool> {
         Ok(false)
+    }
+
+    /// The refusal of a command that needs a finished migration.
+    fn not_finished(&self, _: &Connection, id: &str, phase: Phase) -> Result<RunError> {
+        Ok(RunError::not_verified(id, phase))
     }
 
     /// Verifies a finished migration again. Writes nothing.
@@ -123,6 +138,16 @@ pub(crate) fn check_runnable(
     engine_of(migration).check(db, migration, options)
 }
 
+/// Runs a migration in one transaction; `None` if it needs a job, with nothing written.
+pub(crate) fn run_at_once(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<Option<RunReport>> {
+    engine_of(migration).run_at_once(Call { db, migration, options, monitor })
+}
+
 /// Estimates what a run with `options` will cost. Writes nothing.
 pub(crate) fn plan(
     db: &Path,
@@ -139,7 +164,7 @@ pub(crate) fn plan(
 /// Of a SQL file, checks the record of its verification, and counts the rows that have changed since.
 ///
 /// # Errors
-/// [`super::RunError::Refused`] if the migration is not finished; [`super::RunError::Interrupted`]; otherwise if rows
+/// [`RunError::Refused`] if the migration is not finished; [`RunError::Interrupted`]; otherwise if rows
 /// cannot be read.
 pub fn verify(
     db: &Path,

@@ -28,10 +28,11 @@ pub use crate::replica::replicas::export::{Destination, ExportOptions, ExportRep
 pub use crate::replica::replicas::snapshot::Counts as SnapshotCounts;
 pub use crate::replica::replicas::snapshot::{SnapshotReport, SnapshotTo, snapshot};
 pub use attest::{Attested, attest};
+pub(crate) use choice::run_at_once;
 pub use choice::verify;
 pub(crate) use choice::{check_options, check_runnable, plan};
 pub use close::{CloseReport, close};
-pub(crate) use derived::at_once::{may_run_at_once, run as run_at_once};
+pub(crate) use derived::at_once::may_run_at_once;
 pub use derived::revert::failure;
 pub use derived::run::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};

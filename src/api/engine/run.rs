@@ -8,7 +8,6 @@ use rusqlite::Connection;
 use super::attach::{Ended, Waiting, looking, stopped, told};
 use super::attest;
 use super::choice::{Call, Findings, engine_of};
-use crate::compat::Release;
 use crate::db::{self, Access, DbError};
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop};
@@ -123,7 +122,7 @@ pub(super) fn begin_again_after_rollback(
     if Phase::of(&conn, id)? != Some(Phase::RolledBack) {
         return Ok(options);
     }
-    if Release::Second.is_selected() && migration.script().is_none() {
+    if !engine_of(migration).runs_again_after_rollback() {
         return Err(rolled_back(id));
     }
     options.user_triggers_skipped = triggers::are_skipped(&conn, id, &options)?;

@@ -98,6 +98,10 @@ impl Engine for ScriptEngine {
         Ok(script::has_kept_records(conn, id)?)
     }
 
+    fn not_finished(&self, conn: &Connection, id: &str, phase: Phase) -> Result<RunError> {
+        Ok(script::not_finished(conn, id, phase)?)
+    }
+
     fn verify(&self, call: Call<'_, LookOptions>) -> Result<VerifyReport> {
         let Call { db, migration, options, .. } = call;
         let began = Instant::now();

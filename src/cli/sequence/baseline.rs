@@ -25,15 +25,15 @@ pub(super) fn run(
     let (mut rows, mut files, mut ids) = (Vec::new(), Vec::new(), Vec::new());
     for at in (0..count).filter(|at| !survey.is_foreign(*at)) {
         let id = sequence.ids[at].as_str();
-        match (sequence.entry(at), &sequence.items[at].migration) {
+        match (sequence.entry(at), survey.new_script(sequence, at)) {
             _ if !survey.is_unknown(at) && !survey.is_verified(at) => {
                 return Err(Failure::refused(format!(
                     "migration {id} has begun and is not finished; run it or roll it back first"
                 )));
             }
             (Some(entry), _) => rows.push(&entry.row),
-            (None, Ok(file)) if file.script().is_some() && survey.is_new(at) => files.push(file),
-            (None, _) => continue,
+            (None, Some(file)) => files.push(file),
+            (None, None) => continue,
         }
         ids.extend(survey.is_new(at).then_some(id));
     }

@@ -93,8 +93,7 @@ fn run_at_once(
         return Ok(HashMap::new());
     }
     let mut files = (first..sequence.items.len()).map_while(|at| {
-        let file = sequence.items[at].migration.as_ref().ok();
-        let file = file.filter(|file| file.script().is_some() && survey.is_new(at))?;
+        let file = survey.new_script(sequence, at)?;
         let options = Step::new(sequence, survey, at, context).context.options().ok()?;
         Some((file, RunOptions { close: context.flag("close"), ..options }))
     });
@@ -123,10 +122,7 @@ fn previews(
     survey: &Survey,
     context: &Context,
 ) -> Result<HashMap<usize, Result<ScriptPlan, Failure>>, Failure> {
-    let new_script = |at: usize| {
-        let file = sequence.items[at].migration.as_ref().ok();
-        Some((at, file.filter(|file| file.script().is_some() && survey.is_new(at))?))
-    };
+    let new_script = |at: usize| Some((at, survey.new_script(sequence, at)?));
     let unfinished =
         (0..sequence.items.len()).filter(|at| !survey.is_verified(*at) && !survey.is_foreign(*at));
     let (positions, files): (Vec<usize>, Vec<&Migration>) =

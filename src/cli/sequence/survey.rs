@@ -75,6 +75,12 @@ impl Survey {
         self.is_unknown(at) && !self.is_foreign(at)
     }
 
+    /// The migration at this position, if it is a SQL file that nobody has begun.
+    pub fn new_script<'s>(&self, sequence: &'s Sequence, at: usize) -> Option<&'s Migration> {
+        let file = sequence.items[at].migration.as_ref().ok();
+        file.filter(|file| file.script().is_some() && self.is_new(at))
+    }
+
     /// Refuses a history that the tool has marked as failed, or that is not the tool's.
     pub fn check_history(&self) -> Result<(), Failure> {
         self.problem.as_ref().map_or(Ok(()), |problem| Err(Failure::refused(problem)))

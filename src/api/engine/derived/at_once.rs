@@ -124,10 +124,6 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
         || window.is_some()
         || stage_percent.is_some()
         || options.sql.bytes_written_max.is_some();
-    // A command over many databases tries every migration here, and a SQL file would pass for one without changes.
-    if migration.script().is_some() {
-        return false;
-    }
     let is_small = std::fs::metadata(db).is_ok_and(|meta| may_run_at_once(meta.len()));
     is_small
         && !is_limited

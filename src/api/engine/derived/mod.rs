@@ -46,7 +46,15 @@ impl Engine for DerivedEngine {
 
     fn run_without_lease(&self, call: Call<'_>, _: &mut Findings) -> Result<Option<RunReport>> {
         preflight::accept_correction(call.db, call.migration, call.options)?;
+        self.run_at_once(call)
+    }
+
+    fn run_at_once(&self, call: Call<'_>) -> Result<Option<RunReport>> {
         at_once::run(call.db, call.migration, call.options, call.monitor)
+    }
+
+    fn runs_again_after_rollback(&self) -> bool {
+        !crate::compat::Release::Second.is_selected()
     }
 
     fn run<'a>(
