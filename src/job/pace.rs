@@ -202,6 +202,11 @@ impl<'a> Pace<'a> {
         self.stop.get_or_insert(why);
     }
 
+    /// Whether `--stage` asks for less than the whole job.
+    pub(crate) fn is_staged(&self) -> bool {
+        self.tuning.stage_percent.is_some_and(|percent| percent < 100.0)
+    }
+
     /// Ends the job after this batch if as many rows are done as `--stage` asks for.
     #[expect(clippy::cast_precision_loss, reason = "a percentage")]
     pub(crate) fn end_after_stage(&mut self, done: u64, total: u64) {

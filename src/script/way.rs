@@ -252,7 +252,7 @@ pub(super) fn run_at_one_moment(
     choice: Choice,
 ) -> Result<()> {
     let options = runner.job.options;
-    let is_staged = runner.job.pace.tuning().stage_percent.is_some_and(|percent| percent < 100.0);
+    let is_staged = runner.job.pace.is_staged();
     let Some(mut survey) = choice.survey else {
         if is_staged {
             return Err(RunError::Stopped(Stop::Stage(

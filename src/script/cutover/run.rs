@@ -283,7 +283,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     pub fn is_staged(&self) -> bool {
-        self.runner.job.pace.tuning().stage_percent.is_some_and(|percent| percent < 100.0)
+        self.runner.job.pace.is_staged()
     }
 
     /// Waits for the next of `results`, and hears the operator meanwhile.
