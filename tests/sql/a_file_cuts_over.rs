@@ -308,6 +308,8 @@ fn these_kinds_of_statement_catch_up_row_by_row() {
         "DELETE FROM p WHERE (uid, id) NOT IN (SELECT uid, min(id) FROM p GROUP BY uid)",
         "UPDATE p SET uid = coalesce((SELECT min(b.id) FROM u AS a JOIN u AS b USING (n) WHERE a.id = uid), uid) WHERE tags;
          DELETE FROM u WHERE n > 0 AND id NOT IN (SELECT min(id) FROM u GROUP BY n)",
+        "CREATE TABLE k (id INTEGER PRIMARY KEY, s TEXT UNIQUE); INSERT INTO k SELECT id, 'A' || id FROM u;
+         UPDATE OR IGNORE k SET s = lower(s)",
         "CREATE TABLE k AS SELECT id FROM u WHERE id % 3 = 0; DELETE FROM p WHERE uid IN k",
         "CREATE TABLE k (id INT, n); CREATE UNIQUE INDEX i ON k (id / 2) WHERE n = 0; INSERT OR IGNORE INTO k SELECT * FROM u",
         "CREATE TABLE k AS WITH RECURSIVE r (id, n) AS (SELECT id, 2 FROM u UNION ALL SELECT id, n - 1 FROM r WHERE n) SELECT * FROM r",

@@ -38,7 +38,7 @@ const INSTEAD: &str = "CREATE VIEW pairs AS SELECT id, w, v FROM b JOIN a ON k =
     CREATE TRIGGER pair_in INSTEAD OF INSERT ON pairs BEGIN INSERT INTO log VALUES (NEW.id, NEW.v); END;";
 
 /// `@` is a definition of `a`, and `#` a number that no other statement of the file has.
-const STATEMENTS: [&str; 43] = [
+const STATEMENTS: [&str; 45] = [
     "UPDATE a SET v = v * 2 WHERE g < 20",
     "UPDATE a SET s = lower(s)",
     "UPDATE a SET g = (SELECT count(*) FROM b WHERE b.a = a.k)",
@@ -79,6 +79,8 @@ const STATEMENTS: [&str; 43] = [
     "CREATE TABLE n# (k INT, s TEXT); CREATE UNIQUE INDEX u# ON n# (lower(s)); INSERT OR IGNORE INTO n# SELECT k, s FROM a ORDER BY k",
     "CREATE TABLE n# (k INT, g INT, v INT); CREATE UNIQUE INDEX u# ON n# (g) WHERE v > 3; REPLACE INTO n# SELECT k, g, v FROM a ORDER BY k",
     "CREATE TABLE n# AS WITH RECURSIVE r (g, i) AS (SELECT g, v FROM a UNION SELECT g, i - 3 FROM r WHERE i > 3) SELECT * FROM r",
+    "CREATE TABLE n# (k INTEGER PRIMARY KEY, s TEXT UNIQUE); INSERT OR IGNORE INTO n# SELECT k, s FROM a ORDER BY k; UPDATE OR REPLACE n# SET s = lower(s) WHERE k % 3",
+    "CREATE TABLE n# (k INTEGER PRIMARY KEY, s TEXT UNIQUE); INSERT OR IGNORE INTO n# SELECT k, s FROM a ORDER BY k; UPDATE OR IGNORE n# SET s = upper(trim(s))",
     "UPDATE pairs SET w = w + v WHERE v > 2",
     "DELETE FROM pairs WHERE v = 4",
     "INSERT INTO pairs (id, v) SELECT k, g FROM a",

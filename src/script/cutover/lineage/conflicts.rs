@@ -1,17 +1,85 @@
-//! The conflict clause of an `INSERT`, by which rows with the same unique key depend on one another.
+//! Conflict clauses, by which rows with the same unique key depend on one another.
 
 use sqlite3_parser::ast::{Expr, ResolveType, Stmt, Upsert, UpsertDo};
 
 use super::catalog::Shape;
 use super::part::{Opaque, Part, group};
 use super::reactions::Event;
-use super::scope::{Binding, Scope, unquoted};
+use super::scope::{Binding, SAFE_TEXT, Scope, unquoted};
 use super::value::{Collation, Value};
 use super::write::Target;
 use super::{Anchor, Tracer};
-use crate::db::{self, Sql};
+use crate::db::{self, Affinity, Sql};
+
+/// The values of a unique key in `row`, with the key's collations.
+fn key_of(key: &[(usize, String)], row: &[Value]) -> Vec<Value> {
+    let value = |(at, name): &(usize, String)| Value {
+        collation: Collation::Explicit(name.clone()),
+        ..row[*at].clone()
+    };
+    key.iter().map(value).collect()
+}
+
+/// Whether `expr` only trims column number `at`, or changes its case. Applied again, it changes nothing.
+fn normalises(expr: &Expr<'_>, shape: &Shape, at: usize) -> bool {
+    match expr {
+        Expr::FunctionCall { name, args: Some([inner]), filter_over: None, .. } => {
+            let is_named = |one: &str| one.eq_ignore_ascii_case(name.0);
+            SAFE_TEXT.split(' ').any(is_named) && normalises(inner, shape, at)
+        }
+        Expr::Id(id) => shape.position(&unquoted(id.0)) == Some(at),
+        Expr::Name(name) => shape.position(&unquoted(name.0)) == Some(at),
+        _ => false,
+    }
+}
 
 impl<'a> Tracer<'a> {
+    /// Makes the `updated` rows depend on those whose unique key they may take. In general that has no end, but a row can
+    /// only take a normalised key from one that normalises to the same.
+    pub(super) fn resolve_updates(
+        &mut self,
+        target: &Target<'_>,
+        assigned: &[(usize, Option<&'a Expr<'a>>)],
+        before: &mut [Part],
+        updated: &mut [Part],
+    ) -> Result<(), Opaque> {
+        let (shape, width) = (&target.shape, target.shape.columns.len());
+        let is_generated = |at: usize| shape.columns[at].is_generated;
+        let is_set = |at: usize| is_generated(at) || assigned.iter().any(|(set, _)| *set == at);
+        let keys = shape.unique_keys.iter();
+        let keys: Vec<_> = keys
+            .filter(|key| key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| is_set(*at))))
+            .collect();
+        let is_normalised = |(at, _): &(usize, String)| {
+            let column = &shape.columns[*at];
+            let mut sets = assigned.iter().filter(|(set, _)| set == at);
+            let is_text = column.affinity == Affinity::Text;
+            !column.is_generated
+                && !(column.is_not_null && column.default.is_some() && is_set(*at))
+                && sets.all(|(_, expr)| {
+                    is_text && expr.is_some_and(|expr| normalises(expr, shape, *at))
+                })
+        };
+        let is_deleting = target.conflict != Some(ResolveType::Ignore);
+        let key = match keys[..] {
+            [] => return Ok(()),
+            [Some(key)] if key.iter().all(is_normalised) && target.fired.is_none() => key,
+            _ => return Err(Opaque("it updates a unique key with a conflict clause")),
+        };
+        let columns: Vec<usize> = assigned.iter().map(|(at, _)| *at).collect();
+        if self.has_reactions(target.object, shape, is_deleting, &columns)? {
+            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
+        }
+        // Rows that the condition leaves out have keys too.
+        for (before, updated) in before.iter_mut().zip(&mut *updated) {
+            updated.filter.clone_from(&before.filter);
+            before.is_exact &= !is_deleting;
+        }
+        self.objects[target.object].changes_rows |= is_deleting;
+        let new_key = |part: &Part| key_of(key, &part.values[width..]);
+        self.link_equal(updated, &new_key).map(drop)
+    }
+
     /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end.
     pub(super) fn resolve_conflicts(
         &mut self,
@@ -36,13 +104,7 @@ impl<'a> Tracer<'a> {
             if key.iter().any(|(at, _)| updated.contains(at)) {
                 return Err(Opaque("its conflict clause updates a unique key"));
             }
-            linking += usize::from(self.link_equal(parts, &|part| {
-                let value = |(at, name): &(usize, String)| Value {
-                    collation: Collation::Explicit(name.clone()),
-                    ..part.values[*at].clone()
-                };
-                key.iter().map(value).collect()
-            })?);
+            linking += usize::from(self.link_equal(parts, &|part| key_of(key, &part.values))?);
         }
         for terms in self.computed_keys(target)? {
             if !updated.is_empty() {

@@ -200,15 +200,6 @@ impl<'a> Tracer<'a> {
             }
         }
         let columns: Vec<usize> = assigned.iter().map(|(column, _)| *column).collect();
-        let is_unique = |column: &usize| {
-            shape
-                .unique_keys
-                .iter()
-                .any(|key| key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| at == column)))
-        };
-        if target.resolves_conflicts() && columns.iter().any(is_unique) {
-            return Err(Opaque("it updates a unique key with a conflict clause"));
-        }
         let join = self.target_join(target, from, condition)?;
         let outer = self.statement.setting.replace((target.object, columns.clone()));
         let (mut updated, mut conditions) = (Vec::new(), Vec::new());
@@ -239,13 +230,11 @@ impl<'a> Tracer<'a> {
             updated.push(part);
         }
         self.statement.setting = outer;
-        self.change_rows(
-            target.object,
-            shape,
-            &join.items[0].relation.parts,
-            (columns, &conditions),
-            updated,
-        )
+        let mut before = join.items[0].relation.parts.clone();
+        if target.resolves_conflicts() {
+            self.resolve_updates(target, &assigned, &mut before, &mut updated)?;
+        }
+        self.change_rows(target.object, shape, &before, (columns, &conditions), updated)
     }
 
     /// Sets `columns` in an object whose parts are `before`. Each of `updated` has the old values and then the new ones.
