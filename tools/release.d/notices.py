@@ -8,9 +8,11 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-from toolchain import host, output_of
+from toolchain import ZIG_FOLDER, host, output_of
 
 LICENSE_FILE = re.compile(r"(licen[cs]e|unlicense|copying|copyright|notice)(?!.*\.(rs|py|toml|sh|c|h)$)", re.IGNORECASE)
+#: What Zig links statically in place of libgcc_s, and where its package has the licences.
+ZIG_RUNTIME = {"The compiler runtime of Zig": "LICENSE", "libunwind of LLVM": "lib/libunwind/LICENSE.TXT"}
 INTRODUCTION = """\
 The dotfill binary includes the libraries below, and the standard library of Rust. It also includes SQLite and the IANA
 time zone database, which are in the public domain. Where a library offers several licences, all its texts are given.
@@ -44,6 +46,12 @@ def standard_library() -> str:
     return "Copyright The Rust Project Developers. Licensed under MIT OR Apache-2.0; see LICENSE-APACHE."
 
 
+def zig_runtime() -> dict[str, str]:
+    """The licences by library; none if this checkout has never built with Zig."""
+    packages = ZIG_FOLDER.glob("lib/*/site-packages/ziglang")
+    return {name: (zig / path).read_text("utf-8").strip() for zig in packages for name, path in ZIG_RUNTIME.items()}
+
+
 def collect() -> str:
     """Each library with its licence, then each distinct text once."""
     users: dict[str, list[str]] = defaultdict(list)
@@ -56,5 +64,7 @@ def collect() -> str:
         for text in dict.fromkeys(texts):
             users[text].append(name)
     users[standard_library()].append("The standard library of Rust")
+    for name, text in zig_runtime().items():
+        users[text].append(f"{name}, if Zig has linked the binary")
     sections = (f"{'=' * 100}\n{', '.join(names)}\n{'=' * 100}\n\n{text}\n" for text, names in users.items())
     return "\n".join([INTRODUCTION, *lines, "", *sections])

@@ -10,6 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent.parent
 #: glibc 2.28 is that of Debian 10, RHEL 8 and manylinux_2_28.
 GLIBC_MINOR = 28
+ZIG_FOLDER = ROOT / "target/zig"
 ZIG_PACKAGES = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"]
 
 
@@ -30,7 +31,7 @@ def newest_glibc(binary: bytes) -> int | None:
 
 def install_zig() -> Path:
     """Installs Zig below target/ on first use, and returns the folder of its programs."""
-    folder = ROOT / "target/zig"
+    folder = ZIG_FOLDER
     stamp, wanted = folder / "installed", " ".join(ZIG_PACKAGES)
     if not stamp.exists() or stamp.read_text() != wanted:
         output_of(sys.executable, "-m", "venv", "--without-pip", folder)
