@@ -201,7 +201,7 @@ fn complete(
     temporary.copy_to_shared(conn, ledger.n)?;
     conn.run("move the undo log", &clear, [])?;
     ledger.is_packed = true;
-    let reason = "the database is small, and no other program has it open".to_owned();
+    let reason = "the database is small, and no other program was using it".to_owned();
     ledger.way = Some(Recorded { way: Way::Locked.to_string(), line: None, reason });
     ledger.save(conn)?;
     history::complete(conn, migration, options)?;
