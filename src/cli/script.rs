@@ -136,8 +136,13 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         }
         _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
     }
-    let closed = if is_closed { ", closed" } else { "" };
-    let state = match &report.reason {
+    format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
+}
+
+/// How the run has ended.
+fn headline(report: &RunReport, script: &ScriptReport) -> String {
+    let closed = if report.phase == "closed" { ", closed" } else { "" };
+    match &report.reason {
         Some(_) if script.prepared => "prepared; the application's tables are unchanged".to_owned(),
         Some(reason) => format!("stopped: {reason}"),
         None if script.statements.is_empty() => {
@@ -148,8 +153,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         ),
         None if report.attached => format!("done and verified by another process{closed}"),
         None => format!("done and verified{closed}"),
-    };
-    format!("{}: {state}\n{}", report.migration, output::aligned(&lines))
+    }
 }
 
 fn statement(report: &StatementReport, is_prepared: bool) -> String {

@@ -70,3 +70,13 @@ fn the_summary_of_many_databases_counts_skipped_rows() {
     let ran = folder.shell("cp t.db u.db; dotfill run f.sql --db '*.db' --skip-errors").expect(0);
     has(&ran.stdout, "2 skipped after an error");
 }
+
+#[test]
+fn the_summary_of_many_databases_cuts_no_cause_short() {
+    let folder = Folder::with_rows(3);
+    let trigger = "CREATE TRIGGER g BEFORE UPDATE ON t BEGIN SELECT raise(ABORT, 'no'); END";
+    folder.conn().execute_batch(trigger).unwrap();
+    let ran = folder.shell("cp t.db u.db; dotfill run m.toml --db '*.db'").expect(1).stdout;
+    has(&ran, "from trigger");
+    assert_eq!(ran.matches('(').count(), ran.matches(')').count(), "{ran}");
+}
