@@ -54,8 +54,9 @@ impl<'a> Tracer<'a> {
             let column = &shape.columns[*at];
             let mut sets = assigned.iter().filter(|(set, _)| set == at);
             let is_text = column.affinity == Affinity::Text;
+            let may_get_default = column.is_not_null && column.default.is_some() && is_set(*at);
             !column.is_generated
-                && !(column.is_not_null && column.default.is_some() && is_set(*at))
+                && !may_get_default
                 && sets.all(|(_, expr)| {
                     is_text && expr.is_some_and(|expr| normalises(expr, shape, *at))
                 })

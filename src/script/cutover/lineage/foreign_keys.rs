@@ -303,7 +303,9 @@ impl Tracer<'_> {
     ) -> Result<(), Opaque> {
         let width = child.shape.columns.len();
         let (before, mut written) = self.children_of(child, parent, rows)?;
-        written.iter_mut().for_each(|part| part.is_exact = false);
+        for part in &mut written {
+            part.is_exact = false;
+        }
         if matches!(event, Event::Delete) && child.action(event) == Action::Cascade {
             return self.remove_rows(child.object, &child.shape, &before, written, false);
         }

@@ -19,7 +19,7 @@ fn own_alias(arm: &OneSelect<'_>, table: &str) -> Option<String> {
     };
     let SelectTable::Table(name, alias, _) = only else { return None };
     let is_own = name.db_name.is_none() && unquoted(name.name.0).eq_ignore_ascii_case(table);
-    (is_own && joins.as_ref().is_none_or(|joins| joins.is_empty())).then(|| match alias {
+    (is_own && joins.iter().flatten().next().is_none()).then(|| match alias {
         Some(As::As(alias) | As::Elided(alias)) => unquoted(alias.0),
         None => table.to_owned(),
     })
