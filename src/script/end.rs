@@ -8,6 +8,7 @@ use super::conflicts::rules::RowStates;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::ledger::packed;
+use super::ledger::phase::not_finished;
 use super::rollback::purge_log;
 use super::rollback::why_final;
 use super::runner::Runner;
@@ -57,7 +58,7 @@ pub(crate) fn close(job: &mut Job<'_>) -> Result<u64> {
         return Ok(Proof::read(job.conn(), id)?.rows);
     }
     let Some(ledger) = ledger else {
-        return Err(crate::script::not_finished(job.conn(), id, row.phase)?);
+        return Err(not_finished(job.conn(), id, row.phase)?);
     };
     let mut runner = Runner::new(job, ledger)?;
     runner.retry_on_schema_change(|runner| {

@@ -20,6 +20,7 @@
 pub(crate) mod cutover;
 pub(crate) mod forms;
 pub(crate) mod packed;
+pub(super) mod phase;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};

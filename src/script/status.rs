@@ -1,4 +1,4 @@
-//! What `status` shows of a SQL file besides its rows: its way, how far its cut-over is, and its phase in words.
+//! What `status` shows of a SQL file besides its rows: its way, and how far its cut-over is.
 
 use rusqlite::Connection;
 use serde::Serialize;
@@ -6,8 +6,6 @@ use serde::Serialize;
 use super::cutover;
 use super::ledger::Ledger;
 use crate::db::DbError;
-use crate::job::error::RunError;
-use crate::job::state::Phase;
 
 /// How a SQL file runs.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -51,40 +49,4 @@ impl WayStatus {
             ..status
         }))
     }
-}
-
-/// Whether only the switch of the file is left.
-pub(crate) fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    let state = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover);
-    Ok(state.is_some_and(|state| state.stage == cutover::Stage::Prepared))
-}
-
-/// The phase of a SQL file as people read it. The stored names describe derived columns.
-pub(crate) fn shown_phase(
-    conn: &Connection,
-    id: &str,
-    phase: Phase,
-) -> Result<&'static str, DbError> {
-    Ok(match phase {
-        Phase::Filling if is_prepared(conn, id)? => "prepared",
-        Phase::Filling => "unfinished",
-        Phase::Following if !super::is_followed(conn, id)? => "done",
-        other => other.as_str(),
-    })
-}
-
-/// The refusal of a command that needs a file that has run to its end.
-pub(crate) fn not_finished(conn: &Connection, id: &str, phase: Phase) -> Result<RunError, DbError> {
-    let (problem, run_does) = match phase {
-        Phase::Filling if is_prepared(conn, id)? => {
-            ("it is prepared, and has not taken effect", "switches")
-        }
-        Phase::Filling => ("it is unfinished", "continues it"),
-        Phase::Failed => ("it has failed", "continues it once the cause is corrected"),
-        other => return Ok(RunError::not_verified(id, other)),
-    };
-    let remedy = format!(
-        "`dotfill run {id} --db FILE` {run_does}, and `dotfill rollback {id} --db FILE` gives it up"
-    );
-    Ok(RunError::refused(id, problem, remedy))
 }

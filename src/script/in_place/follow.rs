@@ -168,11 +168,6 @@ pub(crate) fn has_pending_rows(conn: &Connection, id: &str) -> Result<bool, DbEr
     is_any_pending(conn, &RowStates::all(conn, &ledger)?)
 }
 
-/// Whether a file was run with `--follow`.
-pub(crate) fn is_followed(conn: &Connection, id: &str) -> Result<bool, DbError> {
-    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| ledger.follows))
-}
-
 fn is_any_pending(conn: &Connection, all: &[RowStates]) -> Result<bool, DbError> {
     for marks in all {
         let (last, read) = marks.write_log.last_notes(conn)?;

@@ -27,6 +27,7 @@ use crate::script::analyse::{Batched, Verb};
 use crate::script::conflicts::left::shown;
 use crate::script::conflicts::rules::RowStates;
 use crate::script::key::{Key, values};
+use crate::script::ledger::phase::not_finished;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::runner::Runner;
 use crate::script::runner::reading::Reading;
@@ -258,7 +259,7 @@ pub(crate) fn verify_record(
             .ok_or_else(|| RunError::never_run(id, db))?;
         crate::job::known::check_unedited(&row, migration)?;
         if !matches!(row.phase, Phase::Following | Phase::Closed) {
-            return Err(crate::script::not_finished(&conn, id, row.phase)?);
+            return Err(not_finished(&conn, id, row.phase)?);
         }
         let mut checked = Checked { proof: Proof::read(&conn, id)?, ..Checked::default() };
         let ledger = Ledger::read(&conn, id)?;
