@@ -9,11 +9,14 @@ use crate::db::{DbError, Doing, Table};
 use crate::derived::plan::StatementPlan;
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
+use crate::script::locked::estimate::ratio;
 
 /// How many times as long as `SQLite` in memory a cut-over takes to copy rows, and to build their indexes. It also
 /// verifies both, and writes them to the disk.
-const ROWS_FACTOR: f64 = 8.0;
-const INDEXES_FACTOR: f64 = 2.5;
+const ROWS_FACTOR: f64 = 10.0;
+const INDEXES_FACTOR: f64 = 5.5;
+/// The most source rows that are charged for each row of a copy.
+const LOADED_MAX: f64 = 20.0;
 /// The least of so many measurements counts: each takes about a millisecond, and any other process can lengthen it.
 const MEASUREMENTS: u32 = 3;
 
@@ -56,19 +59,19 @@ pub(super) fn charge_copies(
     for (table, at) in copies {
         let bytes = by_copy(sample, &table)?;
         planned[at].bytes_written += bytes;
-        planned[at].seconds += seconds_of_copy(sample, &table)?;
+        planned[at].seconds += seconds_of_copy(sample, &table, planned[at].rows_total)?;
         // Each of the small batches also writes some pages of dotfill's own tables.
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
     }
     Ok(())
 }
 
-/// How long a copy of a table takes, from a copy of its sample.
-fn seconds_of_copy(sample: &Sample, name: &str) -> Result<f64, DbError> {
+/// How long a copy of a table takes, from a copy of its sample. Slices load all `source_rows`, also those that they
+/// leave out.
+fn seconds_of_copy(sample: &Sample, name: &str, source_rows: u64) -> Result<f64, DbError> {
     let (conn, what) = (&sample.conn, "copy the sample");
-    if Table::read_to_index(conn, name).is_err() {
-        return Ok(0.0);
-    }
+    let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0.0) };
+    let loaded = ratio(source_rows, table.count_rows(conn)?).max(sample.scale(name));
     let measure = |sql: String| {
         let mut least = f64::MAX;
         for _ in 0..if sample.is_whole { 1 } else { MEASUREMENTS } {
@@ -86,5 +89,7 @@ fn seconds_of_copy(sample: &Sample, name: &str) -> Result<f64, DbError> {
     let table = ident(name);
     let rows = measure(format!("CREATE TABLE _dotfill_measured AS SELECT * FROM {table}"))?;
     let indexes = measure(format!("REINDEX main.{table}"))?;
-    Ok(sample.scale(name) * (ROWS_FACTOR * rows + INDEXES_FACTOR * indexes))
+    // Of very few rows, the time is that of the statement itself.
+    let loaded = loaded.min(LOADED_MAX * sample.scale(name));
+    Ok(loaded * ROWS_FACTOR * rows + sample.scale(name) * INDEXES_FACTOR * indexes)
 }
