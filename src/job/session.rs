@@ -301,12 +301,12 @@ impl<'a> Session<'a> {
     ) -> Result<Committed<T>> {
         // The transaction itself is compiled once, and not for each of some sixty bodies.
         let mut value = None;
-        let done =
-            self.transact_watched(Box::new(|conn| body(conn).map(|made| value = Some(made))))?;
+        let done = self
+            .transact_within_budget(Box::new(|conn| body(conn).map(|made| value = Some(made))))?;
         Ok(done.map(|()| value.expect("what was committed has a value")))
     }
 
-    fn transact_watched(&mut self, body: Body<'_>) -> Result<Committed<()>> {
+    fn transact_within_budget(&mut self, body: Body<'_>) -> Result<Committed<()>> {
         let Some(budget) = self.within.take() else { return self.transact_all(body) };
         let alarm = Alarm::set(&mut self.conn, budget)?;
         let result = self.transact_all(body);

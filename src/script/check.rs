@@ -5,7 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::analyse::references::check_dangling;
-use super::analyse::rehearse::{Step, place, refused, rehearse, scratch, statements};
+use super::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
 use super::conflicts::checks::{check_is_free, lost};
 use super::connection::Equipment;
 use super::in_place::follow;
@@ -55,10 +55,10 @@ pub(super) fn judge(
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;
     let equipment = ledger.equipment(options);
-    let found = schema.as_ref().map(|schema| scratch(schema, &equipment)).transpose()?;
+    let found = schema.as_ref().map(|schema| copy_schema(schema, &equipment)).transpose()?;
     let schema = match schema {
         Some(schema) => schema,
-        None => schema.insert(exact_scratch(conn, &equipment)?),
+        None => schema.insert(copy_schema_exactly(conn, &equipment)?),
     };
     listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
@@ -84,8 +84,8 @@ pub(super) fn judge(
 
 /// A copy of the schema on which a statement that needs a function or collation of the application
 /// fails to compile, as it would in the run.
-fn exact_scratch(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
-    let copy = scratch(conn, equipment)?;
+fn copy_schema_exactly(conn: &Connection, equipment: &Equipment) -> Result<Connection> {
+    let copy = copy_schema(conn, equipment)?;
     // `conn` is read-only, and an extension may write as it loads. Only virtual tables need one there.
     let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'table' AND rootpage = 0";
     if conn.has("list virtual tables", sql, [])? {

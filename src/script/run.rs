@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::analyse::rehearse::{How, Step, rehearse, scratch, statements};
+use super::analyse::rehearse::{How, Step, copy_schema, rehearse, statements};
 use super::check::{Checked, continued};
 use super::conflicts::checks::check_intact;
 use super::conflicts::rules::RowStates;
@@ -35,7 +35,7 @@ impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
     fn run_statements(&mut self, surveyed: Option<cutover::Survey>) -> Result<()> {
         let (migration, ledger) = (self.job.migration, &self.ledger);
-        let mut scratch = scratch(self.job.conn(), &ledger.equipment(self.job.options))?;
+        let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
         let (conn, options) = (self.job.conn(), self.job.options);

@@ -150,12 +150,12 @@ fn check_epoch(
 
 /// The order of two epochs, if their names differ in nothing but the number at the end.
 fn order(epoch: &str, own: &str) -> Option<Ordering> {
-    let apart = |name: &str| {
+    let split_number = |name: &str| {
         let stem = name.trim_end_matches(|c: char| c.is_ascii_digit()).len();
         let number = name[stem..].parse::<u64>().ok()?;
         Some((name[..stem].to_owned(), number))
     };
-    let ((stem, number), (own_stem, own_number)) = (apart(epoch)?, apart(own)?);
+    let ((stem, number), (own_stem, own_number)) = (split_number(epoch)?, split_number(own)?);
     (stem == own_stem).then(|| number.cmp(&own_number))
 }
 

@@ -56,7 +56,7 @@ pub(crate) fn with_foreign_key_hint(message: &str) -> String {
 }
 
 /// An empty database with the application's schema.
-pub(crate) fn scratch(conn: &Connection, equipment: &Equipment) -> Result<Connection, DbError> {
+pub(crate) fn copy_schema(conn: &Connection, equipment: &Equipment) -> Result<Connection, DbError> {
     let what = "copy the schema";
     let scratch = Connection::open_in_memory().doing(what)?;
     crsqlite::register(&scratch)?;

@@ -18,7 +18,7 @@ use crate::function::Remembered;
 use crate::job::btree::schema;
 use crate::job::error::Result;
 use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::{Step, scratch};
+use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
 
 /// The most rows of a table that a statement may go through in the switch.
@@ -101,7 +101,7 @@ impl Plan {
             let (kind, name, table, sql) = row.try_into()?;
             Ok(Definition { kind, name, table, sql })
         })?;
-        let empty = scratch(schema, input.equipment)?;
+        let empty = copy_schema(schema, input.equipment)?;
         let Trace { sources, objects, operations, volatile, shared, scratch } =
             lineage::trace((input.live, empty), input.steps, input.functions, sizes)?;
         let is_source =
@@ -272,7 +272,7 @@ impl Plan {
             let Some(source) = self.objects[*object].source.filter(|_| is_kept) else { continue };
             let before = match &mut before {
                 Some(before) => before,
-                None => before.insert(scratch(schema, equipment)?),
+                None => before.insert(copy_schema(schema, equipment)?),
             };
             // The file may drop something of that name first.
             let (ours, table) = ("_dotfill_prebuilt", &self.sources[source].table.name);

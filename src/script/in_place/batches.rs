@@ -21,7 +21,7 @@ use crate::job::state::{ChangeRow, Counters, Phase};
 use crate::job::wal::checkpointing;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::constants::constants;
-use crate::script::analyse::rehearse::{Step, refused, run_to_end, scratch};
+use crate::script::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
 use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
 use crate::script::conflicts::rules::{Pass, RowStates};
 use crate::script::conflicts::write_log;
@@ -186,7 +186,7 @@ fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched)
     if !Tokens::new(&step.sql).is_ok_and(has_subquery) {
         return Ok(step.sql.clone());
     }
-    let scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let (sql, calls) =
         crate::script::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
             .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
@@ -225,7 +225,7 @@ fn reanalyse(
     if sql == step.sql {
         return Ok(rehearsed.clone());
     }
-    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let mut scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     enforce_foreign_keys(&scratch, step.statement.foreign_keys)?;
     create.map_or(Ok(()), |create| run_to_end(&scratch, create)).doing("copy the schema")?;
     let batched = analyse(&mut scratch, &runner.job.options.functions, sql)
@@ -292,14 +292,15 @@ impl Walk<'_> {
         let mut evaluate = |conn: &Connection| {
             let began = Instant::now();
             let driver = RowStates::of_driver(&self.marks, self.batched);
-            let seen = driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
+            let last_write_id =
+                driver.map_or(Ok((0, 0)), |marks| marks.write_log.last_notes(conn))?.1;
             let skipped = driver.map(|marks| marks.skipped(conn, &self.pass, range));
             let skipped = skipped.transpose()?.unwrap_or_default();
             let others_seen = recheck::others_seen(conn, self.batched, &self.marks)?;
             let evaluation = Evaluation { query, skipped: &skipped };
             let piece = evaluation.range(conn, range.clone(), self.skips_errors)?;
             took = began.elapsed();
-            Ok(Piece { seen, others_seen, ..piece })
+            Ok(Piece { last_write_id, others_seen, ..piece })
         };
         let mut answers = query.calls.resolver(reading.ask_options());
         let pass = || reading.snapshot(&mut evaluate);

@@ -18,7 +18,7 @@ use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
 use crate::script::analyse::constants::with_one_instant;
 use crate::script::analyse::rehearse::{
-    How, Step, cut, place, prepared, refused, scratch, statements,
+    How, Step, copy_schema, cut, place, prepared, refused, statements,
 };
 use crate::script::analyse::{Refusal, analyse};
 use crate::script::conflicts::left::shown;
@@ -145,7 +145,7 @@ pub(crate) fn check_settled(
 /// The `UPDATE`s, analysed for the schema as it is now.
 fn steps(runner: &Runner<'_, '_>) -> Result<Vec<Step>> {
     let migration = runner.job.migration;
-    let mut scratch = scratch(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
+    let mut scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let mut steps = Vec::new();
     for (position, ..) in updates(migration) {
         let all = (statements(migration), position);

@@ -79,8 +79,8 @@ pub(crate) struct Piece {
     pub range: Option<Range>,
     /// The rest of the range that was asked for, if the proposals grew too large or a row failed.
     pub rest: Option<Range>,
-    /// The last note on the driver that the proposals take into account.
-    pub seen: i64,
+    /// The newest recorded write to the driver that the proposals take into account.
+    pub last_write_id: i64,
     /// The same for the other tables that they depend on, as a sum.
     pub others_seen: i64,
     pub verdicts: HashMap<Key, Verdict>,

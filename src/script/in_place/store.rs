@@ -133,7 +133,7 @@ impl Batch<'_> {
     fn screen(&mut self, conn: &Connection, piece: &mut Piece, mut end: usize) -> Result<usize> {
         if let Some(marks) = self.driver() {
             let last = marks.write_log.last_notes(conn)?.0;
-            if self.evaluates_in_lock && last > piece.seen {
+            if self.evaluates_in_lock && last > piece.last_write_id {
                 end = stragglers::evaluate_again(conn, self.batched, piece, last)?;
             }
             match (self.source, self.pass) {
@@ -164,15 +164,15 @@ impl Batch<'_> {
         piece: &mut Piece,
         end: usize,
     ) -> Result<(), DbError> {
-        let seen = match self.pass.map(|pass| &pass.frontier) {
+        let last_write_id = match self.pass.map(|pass| &pass.frontier) {
             Some(Frontier::Snapshot(last)) => *last,
-            _ => piece.seen,
+            _ => piece.last_write_id,
         };
         for row in &piece.proposals.rows[piece.next..end] {
             let Some(mark) = marks.get(conn, &row.key)? else { continue };
             let verdict = match self.pass.and_then(|pass| pass.why_left(&mark)) {
                 Some(why) => Verdict::Left(why),
-                None if mark.note <= seen => continue,
+                None if mark.note <= last_write_id => continue,
                 None if self.source == Source::Staged && (mark.has_moved || !mark.is_gone) => {
                     Verdict::Left(CHANGED_SINCE)
                 }
@@ -353,7 +353,7 @@ fn defer_changed(
 ) -> Result<(), DbError> {
     let Some(range) = &piece.range else { return Ok(()) };
     for (key, mark) in marks.within(conn, range, usize::MAX)? {
-        let is_changed = mark.note > piece.seen;
+        let is_changed = mark.note > piece.last_write_id;
         if is_changed && !mark.is_gone && !pass.skips(&mark) {
             marks.put(conn, &key, &RowState { todo_by: Some(pass.position), ..mark.clone() })?;
         }

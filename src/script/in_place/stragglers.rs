@@ -37,20 +37,21 @@ fn evaluate(conn: &Connection, batched: &Batched, keys: &[Key]) -> Result<Piece,
     Ok(piece)
 }
 
-/// Replaces the next row of a piece by what the writer's own transaction makes of it, whose last note is `seen`. The
+/// Replaces the next row of a piece by what the writer's own transaction makes of it, whose last note is `last_write_id`. The
 /// other rows are picked again later. Returns the new end of the piece.
 pub(crate) fn evaluate_again(
     conn: &Connection,
     batched: &Batched,
     piece: &mut Piece,
-    seen: i64,
+    last_write_id: i64,
 ) -> Result<usize, DbError> {
     let Some(key) = piece.proposals.rows.get(piece.next).map(|row| row.key.clone()) else {
         return Ok(piece.next);
     };
     let refused =
         piece.verdicts.remove_entry(&key).filter(|(_, verdict)| *verdict != Verdict::Skipped);
-    *piece = Piece { seen, others_seen: piece.others_seen, ..evaluate(conn, batched, &[key])? };
+    *piece =
+        Piece { last_write_id, others_seen: piece.others_seen, ..evaluate(conn, batched, &[key])? };
     piece.verdicts.extend(refused);
     Ok(piece.waiting())
 }
@@ -74,9 +75,9 @@ pub(crate) fn store_picked(
         let first @ Some(_) = keys.first().cloned() else { return Ok(false) };
         runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
         let (mut piece, answers) = reading.resolve(&batched.query.calls, |conn| {
-            let (seen, others_seen) =
+            let (last_write_id, others_seen) =
                 (marks.write_log.last_notes(conn)?.1, others_seen(conn, batched, &all)?);
-            Ok(Piece { seen, others_seen, ..evaluate(conn, batched, &keys)? })
+            Ok(Piece { last_write_id, others_seen, ..evaluate(conn, batched, &keys)? })
         })?;
         piece.answers = answers.into();
         stuck = if first == before { stuck + 1 } else { 0 };

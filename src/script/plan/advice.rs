@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
-use crate::script::analyse::rehearse::scratch;
+use crate::script::analyse::rehearse::copy_schema;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::connection::Equipment;
 
@@ -32,7 +32,7 @@ pub(super) fn advise_indexes(
     }
     // The sample may read a table in place, where nothing can be indexed.
     let equipment = Equipment { functions: options.functions.clone(), ..Default::default() };
-    let trial = scratch(conn, &equipment)?;
+    let trial = copy_schema(conn, &equipment)?;
     let attached = "SELECT sql FROM _dotfill_source.sqlite_schema WHERE type IN ('table', 'index') AND sql IS NOT NULL";
     for sql in
         conn.all("copy the schema", attached, [], |row| row.get::<_, String>(0)).unwrap_or_default()

@@ -16,7 +16,7 @@ use rusqlite::Connection;
 use self::trial::{scaled, try_batched, try_plain};
 pub(super) use self::wasteful::warning_if_wasteful;
 use super::analyse::counts;
-use super::analyse::rehearse::{How, Step, cut, scratch};
+use super::analyse::rehearse::{How, Step, copy_schema, cut};
 use super::analyse::schema_edits::SchemaEdits;
 use super::analyse::settings;
 use super::check::judge;
@@ -88,7 +88,7 @@ fn plan_each(
     if let Some((first, ..)) = files.first() {
         let steps: Vec<&Step> = files.iter().flat_map(|(_, steps, _)| steps).collect();
         let mut sample = Sample::take(conn, db, &steps, &first.equipment(options), is_exact)?;
-        let mut schema = scratch(conn, &first.equipment(options))?;
+        let mut schema = copy_schema(conn, &first.equipment(options))?;
         listen(&mut sample.conn, Some(&options.cancel))?;
         listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {

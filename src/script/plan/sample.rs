@@ -8,7 +8,7 @@ use rusqlite::{Connection, params_from_iter};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
-use crate::script::analyse::rehearse::{How, Step, scratch};
+use crate::script::analyse::rehearse::{How, Step, copy_schema};
 use crate::script::connection::Equipment;
 use crate::script::locked::estimate::ratio;
 
@@ -44,7 +44,7 @@ impl Sample {
         is_exact: bool,
     ) -> Result<Self, DbError> {
         let mut sample = Self {
-            conn: scratch(source, equipment)?,
+            conn: copy_schema(source, equipment)?,
             is_whole: is_exact,
             is_faithful: true,
             page_bytes: source.setting("page_size")?,

@@ -1,4 +1,4 @@
-//! Rolls a SQL file back: decides whether that is possible, and reports what stays. [`super::rollback::replay`] does the work.
+//! Rolls a SQL file back: decides whether that is possible, and reports what stays. [`replay`] does the work.
 
 mod copies;
 mod dependents;

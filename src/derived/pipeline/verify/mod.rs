@@ -156,12 +156,12 @@ impl Look<'_> {
     /// Hands out the ranges after a position. If values are stored in another table, the last range has no
     /// end: some may lie behind the last row.
     pub fn split(self, after: Option<Position>, hand_out: HandOut<'_, Task>) -> Result<()> {
-        let is_apart = self.subject.store().is_some();
-        let rows = if is_apart { RANGE_OBJECTS } else { RANGE_ROWS };
+        let has_own_store = self.subject.store().is_some();
+        let rows = if has_own_store { RANGE_OBJECTS } else { RANGE_ROWS };
         let hand_out = &mut |range| hand_out((range, Expected::Nothing));
         let splitter = Splitter::new(self.subject.table(), rows, after.clone());
         let end = self.readers.split(splitter, hand_out)?;
-        if is_apart {
+        if has_own_store {
             hand_out(Range::beyond(end.or(after)));
         }
         Ok(())

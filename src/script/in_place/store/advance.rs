@@ -98,7 +98,7 @@ impl Batch<'_> {
                     mark.is_held |= mark.changed.is_empty();
                     pass.leave(&mut mark);
                 }
-                _ if !is_left && mark.note > piece.seen => continue,
+                _ if !is_left && mark.note > piece.last_write_id => continue,
                 Some(pass) => (mark.done_by, mark.todo_by) = (Some(pass.position), None),
                 None => {
                     mark.follow_from = self.step.position + 1;
