@@ -203,7 +203,7 @@ impl Switch<'_> {
                         None => {
                             statement::change_schema(conn, ledger, step, Some(&name), &|conn| {
                                 run_to_end(conn, &operation.sql)
-                            })?
+                            })?;
                         }
                     }
                 }
