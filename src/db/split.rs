@@ -234,6 +234,8 @@ const STRIDES_MAX: u32 = 240;
 
 /// What the rows of a light range weigh at most, unless it has one.
 const LIGHT_BYTES: u64 = 1 << 20;
+/// A range that is light with this many rows has ordinary rows, and its size suits the next ranges too.
+const ORDINARY_ROWS: u64 = 1024;
 
 /// Cuts one table into ranges, up to the row that is the last when it cuts the first: so there is an end however
 /// fast others append.
@@ -255,6 +257,8 @@ pub struct Splitter<'a> {
     weighs: u32,
     /// Ranges since the last heavy one.
     light: u32,
+    /// How many ordinary rows a light range has, once a larger one was too heavy.
+    light_rows: u64,
 }
 
 impl<'a> Splitter<'a> {
@@ -262,7 +266,8 @@ impl<'a> Splitter<'a> {
     pub fn new(table: &'a Table, rows: u64, after: Option<Position>) -> Self {
         let rest = Some(Range { rows: u64::MAX, ..Range::beyond(after) });
         let may_stride = table.key_kind == KeyKind::Integer;
-        Self { table, rows, rest, strides: (0, STRIDES), may_stride, weighs: 0, light: 0 }
+        let (strides, light_rows) = ((0, STRIDES), u64::MAX);
+        Self { table, rows, rest, strides, may_stride, weighs: 0, light: 0, light_rows }
     }
 
     /// Cuts by arithmetic also a table with hidden rowids, if its `rows` rows leave no gap between those.
@@ -308,9 +313,8 @@ impl<'a> Splitter<'a> {
         let mut range = self.first_of(conn, rest.clone())?;
         let is_weighed = self.light.checked_rem(self.weighs) == Some(0);
         self.light = self.light.wrapping_add(1);
-        while is_weighed && range.rows > 1 && range.bytes(conn, self.table)? > LIGHT_BYTES {
-            let half = range.rows / 2;
-            (range, self.light) = (range.cut(conn, self.table, half)?.0, 0);
+        if is_weighed {
+            range = self.lighten(conn, range)?;
         }
         if range.through != rest.through {
             self.rest = Some(Range { after: Some(range.through.clone()), ..rest });
@@ -318,15 +322,36 @@ impl<'a> Splitter<'a> {
         Ok(Some(range).filter(|range| range.rows > 0))
     }
 
+    /// Halves `range` until it is light, and learns from that how large the next ones may be.
+    fn lighten(&mut self, conn: &Connection, mut range: Range) -> Result<Range, DbError> {
+        let rows = range.rows;
+        while range.rows > 1 {
+            let (bytes, half) = (range.bytes(conn, self.table)?, range.rows / 2);
+            if bytes <= LIGHT_BYTES / 2 {
+                self.light_rows = self.light_rows.saturating_mul(2);
+            }
+            if bytes <= LIGHT_BYTES {
+                break;
+            }
+            range = range.cut(conn, self.table, half)?.0;
+        }
+        match range.rows {
+            all if all == rows => {}
+            ORDINARY_ROWS.. => self.light_rows = range.rows,
+            _ => self.light = 0,
+        }
+        Ok(range)
+    }
+
     fn first_of(&mut self, conn: &Connection, rest: Range) -> Result<Range, DbError> {
-        let (left, next) = self.strides;
+        let ((left, next), rows) = (self.strides, self.rows.min(self.light_rows));
         if let Some((after, last)) = rest.integers().filter(|_| left > 0)
-            && let Some(through) = after.checked_add_unsigned(self.rows).filter(|at| *at < last)
+            && let Some(through) = after.checked_add_unsigned(rows).filter(|at| *at < last)
         {
             self.strides.0 -= 1;
-            return Ok(rest.split_at(Position(vec![Datum::Integer(through)]), self.rows).0);
+            return Ok(rest.split_at(Position(vec![Datum::Integer(through)]), rows).0);
         }
-        let (mut range, more) = rest.cut(conn, self.table, self.rows)?;
+        let (mut range, more) = rest.cut(conn, self.table, rows)?;
         if more.is_none() {
             // A rate limit is charged for what is said here.
             range.rows = range.count(conn, self.table)?;

@@ -234,3 +234,19 @@ fn a_heavy_row_before_a_gap_in_the_keys_is_passed() {
     let last = std::iter::from_fn(|| splitter.next_range(&conn).expect("a range")).last();
     assert_eq!(last.expect("ranges").through.0, [Datum::Integer(1003)]);
 }
+
+#[test]
+fn ranges_keep_the_size_that_was_light() {
+    let conn = Connection::open_in_memory().expect("memory");
+    conn.execute_batch(
+        "CREATE TABLE t (id INTEGER PRIMARY KEY, a);
+         WITH RECURSIVE i(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM i WHERE i < 40000)
+         INSERT INTO t SELECT i, iif(i <= 8192, zeroblob(400), NULL) FROM i",
+    )
+    .expect("a table");
+    let table = Table::read(&conn, "t").expect("a table");
+    let mut splitter = Splitter::new(&table, 8192, None).weighing(2);
+    let ranges = std::iter::from_fn(|| splitter.next_range(&conn).expect("a range"));
+    let rows: Vec<u64> = ranges.map(|range| range.rows).collect();
+    assert_eq!(rows, [2048, 2048, 2048, 2048, 2048, 4096, 4096, 8192, 8192, 5184]);
+}
