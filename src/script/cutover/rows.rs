@@ -9,6 +9,10 @@ use rusqlite::{Connection, Params, Statement};
 
 use crate::db::{self, Datum, DbError, Position};
 
+/// The rows of one `INSERT`, and its parameters at most.
+const STATEMENT_ROWS: usize = 32;
+const PARAMETERS_MAX: usize = 2048;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rows {
     bytes: Vec<u8>,
@@ -23,8 +27,9 @@ impl Rows {
         sql: &str,
         values: impl Params,
     ) -> Result<(), DbError> {
+        let mut columns = None;
         db::each_row(conn, ("read rows", sql), values, &mut |row| {
-            for column in 0..row.as_ref().column_count() {
+            for column in 0..*columns.get_or_insert_with(|| row.as_ref().column_count()) {
                 db::encode(row.get_ref(column)?, &mut self.bytes);
             }
             self.ends.push(self.bytes.len());
@@ -86,6 +91,29 @@ pub(super) fn bind(statement: &mut Statement<'_>, row: &[u8]) -> rusqlite::Resul
     cells(row).zip(1_usize..).try_for_each(|((value, _), at)| {
         statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
     })
+}
+
+/// Stores rows of `columns` values by `insert`, the text before `VALUES`. One statement takes several rows, because
+/// `SQLite` then appends each without a search.
+pub(super) fn insert_all(
+    conn: &Connection,
+    (insert, columns): (&str, usize),
+    rows: &[&[u8]],
+) -> rusqlite::Result<()> {
+    let many = (PARAMETERS_MAX / columns).clamp(1, STATEMENT_ROWS);
+    let (most, rest) = rows.split_at(rows.len() - rows.len() % many);
+    for (rows, count) in [(most, many), (rest, 1)].into_iter().filter(|(rows, _)| !rows.is_empty())
+    {
+        let values = vec![format!("({})", vec!["?"; columns].join(",")); count].join(",");
+        let mut statement = conn.prepare_cached(&format!("{insert} VALUES {values}"))?;
+        for some in rows.chunks(count) {
+            for ((value, _), at) in some.iter().flat_map(|row| cells(row)).zip(1_usize..) {
+                statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))?;
+            }
+            statement.raw_execute()?;
+        }
+    }
+    Ok(())
 }
 
 /// What is done to one row of a copy.

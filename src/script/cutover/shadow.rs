@@ -125,9 +125,17 @@ impl<'p> Shadow<'p> {
         conn: &Connection,
         rows: impl Iterator<Item = &'r [u8]> + Clone,
     ) -> Result<(), DbError> {
-        let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
-        for row in rows.clone() {
-            rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+        if let Layout::Table(_) = self.copy.kind {
+            // The transaction is rolled back after a failure, so the statement needs no journal of its own.
+            let insert = format!("INSERT OR FAIL INTO {} ({})", self.name, self.columns.join(", "));
+            let all: Vec<&[u8]> = rows.clone().collect();
+            rows::insert_all(conn, (&insert, self.columns.len()), &all).doing(WHAT)?;
+        } else {
+            // FTS5 would write a segment for each statement with several rows.
+            let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
+            for row in rows.clone() {
+                rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+            }
         }
         self.fingerprints.as_ref().map_or(Ok(()), |one| one.record(conn, rows))
     }

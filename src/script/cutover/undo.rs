@@ -4,6 +4,7 @@
 //! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
 
+use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::plan::{Copy, Layout, Plan};
@@ -11,7 +12,6 @@ use super::rows::{self, Rows};
 use super::site::Site;
 use super::slice::Workshop;
 use super::state::{Pass, Undo};
-use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Position, Range, Splitter, Sql, Table};
 use crate::job::error::{Result, RunError};
@@ -96,25 +96,28 @@ impl Fingerprints {
         conn: &Connection,
         rows: impl Iterator<Item = &'r [u8]>,
     ) -> Result<(), DbError> {
-        let sql =
-            format!("INSERT OR REPLACE INTO {} VALUES ({})", self.name, parameters(self.key + 2));
-        let (mut insert, mut cells, mut bytes) =
-            (conn.prepare_cached(&sql).doing(WHAT)?, Vec::new(), Vec::new());
+        let (mut records, mut cells) = (Rows::default(), Vec::new());
+        let (mut record, mut bytes) = (Vec::new(), Vec::new());
         for row in rows {
             cells.clear();
             cells.extend(rows::cells(row).map(|(_, bytes)| bytes));
-            rows::bind(&mut insert, rows::split(row, self.key).0).doing(WHAT)?;
-            for (columns, at) in [(&self.whole, 1), (&self.written, 2)] {
+            rows::split(row, self.key).0.clone_into(&mut record);
+            for (columns, is_kept) in
+                [(&self.whole, true), (&self.written, !self.updated.is_empty())]
+            {
                 bytes.clear();
                 for at in columns {
                     bytes.extend_from_slice(cells[*at]);
                 }
-                let number = (at == 1 || !self.updated.is_empty()).then(|| number(&bytes));
-                insert.raw_bind_parameter(self.key + at, number).doing(WHAT)?;
+                let value =
+                    if is_kept { ValueRef::Integer(number(&bytes)) } else { ValueRef::Null };
+                db::encode(value, &mut record);
             }
-            insert.raw_execute().doing(WHAT)?;
+            records.push(&record);
         }
-        Ok(())
+        let (insert, all) =
+            (format!("INSERT OR REPLACE INTO {}", self.name), Vec::from_iter(records.iter()));
+        rows::insert_all(conn, (&insert, self.key + 2), &all).doing(WHAT)
     }
 
     pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {
