@@ -30,6 +30,8 @@ const FRAME_HEADER_BYTES: u64 = 24;
 /// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
 /// so that little is left to copy while the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
+/// How often the checkpointer looks at what others have written.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
@@ -278,31 +280,41 @@ fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(i64, bool)>, 
     }
 }
 
-/// Copies the WAL into the database whenever the writer says that there is enough, until the
-/// writer's side is gone.
+/// Copies the WAL into the database whenever the writer says that there is enough, until the writer's side is gone. From
+/// the first time on it also copies what others write, whose own checkpoints would wait for the job's reads and syncs.
 pub(crate) fn checkpointer(
     db: &Path,
     kicked: &Receiver<()>,
     ended: &Receiver<()>,
 ) -> Result<(), DbError> {
-    let is_woken = || {
+    // `None` at the end, and else whether the writer has asked.
+    let wait = |timeout: Receiver<Instant>| {
         crossbeam::select! {
-            recv(kicked) -> woken => woken.is_ok(),
-            recv(ended) -> _ => false,
+            recv(kicked) -> woken => woken.ok().map(|()| true),
+            recv(ended) -> _ => None,
+            recv(timeout) -> _ => Some(false),
         }
     };
-    if is_woken() {
+    let mut next = wait(crossbeam::channel::never());
+    if next.is_some() {
         let conn = db::open(db, Access::Write)?;
-        loop {
-            checkpoint(&conn, "PASSIVE")?;
-            // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-            db::sync_database(db)?;
-            if !is_woken() {
-                break;
+        while let Some(is_asked) = next {
+            if is_asked || waiting_pages(&conn) >= NEIGHBOUR_PAGES.0 / 5 {
+                checkpoint(&conn, "PASSIVE")?;
+                // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
+                db::sync_database(db)?;
             }
+            next = wait(crossbeam::channel::after(LOOK_EVERY));
         }
     }
     Ok(())
+}
+
+/// The pages of the WAL that are not in the database yet; 0 if that cannot be told now.
+fn waiting_pages(conn: &Connection) -> u64 {
+    let counts =
+        conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| <(i64, i64, i64)>::try_from(row));
+    counts.map_or(0, |(_, log, done)| log.abs_diff(done))
 }
 
 /// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
