@@ -24,6 +24,8 @@ use crate::{fixture, sqlite};
 
 /// How long `--prepare --follow` runs before the final `run`.
 const FOLLOW_TIME: Duration = Duration::from_secs(2);
+/// How long a fast writer runs before dotfill does, which shows what its own checkpoints cost it.
+const UNDISTURBED_TIME: Duration = Duration::from_secs(3);
 /// The exit code of a run that has prepared a cut-over.
 const PREPARED: i32 = 4;
 
@@ -53,6 +55,9 @@ struct Round {
     /// Of the writes that were due while dotfill ran.
     #[serde(skip)]
     waits_us: Vec<u64>,
+    /// Of those before.
+    #[serde(skip)]
+    undisturbed_us: Vec<u64>,
 }
 
 /// One job on its way through a round.
@@ -117,6 +122,10 @@ impl Trial<'_> {
 
         fixture::copy(self.fixture, &self.ours)?;
         let writer = Other::beside_job(self.job, &self.ours, self.options.rows)?;
+        let is_fast = matches!(self.job.goal, Goal::Switch);
+        if is_fast {
+            std::thread::sleep(UNDISTURBED_TIME);
+        }
         let began = now_us()?;
         let (live, switch_seconds) = match self.job.goal {
             Goal::Cost { .. } => (self.measure(self.dotfill(&[]), 0)?, None),
@@ -130,7 +139,9 @@ impl Trial<'_> {
         }
         let due = notes.iter().filter(|note| during.contains(&note.due_us));
         let waits_us = due.map(|note| note.latency_us).collect();
-        rounds.push(Round { plain, alone, live, switch_seconds, waits_us });
+        let before = notes.iter().filter(|note| is_fast && note.due_us < began);
+        let undisturbed_us = before.map(|note| note.latency_us).collect();
+        rounds.push(Round { plain, alone, live, switch_seconds, waits_us, undisturbed_us });
         Ok(Fate::Right)
     }
 

@@ -16,8 +16,8 @@ const MEMORY_MIB_MAX: f64 = 128.0;
 
 const HEADING: &str = "\
 | job | plain SQL | speed alone | speed beside a writer | its writes a second | its p99 | its longest wait \
-| written | written by plain SQL | memory | writer thread | last run to the switch |
-|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+| written | written by plain SQL | memory | writer thread | last run to the switch | its p99 without dotfill |
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
 ";
 
 /// Medians of the rounds; waits and memory are of all rounds together.
@@ -35,6 +35,7 @@ struct Figures {
     memory_mib: f64,
     writer_share: f64,
     switch_seconds: Option<f64>,
+    undisturbed_p99_ms: Option<f64>,
 }
 
 impl Standing {
@@ -42,8 +43,12 @@ impl Standing {
         let rounds = matches!(self.fate, Fate::Right).then_some(&self.rounds)?;
         let middle = |value: fn(&Round) -> f64| median(rounds.iter().map(value).collect());
         let multiple = |bytes| middle(bytes).map(|bytes| bytes / database_bytes as f64);
-        let mut waits: Vec<u64> = rounds.iter().flat_map(|it| it.waits_us.clone()).collect();
-        waits.sort_unstable();
+        let sorted = |of: fn(&Round) -> &Vec<u64>| {
+            let mut all: Vec<u64> = rounds.iter().flat_map(of).copied().collect();
+            all.sort_unstable();
+            all
+        };
+        let waits = sorted(|it| &it.waits_us);
         let memory = rounds.iter().map(|it| it.alone.then(it.live).resident_bytes_max).max()?;
         Some(Figures {
             plain_seconds: middle(|it| it.plain.seconds)?,
@@ -59,6 +64,7 @@ impl Standing {
                 it.alone.writer_processor_seconds / it.alone.processor_seconds.max(0.01)
             })?,
             switch_seconds: median(rounds.iter().filter_map(|it| it.switch_seconds).collect()),
+            undisturbed_p99_ms: percentile_ms(&sorted(|it| &it.undisturbed_us), 0.99),
         })
     }
 
@@ -115,7 +121,7 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
     let name = job.flag.map_or(job.name.to_owned(), |flag| format!("{} (`{flag}`)", job.name));
     let Some(it) = figures else { return format!("| {name} | {} |\n", standing.problem()) };
     format!(
-        "| {name} | {:.2} s | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {:.0} % | {} |\n",
+        "| {name} | {:.2} s | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {:.0} % | {} | {} |\n",
         it.plain_seconds,
         it.speed,
         it.live_speed,
@@ -127,6 +133,7 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
         it.memory_mib,
         100.0 * it.writer_share,
         it.switch_seconds.map(|seconds| format!("{seconds:.2} s")).unwrap_or_default(),
+        it.undisturbed_p99_ms.map(|ms| format!("{ms:.1} ms")).unwrap_or_default(),
     )
 }
 
