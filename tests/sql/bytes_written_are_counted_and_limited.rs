@@ -64,6 +64,22 @@ fn the_files_of_a_small_folder_have_the_bytes_that_the_kernel_counts() {
 }
 
 #[test]
+fn counting_many_children_writes_none_of_them() {
+    let schema =
+        "CREATE TABLE lists (id INTEGER PRIMARY KEY); CREATE TABLE items (list INTEGER, body BLOB);
+        WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 30000)
+        INSERT INTO items SELECT x % 3000, zeroblob(600) FROM c;
+        INSERT INTO lists SELECT DISTINCT list FROM items; CREATE INDEX by_list ON items (list);";
+    let sql = "ALTER TABLE lists ADD COLUMN items INTEGER;
+        UPDATE lists SET items = (SELECT count(*) FROM items WHERE list = lists.id)";
+    let scene = Scene::new(schema, sql);
+    let expected = scene.in_one_go().unwrap();
+    let (code, _, log, kernel) = run(&scene, "--atomic");
+    assert!(code == 0 && kernel < 4 << 20, "{kernel} bytes, and the children have 18 MB: {log}");
+    assert_eq!(contents(&scene.db), expected);
+}
+
+#[test]
 fn a_budget_stops_the_run_and_the_next_one_continues() {
     let scene = Scene::new(USERS, LOWER);
     let expected = scene.in_one_go().unwrap();

@@ -218,8 +218,16 @@ impl Cutover<'_, '_, '_> {
         Ok(())
     }
 
-    pub fn slice_rows(&self) -> u64 {
+    fn slice_rows(&self) -> u64 {
         self.runner.job.pace.tuning().batch_rows_max.clamp(16, SLICE_ROWS)
+    }
+
+    /// The root rows of a slice of `copy`. With the rows that they reach they make a slice of the usual size, so it
+    /// stays in memory and its snapshot is short.
+    pub fn root_rows(&self, copy: &Copy) -> Result<u64> {
+        let (roots, reached) = self.sample_reach(copy)?;
+        let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(*rows));
+        Ok((SLICE_ROWS * roots / all).clamp(16, self.slice_rows()))
     }
 
     fn copy_ranges(&mut self, at: usize) -> Result<()> {
@@ -227,7 +235,7 @@ impl Cutover<'_, '_, '_> {
             (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
         let after = self.state().copies[at].checkpoint.as_deref().and_then(Position::from_text);
         let (rows, threads, limit) =
-            (self.slice_rows(), self.runner.job.threads(), Limit::default());
+            (self.root_rows(shadow.copy)?, self.runner.job.threads(), Limit::default());
         let cut = |hand_out: HandOut<'_, Range>| {
             shop.readers
                 .split(

@@ -204,28 +204,33 @@ impl Cutover<'_, '_, '_> {
                 && is_indexed(conn, &plan.sources[*source].table.name, terms)?;
         }
         // Large groups are spread over all ranges, each of which would load them again.
-        let first = if by_ranges {
-            Splitter::new(self.shop.root_table(copy), 256, None).next_range(conn)?
-        } else {
-            None
-        };
-        for (at, node) in
-            flow.nodes.iter().enumerate().filter(|(_, node)| matches!(node.anchor, Anchor::Node(_)))
-        {
-            let Some((range, rows)) = first.as_ref().and_then(|range| {
-                Some((range, flow.rows(&plan.sources, "main", at, Selection::Range(0, range))?))
-            }) else {
-                continue;
-            };
-            let mut counting =
-                conn.prepare(&format!("SELECT count(*) FROM {rows}")).doing("count rows")?;
-            let bounds = range.parameters().take(counting.parameter_count());
-            let loaded: u64 =
-                counting.query_row(params_from_iter(bounds), |row| row.get(0)).unwrap_or(u64::MAX);
-            by_ranges &= loaded <= 16 * range.rows
-                || loaded.saturating_mul(rows_total / range.rows.max(1)) <= 8 * count(node.source)?;
+        if by_ranges {
+            let (roots, reached) = self.sample_reach(copy)?;
+            for (source, loaded) in reached {
+                by_ranges &= loaded <= 16 * roots
+                    || loaded.saturating_mul(rows_total / roots) <= 8 * count(source)?;
+            }
         }
         Ok(Progress { by_ranges, rows_total, ..Progress::default() })
+    }
+
+    /// How many rows the sample of a copy's root table has, and how many of each other source its slice would load.
+    pub fn sample_reach(&self, copy: &Copy) -> Result<(u64, Vec<(usize, u64)>)> {
+        let (conn, flow, mut reached) = (self.runner.job.conn(), &copy.flow, Vec::new());
+        let first = Splitter::new(self.shop.root_table(copy), 256, None).next_range(conn)?;
+        let Some(range) = first else { return Ok((1, reached)) };
+        for (at, node) in flow.nodes.iter().enumerate() {
+            let rows = flow.rows(&self.shop.plan.sources, "main", at, Selection::Range(0, &range));
+            let (Anchor::Node(_), Some(rows)) = (node.anchor, rows) else { continue };
+            let mut counting =
+                conn.prepare(&format!("SELECT count(*) FROM {rows}")).doing("count rows")?;
+            let bounds = params_from_iter(range.parameters().take(counting.parameter_count()));
+            reached.push((
+                node.source,
+                counting.query_row(bounds, |row| row.get(0)).unwrap_or(u64::MAX),
+            ));
+        }
+        Ok((range.rows.max(1), reached))
     }
 
     pub fn advance(&mut self, at: usize, change: impl FnOnce(&mut Progress)) -> Result<()> {

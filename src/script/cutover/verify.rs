@@ -102,7 +102,7 @@ impl Cutover<'_, '_, '_> {
         let (shop, shadow, skips) =
             (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
         let (rows, threads, limit) =
-            (self.slice_rows() * 3 / 2 + 1, self.runner.job.threads(), Limit::default());
+            (self.root_rows(shadow.copy)? * 3 / 2 + 1, self.runner.job.threads(), Limit::default());
         self.runner.job.pace.stage(
             monitor::Stage::Verifying,
             0,
