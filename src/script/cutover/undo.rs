@@ -115,8 +115,8 @@ impl Fingerprints {
             }
             records.push(&record);
         }
-        let (insert, all) =
-            (format!("INSERT OR REPLACE INTO {}", self.name), Vec::from_iter(records.iter()));
+        let insert = format!("INSERT OR REPLACE INTO {}", self.name);
+        let all: Vec<&[u8]> = records.iter().collect();
         rows::insert_all(conn, (&insert, self.key + 2), &all).doing(WHAT)
     }
 
