@@ -298,8 +298,14 @@ pub(crate) fn checkpointer(
     let mut next = wait(crossbeam::channel::never());
     if next.is_some() {
         let conn = db::open(db, Access::Write)?;
+        let mut tried = 0;
         while let Some(is_asked) = next {
-            if is_asked || waiting_pages(&conn) >= NEIGHBOUR_PAGES.0 / 5 {
+            let (pages, copied) = count_pages(&conn);
+            // While a reader holds the WAL back, another try without new pages would only sync.
+            if is_asked
+                || pages.abs_diff(copied).min(pages.abs_diff(tried)) >= NEIGHBOUR_PAGES.0 / 5
+            {
+                tried = pages;
                 checkpoint(&conn, "PASSIVE")?;
                 // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
                 db::sync_database(db)?;
@@ -310,11 +316,10 @@ pub(crate) fn checkpointer(
     Ok(())
 }
 
-/// The pages of the WAL that are not in the database yet; 0 if that cannot be told now.
-fn waiting_pages(conn: &Connection) -> u64 {
-    let counts =
-        conn.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| <(i64, i64, i64)>::try_from(row));
-    counts.map_or(0, |(_, log, done)| log.abs_diff(done))
+/// The pages of the WAL, and those that are in the database too; zeros if that cannot be told now.
+fn count_pages(conn: &Connection) -> (i64, i64) {
+    let sql = "PRAGMA wal_checkpoint(NOOP)";
+    conn.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?))).unwrap_or_default()
 }
 
 /// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
