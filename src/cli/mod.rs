@@ -23,7 +23,7 @@ pub mod outcome;
 pub(crate) mod output;
 mod part;
 mod plan;
-mod progress;
+pub(crate) mod progress;
 mod quarantine;
 mod ramp;
 mod run;

@@ -16,8 +16,19 @@ use serde_json::{Value, json};
 use super::Release;
 use super::options::EarlierOptions;
 use crate::cli::outcome::Outcome;
+use crate::cli::progress::Show;
 use crate::cli::{Context, Failure};
 use crate::job::error::RunError;
+
+impl Context {
+    /// The earlier name of [`Self::with_progress`].
+    pub fn watch<T, E: Into<Failure>>(
+        &self,
+        work: impl FnOnce(&Show) -> Result<T, E>,
+    ) -> Result<T, Failure> {
+        self.with_progress(work)
+    }
+}
 
 const JOBS: &[&str] = &["run", "close", "advance", "rollback", "apply"];
 
