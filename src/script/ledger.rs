@@ -18,6 +18,7 @@
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
 
 pub(crate) mod cutover;
+mod digests;
 pub(crate) mod forms;
 pub(crate) mod packed;
 pub(super) mod phase;
@@ -25,6 +26,7 @@ pub(super) mod phase;
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
 
+use self::digests::Digests;
 use self::forms::{Recorded, Verb, WriteLog};
 use super::connection::Equipment;
 use crate::db::witness;
@@ -53,7 +55,7 @@ pub(super) struct Ledger {
     /// Whether its updates are applied again to rows that the application writes.
     pub follows: bool,
     /// The digests of the statements that are done and verified.
-    pub done: Vec<String>,
+    pub done: Digests,
     /// The statement after these, if it has begun.
     pub current: Option<Current>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
