@@ -5,7 +5,7 @@
 //! A file that does not fit, fails or takes too long is rolled back and left to the usual way, which says why.
 
 use std::path::Path;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, Transaction, TransactionBehavior};
 
@@ -13,6 +13,7 @@ use super::analyse::rehearse::Step;
 use super::analyse::settings;
 use super::check::judge;
 use super::ledger::Ledger;
+use super::locked::gaps::Gaps;
 use super::locked::statement;
 use super::undo::capture;
 use super::way::{Recorded, Way};
@@ -48,13 +49,15 @@ pub(crate) fn run(
         if shared.is_none() {
             shared = Shared::open(db).ok();
         }
-        match shared.as_mut().map(|shared| shared.run(migration, &options, monitor)) {
-            Some(Ok(Some(mut report))) => {
-                count_bytes(&mut report);
-                reports.push(report);
-            }
-            _ => break,
-        }
+        let Some(shared) = &mut shared else { break };
+        let done = shared.run(migration, &options, monitor);
+        shared.gaps.iter_mut().for_each(Gaps::after_lock);
+        let Ok(Some(mut report)) = done else {
+            shared.gaps.iter_mut().for_each(Gaps::leave);
+            break;
+        };
+        count_bytes(&mut report);
+        reports.push(report);
     }
     // An interrupted statement leaves its rows there.
     capture::take_events();
@@ -94,16 +97,25 @@ struct Shared {
     /// The schema without rows, and the version of the database's schema that it equals.
     scratch: Option<Connection>,
     schema_version: Option<i64>,
+    /// If an application may have the database open unseen: it has tables, and is not in WAL mode.
+    gaps: Option<Gaps>,
 }
 
 impl Shared {
     fn open(db: &Path) -> Result<Self, DbError> {
         let conn = session::connect(db)?;
         conn.execute_batch("PRAGMA wal_autocheckpoint = 1000").doing("configure the connection")?;
-        conn.busy_timeout(std::time::Duration::ZERO).doing("configure the connection")?;
+        conn.busy_timeout(Duration::ZERO).doing("configure the connection")?;
         // A ledger that has no row yet has the number 0. Temporary tables serve all files in turn.
         Ledger::default().create_tables_in(&conn, "temp")?;
-        Ok(Self { conn, scratch: None, schema_version: None })
+        let may_be_open = conn.setting::<String>("journal_mode")? != "wal"
+            && conn.has("read the schema", "SELECT 1 FROM main.sqlite_schema", [])?;
+        Ok(Self {
+            conn,
+            scratch: None,
+            schema_version: None,
+            gaps: may_be_open.then(Gaps::default),
+        })
     }
 
     /// Runs one file in one transaction. After `None` or an error nothing is written, and `self` is of no further use.
@@ -114,9 +126,15 @@ impl Shared {
         monitor: &dyn Monitor,
     ) -> Result<Option<RunReport>> {
         let (began, id) = (Instant::now(), migration.id.as_str());
-        let tx = Transaction::new_unchecked(&self.conn, TransactionBehavior::Immediate)
-            .doing("begin a migration")?;
-        let (conn, version): (&Connection, i64) = (&tx, tx.setting("schema_version")?);
+        let conn = &self.conn;
+        let lock = || {
+            Transaction::new_unchecked(conn, TransactionBehavior::Immediate)
+                .doing("begin a migration")
+        };
+        // Where nobody can wait for the lock, the checks are faster under it.
+        let early = self.gaps.is_none().then(lock).transpose()?;
+        let data_version: i64 = conn.setting("data_version")?;
+        let version: i64 = conn.setting("schema_version")?;
         let is_recorded =
             options.sql.history.as_ref().map(|row| row.is_present(conn)).transpose()?;
         if self.schema_version.is_some_and(|known| known != version)
@@ -131,13 +149,20 @@ impl Shared {
         {
             return Ok(None);
         }
+        let max_lock = options.sql.effective_max_lock();
+        let limit = self.gaps.as_mut().map_or(max_lock, |gaps| gaps.before_lock(max_lock));
+        let tx = early.map_or_else(lock, Ok)?;
+        if conn.setting::<i64>("data_version")? != data_version {
+            return Ok(None);
+        }
         if self.schema_version.is_none() {
             let sqlite = sqlite_version(conn, options)?;
             state::create_parts(conn, &[Part::Job])?;
             db::application::record(conn, sqlite)?;
         }
         MigrationRow::insert(conn, id, &migration.digest, &migration.text, Phase::Filling)?;
-        let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps)? else {
+        let Some(rows_written) = apply(conn, (migration, options), &mut ledger, &steps, limit)?
+        else {
             return Ok(None);
         };
         let report = complete(conn, (migration, options), &mut ledger)?;
@@ -153,12 +178,13 @@ impl Shared {
     }
 }
 
-/// Runs the statements, and counts the rows that they write; `None` if that takes longer than `--max-lock`.
+/// Runs the statements, and counts the rows that they write; `None` if that takes longer than `limit`.
 fn apply(
     conn: &Connection,
     (migration, options): (&Migration, &RunOptions),
     ledger: &mut Ledger,
     steps: &[Step],
+    limit: Duration,
 ) -> Result<Option<u64>> {
     if steps.is_empty() {
         return Ok(Some(0));
@@ -171,8 +197,7 @@ fn apply(
     ledger.keeps_undo = !options.sql.no_undo && !options.close;
     let mut changes = locked::counters(conn, id, steps)?;
     let _ = db::absent::has_compared();
-    let limit = Some(options.sql.effective_max_lock());
-    let (written, is_late) = locked::deadline::within(conn, limit, &options.cancel, || {
+    let (written, is_late) = locked::deadline::within(conn, Some(limit), &options.cancel, || {
         locked::apply(conn, ledger, steps, &mut |step, ledger| {
             statement::check_drop(conn, (migration, options), ledger, step)
         })

@@ -3,6 +3,7 @@
 pub(crate) mod afterwards;
 pub(crate) mod deadline;
 pub(crate) mod estimate;
+pub(crate) mod gaps;
 pub(crate) mod statement;
 
 use std::time::{Duration, Instant};
