@@ -185,6 +185,7 @@ fn check_edits(
     };
     let mut edited = ledger
         .done
+        .to_vec()
         .iter()
         .enumerate()
         .find(|(at, digest)| is_edited(*at, digest))

@@ -239,7 +239,8 @@ impl Ledger {
     }
 
     pub fn save(&self, conn: &Connection) -> Result<(), DbError> {
-        let state = serde_json::to_string(self).unwrap_or_default();
+        let rest = Self { done: Digests::default(), ..self.clone() };
+        let state = self.done.inserted_into(serde_json::to_string(&rest).unwrap_or_default());
         let sql = "UPDATE _dotfill_scripts SET state = ?2 WHERE n = ?1";
         conn.run("write the checkpoint", sql, (self.n, state)).map(drop)
     }

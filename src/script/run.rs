@@ -129,6 +129,7 @@ impl Runner<'_, '_> {
             }
             Ok(())
         })?;
+        self.forget_counters();
         self.marks = RowStates::all(self.job.conn(), &self.ledger)?;
         Ok(())
     }

@@ -1,6 +1,9 @@
 //! What every way to run a file, and its rollback, works with: the job, the ledger, and transactions that save both.
 
+mod counters;
 pub(crate) mod reading;
+
+use std::cell::Cell;
 
 use rusqlite::Connection;
 
@@ -25,6 +28,7 @@ pub(super) struct Runner<'r, 'a> {
     pub rows_written: u64,
     /// How the rows of the current statement are written.
     pub route: Route,
+    place: Cell<Option<counters::Place>>,
 }
 
 impl<'r, 'a> Runner<'r, 'a> {
@@ -48,7 +52,14 @@ impl<'r, 'a> Runner<'r, 'a> {
             job.session.fire_only_other_migrations(ledger.n);
         }
         db::fire_triggers(job.conn(), true)?;
-        Ok(Self { job, ledger, marks: Vec::new(), rows_written: 0, route: Route::Local })
+        Ok(Self {
+            job,
+            ledger,
+            marks: Vec::new(),
+            rows_written: 0,
+            route: Route::Local,
+            place: Cell::new(None),
+        })
     }
 
     /// Chooses how the rows of the next statement are written.

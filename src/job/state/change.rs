@@ -312,6 +312,12 @@ impl ChangeRow {
         Ok(conn.all("read a change", &sql, (migration, position), Self::from_row)?.pop())
     }
 
+    /// The change with the number `n`.
+    pub(crate) fn numbered(conn: &Connection, n: i64) -> Result<Option<Self>, DbError> {
+        let sql = format!("SELECT {CHANGE_COLUMNS} FROM _dotfill_changes WHERE n = ?1");
+        conn.first("read a change", &sql, [n], Self::from_row)
+    }
+
     /// The rows that the other changes of its migration have passed, and have in all.
     pub(crate) fn rows_of_others(&self, conn: &Connection) -> Result<(u64, u64), DbError> {
         let sql = "SELECT coalesce(sum(iif(filled, rows_total, rows_passed)), 0), coalesce(sum(rows_total), 0) \

@@ -14,7 +14,7 @@ use super::write::{Source, Writer};
 use super::{recheck, staged, stragglers};
 use crate::db::{Datum, DbError, Doing, Position, Range, Splitter, Sql, Table};
 use crate::function;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::state::{ChangeRow, Counters, Phase};
@@ -118,8 +118,7 @@ fn begin(
     let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
     let driver = batched.driver().map(|driver| driver.name.clone());
     let is_whole = needs_snapshot || batched.why_whole(runner.job.conn())?.is_some();
-    let change = ChangeRow::at(runner.job.conn(), id, step.position)?;
-    let mut change = change.ok_or(RunError::SchemaChanged)?;
+    let (mut change, _) = runner.counters(step.position)?;
     if change.counters.rows_written == 0 {
         let rows_total = batched
             .driver()

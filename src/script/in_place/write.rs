@@ -78,15 +78,13 @@ impl<'w> Writer<'w> {
         batched: &'w Batched,
         source: Source,
     ) -> Result<Self> {
-        let conn = runner.job.conn();
-        let change =
-            ChangeRow::at(conn, runner.job.id(), step.position)?.ok_or(RunError::SchemaChanged)?;
+        let (change, others) = runner.counters(step.position)?;
         let staged = runner.ledger.current.as_ref().and_then(|current| current.staged);
         let is_replicated = !matches!(runner.route, Route::Local);
         Ok(Self {
             pass: Self::pass(step, batched, &change, staged).filter(|_| source != Source::Followed),
             feed: Feed::of(batched).filter(|_| !is_replicated),
-            others: change.rows_of_others(conn)?,
+            others,
             finds_collisions: batched.may_replace(),
             to_verify: None,
             evaluates_in_lock: false,
