@@ -17,7 +17,7 @@ fn way(scene: &Scene) -> String {
     scene.run().script.and_then(|script| script.way).expect("a way")
 }
 
-fn prepare(scene: &mut Scene) {
+pub fn prepare(scene: &mut Scene) {
     scene.options.sql.prepare = true;
     let report = scene.try_run().expect("a run");
     assert!(

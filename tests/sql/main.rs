@@ -5,6 +5,7 @@
 #[allow(dead_code, unused_imports, reason = "each test program uses a part of it")]
 mod common;
 
+mod a_cut_over_checks_and_counts;
 mod a_failure_keeps_the_work;
 mod a_file_cuts_over;
 mod a_file_is_followed;
@@ -19,6 +20,7 @@ mod bytes_written_are_counted_and_limited;
 mod every_command_takes_a_sql_file;
 mod every_option_works_or_is_refused;
 mod files_run_as_in_sqlite;
+mod long_files_and_folders;
 mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;

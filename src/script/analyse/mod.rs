@@ -5,6 +5,7 @@ pub(crate) mod calls;
 pub(crate) mod constants;
 pub(crate) mod counts;
 pub(crate) mod explain;
+mod hidden;
 pub(crate) mod order;
 pub(crate) mod query;
 mod quotes;

@@ -16,7 +16,29 @@ use crate::script::warning::Concern;
 #[derive(Clone, Debug)]
 pub(crate) struct Dangling {
     pub child: String,
-    columns: Vec<String>,
+    pub columns: Vec<String>,
+}
+
+impl Dangling {
+    /// Why `step` must not drop the parent while rows refer to it.
+    pub fn refusal(&self, step: &Step) -> Refusal {
+        let keep = if step.statement.settings.sets_foreign_keys {
+            "write PRAGMA foreign_keys = OFF first"
+        } else {
+            "pass --foreign-keys=off"
+        };
+        Refusal(format!(
+            "rows of table {} refer to {}, and DROP TABLE never cascades here; {keep} to keep those rows as they are, \
+             or delete them earlier in the file",
+            ident(&self.child),
+            ident(step.dropped_table().unwrap_or_default())
+        ))
+    }
+}
+
+/// The condition that a row refers to a parent by `columns`, each written after `qualifier`.
+pub(crate) fn refers(columns: &[String], qualifier: &str) -> String {
+    all(columns.iter().map(|name| format!("{qualifier}{} IS NOT NULL", ident(name))))
 }
 
 /// Notes on each `DROP TABLE` the foreign keys that it leaves dangling. `scratch` has the schema that `steps` leave.
@@ -84,26 +106,16 @@ pub(crate) fn check_dangling(
 ) -> Result<Option<Refusal>, DbError> {
     let keys =
         step.dangling.iter().filter(|key| step.statement.foreign_keys && is_known(&key.child));
-    for Dangling { child, columns } in keys {
-        let refers = all(columns.iter().map(|name| format!("t.{} IS NOT NULL", ident(name))));
-        let sql = format!("SELECT 1 FROM main.{} AS t WHERE {refers}", ident(child));
+    for key in keys {
+        let (child, condition) = (ident(&key.child), refers(&key.columns, "t."));
+        let sql = format!("SELECT 1 FROM main.{child} AS t WHERE {condition}");
         match conn.has("look for rows that refer to a table", &sql, []) {
             Ok(true) => {}
             // The table or the column does not exist yet.
             Err(error) if !error.is_row_error() => return Err(error),
             _ => continue,
         }
-        let keep = if step.statement.settings.sets_foreign_keys {
-            "write PRAGMA foreign_keys = OFF first"
-        } else {
-            "pass --foreign-keys=off"
-        };
-        return Ok(Some(Refusal(format!(
-            "rows of table {} refer to {}, and DROP TABLE never cascades here; {keep} to keep those rows as they are, \
-             or delete them earlier in the file",
-            ident(child),
-            ident(step.dropped_table().unwrap_or_default())
-        ))));
+        return Ok(Some(key.refusal(step)));
     }
     Ok(None)
 }

@@ -121,6 +121,7 @@ pub(crate) fn rehearse(
         }
     };
     let (mut cascades, missing) = (Vec::new(), super::explain::missing_tables(scratch)?);
+    let mut has_temporary = false;
     for position in first..all.len() {
         let statement = prepared(scratch, (all, position), ledger, options)?;
         if !statement.settings.writable_schema {
@@ -137,6 +138,10 @@ pub(crate) fn rehearse(
                 refused(migration, &statement, explained(scratch, functions, refusal))
             })?;
         step.not_in_place = step.not_in_place.take().or_else(|| why_not_in_place(&step, all));
+        has_temporary |= statement.temporary == Temporary::Target;
+        if has_temporary {
+            step.hides = super::hidden::hidden_names(scratch)?;
+        }
         step.prefers_one_transaction = references::may_repair(&step, &deferred);
         deferred.extend(references::deferred_keys(scratch, &step)?);
         edits.note(&step);

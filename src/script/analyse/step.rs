@@ -35,6 +35,8 @@ pub(crate) struct Step {
     pub calls_functions: bool,
     /// The foreign keys that still refer to the table that it drops when the file ends.
     pub dangling: Vec<Dangling>,
+    /// The names that both a temporary and an ordinary object have after it.
+    pub hides: Vec<String>,
     /// Its part in a rebuild, if the file runs in place.
     pub rebuild: Option<Part>,
     /// What the user should know before it runs.
@@ -70,6 +72,7 @@ impl Step {
             prefers_one_transaction: false,
             calls_functions: false,
             dangling: Vec::new(),
+            hides: Vec::new(),
             rebuild: None,
             warnings: Vec::new(),
         }
@@ -175,6 +178,13 @@ impl Step {
             && self.statement.action == Action::Rows
             && ["sqlite_schema", "sqlite_master"]
                 .contains(&cut(&self.sql).table.to_ascii_lowercase().as_str())
+    }
+
+    /// Whether no undo record can say what it does. Those name tables without their schema, so they miss a hidden one.
+    pub fn is_irreversible(&self) -> bool {
+        self.is_locked_only()
+            || self.statement.temporary != Temporary::Target
+                && self.hides.iter().any(|table| self.changes(table))
     }
 
     /// Its text as one statement for this build of `SQLite`, which has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`.

@@ -96,7 +96,9 @@ impl<'p> Site<'p> {
         has_indexes: bool,
     ) -> Result<()> {
         let shadow = &self.shadows[at];
-        match shadow.apply(conn, change)? {
+        let applied = shadow.apply(conn, change).map_err(|error| shadow.blame(change, error))?;
+        self.row_counts.adjust(conn, at, change, &applied)?;
+        match applied {
             Applied::Stored(key) if has_indexes => self.probe(conn, &shadow.name, &key),
             Applied::Collides(row) => {
                 Ok(self.suspects.add_collision(conn, at, &shadow.facet_of(row))?)

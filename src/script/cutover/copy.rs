@@ -391,6 +391,8 @@ impl Cutover<'_, '_, '_> {
                 })?;
                 self.runner.job.pace.after_transaction(done, 0);
                 self.count_passed(new.len() as u64);
+            } else if next.is_none() {
+                self.recount(at, &slice.written)?;
             }
             let Some(next) = next else { return Ok(()) };
             after = Some(next.through);

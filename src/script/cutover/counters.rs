@@ -1,16 +1,23 @@
 //! The progress of the copies, saved with their rows, and the counters of the statements that `status` shows.
 
+use std::sync::OnceLock;
+
 use rusqlite::Connection;
 
 use super::copy::Failure;
-use super::lineage::Use;
+use super::lineage::{Role, Rows, Use};
+use super::plan::Plan;
+use super::rows::Change;
 use super::run::Cutover;
+use super::shadow::Applied;
 use super::state::{Progress, State};
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::state::{self, ChangeRow};
+use crate::migration::script::clauses::{Body, Filter};
 use crate::script::analyse::rebuild::REBUILD;
+use crate::script::analyse::rehearse::Step;
 use crate::script::conflicts::left::LeftRow;
 use crate::script::ledger::Ledger;
 
@@ -110,8 +117,9 @@ impl Cutover<'_, '_, '_> {
             body(conn, ledger, &mut tally)?;
             tally.progress.rows_total = tally.progress.rows_total.max(tally.progress.rows_done);
             for (_, change) in changes.iter_mut().filter(|(copy, _)| *copy == at) {
+                let stored = stored_rows(conn, change)?;
                 let (step, counters) = (change.position - steps[0].position, &mut change.counters);
-                counters.rows_written += tally.written.get(step).copied().unwrap_or(0);
+                counters.rows_written = stored + tally.written.get(step).copied().unwrap_or(0);
                 counters.rows_written =
                     tally.total_written.as_ref().map_or(counters.rows_written, |all| all[step]);
                 counters.rows_skipped +=
@@ -123,21 +131,110 @@ impl Cutover<'_, '_, '_> {
             ledger.cutover.iter_mut().for_each(|state| state.copies[at] = tally.progress.clone());
             Ok(())
         })?;
-        let sum = |changes: &[(usize, ChangeRow)]| {
-            changes.iter().map(|(_, one)| one.counters.rows_written).sum::<u64>()
-        };
-        self.runner.rows_written += sum(&changes).saturating_sub(sum(&self.changes));
-        self.changes = changes;
+        self.adopt_counters(changes);
         Ok(done)
     }
 
-    /// Marks the counters as complete, inside the switch.
-    pub fn completed_changes(&self) -> Vec<ChangeRow> {
-        let complete = |(_, change): &(usize, ChangeRow)| ChangeRow {
-            filled: true,
-            phase: state::Phase::Following,
-            ..change.clone()
+    /// Continues with `changes`, which are committed.
+    pub fn adopt_counters(&mut self, changes: Vec<(usize, ChangeRow)>) {
+        let sum = |changes: &[(usize, ChangeRow)]| {
+            changes.iter().map(|(_, one)| one.counters.rows_written).sum::<u64>()
         };
-        self.changes.iter().map(complete).collect()
+        self.runner.rows_written =
+            (self.runner.rows_written + sum(&changes)).saturating_sub(sum(&self.changes));
+        self.changes = changes;
     }
+
+    /// Records what each step has `written` when copy number `at` was computed whole once more.
+    pub fn recount(&mut self, at: usize, written: &[u64]) -> Result<()> {
+        let done = self.transact_copy(at, |_, _, tally| {
+            tally.total_written = Some(written.to_vec());
+            Ok(())
+        })?;
+        self.runner.job.pace.after_transaction(done, 0);
+        Ok(())
+    }
+
+    /// From now on, keeps the counters current of the statements that write each row of a copy once.
+    pub fn count_rows_of_copies(&self) {
+        let (plan, steps) = (self.shop.plan, self.shop.steps);
+        let counted = self.changes.iter().filter(|(at, change)| {
+            writes_every_row(plan, steps, plan.copies[*at].object, change.position)
+        });
+        self.site.row_counts.0.get_or_init(|| counted.map(|(at, one)| (*at, one.n)).collect());
+    }
+}
+
+/// The counters that equal the number of rows of a copy: the number of the copy, and that of the row of counters.
+#[derive(Default)]
+pub(super) struct RowCounts(OnceLock<Vec<(usize, i64)>>);
+
+impl RowCounts {
+    /// Counts a change to copy number `at`, in the transaction that has `applied` it.
+    pub fn adjust(
+        &self,
+        conn: &Connection,
+        at: usize,
+        change: &Change,
+        applied: &Applied<'_>,
+    ) -> Result<(), DbError> {
+        let rows = match (change, applied) {
+            (Change::Insert(_), Applied::Stored(_)) => 1,
+            (Change::Delete(_), _) => -1,
+            _ => return Ok(()),
+        };
+        let sql =
+            "UPDATE _dotfill_changes SET rows_written = max(rows_written + ?2, 0) WHERE n = ?1";
+        let mut counters = self.0.get().into_iter().flatten().filter(|(copy, _)| *copy == at);
+        counters.try_for_each(|(_, n)| conn.run("count a row", sql, (n, rows)).map(drop))
+    }
+}
+
+/// Whether the statement at `position` writes as many rows as the file leaves in `object`: it updates all of them, or is
+/// alone in filling a new table, and no later statement adds or removes any.
+fn writes_every_row(plan: &Plan, steps: &[Step], object: usize, position: usize) -> bool {
+    let writers = plan.operations.iter().filter_map(|operation| match &operation.role {
+        Role::Rows(rows) if rows.writes.contains(&object) => Some((&steps[operation.step], rows)),
+        _ => None,
+    });
+    // The clauses of a statement whose target is `object`, and which replaces no rows.
+    let clauses = |(step, rows): (_, &Rows)| {
+        let batched = Step::batched(step).filter(|batched| batched.target.is_some());
+        let clauses = batched.filter(|_| rows.writes.len() == 1).map(|batched| &batched.clauses);
+        clauses.filter(|clauses| clauses.conflict.as_deref() != Some("REPLACE"))
+    };
+    let mut from_here =
+        writers.clone().skip_while(|(step, _)| step.position < position).map(clauses);
+    let is_first = writers.clone().all(|(step, _)| step.position >= position);
+    let writes_all = from_here.next().flatten().is_some_and(|clauses| match &clauses.body {
+        Body::Update { from: None, filter, .. } => {
+            *filter == Filter::default() && clauses.conflict.is_none()
+        }
+        Body::Insert { upsert, .. } => {
+            upsert.is_empty() && is_first && plan.objects[object].source.is_none()
+        }
+        _ => false,
+    });
+    writes_all
+        && writers.clone().any(|(step, _)| step.position == position)
+        && from_here.all(|later| later.is_some_and(|one| matches!(one.body, Body::Update { .. })))
+}
+
+/// The rows that a statement has written, with those that [`RowCounts`] has added since `change` was read.
+fn stored_rows(conn: &Connection, change: &ChangeRow) -> Result<u64, DbError> {
+    let sql = "SELECT rows_written FROM _dotfill_changes WHERE n = ?1";
+    conn.value("read the checkpoint", sql, [change.n])
+}
+
+/// Marks the counters as complete, inside the switch.
+pub(super) fn complete(
+    conn: &Connection,
+    changes: &mut [(usize, ChangeRow)],
+) -> Result<(), DbError> {
+    for (_, change) in changes {
+        (change.filled, change.phase) = (true, state::Phase::Following);
+        change.counters.rows_written = stored_rows(conn, change)?;
+        change.save(conn)?;
+    }
+    Ok(())
 }

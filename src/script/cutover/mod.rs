@@ -13,6 +13,7 @@
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
 //! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
+//! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
 //!
@@ -21,9 +22,11 @@
 mod catch_up;
 mod copy;
 mod counters;
+mod dangling;
 mod end;
 mod finish;
 mod flow;
+mod guards;
 mod lineage;
 mod plan;
 mod rows;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
+use super::dangling::Reference;
 use super::flow::Flow;
 use super::lineage::{
     self, Kind, Object, Operation, Role, Rows, Search, Shape, Sizes, Source, Trace, Use,
@@ -75,6 +76,7 @@ pub(crate) struct Plan {
     pub(super) computed: BTreeSet<usize>,
     pub copies: Vec<Copy>,
     pub(super) prebuilt: Vec<Prebuilt>,
+    pub(super) references: Vec<Reference>,
     /// The definitions of the objects before the file, and of all views and triggers.
     pub(super) definitions: Vec<Definition>,
     /// The most rows of a table that counts as small.
@@ -119,17 +121,23 @@ impl Plan {
             computed,
             copies,
             prebuilt,
+            references: Vec::new(),
             definitions,
             small,
             obstacle,
         };
+        plan.mark_pragma_readers(input.steps);
         while plan.spread(input.steps) {}
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
         plan.add_copies((input.live, sizes), &scratch, shared)?;
         plan.add_prebuilt(schema, input.equipment)?;
-        plan.obstacle = plan.obstacle.take().or_else(|| plan.find_obstacle());
+        plan.references = Reference::all(&plan, input.live, input.steps);
+        plan.obstacle = plan
+            .misread_step(input.steps)
+            .or(plan.obstacle.take())
+            .or_else(|| plan.find_obstacle());
         Ok(plan)
     }
 
@@ -332,10 +340,11 @@ impl Plan {
         };
         self.computed.is_empty()
             && self.prebuilt.is_empty()
+            && self.references.iter().all(Reference::is_cheap)
             && !self.operations.iter().any(drops_much)
     }
 
-    /// The statements that insert rows of which no result needs any. They still run once: one may be there to fail.
+    /// The statements that insert rows of which no result needs any. They still run: one may be there to fail.
     pub(super) fn assertions(&self) -> impl Iterator<Item = &Rows> {
         self.operations.iter().enumerate().filter_map(|(at, operation)| {
             let Role::Rows(rows) = &operation.role else { return None };

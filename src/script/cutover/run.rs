@@ -105,11 +105,16 @@ pub(crate) fn run(
     };
     let outcome = checkpointing(&db, &kicked, || {
         cutover.begin(state, survey)?;
+        cutover.count_rows_of_copies();
+        let is_resumed = cutover.state().has_asserted;
         cutover.copy_all()?;
         cutover.load_indexes()?;
+        cutover.index_references()?;
         cutover.verify_all()?;
+        cutover.assert_again(is_resumed)?;
         cutover.finish(around)
-    })?;
+    });
+    let outcome = outcome.map_err(|error| site.name_index(&shop, error))?;
     match outcome {
         Outcome::Switched => super::end::tidy(runner),
         Outcome::Overtaken => super::end::discard(runner),

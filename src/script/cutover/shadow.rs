@@ -10,6 +10,7 @@ use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::btree::NewIndex;
+use crate::job::error::RunError;
 
 const WHAT: &str = "write the copy of a table";
 
@@ -151,6 +152,23 @@ impl<'p> Shadow<'p> {
             }
             Change::Update { old, new } => self.update(conn, old, new),
             Change::Insert(row) => self.insert(conn, row),
+        }
+    }
+
+    /// Names the row in the `error` of applying `change`. A copy has no constraints, so an index has failed for that row.
+    pub fn blame(&self, change: &Change, error: DbError) -> RunError {
+        let (Change::Delete(row) | Change::Insert(row) | Change::Update { new: row, .. }) = change;
+        match &error {
+            DbError::Sql { source, .. } if error.is_row_error() => RunError::Index {
+                index: self.name.clone(),
+                table: self.copy.name.clone(),
+                problem: format!(
+                    "row ({}): {}; correct the row or the expression, then repeat the command",
+                    db::quote::shown(&rows::position(rows::split(row, self.key).0).to_string()),
+                    db::expr::plain(source)
+                ),
+            },
+            _ => error.into(),
         }
     }
 

@@ -2,14 +2,18 @@
 
 use rusqlite::Connection;
 
+use super::counters::RowCounts;
 use super::lineage::Role;
 use super::plan::{Copy, Layout, Plan};
 use super::shadow::Shadow;
+use super::slice::Workshop;
 use super::undo::Fingerprints;
 use super::unique::{Suspects, Unique};
 use super::write_log::WriteLog;
 use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
+use crate::job::error::RunError;
+use crate::script::analyse::rehearse::place;
 
 /// What a cut-over has in the database.
 pub(super) struct Site<'p> {
@@ -19,6 +23,7 @@ pub(super) struct Site<'p> {
     pub prebuilt: Vec<NewIndex>,
     pub uniques: Vec<Unique<'p>>,
     pub suspects: Suspects,
+    pub row_counts: RowCounts,
 }
 
 impl<'p> Site<'p> {
@@ -69,7 +74,53 @@ impl<'p> Site<'p> {
         }
         let (logs, suspects) =
             (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
-        Self { prefix, shadows, logs, prebuilt, uniques, suspects }
+        Self {
+            prefix,
+            shadows,
+            logs,
+            prebuilt,
+            uniques,
+            suspects,
+            row_counts: RowCounts::default(),
+        }
+    }
+
+    /// Names the file's statement, instead of an index of ours, in an `error` of that index. An error that names a copy
+    /// is blamed on its first index with an expression.
+    pub fn name_index(&self, shop: &Workshop<'_>, error: RunError) -> RunError {
+        let RunError::Index { index: ours, problem, .. } = &error else { return error };
+        let plan = shop.plan;
+        let prebuilt =
+            self.prebuilt.iter().zip(&plan.prebuilt).filter(|(twin, _)| twin.name == *ours);
+        let prebuilt =
+            prebuilt.map(|(_, one)| (&one.index.name, &plan.sources[one.source].table.name));
+        let of_copies = self.shadows.iter().flat_map(|shadow| {
+            let indexes = match &shadow.copy.kind {
+                Layout::Table(storage) => &storage.indexes[..],
+                Layout::Search(_) => &[],
+            };
+            let pairs = shadow.indexes().into_iter().zip(indexes);
+            let pairs = pairs.filter(|(twin, index)| {
+                twin.name == *ours || shadow.name == *ours && index.has_expression()
+            });
+            pairs.map(|(_, index)| (&index.name, &shadow.copy.name))
+        });
+        let Some((index, table)) = prebuilt.chain(of_copies).next() else {
+            return error;
+        };
+        let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(index));
+        let named = RunError::Index {
+            index: index.clone(),
+            table: table.clone(),
+            problem: problem.clone(),
+        };
+        match plan.operations.iter().rfind(|one| creates(&one.role)) {
+            Some(one) => RunError::Statement {
+                at: place(shop.migration, &shop.steps[one.step].statement),
+                problem: named.to_string(),
+            },
+            None => named,
+        }
     }
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {

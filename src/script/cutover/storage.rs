@@ -62,6 +62,11 @@ impl Index {
         })
     }
 
+    /// Whether it computes something, which may fail for a row.
+    pub fn has_expression(&self) -> bool {
+        self.condition.is_some() || self.terms.iter().any(|(sql, _)| sql.starts_with('('))
+    }
+
     /// An index with the same entries, which is not unique.
     pub fn twin(&self, name: &str, table: &str) -> NewIndex {
         let term = |(sql, descends): &(String, bool)| {

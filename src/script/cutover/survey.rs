@@ -141,6 +141,25 @@ impl Survey {
         replaced.filter_map(|at| plan.objects[at].former_name.as_deref()).collect()
     }
 
+    /// Whether step number `at` runs on copies, and not in the switch.
+    pub fn computes(&self, at: usize) -> bool {
+        let plan = &self.plan;
+        plan.operations.iter().filter(|one| one.step == at).any(|one| match one.role {
+            Role::Define { object, .. } | Role::CreateIndex { object, .. } => {
+                plan.computed.contains(&object)
+            }
+            _ => plan.is_computed(one),
+        })
+    }
+
+    /// For each copy its name, the last step that writes it, and the tables from whose rows it derives.
+    pub fn copied(&self) -> impl Iterator<Item = (&str, usize, Vec<&str>)> {
+        let plan = &self.plan;
+        plan.copies
+            .iter()
+            .map(|copy| (copy.name.as_str(), plan.last_step(copy), plan.roots_of(copy)))
+    }
+
     /// The disk that the copies and their indexes need, about. Reads a few pages of each table, once.
     pub fn disk_bytes(&self, conn: &Connection) -> Result<u64, DbError> {
         self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::estimated), Ok)

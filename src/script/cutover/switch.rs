@@ -10,6 +10,7 @@ use std::time::Instant;
 
 use rusqlite::Connection;
 
+use super::counters;
 use super::lineage::{Counter, Kind, Operation, Role};
 use super::plan::{Layout, stored_index};
 use super::run::{Around, Cutover};
@@ -22,14 +23,12 @@ use super::storage::{Index, SEARCH_TABLES, retire, retire_search, swapped};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::track;
 use crate::migration::script::Temporary;
-use crate::script::analyse::Refusal;
 use crate::script::analyse::counts::Counts;
-use crate::script::analyse::references::check_dangling;
-use crate::script::analyse::rehearse::{Step, place, run_to_end, statements};
+use crate::script::analyse::rehearse::{Step, run_to_end, statements};
 use crate::script::analyse::settings;
 use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
@@ -40,8 +39,8 @@ const WHAT: &str = "switch to the copies";
 impl Cutover<'_, '_, '_> {
     /// Switches, unless the copies must catch up first. Returns whether it has.
     pub fn switch(&mut self, around: Option<Around<'_>>) -> Result<bool> {
-        let (site, shop, options, changes) =
-            (self.site, self.shop, self.runner.job.options, self.completed_changes());
+        let (site, shop, options) = (self.site, self.shop, self.runner.job.options);
+        let mut changes = self.changes.clone();
         let keeps_keys = shop.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
         self.runner.job.turn()?;
         db::fire_triggers(self.runner.job.conn(), true)?;
@@ -53,7 +52,7 @@ impl Cutover<'_, '_, '_> {
             }
             let mut switch = |ledger: &mut Ledger| {
                 Switch { conn, site, shop, options, running: &mut running }.run(ledger)?;
-                changes.iter().try_for_each(|change| change.save(conn))?;
+                counters::complete(conn, &mut changes)?;
                 let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
                 if let Some(state) = &mut ledger.cutover {
                     (state.switched_at, state.switch_seconds) =
@@ -67,6 +66,7 @@ impl Cutover<'_, '_, '_> {
             }
         });
         let done = self.after_failure(done, running)?;
+        self.adopt_counters(changes);
         Ok(self.runner.job.pace.after_transaction(done, 0))
     }
 
@@ -142,6 +142,7 @@ impl Switch<'_> {
                 ledger.done.push(step.statement.digest.clone());
             }
         }
+        self.site.check_references(conn, self.shop)?;
         self.exchange()?;
         for at in late {
             *self.running = at;
@@ -237,14 +238,8 @@ impl Switch<'_> {
                             &one.name,
                             &format!("{}old{object}", self.site.prefix),
                         )?;
-                    } else if !plan.computed.contains(object) {
-                        if let Some(Refusal(problem)) = check_dangling(conn, step, |_| true)? {
-                            return Err(RunError::Blocked {
-                                at: place(self.shop.migration, &step.statement),
-                                problem,
-                            });
-                        }
-                        is_kept(*object).then(|| self.retire(*object, &one.name)).transpose()?;
+                    } else if is_kept(*object) {
+                        self.retire(*object, &one.name)?;
                     }
                 }
                 _ => {}

@@ -80,6 +80,9 @@ pub(crate) fn run_whole(
     let what = "run a statement";
     let run =
         |sql: &str| settings::with(conn, &step.statement, || run_to_end(conn, sql).doing(what));
+    if step.is_irreversible() {
+        ledger.dropped_at.get_or_insert(step.statement.line);
+    }
     match &step.statement.action {
         Action::Rows => return write_rows(conn, ledger, step, (counts, keeps_undo)),
         Action::Afterwards(_) => {}
@@ -124,9 +127,6 @@ fn write_rows(
             counts.run(conn, &sql, creation.is_none()).doing(what).map(|()| conn.changes())
         })
     };
-    if step.is_locked_only() {
-        ledger.dropped_at.get_or_insert(step.statement.line);
-    }
     ledger.note_reads(&step.reads());
     let Some(effects) = step.effects().filter(|_| keeps_undo && !is_temporary) else {
         return run();

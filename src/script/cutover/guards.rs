@@ -1,0 +1,72 @@
+//! Statements that check the database instead of converting it, and others that a private database would misread.
+
+use super::lineage::{Operation, Role};
+use super::plan::{Obstacle, Plan};
+use super::run::Cutover;
+use crate::db::quote::ident;
+use crate::job::error::Result;
+use crate::script::analyse::rehearse::{Step, place};
+
+/// The pragmas whose tables read the rows of the application's tables.
+const CHECKS: [&str; 3] =
+    ["pragma_foreign_key_check", "pragma_integrity_check", "pragma_quick_check"];
+
+/// The pragmas that `step` reads as tables, in lower case.
+fn pragma_tables(step: &Step) -> impl Iterator<Item = String> {
+    let names = step.reads().into_keys().map(|name| name.to_ascii_lowercase());
+    names.filter(|name| name.starts_with("pragma_"))
+}
+
+impl Plan {
+    /// Keeps the operations that read a pragma out of private databases, whose schema and header are not the real ones.
+    pub(super) fn mark_pragma_readers(&mut self, steps: &[Step]) {
+        let is_table =
+            |name: &String| self.objects.iter().any(|one| one.name.eq_ignore_ascii_case(name));
+        for Operation { step, role, .. } in &mut self.operations {
+            if let Role::Rows(rows) = role
+                && let Some(name) = pragma_tables(&steps[*step]).find(|name| !is_table(name))
+            {
+                rows.obstacle = Some(format!("it reads {name}, which describes the real database"));
+            }
+        }
+    }
+
+    /// The first step that would have another meaning in the switch.
+    pub(super) fn misread_step(&self, steps: &[Step]) -> Option<Obstacle> {
+        steps.iter().enumerate().find_map(|(at, step)| {
+            let hides = step.hides.first().map(|name| {
+                format!("a temporary object has the same name as the ordinary {}", ident(name))
+            });
+            let check = pragma_tables(step).find(|name| CHECKS.contains(&name.as_str()));
+            let checks = check.filter(|_| !self.is_trivial()).map(|name| {
+                format!(
+                    "it reads {name}, which needs all rows as the earlier statements leave them"
+                )
+            });
+            Some((at, hides.or(checks)?))
+        })
+    }
+}
+
+impl Cutover<'_, '_, '_> {
+    /// Runs the statements whose rows no copy needs once more, if the application may have written since they ran. One of
+    /// them may be there to fail. `is_resumed` if an earlier run has run them.
+    pub fn assert_again(&mut self, is_resumed: bool) -> Result<()> {
+        let plan = self.shop.plan;
+        let Some(first) = plan.assertions().next() else { return Ok(()) };
+        let has_company = self.runner.job.pace.has_company();
+        if is_resumed || has_company || self.site.backlog(self.runner.job.conn())? > 0 {
+            self.copy_whole(&[], true)?;
+        }
+        let is_first =
+            |one: &&Operation| matches!(&one.role, Role::Rows(rows) if std::ptr::eq(rows, first));
+        if let Some(operation) = plan.operations.iter().find(is_first).filter(|_| has_company) {
+            let at = place(self.shop.migration, &self.shop.steps[operation.step].statement);
+            self.runner.job.monitor.warn(&format!(
+                "{at}: no result needs the rows of this statement, so it has run shortly before the switch; if it is a check, \
+                 it does not see the application's last writes"
+            ));
+        }
+        Ok(())
+    }
+}

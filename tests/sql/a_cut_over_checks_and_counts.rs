@@ -1,0 +1,125 @@
+//! What a cut-over checks before its switch, and the rows that it reports, after the application has written.
+
+use dotfill::engine::{RunError, RunReport};
+
+use crate::a_file_cuts_over::prepare;
+use crate::scene::{HUNDRED, Scene, contents};
+
+const OURS: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'";
+const REBUILD: &str =
+    "CREATE TABLE u (id INTEGER PRIMARY KEY, n, note); INSERT INTO u SELECT * FROM t WHERE n > 0;
+    DROP TABLE t; ALTER TABLE u RENAME TO t;";
+
+/// A small parent, and a large child of which no row refers to it.
+const FAMILY: &str = "CREATE TABLE parent (id INTEGER PRIMARY KEY); INSERT INTO parent VALUES (1);
+    CREATE TABLE child (id INTEGER PRIMARY KEY, parent INT REFERENCES parent, x);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2500) INSERT INTO child (id) SELECT x FROM c";
+
+fn family(sql: &str) -> Scene {
+    let mut scene = Scene::new(FAMILY, sql);
+    scene.options.tuning.batch_rows_max = 1000;
+    scene
+}
+
+#[test]
+fn the_switch_finds_references_to_a_dropped_table_by_an_index() {
+    for sql in [
+        "DROP TABLE parent",
+        "UPDATE child SET x = 1; DROP TABLE parent",
+        "ALTER TABLE child RENAME parent TO up; DROP TABLE parent; ALTER TABLE child RENAME TO kid",
+    ] {
+        let mut scene = family(&format!("UPDATE child SET x = 2 WHERE id = 1; {sql}"));
+        prepare(&mut scene);
+        assert_eq!(
+            scene.read(&format!("{OURS} AND sql LIKE '%IS NOT NULL' AND type = 'index'")),
+            "1"
+        );
+        scene.write("UPDATE child SET parent = 1 WHERE id = 7");
+        let error = scene.fails(&["m.sql:1", "refer to \"parent\""]);
+        assert!(matches!(error, RunError::Blocked { .. }), "{sql}");
+        scene.write("UPDATE child SET parent = NULL");
+        scene.run();
+        assert!(!contents(&scene.db).contains_key("'parent'"), "{sql}");
+        assert_eq!(scene.read(OURS), "0");
+    }
+}
+
+#[test]
+fn references_stay_once_foreign_keys_are_turned_off() {
+    let mut scene = family("UPDATE child SET parent = 1; DROP TABLE parent");
+    scene.fails(&["--foreign-keys=off"]);
+    scene.options.sql.foreign_keys = Some(false);
+    scene.run();
+    contents(&scene.db);
+    assert_eq!(scene.read(&format!("SELECT sum(parent) FROM child UNION ALL {OURS}")), "2500,0");
+}
+
+#[test]
+fn a_check_of_the_file_sees_the_writes_after_prepare() {
+    let check = "CREATE TEMP TABLE guard (lost CHECK (lost = 0)); INSERT INTO guard SELECT count(*) FROM t WHERE n <= 0;";
+    let mut scene = Scene::new(HUNDRED, &format!("{check}\n{REBUILD}"));
+    prepare(&mut scene);
+    scene.write("UPDATE t SET n = 0 WHERE id = 50");
+    scene.fails(&["m.sql:1", "CHECK constraint failed"]);
+    scene.write("UPDATE t SET n = 5 WHERE id = 50");
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM t"), "100");
+}
+
+#[test]
+fn a_stored_foreign_key_check_sees_the_new_rows() {
+    let sql = "PRAGMA foreign_keys = OFF; UPDATE child SET parent = 2;
+        CREATE TEMP TABLE guard (n CHECK (n = 0)); INSERT INTO guard SELECT count(*) FROM pragma_foreign_key_check";
+    let scene = family(sql);
+    scene.fails(&["CHECK constraint failed"]);
+    assert_eq!(scene.read("SELECT count(parent) FROM child"), "0");
+}
+
+#[test]
+fn what_only_the_real_database_knows_is_read_there() {
+    for sql in [
+        "CREATE TEMP TABLE t AS SELECT * FROM main.t; DELETE FROM main.t; INSERT INTO main.t SELECT id, n + 1, note FROM temp.t",
+        "PRAGMA user_version = 4; UPDATE t SET n = (SELECT user_version FROM pragma_user_version); ALTER TABLE t DROP note",
+    ] {
+        let scene = Scene::new(HUNDRED, sql);
+        let (expected, script) = (scene.in_one_go(), scene.run().script.unwrap());
+        assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
+        assert!(!script.can_roll_back, "{sql}");
+    }
+}
+
+#[test]
+fn an_index_that_fails_for_a_row_is_named_as_the_file_names_it() {
+    let index = "\nCREATE UNIQUE INDEX valid ON t (id, json(iif(n = 500, '{', '1')))";
+    let scene = Scene::new(&format!("{HUNDRED} INSERT INTO t VALUES (5, 500, '')"), index);
+    scene.fails(&["m.sql:2", "index valid of table t", "row (5)", "malformed JSON"]);
+    let mut scene = Scene::new(HUNDRED, &format!("{REBUILD}{index}"));
+    prepare(&mut scene);
+    scene.write("INSERT INTO t VALUES (5, 500, '')");
+    scene.fails(&["m.sql:3", "index valid of table t", "row (5)", "malformed JSON"]);
+}
+
+fn written(report: RunReport) -> Vec<u64> {
+    let statements = report.script.unwrap().statements.into_iter();
+    statements.filter(|one| one.verb.is_some()).map(|one| one.rows_written).collect()
+}
+
+#[test]
+fn the_result_counts_the_rows_that_catching_up_has_added_and_removed() {
+    for (sql, expected) in [
+        ("UPDATE t SET n = n * 2; UPDATE t SET note = 'b'", vec![102, 102]),
+        (REBUILD, vec![101]),
+        // A condition is not evaluated again for the count.
+        ("UPDATE t SET note = 'b' WHERE n <= 50", vec![50]),
+    ] {
+        let mut scene = Scene::new(HUNDRED, sql);
+        prepare(&mut scene);
+        scene.write(
+            "INSERT INTO t (id, n) VALUES (1, 70), (2, 70), (3, 0); DELETE FROM t WHERE id = 900",
+        );
+        // The first of these runs catches up, and the second has only what that has stored.
+        prepare(&mut scene);
+        scene.write("INSERT INTO t (id, n) VALUES (4, 70); DELETE FROM t WHERE id = 910");
+        assert_eq!(written(scene.run()), expected, "{sql}");
+    }
+}

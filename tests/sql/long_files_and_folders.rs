@@ -1,0 +1,41 @@
+//! Many statements cost in proportion, and many files do not keep a writer waiting.
+
+use std::time::{Duration, Instant};
+
+use crate::program::Program;
+use crate::scene::{HUNDRED, Scene};
+
+#[test]
+fn the_ledger_of_a_long_file_is_json_with_every_digest() {
+    let sql = "UPDATE t SET n = n + 1 WHERE id = 10;\n".repeat(230);
+    let mut scene = Scene::new(HUNDRED, &sql);
+    scene.options.tuning.batch_rows_max = 1000;
+    let script = scene.run().script.unwrap();
+    assert!(script.statements.iter().all(|one| one.is_done && one.rows_written == 1));
+    let stored = "SELECT json_array_length(state, '$.done') || ' ' || (length(state) % 512) FROM _dotfill_scripts";
+    assert_eq!(scene.read(stored), "230 0");
+    scene.edit(&format!("{sql} UPDATE t SET n = -n WHERE id = 10"));
+    scene.run();
+    assert_eq!(scene.read("SELECT n FROM t WHERE id = 10"), "-231");
+}
+
+#[test]
+fn a_folder_leaves_gaps_for_a_writer_outside_wal_mode() {
+    let program = Program::new("CREATE TABLE t (n)");
+    for file in 0..60 {
+        program.write(&format!("m/{file}.sql"), &format!("CREATE TABLE t{file} (n)"));
+    }
+    let mut running = program.command("run m -q").spawn().unwrap();
+    // Reading the header takes no lock, and its counter tells of each commit.
+    let counter = || std::fs::read(program.path("a.db")).unwrap()[24..28].to_vec();
+    let (first, mut last, mut gaps) = (counter(), (counter(), Instant::now()), 0);
+    while running.try_wait().unwrap().is_none() {
+        std::thread::sleep(Duration::from_millis(2));
+        if counter() != last.0 {
+            gaps += u32::from(last.0 != first && last.1.elapsed() > Duration::from_millis(20));
+            last = (counter(), Instant::now());
+        }
+    }
+    assert!(running.wait().unwrap().success() && gaps > 0);
+    assert_eq!(program.ask("SELECT count(*) FROM sqlite_schema WHERE name GLOB 't*'"), "61");
+}
