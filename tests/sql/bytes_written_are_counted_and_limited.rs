@@ -115,15 +115,34 @@ fn the_plan_is_right_within_a_factor_of_two() {
 
 #[test]
 fn the_plan_of_a_cut_over_is_right_within_a_factor_of_two() {
-    for sql in [LOWER, "ALTER TABLE users DROP COLUMN note"] {
+    for sql in [
+        LOWER,
+        "ALTER TABLE users DROP COLUMN note",
+        "ALTER TABLE users ADD COLUMN age CHECK (age > 0)",
+        "VACUUM",
+    ] {
         let mut scene = Scene::new(USERS, sql);
         (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (20_000, true);
+        scene.options.sql.max_lock = Some(std::time::Duration::from_secs(20));
         let plan =
             engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).unwrap();
         assert!(!plan.statements[0].warnings.concat().contains("--atomic"));
         let (planned, written) = (plan.bytes_written, scene.run().script.unwrap().bytes_written);
         assert!((written / 2..=written * 2).contains(&planned), "{planned}, {written}: {sql}");
     }
+}
+
+#[test]
+fn the_plan_of_a_cut_over_charges_only_the_copies_that_it_makes() {
+    let planned = |sql: &str| {
+        let mut scene = Scene::new(USERS, sql);
+        scene.options.sql.atomic = true;
+        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        plan.unwrap().bytes_written
+    };
+    assert!(planned("UPDATE users SET note = 'b' WHERE id = 1") < planned(LOWER) / 5);
+    let search = "CREATE VIRTUAL TABLE f USING fts5(email, content = users); INSERT INTO f (f) VALUES ('rebuild')";
+    assert!(planned(search) > 12_000 * 20);
 }
 
 #[test]

@@ -3,12 +3,15 @@
 use std::time::Instant;
 
 use super::sample::Sample;
-use super::written::by_copy;
+use super::trial::scaled;
+use super::written::{by_copy, by_search_copy};
 use crate::db::quote::ident;
-use crate::db::{DbError, Doing, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::derived::plan::StatementPlan;
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::{Batched, Verb};
+use crate::script::cutover::Survey;
 use crate::script::locked::estimate::ratio;
 
 /// How many times as long as `SQLite` in memory a cut-over takes to copy rows, and to build their indexes. It also
@@ -19,24 +22,30 @@ const INDEXES_FACTOR: f64 = 5.5;
 const LOADED_MAX: f64 = 20.0;
 /// The least of so many measurements counts: each takes about a millisecond, and any other process can lengthen it.
 const MEASUREMENTS: u32 = 3;
+/// What a fingerprint takes in its table, without its key.
+const FINGERPRINT_BYTES: u32 = 16;
 
 /// Gives the statement that fills a copy the time and the bytes of that copy. The others that write it get no bytes, and
-/// only their seconds of `computing`. `sample` is as the file leaves it. Unless the file `cuts_over`, only its rebuilds copy.
+/// only their seconds of `computing`. `sample` is as the file leaves it. Without the `survey` of a cut-over, only its rebuilds copy.
 pub(super) fn charge_copies(
     sample: &Sample,
     (steps, computing): (&[Step], &[f64]),
     planned: &mut [StatementPlan],
-    cuts_over: bool,
+    survey: Option<&Survey>,
 ) -> Result<(), DbError> {
     // The present name of each copy, and the number of the first step that writes it.
     let mut copies: Vec<(String, usize)> = Vec::new();
-    for (at, step) in steps.iter().enumerate().filter(|(_, it)| cuts_over || it.rebuild.is_some()) {
+    for (at, step) in steps.iter().enumerate() {
+        let renames = matches!(step.ddl(), Some(Ddl::RenameTable { .. }));
+        if !survey.map_or(step.rebuild.is_some(), |survey| renames || survey.computes(at)) {
+            continue;
+        }
         let is_copied = |copies: &[(String, usize)], table: &str| {
             copies.iter().any(|(name, _)| name.eq_ignore_ascii_case(table))
         };
         let mut written: Vec<String> = Vec::new();
         match (step.batched(), step.ddl()) {
-            // The growth of a virtual table is already in its statement's estimate.
+            // A full-text table is charged below.
             (Some(batched), _) if batched.target.is_some() => {
                 written.extend(batched.writes().map(|(table, _)| table.clone()));
             }
@@ -56,12 +65,55 @@ pub(super) fn charge_copies(
             }
         }
     }
+    for (name, at, roots) in survey.into_iter().flat_map(Survey::copied) {
+        if db::relation(&sample.conn, name)?.is_some_and(|[kind, ..]| kind == "virtual") {
+            let scale = roots.iter().map(|root| sample.scale(root)).fold(1.0, f64::max);
+            let bytes = by_search_copy(sample, name, scale)?;
+            (planned[at].bytes_written, planned[at].bytes_written_beside_writers) =
+                (bytes, bytes + bytes / 4);
+        } else if copies.iter().all(|(other, _)| !other.eq_ignore_ascii_case(name)) {
+            copies.push((name.to_owned(), at));
+        }
+    }
     for (table, at) in copies {
-        let bytes = by_copy(sample, &table)?;
+        let bytes = scaled(by_copy(sample, &table)?, surviving(steps, planned, &table));
         planned[at].bytes_written += bytes;
         planned[at].seconds += seconds_of_copy(sample, &table, planned[at].rows_total)?;
         // Each of the small batches also writes some pages of dotfill's own tables.
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
+    }
+    Ok(())
+}
+
+/// The share of the rows of `table` that cascades leave. The sample enforces no foreign keys, so a `DELETE` is taken to
+/// remove the same share of the children as of their parents.
+fn surviving(steps: &[Step], planned: &[StatementPlan], table: &str) -> f64 {
+    let cascades = |batched: &Batched| {
+        batched.verb == Verb::Delete
+            && !batched.clauses.table.eq_ignore_ascii_case(table)
+            && batched.effects.direct.get(table).is_some_and(|writes| writes.deletes)
+    };
+    let deletes =
+        steps.iter().zip(planned).filter(|(step, _)| step.batched().is_some_and(cascades));
+    deletes.map(|(_, one)| 1.0 - ratio(one.rows_matching, one.rows_total).min(1.0)).product()
+}
+
+/// Adds the fingerprints of the copied rows, which a rollback needs: a table with the key and a hash of each.
+pub(super) fn charge_fingerprints(
+    sample: &Sample,
+    (steps, survey): (&[Step], &Survey),
+    planned: &mut [StatementPlan],
+) -> Result<(), DbError> {
+    for (name, at, _) in survey.copied() {
+        let Ok(table) = Table::read_to_index(&sample.conn, name) else { continue };
+        let key = table.scan.terms.iter().map(|term| format!("octet_length({})", term.sql));
+        let key = key.collect::<Vec<_>>().join(" + ");
+        let sql =
+            format!("SELECT coalesce(sum({key} + {FINGERPRINT_BYTES}), 0) FROM {}", table.sql());
+        let scale = sample.scale(name) * surviving(steps, planned, name);
+        let bytes = 2 * scaled(sample.conn.value("measure the sample", &sql, [])?, scale);
+        planned[at].bytes_written += bytes;
+        planned[at].bytes_written_beside_writers += bytes;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ use super::locked::estimate;
 use super::plan::sample::Sample;
 use super::replicated;
 use super::warning::Concern;
-use super::way::Way;
+use super::way::{Choice, Way};
 use crate::db::crdt::reader;
 use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
@@ -93,7 +93,7 @@ fn plan_each(
         listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {
             let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
-            let planned = plan_file(conn, &mut sample, (ledger, &steps, choice.way), options);
+            let planned = plan_file(conn, &mut sample, (ledger, &steps, &choice), options);
             let tried = way::Tried { conn, migration, steps: &steps, options, on_empty_tables };
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&choice, &mut plan)?;
@@ -117,11 +117,11 @@ fn plan_each(
 fn plan_file(
     conn: &Connection,
     sample: &mut Sample,
-    (mut ledger, steps, way): (Ledger, &[Step], Way),
+    (mut ledger, steps, choice): (Ledger, &[Step], &Choice),
     options: &RunOptions,
 ) -> Result<ScriptPlan> {
     let mut plan = ScriptPlan { statements_done: ledger.done.len(), ..ScriptPlan::default() };
-    let locks = estimated_locks(conn, steps)?;
+    let (way, locks) = (choice.way, estimated_locks(conn, steps)?);
     let (mut edits, mut computing) = (SchemaEdits::default(), Vec::new());
     for (step, lock) in steps.iter().zip(locks) {
         if is_cancelled(&options.cancel) {
@@ -147,7 +147,7 @@ fn plan_file(
                 Concern::IgnoredPragma.warning(line, why, "correct or remove the line")
             }));
         }
-        if step.is_locked_only() {
+        if step.is_irreversible() {
             ledger.dropped_at.get_or_insert(line);
         }
         if let Some(ddl) = &step.schema_change().filter(|_| step.is_effective)
@@ -157,6 +157,9 @@ fn plan_file(
             ledger.dropped_at.get_or_insert(step.statement.line);
         }
         computing.push(try_step(conn, sample, step, options, (&mut planned, &mut warnings))?);
+        let unsampled = written::beyond_the_sample(conn, step)?;
+        planned.bytes_written += unsampled;
+        planned.bytes_written_beside_writers += unsampled;
         if way != Way::InPlace {
             warnings.retain(|warning| warning.name != Concern::WriteAmplification.as_str());
         }
@@ -170,7 +173,11 @@ fn plan_file(
         plan.statements.push(planned);
     }
     edits.finish(&sample.conn)?;
-    copies::charge_copies(sample, (steps, &computing), &mut plan.statements, way == Way::CutOver)?;
+    let survey = choice.survey.as_ref();
+    copies::charge_copies(sample, (steps, &computing), &mut plan.statements, survey)?;
+    if let Some(survey) = survey.filter(|_| ledger.can_roll_back() && !options.sql.no_undo) {
+        copies::charge_fingerprints(sample, (steps, survey), &mut plan.statements)?;
+    }
     for planned in &plan.statements {
         plan.seconds += planned.seconds;
         plan.bytes_written += planned.bytes_written;
@@ -202,7 +209,7 @@ fn try_step(
     // The sample has no rows for triggers to read, and enforces no foreign keys.
     sample.is_faithful &=
         planned.triggers.is_empty() && planned.cascades.is_empty() && !misses_rows(sample, step);
-    sample.is_faithful &= counts::first_call(&step.sql).is_none();
+    sample.is_faithful &= counts::first_call(&step.sql).is_none() && step.hides.is_empty();
     let (is_faithful, before) = (sample.is_faithful, used_bytes(&sample.conn)?);
     let statement = Statement { foreign_keys: false, ..step.statement.clone() };
     settings::set_up(&sample.conn, &statement)?;

@@ -19,6 +19,8 @@ use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Sql, Table};
 use crate::derived::plan::Warning;
 use crate::job::throttle::{Politeness, Tuning};
+use crate::migration::script::Upkeep;
+use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::key::Key;
 use crate::script::undo::block::Block;
@@ -33,6 +35,9 @@ const OWN_PAGES: f64 = 5.0;
 const WASTEFUL: (u64, u64) = (10, 32 << 20);
 /// A b-tree with less [`scatter`] is in the order of the rows.
 const SCATTERED_MIN: f64 = 0.02;
+
+/// How often FTS5 writes an entry while it merges the segments of small transactions.
+const SEARCH_MERGES: f64 = 3.0;
 
 const WHAT: &str = "measure the sample";
 
@@ -185,6 +190,13 @@ pub(super) fn by_copy(sample: &Sample, name: &str) -> Result<u64, DbError> {
     Ok(copying(scale * size(conn, &table.name)?.0, scale * index_bytes))
 }
 
+/// What a copy of a full-text table writes, whose rows come from a table with this `scale`.
+pub(super) fn by_search_copy(sample: &Sample, name: &str, scale: f64) -> Result<u64, DbError> {
+    let bytes = |inner: &str| Ok::<_, DbError>(size(&sample.conn, &format!("{name}_{inner}"))?.0);
+    let rows = bytes("content")? + bytes("docsize")?;
+    Ok((2.0 * scale * (rows + SEARCH_MERGES * bytes("data")?)) as u64)
+}
+
 /// What a statement that runs in one transaction writes. It has added `grown` bytes, and rewritten the rows of a table.
 pub(super) fn at_once(
     sample: &Sample,
@@ -193,6 +205,19 @@ pub(super) fn at_once(
 ) -> Result<u64, DbError> {
     let rows = rewritten.map(|name| Ok(size(&sample.conn, name)?.0 * sample.scale(name)));
     Ok(2 * (grown + rows.unwrap_or(Ok::<_, DbError>(0.0))? as u64))
+}
+
+/// What a statement writes of tables that the sample has no rows of. `conn` is the real database.
+pub(super) fn beyond_the_sample(conn: &Connection, step: &Step) -> Result<u64, DbError> {
+    Ok(match step.dropped_table() {
+        // A temporary database, the WAL and the database itself.
+        _ if step.upkeep() == Some(&Upkeep::Vacuum) => 3 * crate::db::used_bytes(conn)?,
+        Some(table) if step.statement.settings.secure_delete => {
+            let trees = crate::db::size::trees_of(conn, table)?;
+            2 * crate::db::size::estimated(conn, &trees)?.iter().sum::<u64>()
+        }
+        _ => 0,
+    })
 }
 
 /// From 0 if a b-tree has its rows in the order of `positions`, to 1 if the two orders are unrelated.
