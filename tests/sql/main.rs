@@ -27,6 +27,7 @@ mod plain_rows_are_stored_by_sets;
 mod plan_reviews_a_file;
 mod program;
 mod random_files_end_as_in_one_go;
+mod random_files_keep_assigned_ids;
 mod random_files_meet_foreign_keys;
 mod random_files_take_effect_at_one_moment;
 mod random_rollbacks_lose_no_value;

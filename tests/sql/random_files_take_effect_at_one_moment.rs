@@ -38,7 +38,7 @@ const INSTEAD: &str = "CREATE VIEW pairs AS SELECT id, w, v FROM b JOIN a ON k =
     CREATE TRIGGER pair_in INSTEAD OF INSERT ON pairs BEGIN INSERT INTO log VALUES (NEW.id, NEW.v); END;";
 
 /// `@` is a definition of `a`, and `#` a number that no other statement of the file has.
-const STATEMENTS: [&str; 45] = [
+const STATEMENTS: [&str; 55] = [
     "UPDATE a SET v = v * 2 WHERE g < 20",
     "UPDATE a SET s = lower(s)",
     "UPDATE a SET g = (SELECT count(*) FROM b WHERE b.a = a.k)",
@@ -81,6 +81,16 @@ const STATEMENTS: [&str; 45] = [
     "CREATE TABLE n# AS WITH RECURSIVE r (g, i) AS (SELECT g, v FROM a UNION SELECT g, i - 3 FROM r WHERE i > 3) SELECT * FROM r",
     "CREATE TABLE n# (k INTEGER PRIMARY KEY, s TEXT UNIQUE); INSERT OR IGNORE INTO n# SELECT k, s FROM a ORDER BY k; UPDATE OR REPLACE n# SET s = lower(s) WHERE k % 3",
     "CREATE TABLE n# (k INTEGER PRIMARY KEY, s TEXT UNIQUE); INSERT OR IGNORE INTO n# SELECT k, s FROM a ORDER BY k; UPDATE OR IGNORE n# SET s = upper(trim(s))",
+    "CREATE TABLE n# AS SELECT b.id, a.s FROM a RIGHT JOIN b ON a.k = b.a AND a.v > 2 WHERE b.w > 3",
+    "UPDATE a SET v = (SELECT count(*) FROM b WHERE b.a = k OR (b.w = g AND b.id > 30))",
+    "DELETE FROM a WHERE NOT EXISTS (SELECT 1 FROM b WHERE k IN (b.a, b.w))",
+    "CREATE VIRTUAL TABLE n# USING fts5(k UNINDEXED, s); INSERT INTO n# SELECT k, s FROM a",
+    "CREATE VIRTUAL TABLE n# USING fts5(s, w); INSERT INTO n# SELECT s, w FROM b JOIN a ON k = a",
+    "CREATE TEMP TABLE h# AS SELECT DISTINCT g FROM a WHERE v > 5; UPDATE a SET v = (SELECT count(*) FROM h# WHERE h#.g = a.g)",
+    "UPDATE b SET w = (SELECT count(*) FROM (SELECT g FROM a WHERE g > 9 GROUP BY g) WHERE g = w)",
+    "CREATE TABLE n# AS SELECT g FROM a WHERE v < 2 UNION SELECT w FROM b; DELETE FROM b WHERE a IN n#",
+    "CREATE TABLE n# (s TEXT NOT NULL UNIQUE); INSERT OR IGNORE INTO n# SELECT s FROM a WHERE v > 3; UPDATE a SET g = s IN n#",
+    "CREATE TABLE n# AS SELECT k, d.s FROM (SELECT DISTINCT lower(s) AS s FROM a WHERE s IS NOT NULL) AS d JOIN a ON lower(a.s) = d.s",
     "UPDATE pairs SET w = w + v WHERE v > 2",
     "DELETE FROM pairs WHERE v = 4",
     "INSERT INTO pairs (id, v) SELECT k, g FROM a",
@@ -168,12 +178,23 @@ fn check(seed: u64) {
 pub fn check_file(
     seed: u64,
     (schema, sql): (&str, &str),
+    dice: Dice,
+    writes: (fn(&mut Dice) -> String, u32),
+) -> bool {
+    check_file_by(seed, (schema, sql), dice, writes, (40, contents))
+}
+
+/// The same with batches of `batch_rows`, where only what `result` shows of the switched database must be as in the model.
+pub fn check_file_by(
+    seed: u64,
+    (schema, sql): (&str, &str),
     mut dice: Dice,
     (random_write, mut left): (fn(&mut Dice) -> String, u32),
+    (batch_rows, result): (u64, fn(&Path) -> Contents),
 ) -> bool {
     let about = format!("seed {seed}:\n{schema}\n{sql}");
     let mut scene = Scene::new(schema, sql);
-    (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, 40);
+    (scene.options.sql.atomic, scene.options.tuning.batch_rows_max) = (true, batch_rows);
     let plain = scene.folder.path().join("plain.db");
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (application, model, context) = (connect(&scene.db), connect(&plain), &about);
@@ -221,7 +242,7 @@ pub fn check_file(
         }
     }
     in_one_go.unwrap_or_else(|error| panic!("{error}: {about}"));
-    assert_same(&contents(&scene.db), &contents(&plain), &about);
+    assert_same(&result(&scene.db), &result(&plain), &about);
     let seen = older.ask("SELECT *, (SELECT count(*) FROM switched) FROM pragma_integrity_check");
     assert_eq!(seen, "ok|0", "{about}");
     // A rollback fires triggers, and does not undo what they have done.

@@ -151,6 +151,7 @@ impl<'p> Site<'p> {
             }
             settled => settled?,
         };
+        self.numbers.save(conn)?;
         if is_settled {
             self.judge_duplicates(conn, shop)?;
         }
@@ -495,6 +496,7 @@ impl Cutover<'_, '_, '_> {
     /// Applies changes to a copy at the job's pace. Only a first copy counts against a limit on rows.
     pub fn store(&mut self, at: usize, mut changes: &[Change], is_first: bool) -> Result<()> {
         let (site, has_indexes) = (self.site, self.has_indexes);
+        self.save_ids()?;
         while !changes.is_empty() {
             let rows = usize::try_from(self.turn()?).unwrap_or(usize::MAX).min(changes.len());
             let fresh = |change: &Change| {
@@ -548,7 +550,8 @@ impl Cutover<'_, '_, '_> {
             if flow.facet != shadow.copy.shape.key()
                 && flow.nodes.iter().any(|node| is_large(node.source))
             {
-                self.build_helper(&shadow.name, &shadow.facet(), Writers::Nobody)?;
+                let table = shadow.finder.as_ref().unwrap_or(&shadow.name);
+                self.build_helper(table, &shadow.facet(), Writers::Nobody)?;
             }
         }
         Ok(())

@@ -151,12 +151,13 @@ impl Workshop<'_> {
     }
 
     /// Looks for the first source row with which computing `copies` fails as the whole has.
-    fn blame(&self, copies: &[&Copy], mut failure: Failure, limit: &Limit) -> Result<Failure> {
+    pub fn blame(&self, copies: &[&Copy], mut failure: Failure, limit: &Limit) -> Result<Failure> {
         let none = Rows::default();
         for (copy, root) in
             copies.iter().flat_map(|copy| copy.flow.roots().map(move |root| (*copy, root)))
         {
             let table = &self.plan.sources[copy.flow.nodes[root].source].table;
+            let copy = &Copy { flow: copy.flow.with_all_witnesses(), ..copy.clone() };
             let fails = |range: &Range| match self.compute(
                 Input::Part(copy, Selection::Range(root, range), &none),
                 false,
@@ -283,6 +284,7 @@ impl Cutover<'_, '_, '_> {
         let (shadow, total, mut first, mut credited) =
             (&self.site.shadows[at], piece.rows.len(), 0, 0);
         let Some(through) = &piece.through else { return Ok(()) };
+        self.save_ids()?;
         loop {
             let end =
                 total.min(first + usize::try_from(self.turn()?).unwrap_or(usize::MAX).min(total));

@@ -6,10 +6,10 @@
 use rusqlite::Connection;
 
 use super::lineage::{
-    Anchor, Key, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Sizes, Source,
+    Anchor, Key, Kind, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Sizes, Source,
 };
 use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, KeyKind, Range, Sql};
+use crate::db::{DbError, KeyKind, Range, Sql, Table};
 
 /// The table that holds the values of the facet in a slice.
 pub(super) const VALUES: &str = "temp._dotfill_values";
@@ -50,17 +50,24 @@ pub(super) struct Flow {
 /// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
 /// `FROM`, and more conditions may follow it with `AND`.
 fn matching(table: &str, keys: &[Key], is_forward: bool, rows: &str) -> String {
-    let sides = keys
-        .iter()
-        .map(|key| if is_forward { (&key.to, &key.from, key) } else { (&key.from, &key.to, key) });
-    if let [(own, other, key)] = &sides.clone().collect::<Vec<_>>()[..]
+    if let [key] = keys
         && !key.is_null_equal
     {
+        let (own, other) = if is_forward { (&key.to, &key.from) } else { (&key.from, &key.to) };
         return format!(
             "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
             key.collation
         );
     }
+    let (values, on) = compared(keys, is_forward);
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
+}
+
+/// The result columns for one side of `keys`, and the condition that the other side equals them.
+pub(super) fn compared(keys: &[Key], is_forward: bool) -> (String, String) {
+    let sides = keys
+        .iter()
+        .map(|key| if is_forward { (&key.to, &key.from, key) } else { (&key.from, &key.to, key) });
     let values =
         list(sides.clone().zip(1..).map(|((_, other, key), n)| {
             format!("{other} COLLATE {} AS _dotfill_v{n}", key.collation)
@@ -72,7 +79,17 @@ fn matching(table: &str, keys: &[Key], is_forward: bool, rows: &str) -> String {
             if key.is_null_equal { "IS" } else { "=" }
         )
     }));
-    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
+    (values, on)
+}
+
+/// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
+fn reached(table: &str, source: &Table, node: &Node, rows: &str) -> String {
+    if node.reach != Reach::One {
+        return matching(table, &node.keys, true, rows);
+    }
+    let ((values, on), key) = (compared(&node.keys, true), source.scan.columns());
+    let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
 }
 
 /// Whether an index finds the rows of `table` by these expressions, each with its collation.
@@ -147,6 +164,9 @@ impl Flow {
                     };
                     node.keys = self.facet.iter().zip(1..).filter_map(key).collect();
                     node.filter.clone_from(&part.filter);
+                    if part.needs_one_witness(&node.keys) {
+                        node.reach = Reach::One;
+                    }
                 }
                 Anchor::Everywhere => {}
             }
@@ -172,6 +192,15 @@ impl Flow {
         self.facet.is_empty()
     }
 
+    /// The same with all witnesses in place of one, which only an index finds quickly.
+    pub fn with_all_witnesses(&self) -> Self {
+        let mut flow = self.clone();
+        for node in flow.nodes.iter_mut().filter(|node| node.reach == Reach::One) {
+            node.reach = Reach::Rows;
+        }
+        flow
+    }
+
     /// The numbers of its roots.
     pub fn roots(&self) -> impl Iterator<Item = usize> {
         (0..self.nodes.len()).filter(|at| self.nodes[*at].anchor == Anchor::Root)
@@ -194,7 +223,7 @@ impl Flow {
                 return (root == at)
                     .then(|| format!("{table} WHERE {}", source.scan.within(range)));
             }
-            (Anchor::Root, Selection::Values) => matching(&table, &node.keys, true, VALUES),
+            (Anchor::Root, Selection::Values) => reached(&table, source, node, VALUES),
             (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
             (Anchor::Node(anchor), _) => {
                 let rows = self.rows(sources, schema, anchor, selection)?;
@@ -204,7 +233,7 @@ impl Flow {
                          UNION SELECT {from} FROM _dotfill_up CROSS JOIN {table} WHERE {to} COLLATE {collation} = _dotfill_v) \
                          SELECT _dotfill_v FROM _dotfill_up)"
                     ),
-                    keys => matching(&table, keys, true, &rows),
+                    _ => reached(&table, source, node, &rows),
                 }
             }
         };
@@ -304,14 +333,7 @@ fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<us
         rooted.iter().all(|(root, part)| {
             let sql =
                 part.values[*at].rooted().map(|lineage| lineage.sql.clone()).unwrap_or_default();
-            let key = Key {
-                from: sql.clone(),
-                to: sql,
-                collation: "BINARY".into(),
-                is_null_equal: false,
-                is_safe: true,
-            };
-            part.is_not_null(&part.values[*at]) && sources[*root].is_same_row(&[key])
+            part.is_not_null(&part.values[*at]) && sources[*root].is_named_by(&[sql])
         })
     };
     let varies = |at: &usize| lineages(*at).flatten().any(|lineage| lineage.node.is_some());
@@ -321,8 +343,11 @@ fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<us
     };
     let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
     let mut choices = vec![shape.key()];
-    // Only the rowid of a search index finds its rows.
-    if matches!(object.kind, super::lineage::Kind::Table) {
+    let has_other_keys = match &object.kind {
+        Kind::Search(search) => search.has_content && ids == Ids::Assigned,
+        _ => true,
+    };
+    if has_other_keys {
         choices.extend(candidates.iter().copied().filter(names_root).map(|at| vec![at]));
         choices.extend(
             shape.plain_unique_keys().filter(is_required).chain([some(&is_safe), some(&|_| true)]),

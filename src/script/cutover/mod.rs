@@ -9,6 +9,7 @@
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`flow`] | decide which tables are copied, and how each is cut into slices |
 //! | [`slice`] | runs the author's statements on some rows, in a private database |
+//! | [`numbers`] | keeps the ids that `SQLite` assigns, so that all slices agree on them |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
@@ -28,6 +29,7 @@ mod finish;
 mod flow;
 mod guards;
 mod lineage;
+mod numbers;
 mod plan;
 mod rows;
 mod run;

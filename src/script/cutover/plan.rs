@@ -10,7 +10,7 @@ use rusqlite::Connection;
 use super::dangling::Reference;
 use super::flow::Flow;
 use super::lineage::{
-    self, Kind, Object, Operation, Role, Rows, Search, Shape, Sizes, Source, Trace, Use,
+    self, Kind, Numbering, Object, Operation, Role, Rows, Search, Shape, Sizes, Source, Trace, Use,
 };
 use super::storage::{Index, Storage};
 use crate::db::quote::ident;
@@ -72,6 +72,7 @@ pub(crate) struct Plan {
     pub(super) objects: Vec<Object>,
     pub(super) operations: Vec<Operation>,
     pub(super) volatile: BTreeSet<usize>,
+    pub(super) numberings: Vec<Numbering>,
     /// The computed objects.
     pub(super) computed: BTreeSet<usize>,
     pub copies: Vec<Copy>,
@@ -97,6 +98,21 @@ pub(crate) struct Input<'i> {
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub(crate) fn new(input: &Input<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
+        let plan = Self::with(input, small, sizes, true)?;
+        if plan.can_keep_ids() { Ok(plan) } else { Self::with(input, small, sizes, false) }
+    }
+
+    /// Whether all kept ids are those of a copy, and let their readers catch up. Ids of a table that does not last are
+    /// ranks, which must be exact.
+    fn can_keep_ids(&self) -> bool {
+        self.numberings.iter().enumerate().all(|(n, numbering)| {
+            let reads = |copy: &&Copy| self.objects[copy.object].uses.contains(&Use::Numbering(n));
+            self.copies.iter().any(|copy| copy.object == numbering.object)
+                && !self.copies.iter().filter(reads).any(|copy| copy.flow.is_whole())
+        })
+    }
+
+    fn with(input: &Input<'_>, small: u64, sizes: &mut Sizes, keeps_ids: bool) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
         let mut definitions = schema.all(what, sql, [], |row| {
@@ -104,8 +120,8 @@ impl Plan {
             Ok(Definition { kind, name, table, sql })
         })?;
         let empty = copy_schema(schema, input.equipment)?;
-        let Trace { sources, objects, operations, volatile, shared, scratch } =
-            lineage::trace((input.live, empty), input.steps, input.functions, sizes)?;
+        let Trace { sources, objects, operations, volatile, shared, unread, numberings, scratch } =
+            lineage::trace((input.live, empty), input.steps, input.functions, sizes, keeps_ids)?;
         let is_source =
             |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
         let views = definitions.iter().filter(|one| one.kind == "view");
@@ -118,6 +134,7 @@ impl Plan {
             objects,
             operations,
             volatile,
+            numberings,
             computed,
             copies,
             prebuilt,
@@ -131,7 +148,7 @@ impl Plan {
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
-        plan.add_copies((input.live, sizes), &scratch, shared)?;
+        plan.add_copies((input.live, sizes), &scratch, (shared, &unread))?;
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);
         plan.obstacle = plan
@@ -211,7 +228,7 @@ impl Plan {
         &mut self,
         (live, sizes): (&Connection, &mut Sizes),
         scratch: &Connection,
-        mut shared: BTreeSet<usize>,
+        (mut shared, unread): (BTreeSet<usize>, &BTreeSet<usize>),
     ) -> Result<()> {
         let lasting: Vec<usize> =
             self.computed.iter().copied().filter(|at| self.objects[*at].lasts()).collect();
@@ -222,6 +239,7 @@ impl Plan {
                 .count()
         };
         shared.extend(self.volatile.iter().filter(|at| users(at) > 1));
+        shared.retain(|at| !unread.contains(at));
         for object in lasting {
             let one = &self.objects[object];
             let Some(shape) = one.shape.clone() else { continue };
@@ -248,7 +266,7 @@ impl Plan {
                 _ => None,
             });
             let other = if is_shared {
-                "other rows read its random values"
+                "other rows read its random values or its new ids"
             } else {
                 "each of its rows depends on many others"
             };
@@ -419,8 +437,12 @@ impl Plan {
         let definitions =
             self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));
         let shape = format!("{:?} {:?}", self.computed, self.tracked());
-        let texts: Vec<String> =
-            operations.chain(definitions.map(|one| one.sql.clone())).chain([shape]).collect();
+        let kept = self.numberings.iter().map(|one| format!("{} {:?}", one.reader, one.key));
+        let texts: Vec<String> = operations
+            .chain(definitions.map(|one| one.sql.clone()))
+            .chain([shape])
+            .chain(kept)
+            .collect();
         blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()
     }
 

@@ -66,9 +66,14 @@ pub(crate) fn run(
 ) -> Result<Outcome> {
     let (plan, options) = (&survey.plan, runner.job.options);
     let equipment = runner.ledger.equipment(options);
+    runner.route(false)?;
+    let is_undoable =
+        around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
+    let site = Site::new(plan, prefix(runner.ledger.n), is_undoable);
     let shop = Workshop {
         plan,
         steps,
+        numbers: &site.numbers,
         migration: runner.job.migration,
         db: runner.job.db.clone(),
         encoding: runner.job.conn().setting("encoding")?,
@@ -77,10 +82,6 @@ pub(crate) fn run(
         readers: Arc::clone(&runner.job.pace.readers),
         cancel: Arc::clone(&options.cancel),
     };
-    runner.route(false)?;
-    let is_undoable =
-        around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
-    let site = Site::new(plan, prefix(runner.ledger.n), is_undoable);
     let (db, kicked, token) =
         (runner.job.db.clone(), runner.job.pace.wal.kicked(), runner.job.session.token());
     let mut cutover = Cutover {
@@ -107,6 +108,7 @@ pub(crate) fn run(
         cutover.begin(state, survey)?;
         cutover.count_rows_of_copies();
         let is_resumed = cutover.state().has_asserted;
+        cutover.keep_ids()?;
         cutover.copy_all()?;
         cutover.load_indexes()?;
         cutover.index_references()?;

@@ -24,6 +24,8 @@ pub(super) struct Shadow<'p> {
     columns: Vec<String>,
     insert: String,
     pub fingerprints: Option<Fingerprints>,
+    /// The table with the rowid and the facet of each row, for a search index: that only finds rows by their rowids.
+    pub finder: Option<String>,
 }
 
 impl<'p> Shadow<'p> {
@@ -35,13 +37,23 @@ impl<'p> Shadow<'p> {
             columns.join(", "),
             parameters(columns.len())
         );
-        Self { copy, name, key: copy.shape.key().len(), columns, insert, fingerprints }
+        let is_found = copy.flow.is_whole() || copy.flow.facet == copy.shape.key();
+        let finder =
+            (matches!(copy.kind, Layout::Search(_)) && !is_found).then(|| format!("{name}keys"));
+        Self { copy, name, key: copy.shape.key().len(), columns, insert, fingerprints, finder }
     }
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         match &self.copy.kind {
             Layout::Table(storage) => storage.create(conn, &self.name, false)?,
             Layout::Search(search) => conn.execute_batch(&search.copy(&self.name)).doing(WHAT)?,
+        }
+        if let Some(finder) = &self.finder {
+            let facet = list(self.copy.flow.facet.iter().map(|at| self.copy.shape.column_sql(*at)));
+            conn.execute_batch(&format!(
+                "CREATE TABLE {finder} (_dotfill_id INTEGER PRIMARY KEY, {facet})"
+            ))
+            .doing(WHAT)?;
         }
         self.fingerprints.iter().try_for_each(|one| one.create(conn, &self.copy.shape.table))
     }
@@ -101,6 +113,12 @@ impl<'p> Shadow<'p> {
         let condition = all(terms.map(|((term, is_required), n)| {
             format!("{term} {} ?{n}", if is_required { "=" } else { "IS" })
         }));
+        let condition = match self.finder.as_ref().filter(|_| table == self.name) {
+            Some(finder) => {
+                format!("rowid IN (SELECT _dotfill_id FROM {finder} WHERE {condition})")
+            }
+            None => condition,
+        };
         let sql = format!("SELECT {} FROM {table} WHERE {condition}", self.columns.join(", "));
         let mut rows = Rows::default();
         values.iter().try_for_each(|value| {
@@ -120,6 +138,17 @@ impl<'p> Shadow<'p> {
         self.copy.flow.facet.iter().filter_map(place).flat_map(|at| cells[at]).copied().collect()
     }
 
+    /// Lets the finder know a row that was stored.
+    fn note_facet(&self, conn: &Connection, row: &[u8]) -> Result<(), DbError> {
+        let Some(finder) = &self.finder else { return Ok(()) };
+        let sql = format!(
+            "REPLACE INTO {finder} VALUES ({})",
+            parameters(1 + self.copy.flow.facet.len())
+        );
+        let values = [rows::split(row, self.key).0, &self.facet_of(row)].concat();
+        conn.run(WHAT, &sql, params_from_iter(rows::position(&values).0)).map(drop)
+    }
+
     /// Appends rows whose keys it does not have.
     pub fn append<'r>(
         &self,
@@ -136,6 +165,7 @@ impl<'p> Shadow<'p> {
             let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
             for row in rows.clone() {
                 rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+                self.note_facet(conn, row)?;
             }
         }
         self.fingerprints.as_ref().map_or(Ok(()), |one| one.record(conn, rows))
@@ -147,6 +177,10 @@ impl<'p> Shadow<'p> {
             Change::Delete(key) => {
                 let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at(1));
                 conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
+                if let Some(finder) = &self.finder {
+                    let sql = format!("DELETE FROM {finder} WHERE _dotfill_id = ?1");
+                    conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
+                }
                 self.fingerprints.iter().try_for_each(|one| one.forget(conn, key))?;
                 Ok(Applied::Deleted)
             }
@@ -200,6 +234,7 @@ impl<'p> Shadow<'p> {
                 .and_then(|()| update.raw_execute())
                 .doing(WHAT)?;
         }
+        self.note_facet(conn, new)?;
         self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(new)))?;
         Ok(Applied::Stored(key.to_vec()))
     }
@@ -231,9 +266,9 @@ impl<'p> Shadow<'p> {
         } else {
             key.to_vec()
         };
-        self.fingerprints.iter().try_for_each(|one| {
-            one.record(conn, std::iter::once([&key, rest].concat().as_slice()))
-        })?;
+        let row = [&key, rest].concat();
+        self.note_facet(conn, &row)?;
+        self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(&row[..])))?;
         Ok(Applied::Stored(key))
     }
 }

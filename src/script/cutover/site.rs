@@ -4,6 +4,7 @@ use rusqlite::Connection;
 
 use super::counters::RowCounts;
 use super::lineage::Role;
+use super::numbers::Numbers;
 use super::plan::{Copy, Layout, Plan};
 use super::shadow::Shadow;
 use super::slice::Workshop;
@@ -20,6 +21,7 @@ pub(super) struct Site<'p> {
     pub prefix: String,
     pub shadows: Vec<Shadow<'p>>,
     pub logs: Vec<WriteLog<'p>>,
+    pub numbers: Numbers,
     pub prebuilt: Vec<NewIndex>,
     pub uniques: Vec<Unique<'p>>,
     pub suspects: Suspects,
@@ -37,6 +39,7 @@ impl<'p> Site<'p> {
         let log = |(at, columns)| {
             WriteLog::new(at, &plan.sources[at], format!("{prefix}log{at}"), columns)
         };
+        let numbers = Numbers::new(plan, format!("{prefix}ids"));
         let (mut prebuilt, mut uniques) = (Vec::new(), Vec::new());
         for one in &plan.prebuilt {
             let (table, step) =
@@ -78,6 +81,7 @@ impl<'p> Site<'p> {
             prefix,
             shadows,
             logs,
+            numbers,
             prebuilt,
             uniques,
             suspects,
@@ -125,7 +129,8 @@ impl<'p> Site<'p> {
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "create the copies";
-        let mut tables = self.logs.iter().map(WriteLog::create).chain([self.suspects.create()]);
+        let tables = self.logs.iter().map(WriteLog::create).chain([self.suspects.create()]);
+        let mut tables = tables.chain(self.numbers.create());
         tables.try_for_each(|sql| conn.execute_batch(&sql)).doing(what)?;
         db::witness::create(conn, &format!("{}witness", self.prefix), false)?;
         self.shadows.iter().try_for_each(|shadow| shadow.create(conn))?;
@@ -139,6 +144,8 @@ impl<'p> Site<'p> {
             self.shadows.iter().map(|one| &one.name).chain(self.logs.iter().map(|log| &log.name));
         let fingerprints =
             self.shadows.iter().flat_map(|shadow| &shadow.fingerprints).map(|one| &one.name);
+        let names =
+            names.chain(self.shadows.iter().flat_map(|one| &one.finder)).chain(&self.numbers.table);
         for name in names.chain(fingerprints).chain([&self.suspects.0, &witness]) {
             if !db::has_table(conn, name)? {
                 return Ok(false);

@@ -2,7 +2,7 @@
 //!
 //! Affinity, defaults, conflict clauses, triggers and foreign keys are therefore those of `SQLite`.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +13,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::flow::{Ids, Selection, VALUES};
 use super::lineage::{Operation, Reach, Role, Use};
+use super::numbers::Numbers;
 use super::plan::{Copy, Plan};
 use super::rows::{self, Rows};
 use crate::db::keys::parameters;
@@ -32,6 +33,7 @@ const WHAT: &str = "compute a slice of the rows";
 pub(super) struct Workshop<'w> {
     pub plan: &'w Plan,
     pub steps: &'w [Step],
+    pub numbers: &'w Numbers,
     pub migration: &'w Migration,
     pub db: PathBuf,
     pub encoding: String,
@@ -255,7 +257,12 @@ impl Workshop<'_> {
         let last = (0..operations.len())
             .rfind(|at| is_used(*at) && matches!(operations[*at].role, Role::Rows(_)))
             .unwrap_or(0);
+        let mut floors = BTreeMap::new();
         for (at, operation) in operations.iter().enumerate() {
+            let numbered = self.number(conn, uses, at, &mut floors);
+            if !numbered.map_err(|error| self.failure(operation.step, error))? {
+                return Ok(());
+            }
             let runs = match &operation.role {
                 Role::Rows(rows) if self.plan.is_internal(rows) => {
                     // A counter that the file sets decides the ids of later rows. Nothing else of it shows here.
@@ -265,9 +272,10 @@ impl Workshop<'_> {
                 }
                 Role::Rows(_) => is_used(at),
                 Role::CreateIndex { object, is_unique, .. } => {
+                    let is_lookup = self.plan.numberings.iter().any(|one| one.object == *object);
                     at < last
                         && self.plan.objects[*object].shape.is_some()
-                        && if *is_unique { is_used(at) } else { searches }
+                        && if *is_unique { is_used(at) } else { searches || is_lookup }
                 }
                 Role::Create(used) => uses.contains(used),
                 Role::Define { object, visits_rows } => {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::flow::{Dependents, filter};
-use super::lineage::{Node, Reach, Source};
+use super::flow::{Dependents, compared, filter};
+use super::lineage::{Anchor, Key, Node, Reach, Source};
 use super::plan::Copy;
 use super::rows::Rows;
 use crate::db::quote::{all, ident, list};
@@ -109,6 +109,19 @@ impl<'p> WriteLog<'p> {
         keys.read(conn, &sql, (last, limit)).map(|()| keys)
     }
 
+    /// The condition that an image may be of the first or the last witness of its key: the table has none that is unwritten.
+    fn lacks_witness(&self, node: &Node) -> String {
+        let (name, id, table) = (&self.name, self.id, &self.source.table);
+        let own = |key: &Key| Key { from: key.to.clone(), ..key.clone() };
+        let (values, on) = compared(&node.keys.iter().map(own).collect::<Vec<_>>(), true);
+        let (key, table, filter) = (table.scan.columns(), table.sql(), filter(node, "+"));
+        format!(
+            "{id} IN (SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {values} FROM main.{name} WHERE {id} <= ?1) \
+             WHERE NOT EXISTS (SELECT 1 FROM main.{table} WHERE {on} AND {filter} \
+             AND CASE WHEN ({key}) IN (SELECT {key} FROM main.{name}) THEN 0 ELSE 1 END))"
+        )
+    }
+
     /// Whether the table may have had no row for `node` since the last images were removed.
     fn may_have_been_empty(&self, conn: &Connection, node: &Node) -> Result<bool, DbError> {
         let (table, key) = (self.source.table.sql(), self.source.table.scan.columns());
@@ -177,8 +190,12 @@ pub(super) fn dirty(
         {
             return Ok(Dirty::All);
         }
-        let changed = if node.reach == Reach::Existence { " AND NOT _dotfill_same" } else { "" };
-        let images = format!("main.{} WHERE {} <= ?1{changed}", log.name, log.id);
+        let matters = match node.reach {
+            Reach::Existence => "NOT _dotfill_same".to_owned(),
+            Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node),
+            _ => "1".to_owned(),
+        };
+        let images = format!("main.{} WHERE {} <= ?1 AND {matters}", log.name, log.id);
         let is_all = match copy.flow.dependents(sources, at, &images) {
             _ if node.reach == Reach::Any => Ok(false),
             Dependents::All(sql) => conn.has(WHAT, &sql, [last]),

@@ -10,6 +10,8 @@
 //! | `log<s>`, `log<s>_<event>` | the application's writes to a source, and the triggers that record them |
 //! | `index<k>` | an index that the file creates or drops on a table that is not copied |
 //! | `helper_<hash>` | an index by which slices find their rows |
+//! | `copy<i>keys` | for an FTS5 copy whose rowids are assigned, the values by which its rows are found |
+//! | `ids` | assigned ids that later statements read: see `cutover/numbers.rs` |
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //! | `old<k>` | after the switch, the former rows of a table |

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use super::numbering::Assigning;
 use super::part::{Key, Opaque, Part};
 use super::scope::Binding;
 use super::select::Relation;
@@ -44,6 +45,12 @@ impl Source {
         self.unique_keys.iter().flatten().any(|columns| columns.iter().all(is_fixed))
     }
 
+    /// Whether no two rows have the same values of these expressions, apart from NULL.
+    pub fn is_named_by(&self, expressions: &[String]) -> bool {
+        let is_named = |(at, _): &(usize, String)| expressions.contains(&self.column_sql(*at));
+        self.unique_keys.iter().flatten().any(|columns| columns.iter().all(is_named))
+    }
+
     /// How an expression names column number `at`.
     pub fn column_sql(&self, at: usize) -> String {
         let name = &self.columns[at].name;
@@ -81,6 +88,7 @@ pub(crate) struct Object {
     pub changes_rows: bool,
     /// For each column, its number in the source.
     pub origins: Vec<Option<usize>>,
+    pub(super) assigning: Option<Assigning>,
     pub is_altered: bool,
     pub is_temporary: bool,
     pub is_dropped: bool,
@@ -188,6 +196,7 @@ impl Object {
             uses: BTreeSet::new(),
             updated: BTreeSet::new(),
             changes_rows: false,
+            assigning: None,
             is_altered: false,
             is_temporary: false,
             is_dropped: false,
@@ -306,6 +315,9 @@ impl Tracer<'_> {
         if binding.values[column].is_assigned {
             self.statement.ids_of = binding.object;
             return Err(Opaque("it reads ids that SQLite assigns in this file"));
+        }
+        if binding.values[column].is_random {
+            self.unread.clear();
         }
         let is_being_set = |(object, columns): &(usize, Vec<usize>)| {
             binding.object == Some(*object) && columns.contains(&column)

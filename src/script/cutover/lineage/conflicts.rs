@@ -33,6 +33,30 @@ fn normalises(expr: &Expr<'_>, shape: &Shape, at: usize) -> bool {
     }
 }
 
+/// Whether an upsert only leaves rows out.
+pub(super) fn ignores(upsert: &Upsert<'_>) -> bool {
+    upsert.next.is_none() && matches!(upsert.do_clause, UpsertDo::Nothing)
+}
+
+/// Whether the second of two rows with the same values in the `given` columns is sure to be left out.
+fn drops_repeats(shape: &Shape, part: &Part, given: &[usize], upsert: Option<&Upsert<'_>>) -> bool {
+    let is_given = |(at, _): &(usize, String)| {
+        given.contains(at)
+            && (part.is_not_null(&part.values[*at]) || shape.columns[*at].is_not_null)
+            && shape.rowid() != Some(*at)
+    };
+    let repeats = |key: &Vec<(usize, String)>| key.iter().all(is_given);
+    // A clause for one key does not cover the others.
+    let targets = upsert.and_then(|one| one.index.as_ref()).map(|index| index.targets);
+    let is_covered = targets.is_none_or(|targets| {
+        let is_rowid =
+            |term: &Expr<'_>| shape.rowid().is_some_and(|at| normalises(term, shape, at));
+        shape.unique_keys.len() == 1 + usize::from(shape.rowid().is_some())
+            && !targets.iter().any(|term| is_rowid(&term.expr))
+    });
+    is_covered && shape.unique_keys.iter().flatten().any(repeats)
+}
+
 impl<'a> Tracer<'a> {
     /// Makes the `updated` rows depend on those whose unique key they may take. In general that has no end, but a row can
     /// only take a normalised key from one that normalises to the same.
@@ -81,11 +105,13 @@ impl<'a> Tracer<'a> {
         self.link_equal(updated, &new_key).map(drop)
     }
 
-    /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end.
+    /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end. The first `older`
+    /// parts were in the table before; the others have values for the `given` columns.
     pub(super) fn resolve_conflicts(
         &mut self,
         target: &Target<'_>,
-        parts: &mut [Part],
+        (parts, older): (&mut [Part], usize),
+        given: &[usize],
         upsert: Option<&'a Upsert<'a>>,
     ) -> Result<(), Opaque> {
         let shape = &target.shape;
@@ -99,6 +125,14 @@ impl<'a> Tracer<'a> {
         }
         if is_deleting {
             self.link_former_parents(target.object, shape, &Event::Delete, parts)?;
+        }
+        let only_ignores = !is_deleting && upsert.is_none_or(ignores);
+        let unchanged = if only_ignores { parts[..older].to_vec() } else { Vec::new() };
+        for part in parts[older..].iter_mut().filter(|_| only_ignores) {
+            if drops_repeats(shape, part, given, upsert) {
+                let values: Vec<Value> = given.iter().map(|at| part.values[*at].clone()).collect();
+                part.merge_equal(&self.sources, &values);
+            }
         }
         let mut linking = 0;
         for key in shape.unique_keys.iter().flatten() {
@@ -128,7 +162,8 @@ impl<'a> Tracer<'a> {
         if linking > 1 {
             return Err(Opaque("its conflict clause concerns several unique keys"));
         }
-        for part in parts {
+        parts[..unchanged.len()].clone_from_slice(&unchanged);
+        for part in &mut parts[unchanged.len()..] {
             part.is_exact = false;
             for at in &updated {
                 part.values[*at] = part.values[*at].without_lineage();

@@ -190,8 +190,14 @@ impl Tracer<'_> {
         let parents = self.read(parent.object, &parent.shape).parts;
         self.statement.rows.size = size;
         let is_unwritten = self.objects[parent.object].uses.is_empty();
+        let is_by_id = Vec::from_iter(parent.shape.rowid()) == parent.other && !is_own_table;
+        let before_kept = self.parts_before_kept(parent.object).filter(|_| is_by_id);
         for row in rows {
-            for other in &parents {
+            // A row has reached the parent whose kept id it has read. Any other reference to such a parent was linked when it
+            // was written.
+            let is_reached =
+                first == 0 || row.values[first + parent.own[0]].id_of == Some(parent.object);
+            for other in &parents[..before_kept.filter(|_| is_reached).unwrap_or(parents.len())] {
                 let values: Vec<&Value> =
                     parent.own.iter().map(|at| &row.values[first + at]).collect();
                 if values.iter().any(|value| value.is_null()) {

@@ -6,22 +6,20 @@ use sqlite3_parser::ast::{
 };
 
 use super::Tracer;
+use super::equalities::row_value;
 use super::part::{Link, Opaque, Part, Reach};
 use super::scope::{Binding, Found, Scope, operands, unquoted};
 use super::select::{Relation, window_terms};
 use super::value::{Collation, Value};
-
-/// The node of a row while it is being looked for.
-const CANDIDATE: usize = usize::MAX;
 
 /// One table of a `FROM` clause.
 #[derive(Clone)]
 pub(super) struct Item<'a> {
     pub alias: String,
     pub relation: Relation,
-    is_outer: bool,
-    on: Vec<&'a Expr<'a>>,
-    using: Vec<String>,
+    pub is_outer: bool,
+    pub on: Vec<&'a Expr<'a>>,
+    pub using: Vec<String>,
     arguments: &'a [Expr<'a>],
     /// Its query, if that refers to an outer one.
     correlated: Option<&'a Select<'a>>,
@@ -45,10 +43,16 @@ impl Item<'_> {
     }
 
     /// Its names, with the values of `part` that `node` keeps.
-    fn bound(&self, part: Option<&Part>, node: impl Fn(usize) -> Option<usize>) -> Binding {
+    pub fn bound(&self, part: Option<&Part>, node: impl Fn(usize) -> Option<usize>) -> Binding {
         let Relation { names, parts, object, has_rowid } = &self.relation;
         let unknown = |at: usize| Value {
             is_assigned: parts.iter().any(|part| part.values[at].is_assigned),
+            is_random: parts.iter().any(|part| part.values[at].is_random),
+            id_of: parts
+                .iter()
+                .map(|part| part.values[at].id_of)
+                .reduce(|a, b| a.filter(|_| a == b))
+                .flatten(),
             ..parts.first().map(|part| part.values[at].without_lineage()).unwrap_or_default()
         };
         let value = |at| part.map_or_else(|| unknown(at), |part| part.values[at].moved(&node));
@@ -81,66 +85,6 @@ pub(super) struct Join<'a> {
     pub conditions: Vec<&'a Expr<'a>>,
 }
 
-impl<'a> Join<'a> {
-    /// The conditions that hold for every row that item number `at` contributes.
-    fn conditions_of(&self, at: usize) -> Vec<&'a Expr<'a>> {
-        if self.items[at].is_outer {
-            return self.items[at].on.clone();
-        }
-        let inner = self.items.iter().filter(|item| !item.is_outer).flat_map(|item| &item.on);
-        inner.chain(&self.conditions).copied().collect()
-    }
-
-    /// How the rows of `part`, of item number `at`, are reached from what `scope` has bound.
-    fn link(&self, at: usize, part: &Part, scope: &Scope<'_>) -> Link {
-        let mut scope = scope.clone();
-        scope.bindings[at] = self.items[at]
-            .bound(Some(part), |node| (node == 0 && part.root().is_some()).then_some(CANDIDATE));
-        let (mut link, mut pairs) = (Link::default(), Vec::new());
-        for condition in self.conditions_of(at) {
-            let lineage = scope.value(condition).lineage;
-            if let Some(lineage) = lineage.filter(|one| one.node == Some(CANDIDATE) && one.is_safe)
-            {
-                link.filter.push(lineage.sql);
-            } else if let Expr::Binary(left, sign @ (Operator::Equals | Operator::Is), right) =
-                condition
-            {
-                let (left, right) = (row_value(left), row_value(right));
-                let pair =
-                    |(left, right)| (scope.value(left), scope.value(right), *sign == Operator::Is);
-                if left.len() == right.len() {
-                    pairs.extend(left.into_iter().zip(right).map(pair));
-                }
-            }
-        }
-        let holds = |(other, item): &(usize, &Item<'_>)| {
-            *other == at || !item.is_outer && !self.items[at].is_outer
-        };
-        for (right, item) in self.items.iter().enumerate().filter(holds) {
-            for name in &item.using {
-                let value = |one: &Binding| Some(one.values[one.position(name)?].clone());
-                let left = scope.bindings[..right].iter().find_map(value);
-                pairs.extend(left.zip(value(&scope.bindings[right])).map(|(l, r)| (l, r, false)));
-            }
-        }
-        let is_sought =
-            |value: &Value| value.lineage.as_ref().is_some_and(|one| one.node == Some(CANDIDATE));
-        for (left, right, is_null_equal) in &pairs {
-            let (from, to) = if is_sought(left) { (right, left) } else { (left, right) };
-            if is_sought(to) && !is_sought(from) {
-                let collation = Collation::between(&left.collation, &right.collation);
-                link.require(from, &to.moved(|_| Some(0)), collation, *is_null_equal);
-            }
-        }
-        link
-    }
-}
-
-/// The values of a row value, or the one of another expression.
-fn row_value<'a>(expr: &'a Expr<'a>) -> Vec<&'a Expr<'a>> {
-    if let Expr::Parenthesized(all) = expr { all.iter().collect() } else { vec![expr] }
-}
-
 impl<'a> Tracer<'a> {
     /// The tables of a `FROM` clause.
     pub(super) fn items(
@@ -158,7 +102,19 @@ impl<'a> Tracer<'a> {
                 JoinOperator::TypedJoin(None) | JoinOperator::Comma => JoinType::INNER,
             };
             if kind.contains(JoinType::RIGHT) {
-                return Err(Opaque("it has a RIGHT or FULL JOIN"));
+                let (false, [left], Some(JoinConstraint::On(on)), []) = (
+                    kind.contains(JoinType::LEFT),
+                    &mut items[..],
+                    &joined.constraint,
+                    item.arguments,
+                ) else {
+                    return Err(Opaque(
+                        "it has a FULL JOIN, or a RIGHT JOIN that is not one of two tables with ON",
+                    ));
+                };
+                (left.is_outer, left.on) = (true, conjuncts(Some(on)));
+                items.push(item);
+                continue;
             }
             item.is_outer = kind.contains(JoinType::LEFT);
             match &joined.constraint {
@@ -244,22 +200,32 @@ impl<'a> Tracer<'a> {
             }
         }
         while !unbound.is_empty() {
-            let links = |at: usize| -> Vec<Link> {
-                join.items[at].relation.parts.iter().map(|one| join.link(at, one, &scope)).collect()
+            let links = |at: usize| -> Vec<(&Part, Link)> {
+                let linked =
+                    |one| join.links(at, one, &scope).into_iter().map(move |link| (one, link));
+                join.items[at].relation.parts.iter().flat_map(linked).collect()
             };
-            let next = unbound.iter().position(|at| links(*at).iter().any(Link::has_keys));
+            let next =
+                unbound.iter().position(|at| links(*at).iter().any(|(_, link)| link.has_keys()));
             let at = unbound.remove(next.unwrap_or(0));
             let (item, links) = (&join.items[at], links(at));
-            let places = self.link(part, &item.relation, &links)?;
+            let places = self.link(part, &links)?;
             if let ([only], [places]) = (&item.relation.parts[..], &places[..]) {
                 let mut binding = item.bound(Some(only), |node| Some(places[node]));
                 if item.is_outer {
                     binding.values = binding.values.into_iter().map(Value::or_missing).collect();
                 }
-                scope.bindings[at] = Binding { is_closed: links[0].is_group(), ..binding };
+                scope.bindings[at] = Binding { is_closed: links[0].1.is_group(), ..binding };
             }
         }
         for item in &join.items {
+            for (name, binding) in
+                item.using.iter().flat_map(|name| scope.bindings.iter().map(move |one| (name, one)))
+            {
+                if binding.position(name).is_some_and(|at| binding.values[at].is_random) {
+                    self.unread.clear();
+                }
+            }
             item.arguments.iter().try_for_each(|one| self.visit(one, &scope, part, false))?;
             item.on.iter().try_for_each(|one| self.visit(one, &scope, part, true))?;
         }
@@ -267,17 +233,16 @@ impl<'a> Tracer<'a> {
         Ok(scope)
     }
 
-    /// Grafts each part of `relation` by its link. Returns where the nodes of each are.
+    /// Grafts other parts, each by its link. Returns where the nodes of each are.
     fn link(
         &mut self,
         part: &mut Part,
-        relation: &Relation,
-        links: &[Link],
+        links: &[(&Part, Link)],
     ) -> Result<Vec<Vec<usize>>, Opaque> {
         let mut all = Vec::new();
-        for (other, link) in relation.parts.iter().zip(links) {
+        for (other, link) in links {
             let places = part.graft(&self.sources, other, link)?;
-            if part.root().is_none() || places.first() != Some(&0) {
+            if part.root().is_none() || places.first() != Some(&0) || !other.alike.is_empty() {
                 self.shared.extend(&other.volatile);
             }
             all.push(places);
@@ -295,8 +260,8 @@ impl<'a> Tracer<'a> {
         if let Expr::Subquery(select) = expr {
             let first = self.look_up(select, scope, part)?.into_iter().next().unwrap_or_default();
             // A subquery has no collation.
-            let first = first.lineage.map(|one| super::value::Lineage { is_pure: false, ..one });
-            return Ok(Value { lineage: first, ..Value::default() }.or_missing());
+            let lineage = first.lineage.map(|one| super::value::Lineage { is_pure: false, ..one });
+            return Ok(Value { lineage, id_of: first.id_of, ..Value::default() }.or_missing());
         }
         self.visit(expr, scope, part, false)?;
         Ok(scope.value(expr))
@@ -403,7 +368,7 @@ impl<'a> Tracer<'a> {
             for (from, to) in left.iter().zip(&other.values).filter(decides) {
                 link.require(from, to, Collation::between(&from.collation, &to.collation), false);
             }
-            links.push(link);
+            links.push((other, link));
             if let Some(null) = null.filter(|_| is_traced && !is_condition && !is_right_known) {
                 let mut nulls = Link::default();
                 nulls.filter.push(format!("({} IS NULL)", null.sql));
@@ -419,6 +384,6 @@ impl<'a> Tracer<'a> {
                 part.graft(&self.sources, &root, &any)?;
             }
         }
-        self.link(part, &relation, &links).map(drop)
+        self.link(part, &links).map(drop)
     }
 }

@@ -4,10 +4,13 @@
 //! rows are [`Part`]s, which each statement transforms. A statement that is not understood makes what it writes depend on
 //! all rows that it can read, which is always right and only costs more.
 
+mod alike;
 mod catalog;
 mod conflicts;
+mod equalities;
 mod foreign_keys;
 mod join;
+mod numbering;
 mod part;
 mod reactions;
 mod recursion;
@@ -28,6 +31,7 @@ use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
 
 pub(crate) use self::catalog::{Kind, Object, Shape, Source};
+pub(crate) use self::numbering::Numbering;
 use self::part::Opaque;
 pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
 pub(crate) use self::search::Search;
@@ -49,6 +53,8 @@ pub(crate) enum Use {
     /// Names are in lower case.
     Trigger(String),
     View(String),
+    /// The ids of [`Numbering`] with this number.
+    Numbering(usize),
 }
 
 /// One statement as a private database runs it. A step of the file has any number of them.
@@ -127,16 +133,21 @@ pub(crate) struct Trace {
     pub volatile: BTreeSet<usize>,
     /// Operations whose random values or new ids other rows read: they can only run once for all rows.
     pub shared: BTreeSet<usize>,
+    /// Operations whose only such values are defaults that no statement reads.
+    pub unread: BTreeSet<usize>,
+    pub numberings: Vec<Numbering>,
     /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.
     pub scratch: Connection,
 }
 
-/// Traces `steps`, which are to run on `live`. `scratch` is an empty database with its schema.
+/// Traces `steps`, which are to run on `live`. `scratch` is an empty database with its schema. Unless it `keeps_ids`, a
+/// statement that reads many new ids depends on all rows.
 pub(crate) fn trace(
     (live, scratch): (&Connection, Connection),
     steps: &[Step],
     functions: &Remembered,
     sizes: &mut Sizes,
+    keeps_ids: bool,
 ) -> Result<Trace> {
     let arena = Bump::new();
     let sql = "SELECT lower(name), narg, type <> 's', flags & 0x800 FROM pragma_function_list";
@@ -152,6 +163,9 @@ pub(crate) fn trace(
         operations: Vec::new(),
         volatile: BTreeSet::new(),
         shared: BTreeSet::new(),
+        unread: BTreeSet::new(),
+        numberings: Vec::new(),
+        keeps_ids,
         failure: None,
         statement: statement::Current::default(),
         used: BTreeSet::new(),
@@ -165,8 +179,10 @@ pub(crate) fn trace(
         tracer.step(steps, at, functions)?;
     }
     tracer.link_deferred_parents(steps)?;
-    let Tracer { sources, objects, operations, volatile, shared, scratch, .. } = tracer;
-    Ok(Trace { sources, objects, operations, volatile, shared, scratch })
+    let Tracer {
+        sources, objects, operations, volatile, shared, unread, numberings, scratch, ..
+    } = tracer;
+    Ok(Trace { sources, objects, operations, volatile, shared, unread, numberings, scratch })
 }
 
 struct Tracer<'a> {
@@ -183,6 +199,9 @@ struct Tracer<'a> {
     operations: Vec<Operation>,
     volatile: BTreeSet<usize>,
     shared: BTreeSet<usize>,
+    unread: BTreeSet<usize>,
+    numberings: Vec<Numbering>,
+    keeps_ids: bool,
     /// An error of the database, behind an [`Opaque`].
     failure: Option<DbError>,
     statement: statement::Current,

@@ -43,6 +43,8 @@ pub(crate) struct Key {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
     Rows,
+    /// Any one of those with the same key: see [`super::alike`].
+    One,
     /// Only that they exist, as for a foreign key.
     Existence,
     /// As `Existence`, for a table that refers to itself: the rows that these refer to are reached too.
@@ -68,13 +70,15 @@ pub(crate) struct Node {
 #[derive(Clone, Debug)]
 pub(crate) struct Link {
     keys: Vec<(usize, Key)>,
+    /// Whether a key converts values, so that different ones may match the same.
+    converts: bool,
     pub filter: Vec<String>,
     pub reach: Reach,
 }
 
 impl Default for Link {
     fn default() -> Self {
-        Self { keys: Vec::new(), filter: Vec::new(), reach: Reach::Rows }
+        Self { keys: Vec::new(), converts: false, filter: Vec::new(), reach: Reach::Rows }
     }
 }
 
@@ -103,6 +107,7 @@ impl Link {
         let is_null_equal = is_null_equal && !from.is_not_null && !to.is_not_null;
         match from.node {
             Some(node) => {
+                self.converts |= from.class != to.class;
                 let (from, to, collation) = (from.sql.clone(), to.sql.clone(), collation.into());
                 self.keys.push((node, Key { from, to, collation, is_null_equal, is_safe }));
             }
@@ -140,6 +145,9 @@ pub(crate) struct Part {
     pub is_exact: bool,
     /// The operations that have given its rows values which differ each time, such as `random()`.
     pub volatile: BTreeSet<usize>,
+    /// Expressions over the root row. If there are any, all witnesses with the same values give the same rows, and one is
+    /// enough for that.
+    pub alike: Vec<String>,
 }
 
 impl Part {
@@ -188,7 +196,10 @@ impl Part {
                 Anchor::Root => {
                     (node.anchor, node.keys) = link.anchored();
                     node.filter = [other.filter.as_slice(), &link.filter].concat();
-                    node.reach = link.reach;
+                    let is_one = link.reach == Reach::Rows
+                        && !link.converts
+                        && other.needs_one_witness(&node.keys);
+                    node.reach = if is_one { Reach::One } else { link.reach };
                 }
                 Anchor::Node(anchor) => node.anchor = Anchor::Node(places[anchor]),
                 Anchor::Everywhere => {}
@@ -211,7 +222,9 @@ impl Part {
                 return Ok(at);
             }
         }
-        if let Some(at) = self.nodes.iter().position(|other| *other == node) {
+        if let Some(at) =
+            self.own_witness(&node).or_else(|| self.nodes.iter().position(|other| *other == node))
+        {
             return Ok(at);
         }
         let above = |anchor: &Anchor| match anchor {

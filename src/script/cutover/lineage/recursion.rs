@@ -53,6 +53,7 @@ impl<'a> Tracer<'a> {
             for part in &mut relation.parts {
                 part.is_exact = false;
                 for (value, is_kept) in part.values.iter_mut().zip(&kept) {
+                    value.id_of = None;
                     let lineage = value.lineage.take().filter(|_| *is_kept);
                     value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
                 }

@@ -159,6 +159,10 @@ impl Tracer<'_> {
             Ddl::Alter { .. } => !has("drop"),
             _ => matches!(ddl, Ddl::DropColumn { .. }),
         };
+        if has("as") {
+            // A generated column can read any other.
+            self.unread.clear();
+        }
         let object = &mut self.objects[at];
         object.is_altered = true;
         match ddl {

@@ -298,5 +298,6 @@ pub(super) fn either(condition: Option<&Lineage>, new: &Value, old: &Value) -> V
         })
     };
     let lineage = chosen().or_else(|| new.clone().or_missing().lineage.filter(|_| old.is_null()));
-    Value { lineage, ..new.clone() }
+    let id_of = new.id_of.filter(|_| old.is_null() || old.id_of == new.id_of);
+    Value { lineage, id_of, is_random: old.is_random, ..new.clone() }
 }

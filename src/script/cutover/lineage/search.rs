@@ -9,6 +9,8 @@ pub(crate) struct Search {
     columns: Vec<String>,
     /// The table that has its content, and that table's key.
     content: Option<(String, String)>,
+    /// Whether it stores its content. If not, only the rowid ties an entry to a row of the application.
+    pub has_content: bool,
     /// Its arguments, without those that say where the content is.
     arguments: Vec<String>,
 }
@@ -31,11 +33,14 @@ impl Search {
         }
         let (mut columns, mut arguments) = (Vec::new(), Vec::new());
         let (mut content, mut key) = (None, "rowid".to_owned());
+        let mut has_content = true;
         for item in tokens.items(tokens.inside(module + 1)) {
             let (name, value) = (tokens.name(item.start), tokens.name(item.start + 2));
             let option = tokens.is(item.start + 1, "=").then(|| name.to_ascii_lowercase());
             match option.as_deref() {
-                Some("content") => content = Some(value).filter(|table| !table.is_empty()),
+                Some("content") => {
+                    (content, has_content) = (Some(value).filter(|table| !table.is_empty()), false)
+                }
                 Some("content_rowid") => key = value,
                 Some("tokenize" | "prefix" | "detail" | "columnsize" | "tokendata") | None => {
                     columns.extend(option.is_none().then_some(name));
@@ -44,7 +49,7 @@ impl Search {
                 Some(_) => return None,
             }
         }
-        Some(Self { columns, content: content.map(|table| (table, key)), arguments })
+        Some(Self { columns, content: content.map(|table| (table, key)), has_content, arguments })
     }
 
     fn column_list(&self) -> String {

@@ -143,6 +143,11 @@ impl<'a> Tracer<'a> {
             }
             if operators().any(|one| one.operator != CompoundOperator::UnionAll) {
                 let all: Vec<usize> = (0..relation.names.len()).collect();
+                if operators().all(|one| one.operator == CompoundOperator::Union) {
+                    for part in &mut relation.parts {
+                        part.merge_equal(&this.sources, &part.values.clone());
+                    }
+                }
                 group(&this.sources, &mut relation.parts, &all, true)?;
                 relation.parts.iter_mut().for_each(|part| part.is_exact = false);
             }
@@ -205,7 +210,12 @@ impl<'a> Tracer<'a> {
         // Any table of an inner join can drive it. The largest reaches the fewest rows from each of its own.
         let mut drivers: Vec<usize> =
             (0..join.items.len()).filter(|at| join.items[*at].can_drive()).collect();
-        drivers.sort_by_key(|at| std::cmp::Reverse(self.size(&join.items[*at].relation.parts)));
+        drivers.sort_by_key(|at| {
+            let Relation { parts, object, .. } = &join.items[*at].relation;
+            let is_lookup = parts.iter().any(|part| !part.alike.is_empty())
+                || self.numberings.iter().any(|one| Some(one.object) == *object);
+            (std::cmp::Reverse(self.size(parts)), is_lookup)
+        });
         let mut best: Option<(u64, Relation)> = None;
         for driver in if drivers.is_empty() { vec![0] } else { drivers } {
             let relation = self.driven(arm, order, &join, driver)?;
@@ -266,6 +276,26 @@ impl<'a> Tracer<'a> {
             return Ok(Relation::new(relation.names.clone(), vec![self.combined(&relation)?]));
         }
         let width = relation.names.len();
+        let is_distinct = *distinctness == Some(Distinctness::Distinct);
+        if !combining.has_aggregate && combining.windows.is_empty() && having.is_none() {
+            for part in &mut relation.parts {
+                let values = part.values.clone();
+                let (columns, terms) = values.split_at(width);
+                let is_term = |value: &Value| {
+                    let is_same =
+                        |term: &Value| term.rooted().is_some() && term.lineage == value.lineage;
+                    value.rooted().is_some_and(|one| one.node.is_none())
+                        || terms.iter().any(is_same)
+                };
+                match group_by {
+                    None if is_distinct => part.merge_equal(&self.sources, columns),
+                    Some(_) if columns.iter().all(is_term) => {
+                        part.merge_equal(&self.sources, terms)
+                    }
+                    _ => {}
+                }
+            }
+        }
         let mut next = width;
         for terms in groups {
             group(
@@ -276,7 +306,7 @@ impl<'a> Tracer<'a> {
             )?;
             next += terms.len();
         }
-        if *distinctness == Some(Distinctness::Distinct) {
+        if is_distinct {
             group(&self.sources, &mut relation.parts, &(0..width).collect::<Vec<_>>(), true)?;
         }
         relation.parts.iter_mut().for_each(|part| part.values.truncate(width));

@@ -187,7 +187,9 @@ impl Tracer<'_> {
             self.failure.take().map_or(Ok(()), Err)?;
             self.objects[..before.len()].clone_from_slice(&before);
             (self.defined, self.depth, self.correlated) = (Vec::new(), 0, 0);
-            if !self.statement.ids_of.is_some_and(|object| self.fix_ids(object)) {
+            let ids_of = self.statement.ids_of;
+            if !ids_of.is_some_and(|object| self.fix_ids(object) || self.keep_ids(object).is_some())
+            {
                 break Some(why);
             }
         };
@@ -254,6 +256,7 @@ impl Tracer<'_> {
         }
         // Whatever it writes may come from a column's default or from a trigger.
         self.statement.is_volatile = true;
+        self.unread.clear();
         for &at in reads.union(writes) {
             let object = &self.objects[at];
             self.used.extend(object.uses.iter().cloned());

@@ -125,6 +125,10 @@ pub(crate) struct Value {
     pub collation: Collation,
     /// Whether `SQLite` has chosen it as a rowid, so that it depends on all other rows.
     pub is_assigned: bool,
+    /// Whether it is a column's default that differs each time.
+    pub is_random: bool,
+    /// The object with kept ids from which it was read: it is NULL, or the id of a row that its part reaches.
+    pub id_of: Option<usize>,
     /// For a column that an `UPDATE` has left without a lineage: it is NULL or equals one of these, if there are any.
     /// Foreign keys follow them. No expression passes them on.
     pub choices: Vec<Lineage>,
@@ -163,7 +167,7 @@ impl Value {
     }
 
     pub fn without_lineage(&self) -> Self {
-        Self { lineage: None, choices: Vec::new(), ..self.clone() }
+        Self { lineage: None, choices: Vec::new(), id_of: None, ..self.clone() }
     }
 
     /// The values of which it is one: itself, unless it has choices.
@@ -205,7 +209,7 @@ impl Value {
                 && self.collation == collation,
             ..one
         });
-        Self { lineage, collation, ..Self::default() }
+        Self { lineage, collation, id_of: self.id_of, ..Self::default() }
     }
 
     /// The same with the node of its lineage replaced; without lineage where `node` gives none.
@@ -214,6 +218,6 @@ impl Value {
             None => Some(one.clone()),
             Some(old) => Some(Lineage { node: Some(node(old)?), ..one.clone() }),
         });
-        Self { lineage, ..self.without_lineage() }
+        Self { lineage, id_of: self.id_of, ..self.without_lineage() }
     }
 }

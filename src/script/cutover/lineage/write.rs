@@ -5,6 +5,7 @@ use sqlite3_parser::ast::{
 };
 
 use super::catalog::{Kind, Shape};
+use super::conflicts::ignores;
 use super::join::{Item, Join, conjuncts};
 use super::part::{Opaque, Part};
 use super::reactions::Event;
@@ -396,9 +397,11 @@ impl<'a> Tracer<'a> {
     ) -> Result<(), Opaque> {
         let (object, shape, width) = (target.object, &target.shape, target.shape.columns.len());
         let omitted = (0..width).filter(|at| !columns.contains(at));
-        let mut defaults = omitted.filter_map(|at| shape.columns[at].default.as_ref());
-        let has_volatile_default = defaults.any(|sql| self.is_volatile(sql, true));
-        self.statement.is_volatile |= has_volatile_default;
+        let is_random = |at: &usize| {
+            shape.columns[*at].default.as_ref().is_some_and(|sql| self.is_volatile(sql, true))
+        };
+        let random: Vec<usize> = omitted.filter(is_random).collect();
+        self.note_random_defaults(target, &random, upsert)?;
         self.used.extend(self.objects[object].uses.iter().cloned());
         let mut parts = self.objects[object].parts.clone();
         let is_constant = parts.iter().chain(&added).all(|part| part.nodes.is_empty());
@@ -417,6 +420,9 @@ impl<'a> Tracer<'a> {
             }
             part.values = [vec![Value::default(); width], new].concat();
         }
+        if added.iter().any(|part| part.values.iter().any(|value| value.is_assigned)) {
+            self.note_assigning(object, shape, target.fired.is_none());
+        }
         self.guard(object, shape, &Event::Insert, &mut added)?;
         let resolves = target.resolves_conflicts() || upsert.is_some();
         for part in &mut added {
@@ -429,12 +435,15 @@ impl<'a> Tracer<'a> {
                     && !part.is_not_null(value);
                 let stored =
                     if is_replaced { Value::default() } else { value.clone() }.stored_in(column);
-                part.values[width + at] = Value { is_assigned: value.is_assigned, ..stored };
+                let is_random = random.contains(&at);
+                part.values[width + at] =
+                    Value { is_assigned: value.is_assigned, is_random, ..stored };
             }
             parts.push(Part { values: part.values[width..].to_vec(), ..part.clone() });
         }
         if resolves {
-            self.resolve_conflicts(target, &mut parts, upsert)?;
+            let older = parts.len() - added.len();
+            self.resolve_conflicts(target, (&mut parts, older), columns, upsert)?;
             for (added, part) in added.iter_mut().rev().zip(parts.iter().rev()) {
                 added.nodes.clone_from(&part.nodes);
             }
@@ -446,6 +455,35 @@ impl<'a> Tracer<'a> {
         self.objects[object].changes_rows |= self.is_direct();
         self.link_own_parents(object, shape)?;
         self.react(object, shape, &Event::Insert, &added)
+    }
+
+    /// Notes that the statement stores defaults that differ each time in the columns `random`.
+    fn note_random_defaults(
+        &mut self,
+        target: &Target<'_>,
+        random: &[usize],
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<(), Opaque> {
+        if upsert.is_some_and(|one| !ignores(one)) {
+            // `DO UPDATE` can read any column.
+            self.unread.clear();
+        }
+        if random.is_empty() {
+            return Ok(());
+        }
+        let name = self.objects[target.object].name.clone();
+        let is_unread = !self.statement.is_volatile
+            && target.fired.is_none()
+            && upsert.is_none_or(ignores)
+            && !target.shape.columns.iter().any(|column| column.is_generated)
+            && !target.shape.unique_keys.iter().any(|key| {
+                target.resolves_conflicts()
+                    && key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| random.contains(at)))
+            })
+            && self.stored_triggers(&name)?.is_empty();
+        self.unread.extend(is_unread.then_some(self.operations.len()));
+        self.statement.is_volatile = true;
+        Ok(())
     }
 
     /// The source whose every rowid these rows have, if there is one.
