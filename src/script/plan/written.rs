@@ -29,6 +29,8 @@ use crate::script::warning::Concern;
 /// What the writer takes for a row in one b-tree, and for a page that it dirties. They give the size of a batch.
 const ROW_SECONDS: f64 = 1e-6;
 const PAGE_SECONDS: f64 = 12e-6;
+/// What it takes in addition to find an entry at an unrelated place.
+const SEARCH_SECONDS: f64 = 1.5e-6;
 /// Pages of dotfill's own tables that each batch writes.
 const OWN_PAGES: f64 = 5.0;
 /// In place is wasteful beyond this multiple of the table, and these bytes, if a copy writes less than half as much.
@@ -356,10 +358,11 @@ fn pages_of(
         };
         OWN_PAGES + trees.iter().map(of_tree).sum::<f64>()
     };
+    let row_seconds: f64 =
+        trees.iter().map(|tree| ROW_SECONDS + tree.scattered * SEARCH_SECONDS).sum();
     let is_too_large = |batch: f64| {
         let pages = of_batch(batch);
-        pages > pages_max
-            || batch * trees.len() as f64 * ROW_SECONDS + pages * PAGE_SECONDS > seconds
+        pages > pages_max || batch * row_seconds + pages * PAGE_SECONDS > seconds
     };
     let mut batch = rows.min(tuning.batch_rows_max as f64);
     while batch > 16.0 && is_too_large(batch) {
