@@ -62,7 +62,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     if let Some(lock) = script.switch_seconds.map(units::seconds) {
         lines.push((
             "switch",
-            if script.prepared {
+            if script.switched_at.is_none() {
                 format!("will lock for about {lock}")
             } else {
                 format!("locked for {lock}")
@@ -101,10 +101,16 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
                 one.line == line
                     && ["sqlite_schema", "sqlite_master"].iter().any(|name| one.sql.contains(name))
             };
+            let drops = |one: &StatementReport| {
+                let sql = one.sql.to_ascii_lowercase();
+                one.line == line && (sql.starts_with("drop") || sql.starts_with("alter"))
+            };
             let did = if script.statements.iter().any(edits) {
                 "edited sqlite_schema"
-            } else {
+            } else if script.statements.iter().any(drops) {
                 "dropped a table or a column"
+            } else {
+                "written a table that a temporary one hides"
             };
             lines.push(("undo", format!("not possible: line {line} has {did}")));
         }

@@ -11,9 +11,11 @@ use super::connection::Equipment;
 use super::in_place::follow;
 use super::ledger::Ledger;
 use super::locked::deadline::until_cancelled;
+use super::warning::Concern;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::{Doing, Sql};
+use crate::derived::plan::Warning;
 use crate::function::Functions;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
@@ -37,9 +39,33 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
         let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
         let (_, steps, choice) = judge(&snapshot, &mut None, migration, options)?;
         let mut warnings = super::application::warnings(migration, &steps);
+        let allowed = super::warning::allowed(migration);
+        if options.sql.in_place && !allowed.contains(&Concern::IntermediateState.as_str()) {
+            let first = intermediate_states(&steps).into_iter().next();
+            let path = migration.path.display();
+            warnings.extend(first.map(|warning| format!("{path}:{}: {warning}", warning.line)));
+        }
         warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
         Ok(Checked { warnings, survey: choice.survey })
     })
+}
+
+/// The statements because of which the application sees a state that the file's author has not meant, if it runs in place.
+pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
+    if steps.iter().filter(|step| step.upkeep().is_none()).count() < 2 {
+        return Vec::new();
+    }
+    // The steps of a rebuild take effect together in any case.
+    let single = steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none());
+    let warning = |(at, step): (usize, &Step)| {
+        let why = super::way::why_not_in_place(step, &steps[..at])?;
+        let message = format!(
+            "this {why} at another moment than the file's other statements take effect, so the application sees and writes a state in between"
+        );
+        let remedy = "run the file as a cut-over, or while the application is stopped";
+        Some(Concern::IntermediateState.warning(step.statement.line, message, remedy))
+    };
+    single.filter_map(warning).collect()
 }
 
 /// Where a file stands, the statements that are left, and their way. `schema` is an empty database with the schema that earlier files

@@ -3,6 +3,7 @@
 use dotfill::engine::{RunError, RunReport};
 
 use crate::a_file_cuts_over::prepare;
+use crate::program::Program;
 use crate::scene::{HUNDRED, Scene, contents};
 
 const OURS: &str = "SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'";
@@ -97,6 +98,26 @@ fn an_index_that_fails_for_a_row_is_named_as_the_file_names_it() {
     prepare(&mut scene);
     scene.write("INSERT INTO t VALUES (5, 500, '')");
     scene.fails(&["m.sql:3", "index valid of table t", "row (5)", "malformed JSON"]);
+}
+
+#[test]
+fn an_interrupted_copy_counts_each_row_once() {
+    let mut scene = family("UPDATE child SET x = 1");
+    scene.options.sql.atomic = true;
+    scene.run_part(13.0);
+    assert_eq!(written(scene.run()), [2500]);
+}
+
+#[test]
+fn the_result_tells_of_a_switch_only_after_it_and_of_the_states_in_place() {
+    let program = Program::new(&format!("PRAGMA journal_mode = WAL; {FAMILY}"));
+    program.write("m.sql", "UPDATE child SET x = 1;\nALTER TABLE child RENAME x TO y;");
+    program.ends(4, "run m.sql --prepare");
+    program.ask("UPDATE child SET x = 2");
+    let stopped = program.ends(7, "run m.sql --bytes-written-max 1KiB");
+    stopped.says(&["will lock for"]);
+    program.ends(0, "rollback m.sql");
+    program.ends(0, "run m.sql --in-place").says(&["m.sql:2: this renames a column", "in between"]);
 }
 
 fn written(report: RunReport) -> Vec<u64> {

@@ -303,8 +303,15 @@ impl Cutover<'_, '_, '_> {
                 shadow.append(conn, rows.clone())?;
                 tally.progress.checkpoint = Some(checkpoint.to_text());
                 tally.progress.rows_done += passed;
+                // Each transaction counts its share: a run that continues begins at the checkpoint, inside this piece.
+                let share = |rows: u64, stored: usize| rows * stored as u64 / total.max(1) as u64;
+                let up_to_end = |rows: u64| if is_last { rows } else { share(rows, end) };
+                tally.written = piece
+                    .written
+                    .iter()
+                    .map(|rows| up_to_end(*rows) - share(*rows, first))
+                    .collect();
                 if is_last {
-                    tally.written.clone_from(&piece.written);
                     piece
                         .skipped
                         .iter()

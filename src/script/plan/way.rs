@@ -9,10 +9,11 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::script::analyse::rehearse::{Step, place};
+use crate::script::check::intermediate_states;
 use crate::script::cutover::Survey;
 use crate::script::locked;
 use crate::script::warning::Concern;
-use crate::script::way::{Choice, Way, why_not_in_place};
+use crate::script::way::{Choice, Way};
 
 /// A file whose statements have been tried on the sample.
 pub(super) struct Tried<'t> {
@@ -47,19 +48,7 @@ impl Tried<'_> {
                 )
         });
         plan.disk_bytes = plan.undo_bytes + bytes.sum::<u64>();
-        if self.steps.iter().filter(|step| step.upkeep().is_none()).count() < 2 {
-            return;
-        }
-        // The steps of a rebuild take effect together in any case.
-        for (at, step) in self.steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none()) {
-            plan.warnings.extend(why_not_in_place(step, &self.steps[..at]).map(|why| {
-                let message = format!(
-                    "this {why} at another moment than the file's other statements take effect, so the application sees and writes a state in between"
-                );
-                let remedy = "run the file as a cut-over, or while the application is stopped";
-                Concern::IntermediateState.warning(step.statement.line, message, remedy)
-            }));
-        }
+        plan.warnings.extend(intermediate_states(self.steps));
     }
 
     fn cut_over(&self, survey: &Survey, plan: &mut ScriptPlan) -> Result<()> {
