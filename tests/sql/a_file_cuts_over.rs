@@ -290,6 +290,24 @@ fn no_row_of_a_slice_cancels_the_violation_of_another() {
 }
 
 #[test]
+fn a_later_statement_repairs_the_orphans_of_a_deferred_key() {
+    for (change, repair) in [
+        ("UPDATE u SET id = id + 1000", "UPDATE p SET uid = uid + 1000"),
+        ("DELETE FROM u WHERE id % 2 = 0", "UPDATE p SET uid = uid - 1 + uid % 2"),
+        ("DELETE FROM u WHERE id > 5", "UPDATE p SET uid = nullif(uid, max(uid, 6))"),
+    ] {
+        let file = |rows: &str| {
+            format!("BEGIN; PRAGMA defer_foreign_keys = ON; {change}; {repair} {rows}; COMMIT")
+        };
+        let scene = atomic(&file(""));
+        let plain = scene.in_one_go();
+        scene.run();
+        assert_eq!(Some(contents(&scene.db)), plain, "{change}");
+        atomic(&file("WHERE id <> 400")).fails(&["FOREIGN KEY"]);
+    }
+}
+
+#[test]
 fn statements_that_slices_cannot_follow_still_run() {
     let chain = "UPDATE u SET n = (SELECT count(*) FROM p WHERE uid = u.id) + n;
                  UPDATE p SET tags = (SELECT n FROM u WHERE id = uid) % 7;";
@@ -310,6 +328,11 @@ fn these_kinds_of_statement_catch_up_row_by_row() {
          DELETE FROM u WHERE n > 0 AND id NOT IN (SELECT min(id) FROM u GROUP BY n)",
         "CREATE TABLE k (id INTEGER PRIMARY KEY, s TEXT UNIQUE); INSERT INTO k SELECT id, 'A' || id FROM u;
          UPDATE OR IGNORE k SET s = lower(s)",
+        "CREATE TABLE k (uid INT REFERENCES u, n INT, UNIQUE (uid, n)); INSERT INTO k SELECT uid, id FROM p;
+         UPDATE OR REPLACE k SET uid = uid / 2 + 1",
+        "CREATE TABLE k AS SELECT p.id, n FROM u RIGHT JOIN p ON u.id = uid",
+        "UPDATE u SET n = (SELECT count(*) FROM p WHERE uid = u.id OR p.id = u.id)",
+        "CREATE VIRTUAL TABLE k USING fts5(p UNINDEXED, tags); INSERT INTO k SELECT id, tags FROM p",
         "CREATE TABLE k AS SELECT id FROM u WHERE id % 3 = 0; DELETE FROM p WHERE uid IN k",
         "CREATE TABLE k (id INT, n); CREATE UNIQUE INDEX i ON k (id / 2) WHERE n = 0; INSERT OR IGNORE INTO k SELECT * FROM u",
         "CREATE TABLE k AS WITH RECURSIVE r (id, n) AS (SELECT id, 2 FROM u UNION ALL SELECT id, n - 1 FROM r WHERE n) SELECT * FROM r",

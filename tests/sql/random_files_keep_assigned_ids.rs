@@ -47,11 +47,14 @@ const FILLS: [(&str, bool); 11] = [
     ),
     (
         "INSERT INTO l (name) SELECT DISTINCT s FROM a WHERE s IS NOT NULL AND s NOT IN (SELECT name FROM l)",
-        false,
+        true,
     ),
     ("INSERT OR IGNORE INTO l (name, n) SELECT s, v FROM a ORDER BY k", false),
     ("INSERT OR IGNORE INTO l (name) SELECT DISTINCT lower(s) FROM a WHERE s IS NOT NULL", false),
-    ("INSERT OR IGNORE INTO l (name) SELECT s FROM a WHERE length(s) > 2", false),
+    (
+        "INSERT INTO l (name) SELECT DISTINCT s FROM a WHERE s LIKE 's_%' AND NOT EXISTS (SELECT 1 FROM l WHERE name = s)",
+        true,
+    ),
 ];
 
 const READERS: [&str; 5] = [

@@ -38,7 +38,7 @@ const INSTEAD: &str = "CREATE VIEW pairs AS SELECT id, w, v FROM b JOIN a ON k =
     CREATE TRIGGER pair_in INSTEAD OF INSERT ON pairs BEGIN INSERT INTO log VALUES (NEW.id, NEW.v); END;";
 
 /// `@` is a definition of `a`, and `#` a number that no other statement of the file has.
-const STATEMENTS: [&str; 55] = [
+const STATEMENTS: [&str; 59] = [
     "UPDATE a SET v = v * 2 WHERE g < 20",
     "UPDATE a SET s = lower(s)",
     "UPDATE a SET g = (SELECT count(*) FROM b WHERE b.a = a.k)",
@@ -91,6 +91,10 @@ const STATEMENTS: [&str; 55] = [
     "CREATE TABLE n# AS SELECT g FROM a WHERE v < 2 UNION SELECT w FROM b; DELETE FROM b WHERE a IN n#",
     "CREATE TABLE n# (s TEXT NOT NULL UNIQUE); INSERT OR IGNORE INTO n# SELECT s FROM a WHERE v > 3; UPDATE a SET g = s IN n#",
     "CREATE TABLE n# AS SELECT k, d.s FROM (SELECT DISTINCT lower(s) AS s FROM a WHERE s IS NOT NULL) AS d JOIN a ON lower(a.s) = d.s",
+    "CREATE TABLE n# AS SELECT DISTINCT g FROM a WHERE EXISTS (SELECT 1 FROM b WHERE w = g AND id > k)",
+    "CREATE TABLE n# AS SELECT DISTINCT g FROM a WHERE g NOT IN (SELECT code FROM c) AND abs(v) > 4; DELETE FROM b WHERE w IN n#",
+    "CREATE TABLE n# (id INTEGER PRIMARY KEY, a INT REFERENCES a (k), w INT, UNIQUE (a, w)); INSERT OR IGNORE INTO n# SELECT * FROM b WHERE a IN (SELECT k FROM a) ORDER BY id; UPDATE OR IGNORE n# SET a = (SELECT min(k) FROM a WHERE v = n#.a % 2)",
+    "CREATE TABLE n# (id INTEGER PRIMARY KEY, a INT, w INT, UNIQUE (a, w)); INSERT OR IGNORE INTO n# SELECT * FROM b ORDER BY id; UPDATE OR REPLACE n# SET a = a / 60 WHERE id % 2",
     "UPDATE pairs SET w = w + v WHERE v > 2",
     "DELETE FROM pairs WHERE v = 4",
     "INSERT INTO pairs (id, v) SELECT k, g FROM a",

@@ -45,6 +45,18 @@ impl Source {
         self.unique_keys.iter().flatten().any(|columns| columns.iter().all(is_fixed))
     }
 
+    /// The keys that lead from a row to itself.
+    pub fn own_key(&self) -> Vec<Key> {
+        let key = |term: &db::ScanTerm| Key {
+            from: term.sql.clone(),
+            to: term.sql.clone(),
+            collation: "BINARY".to_owned(),
+            is_null_equal: false,
+            is_safe: true,
+        };
+        self.table.scan.terms.iter().map(key).collect()
+    }
+
     /// Whether no two rows have the same values of these expressions, apart from NULL.
     pub fn is_named_by(&self, expressions: &[String]) -> bool {
         let is_named = |(at, _): &(usize, String)| expressions.contains(&self.column_sql(*at));

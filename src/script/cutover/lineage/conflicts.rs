@@ -59,7 +59,7 @@ fn drops_repeats(shape: &Shape, part: &Part, given: &[usize], upsert: Option<&Up
 
 impl<'a> Tracer<'a> {
     /// Makes the `updated` rows depend on those whose unique key they may take. In general that has no end, but a row can
-    /// only take a normalised key from one that normalises to the same.
+    /// only take a key from one that agrees with it in the columns that stay, or that are only normalised.
     pub(super) fn resolve_updates(
         &mut self,
         target: &Target<'_>,
@@ -86,9 +86,11 @@ impl<'a> Tracer<'a> {
                 })
         };
         let is_deleting = target.conflict != Some(ResolveType::Ignore);
-        let key = match keys[..] {
+        let key: Vec<_> = match keys[..] {
             [] => return Ok(()),
-            [Some(key)] if key.iter().all(is_normalised) && target.fired.is_none() => key,
+            [Some(key)] if key.iter().any(is_normalised) && target.fired.is_none() => {
+                key.iter().filter(|one| is_normalised(one)).cloned().collect()
+            }
             _ => return Err(Opaque("it updates a unique key with a conflict clause")),
         };
         let columns: Vec<usize> = assigned.iter().map(|(at, _)| *at).collect();
@@ -101,7 +103,12 @@ impl<'a> Tracer<'a> {
             before.is_exact &= !is_deleting;
         }
         self.objects[target.object].changes_rows |= is_deleting;
-        let new_key = |part: &Part| key_of(key, &part.values[width..]);
+        // The other rows of a group are written too, so they need their parents.
+        self.guard_keys(target.object, shape, &Event::Update(columns), updated)?;
+        if is_deleting {
+            self.link_former_parents(target.object, shape, &Event::Delete, updated)?;
+        }
+        let new_key = |part: &Part| key_of(&key, &part.values[width..]);
         self.link_equal(updated, &new_key).map(drop)
     }
 
@@ -118,8 +125,14 @@ impl<'a> Tracer<'a> {
         let is_deleting =
             target.conflict != Some(ResolveType::Ignore) && target.resolves_conflicts();
         let updated = self.upserted_columns(shape, upsert)?;
-        if (is_deleting || !updated.is_empty())
-            && self.has_reactions(target.object, shape, is_deleting, &updated)?
+        let parents = if updated.is_empty() {
+            Vec::new()
+        } else {
+            self.references(target.object, shape, true)?
+        };
+        if parents.iter().any(|parent| parent.own.iter().any(|at| updated.contains(at)))
+            || (is_deleting || !updated.is_empty())
+                && self.has_reactions(target.object, shape, is_deleting, &updated)?
         {
             return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
         }

@@ -113,6 +113,7 @@ impl Tracer<'_> {
             if !child.is_concerned(event) || child.action(event) != Action::Check {
                 continue;
             }
+            self.orphaned.insert((object, child.object, self.operations.len()));
             if child.object != object && self.checks_itself(&child) {
                 moved.push(child);
                 continue;
@@ -230,12 +231,21 @@ impl Tracer<'_> {
         Ok(())
     }
 
-    /// A deferred foreign key is checked against the parents as the whole file leaves them.
-    pub(super) fn link_deferred_parents(&mut self, steps: &[Step]) -> Result<(), DbError> {
+    /// A deferred foreign key is checked against the parents and the children as the whole file leaves them.
+    pub(super) fn link_deferred_keys(&mut self, steps: &[Step]) -> Result<(), DbError> {
         if !steps.iter().any(|step| step.prefers_one_transaction) {
             return Ok(());
         }
         self.statement.checks_keys = true;
+        self.link_each_result(Self::link_final_parents);
+        self.link_each_result(Self::link_repairs);
+        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    fn link_each_result(
+        &mut self,
+        link: fn(&mut Self, usize, &Shape, &mut [Part]) -> Result<(), Opaque>,
+    ) {
         for object in 0..self.objects.len() {
             let one = &self.objects[object];
             let Some(shape) = one.shape.clone().filter(|_| one.lasts() && !one.uses.is_empty())
@@ -244,16 +254,56 @@ impl Tracer<'_> {
             };
             let mut parts = one.parts.clone();
             self.used.clear();
-            let linked = self.references(object, &shape, true).and_then(|parents| {
-                let mut others = parents.iter().filter(|parent| parent.object != object);
-                others.try_for_each(|parent| self.link_parents(parent, &mut parts, 0, false))
-            });
             // Without these links a slice may fail, and is then computed with all rows.
-            if linked.is_ok() {
+            if link(self, object, &shape, &mut parts).is_ok() {
                 self.store(object, &shape, parts);
             }
         }
-        self.failure.take().map_or(Ok(()), Err)
+    }
+
+    fn link_final_parents(
+        &mut self,
+        object: usize,
+        shape: &Shape,
+        parts: &mut [Part],
+    ) -> Result<(), Opaque> {
+        let parents = self.references(object, shape, true)?;
+        let mut others = parents.iter().filter(|parent| parent.object != object);
+        others.try_for_each(|parent| self.link_parents(parent, parts, 0, false))
+    }
+
+    /// Makes parents whose change has left orphans depend on the later statements that may repair these.
+    fn link_repairs(
+        &mut self,
+        object: usize,
+        shape: &Shape,
+        parts: &mut [Part],
+    ) -> Result<(), Opaque> {
+        for child in self.references(object, shape, false)? {
+            let is_repaired = self.orphaned.iter().any(|(parent, other, at)| {
+                (*parent, *other) == (object, child.object)
+                    && self.statements_from(at + 1).any(|(_, rows)| rows.writes.contains(other))
+            });
+            if !is_repaired || child.object == object {
+                continue;
+            }
+            let children = self.read(child.object, &child.shape).parts;
+            for part in &mut *parts {
+                let loaded = part.nodes.clone();
+                for other in &children {
+                    let is_child = |at: &usize| Some(loaded[*at].source) == other.root();
+                    let places: Vec<usize> = (0..loaded.len()).filter(is_child).collect();
+                    if places.is_empty() {
+                        part.graft(&self.sources, other, &Link::default())?;
+                    }
+                    for at in places {
+                        let link = Link::to_same_row(at, &self.sources[loaded[at].source]);
+                        part.graft(&self.sources, other, &link)?;
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Traces what foreign key actions write for `rows`.

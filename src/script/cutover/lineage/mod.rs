@@ -166,6 +166,7 @@ pub(crate) fn trace(
         unread: BTreeSet::new(),
         numberings: Vec::new(),
         keeps_ids,
+        orphaned: BTreeSet::new(),
         failure: None,
         statement: statement::Current::default(),
         used: BTreeSet::new(),
@@ -178,7 +179,7 @@ pub(crate) fn trace(
         tracer.later = &steps[at + 1..];
         tracer.step(steps, at, functions)?;
     }
-    tracer.link_deferred_parents(steps)?;
+    tracer.link_deferred_keys(steps)?;
     let Tracer {
         sources, objects, operations, volatile, shared, unread, numberings, scratch, ..
     } = tracer;
@@ -202,6 +203,8 @@ struct Tracer<'a> {
     unread: BTreeSet<usize>,
     numberings: Vec<Numbering>,
     keeps_ids: bool,
+    /// A parent, its child, and an operation that may leave rows of the child without their parent.
+    orphaned: BTreeSet<(usize, usize, usize)>,
     /// An error of the database, behind an [`Opaque`].
     failure: Option<DbError>,
     statement: statement::Current,

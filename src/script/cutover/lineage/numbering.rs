@@ -107,7 +107,7 @@ impl Tracer<'_> {
     }
 
     /// The statements from operation number `first` on, with their numbers.
-    fn statements_from(&self, first: usize) -> impl Iterator<Item = (usize, &Rows)> {
+    pub(super) fn statements_from(&self, first: usize) -> impl Iterator<Item = (usize, &Rows)> {
         self.operations.iter().enumerate().skip(first).filter_map(|(at, one)| match &one.role {
             Role::Rows(rows) => Some((at, rows)),
             _ => None,

@@ -83,6 +83,14 @@ impl Default for Link {
 }
 
 impl Link {
+    /// The link from the rows of node number `at`, which are rows of `source`, to themselves.
+    pub fn to_same_row(at: usize, source: &Source) -> Self {
+        Self {
+            keys: source.own_key().into_iter().map(|key| (at, key)).collect(),
+            ..Self::default()
+        }
+    }
+
     pub fn has_keys(&self) -> bool {
         !self.keys.is_empty()
     }

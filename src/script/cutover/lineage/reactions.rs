@@ -148,7 +148,7 @@ impl<'a> Tracer<'a> {
         Ok(true)
     }
 
-    /// Whether deleting rows, or setting `columns`, does anything besides.
+    /// Whether deleting rows, or setting `columns`, fires triggers or concerns children.
     pub(super) fn has_reactions(
         &mut self,
         object: usize,
@@ -159,7 +159,6 @@ impl<'a> Tracer<'a> {
         let event = Event::Update(columns.to_vec());
         let is_concerned = |reference: &Reference| event.sets_any(&reference.own);
         Ok(!columns.is_empty() && !self.triggers(object, shape, &event)?.is_empty()
-            || self.references(object, shape, true)?.iter().any(is_concerned)
             || self
                 .references(object, shape, false)?
                 .iter()

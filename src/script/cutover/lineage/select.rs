@@ -62,6 +62,24 @@ fn extreme<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
     ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(name.0)).then_some(argument)
 }
 
+/// The values by which a query without aggregates merges rows, if it selects nothing else from them. `terms` are those of its
+/// `GROUP BY`.
+fn merged_by<'v>(
+    (columns, terms): (&'v [Value], &'v [Value]),
+    is_distinct: bool,
+) -> Option<&'v [Value]> {
+    let is_term = |value: &Value| {
+        value.rooted().is_some_and(|one| {
+            one.node.is_none() || terms.iter().any(|term| term.rooted() == Some(one))
+        })
+    };
+    if terms.is_empty() {
+        is_distinct.then_some(columns)
+    } else {
+        columns.iter().all(is_term).then_some(terms)
+    }
+}
+
 /// The calls of a query that combine rows.
 #[derive(Default)]
 struct Combining<'a> {
@@ -248,13 +266,16 @@ impl<'a> Tracer<'a> {
         groups.extend(
             combining.windows.iter().map(|over| partition(over, window_clause.unwrap_or_default())),
         );
+        let is_distinct = *distinctness == Some(Distinctness::Distinct);
+        let only_merges =
+            !combining.has_aggregate && combining.windows.is_empty() && having.is_none();
         let driving = &join.items[driver].relation;
         let mut relation = Relation::default();
         // A table without rows still has names, and an aggregate of it has a row.
         let width = driving.names.len() + usize::from(driving.has_rowid);
         let none = [Part { values: vec![Value::default(); width], ..Part::default() }];
-        for part in if driving.parts.is_empty() { &none[..] } else { &driving.parts } {
-            let mut part = part.clone();
+        for before in if driving.parts.is_empty() { &none[..] } else { &driving.parts } {
+            let mut part = before.clone();
             let mut scope = self.join(join, Some(driver), &mut part, None)?;
             let (names, mut values) = self.outputs(arm, order, &mut scope, &mut part)?;
             for term in groups.iter().flat_map(|terms| terms.iter()) {
@@ -268,6 +289,10 @@ impl<'a> Tracer<'a> {
                     numbered.and_then(|number| values.get(number.checked_sub(1)?).cloned());
                 values.push(numbered.unwrap_or_else(|| scope.value(term)));
             }
+            let merged = merged_by(values.split_at(names.len()), is_distinct);
+            if let Some(merged) = merged.filter(|_| only_merges) {
+                self.merge_selected((join, &scope), (before, &mut part), merged);
+            }
             part.is_exact &= having.is_none();
             relation.names = names;
             relation.parts.push(Part { values, ..part });
@@ -276,26 +301,6 @@ impl<'a> Tracer<'a> {
             return Ok(Relation::new(relation.names.clone(), vec![self.combined(&relation)?]));
         }
         let width = relation.names.len();
-        let is_distinct = *distinctness == Some(Distinctness::Distinct);
-        if !combining.has_aggregate && combining.windows.is_empty() && having.is_none() {
-            for part in &mut relation.parts {
-                let values = part.values.clone();
-                let (columns, terms) = values.split_at(width);
-                let is_term = |value: &Value| {
-                    let is_same =
-                        |term: &Value| term.rooted().is_some() && term.lineage == value.lineage;
-                    value.rooted().is_some_and(|one| one.node.is_none())
-                        || terms.iter().any(is_same)
-                };
-                match group_by {
-                    None if is_distinct => part.merge_equal(&self.sources, columns),
-                    Some(_) if columns.iter().all(is_term) => {
-                        part.merge_equal(&self.sources, terms)
-                    }
-                    _ => {}
-                }
-            }
-        }
         let mut next = width;
         for terms in groups {
             group(
