@@ -101,16 +101,10 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
                 one.line == line
                     && ["sqlite_schema", "sqlite_master"].iter().any(|name| one.sql.contains(name))
             };
-            let drops = |one: &StatementReport| {
-                let sql = one.sql.to_ascii_lowercase();
-                one.line == line && (sql.starts_with("drop") || sql.starts_with("alter"))
-            };
             let did = if script.statements.iter().any(edits) {
                 "edited sqlite_schema"
-            } else if script.statements.iter().any(drops) {
-                "dropped a table or a column"
             } else {
-                "written a table that a temporary one hides"
+                "dropped a table or a column"
             };
             lines.push(("undo", format!("not possible: line {line} has {did}")));
         }

@@ -155,7 +155,7 @@ pub(crate) fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
             after.note_schema_change(&ddl, step.statement.line, 0);
         }
     }
-    after.can_roll_back() && !steps.iter().any(Step::is_irreversible)
+    after.can_roll_back() && !steps.iter().any(Step::is_locked_only)
 }
 
 /// The rows of counters for the statements that the other ways run in batches. Counts before the lock is taken.

@@ -1,6 +1,6 @@
 //! What a cut-over checks before its switch, and the rows that it reports, after the application has written.
 
-use dotfill::engine::{RunError, RunReport};
+use dotfill::engine::{self, RunError, RunReport};
 
 use crate::a_file_cuts_over::prepare;
 use crate::program::Program;
@@ -85,7 +85,7 @@ fn what_only_the_real_database_knows_is_read_there() {
         let scene = Scene::new(HUNDRED, sql);
         let (expected, script) = (scene.in_one_go(), scene.run().script.unwrap());
         assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
-        assert!(!script.can_roll_back, "{sql}");
+        assert!(!script.can_roll_back || !script.not_undone.is_empty(), "{sql}");
     }
 }
 
@@ -98,6 +98,50 @@ fn an_index_that_fails_for_a_row_is_named_as_the_file_names_it() {
     prepare(&mut scene);
     scene.write("INSERT INTO t VALUES (5, 500, '')");
     scene.fails(&["m.sql:3", "index valid of table t", "row (5)", "malformed JSON"]);
+}
+
+/// 2,500 rows in a `STRICT` table with these further options.
+fn strict(options: &str, sql: &str) -> Scene {
+    let table = format!(
+        "{FAMILY}; CREATE TABLE s (id INT PRIMARY KEY, v ANY, CHECK (id > 0)) /* ) */ STRICT{options};
+         INSERT INTO s SELECT id, '01' FROM child"
+    );
+    let mut scene = Scene::new(&table, sql);
+    scene.options.tuning.batch_rows_max = 1000;
+    scene
+}
+
+#[test]
+fn a_strict_table_gets_a_column_without_a_copy_and_stays_strict() {
+    let add = "ALTER TABLE s ADD n INT NOT NULL DEFAULT 7";
+    for (options, sql) in [
+        ("", add.to_owned()),
+        (", WITHOUT ROWID", format!("{add}; UPDATE s SET n = id")),
+        ("", format!("{add}; ALTER TABLE child RENAME x TO y")),
+    ] {
+        let scene = strict(options, &sql);
+        let (before, expected) = (contents(&scene.db), scene.in_one_go());
+        let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        assert!(plan.unwrap().copies.is_empty(), "{sql}");
+        scene.run();
+        assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
+        scene.rollback();
+        assert_eq!(contents(&scene.db)["'s'"], before["'s'"], "{sql}");
+    }
+    for column in ["n INT DEFAULT 'text'", "n INT NOT NULL", "n INT REFERENCES parent DEFAULT 1"] {
+        let scene = strict("", &format!("ALTER TABLE s ADD {column}"));
+        let before = contents(&scene.db);
+        assert!(scene.in_one_go().is_none() && scene.try_run().is_err(), "{column}");
+        assert_eq!(contents(&scene.db), before, "{column}");
+    }
+}
+
+#[test]
+fn a_query_runs_only_if_it_can_do_more_than_return_rows() {
+    let endless =
+        "SELECT count(*) FROM child, child AS b, child AS c, child AS d WHERE (b.id + c.id) > 0";
+    family(endless).run();
+    family("SELECT json('{') FROM child").fails(&["m.sql:1", "malformed JSON"]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ pub(crate) mod counts;
 pub(crate) mod explain;
 mod hidden;
 pub(crate) mod order;
+pub(crate) mod queries;
 pub(crate) mod query;
 mod quotes;
 pub(crate) mod rebuild;
@@ -15,6 +16,7 @@ pub(crate) mod rehearse;
 pub(crate) mod schema_edits;
 pub(crate) mod settings;
 mod step;
+pub(crate) mod strict;
 mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};

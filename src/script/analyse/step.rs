@@ -180,13 +180,6 @@ impl Step {
                 .contains(&cut(&self.sql).table.to_ascii_lowercase().as_str())
     }
 
-    /// Whether no undo record can say what it does. Those name tables without their schema, so they miss a hidden one.
-    pub fn is_irreversible(&self) -> bool {
-        self.is_locked_only()
-            || self.statement.temporary != Temporary::Target
-                && self.hides.iter().any(|table| self.changes(table))
-    }
-
     /// Its text as one statement for this build of `SQLite`, which has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`.
     pub fn whole_sql(&self) -> String {
         self.without_limit().unwrap_or_else(|| self.sql.clone())

@@ -14,7 +14,7 @@ use crate::script::analyse::references::check_dangling;
 use crate::script::analyse::rehearse::{
     Step, cut, place, run_to_end, split_creation, with_foreign_key_hint,
 };
-use crate::script::analyse::{Refusal, settings};
+use crate::script::analyse::{Refusal, queries, settings, strict};
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::conflicts::write_log::label;
 use crate::script::ledger::Ledger;
@@ -80,12 +80,10 @@ pub(crate) fn run_whole(
     let what = "run a statement";
     let run =
         |sql: &str| settings::with(conn, &step.statement, || run_to_end(conn, sql).doing(what));
-    if step.is_irreversible() {
-        ledger.dropped_at.get_or_insert(step.statement.line);
-    }
     match &step.statement.action {
         Action::Rows => return write_rows(conn, ledger, step, (counts, keeps_undo)),
         Action::Afterwards(_) => {}
+        Action::Other if queries::is_only_output(step) => {}
         Action::Header(field) => {
             let old = format!("PRAGMA {field} = {}", conn.setting::<i64>(field)?);
             run(&step.sql)?;
@@ -127,6 +125,9 @@ fn write_rows(
             counts.run(conn, &sql, creation.is_none()).doing(what).map(|()| conn.changes())
         })
     };
+    if step.is_locked_only() {
+        ledger.dropped_at.get_or_insert(step.statement.line);
+    }
     ledger.note_reads(&step.reads());
     let Some(effects) = step.effects().filter(|_| keeps_undo && !is_temporary) else {
         return run();
@@ -235,7 +236,7 @@ pub(crate) fn change_schema(
     {
         inverse = step.dropped_table().map(|table| Inverse::creating(conn, table)).transpose()?;
     }
-    run(conn).doing("change the schema")?;
+    strict::sparing_rows(conn, step, || run(conn).doing("change the schema"))?;
     inverse.map_or(Ok(()), |inverse| record(conn, ledger, step, &inverse))?;
     let Some(at) = ddl.changed_table().and_then(|table| {
         ledger.write_logs.iter().position(|write_log| write_log.table.eq_ignore_ascii_case(table))

@@ -147,7 +147,7 @@ fn plan_file(
                 Concern::IgnoredPragma.warning(line, why, "correct or remove the line")
             }));
         }
-        if step.is_irreversible() {
+        if step.is_locked_only() {
             ledger.dropped_at.get_or_insert(line);
         }
         if let Some(ddl) = &step.schema_change().filter(|_| step.is_effective)

@@ -18,7 +18,7 @@ use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Temporary};
 use crate::script::analyse::query::Rows;
 use crate::script::analyse::rehearse::{Step, cut, run_to_end};
-use crate::script::analyse::{Batched, Verb};
+use crate::script::analyse::{Batched, Verb, queries};
 use crate::script::conflicts::left::shown;
 use crate::script::in_place::feed::Feed;
 use crate::script::in_place::proposal::{Proposal, Proposals};
@@ -41,6 +41,9 @@ pub(super) fn try_plain(
     options: &RunOptions,
     planned: &mut StatementPlan,
 ) -> Result<(), DbError> {
+    if queries::is_only_output(step) {
+        return Ok(());
+    }
     if step.calls_functions {
         // Only a statement that runs in batches is tried with the user's functions.
         sample.is_faithful = false;

@@ -46,7 +46,7 @@ fn shapes(conn: &Connection, ledger: &Ledger) -> Result<Vec<Shape>, DbError> {
 pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
     if let Some(line) = ledger.dropped_at {
         return Ok(Some(format!(
-            "its statement in line {line} has dropped a table or a column, edited sqlite_schema, or written a table that a temporary one hides"
+            "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
         )));
     }
     if !ledger.keeps_undo {

@@ -10,6 +10,7 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::strict;
 
 const WHAT: &str = "rehearse a change of the schema";
 
@@ -155,7 +156,11 @@ impl Tracer<'_> {
         };
         let is_strict = self.objects[at].shape.as_ref().is_some_and(|shape| shape.table.strict);
         let visits_rows = match ddl {
-            Ddl::AddColumn { .. } => has("check") || has("as") && has("not") || is_strict,
+            Ddl::AddColumn { table, .. } => {
+                has("check")
+                    || has("as") && has("not")
+                    || is_strict && !strict::suits_any_row(table, sql)
+            }
             Ddl::Alter { .. } => !has("drop"),
             _ => matches!(ddl, Ddl::DropColumn { .. }),
         };
