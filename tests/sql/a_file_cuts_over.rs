@@ -290,6 +290,28 @@ fn no_row_of_a_slice_cancels_the_violation_of_another() {
 }
 
 #[test]
+fn a_row_that_fails_in_the_verification_is_named() {
+    let mut scene = atomic(
+        "UPDATE p SET uid = (SELECT uid FROM p AS q WHERE q.id = p.id) + tags; DELETE FROM u WHERE n",
+    );
+    scene.options.tuning.batch_rows_max = 100;
+    let conn = connect(&scene.db);
+    // The row changes once it is copied.
+    let writes = AfterCommit(parking_lot::Mutex::new(move || {
+        let copies = "SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut_*copy0'";
+        if let Ok(copy) = conn.query_row(copies, [], |row| row.get::<_, String>(0)) {
+            let sql = format!(
+                "UPDATE p SET tags = 999 WHERE id = 7 AND (SELECT count(*) FROM {copy}) > 300"
+            );
+            conn.execute(&sql, []).expect("a write");
+        }
+    }));
+    let error =
+        engine::run(&scene.db, &scene.migration(), &scene.options, &writes).expect_err("a failure");
+    assert!(error.to_string().contains("row (7): FOREIGN KEY"), "{error}");
+}
+
+#[test]
 fn a_later_statement_repairs_the_orphans_of_a_deferred_key() {
     for (change, repair) in [
         ("UPDATE u SET id = id + 1000", "UPDATE p SET uid = uid + 1000"),

@@ -152,6 +152,8 @@ fn the_ids_are_those_of_sqlite_while_no_value_comes_or_goes() {
     }
     scene.run();
     assert_eq!(Some(contents(&scene.db)), model.in_one_go());
+    // SQLite also counts the rows that it has ignored.
+    assert_eq!(scene.read("SELECT seq FROM sqlite_sequence"), "2010");
 }
 
 #[test]

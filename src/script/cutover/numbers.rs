@@ -18,7 +18,7 @@ use super::lineage::{Numbering, Use};
 use super::plan::Plan;
 use super::run::Cutover;
 use super::slice::{Input, Limit, Workshop};
-use crate::db::quote::list;
+use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -63,6 +63,12 @@ impl Numbers {
         Some(format!(
             "CREATE TABLE {table} (numbering INTEGER, row BLOB, id INTEGER, PRIMARY KEY (numbering, row)) WITHOUT ROWID"
         ))
+    }
+
+    /// The highest id that was given out for `object`, if its ids are kept.
+    pub fn highest(&self, plan: &Plan, object: usize) -> Option<i64> {
+        let at = plan.numberings.iter().position(|one| one.object == object)?;
+        self.known.lock().highest.get(at).copied()
     }
 
     fn name(&self) -> &str {
@@ -129,7 +135,8 @@ fn each_batch(
     floor: i64,
     take: &mut dyn FnMut(&[(Name, i64)]) -> Result<()>,
 ) -> Result<()> {
-    let Numbering { table, rowid, key, others, .. } = numbering;
+    let Numbering { rowid, key, others, .. } = numbering;
+    let table = ident(&numbering.table);
     let exact = |column: &String| format!("{column} COLLATE BINARY");
     let (key, order) = (list(key.iter().map(exact)), list(others.iter().chain([rowid]).map(exact)));
     let sql = format!(
@@ -155,7 +162,7 @@ fn each_batch(
 
 /// Gives the rows in [`MOVES`] their new ids. They first move above `highest`, so that none takes the id of another.
 fn move_rows(slice: &Connection, numbering: &Numbering, highest: i64) -> Result<(), DbError> {
-    let Numbering { table, rowid, .. } = numbering;
+    let (table, rowid) = (ident(&numbering.table), &numbering.rowid);
     let update = |to: &str, from: &str| {
         format!(
             "UPDATE OR ABORT main.{table} AS moved SET {rowid} = {to} FROM {MOVES} AS moves WHERE moved.{rowid} = {from}"
@@ -193,14 +200,15 @@ impl Workshop<'_> {
             }
             let sql = format!(
                 "SELECT coalesce(max({}), 0) FROM main.{}",
-                numbering.rowid, numbering.table
+                numbering.rowid,
+                ident(&numbering.table)
             );
             let (highest, floor) =
                 (slice.value(WHAT, &sql, [])?, floors.get(&n).copied().unwrap_or(i64::MIN));
             if highest > ID_MAX {
                 let message = format!(
                     "table {} has ids above {ID_MAX}, too high to be kept",
-                    numbering.table
+                    ident(&numbering.table)
                 );
                 return Err(RunError::TakenBack { message });
             }
@@ -237,6 +245,13 @@ impl Workshop<'_> {
     }
 }
 
+/// The `AUTOINCREMENT` counter of `table`, which also counts the rows that a conflict clause has left out.
+fn counter(slice: &Connection, table: &str) -> Result<i64, DbError> {
+    let sql =
+        "SELECT coalesce(max(CAST(seq AS INTEGER)), 0) FROM main.sqlite_sequence WHERE name = ?1";
+    if db::has_table(slice, "sqlite_sequence")? { slice.value(WHAT, sql, [table]) } else { Ok(0) }
+}
+
 fn list_ids(slice: &Connection, numbering: (usize, &Numbering), floor: i64) -> Result<()> {
     slice.execute_batch(&format!("CREATE TABLE {FOUND} (row BLOB, id INTEGER)")).doing(WHAT)?;
     let insert = format!("INSERT INTO {FOUND} VALUES (?1, ?2)");
@@ -262,7 +277,8 @@ impl Cutover<'_, '_, '_> {
             );
             while self.paced(|conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
             let slice = self.compute_ids(n)?;
-            let highest = self.store_ids(n, &slice)?;
+            let counter = counter(&slice, &self.shop.plan.numberings[n].table)?;
+            let highest = self.store_ids(n, &slice)?.max(counter);
             numbers.known.lock().highest.push(highest);
             self.paced(|conn| Ok(numbers.write(conn, &[])?))?;
         }

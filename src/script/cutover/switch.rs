@@ -287,7 +287,8 @@ impl Switch<'_> {
                     [],
                 )
             });
-            ids.collect::<Result<Vec<i64>, _>>().map(|ids| ids.into_iter().fold(0, i64::max))
+            let kept = self.site.numbers.highest(plan, counter.object).unwrap_or(0);
+            ids.collect::<Result<Vec<i64>, _>>().map(|ids| ids.into_iter().fold(kept, i64::max))
         };
         let of = |operation: &Operation| match &operation.role {
             Role::Rows(rows) => rows.counters.iter().map(highest).collect(),

@@ -75,7 +75,15 @@ impl Cutover<'_, '_, '_> {
 
     /// The keys of the rows of a copy that differ from a new computation, although no recorded write affects them.
     fn unexplained(&mut self, at: usize) -> Result<Rows> {
-        let mut keys = self.differing(at)?;
+        let mut keys = match self.differing(at) {
+            // Only all rows together can tell whether that row fails.
+            Err(RunError::Statement { .. })
+                if self.shop.may_fail_falsely(self.site.shadows[at].copy) =>
+            {
+                return self.copy_whole(&[at], false).map(|()| Rows::default());
+            }
+            keys => keys?,
+        };
         if keys.is_empty() {
             return Ok(Rows::default());
         }
@@ -149,7 +157,7 @@ impl Cutover<'_, '_, '_> {
                 let Some((rows, changes, failure)) = results.next().transpose()? else {
                     return Ok(());
                 };
-                if let Some(failure) = failure.filter(|_| !shop.may_fail_falsely(shadow.copy)) {
+                if let Some(failure) = failure {
                     return Err(failure.into());
                 }
                 keys.extend(

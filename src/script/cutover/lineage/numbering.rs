@@ -29,7 +29,7 @@ pub(crate) struct Numbering {
     /// Before operation number `first`, the query `floor` finds the highest id that is not assigned.
     pub first: usize,
     pub floor: String,
-    /// The first operation that reads the ids. The names below are SQL, and valid just before it.
+    /// The first operation that reads the ids. The names below are valid just before it; those of columns are SQL.
     pub reader: usize,
     pub table: String,
     pub rowid: String,
@@ -95,7 +95,7 @@ impl Tracer<'_> {
             first: assigning.first,
             floor: assigning.floor,
             reader: self.operations.len(),
-            table: ident(&one.name),
+            table: one.name,
             rowid: shape.column_sql(rowid),
             key: key.iter().map(|at| shape.column_sql(*at)).collect(),
             others: others.map(|at| shape.column_sql(at)).collect(),
