@@ -89,16 +89,17 @@ fn without_ids(db: &Path) -> Contents {
     let copy = db.with_extension("named");
     connect(db).execute("VACUUM INTO ?1", [copy.to_str()]).expect("a copy");
     let conn = connect(&copy);
-    let mut sql =
-        "PRAGMA foreign_keys = OFF; CREATE TABLE named AS SELECT name, n FROM l;".to_owned();
+    conn.execute_batch("PRAGMA foreign_keys = OFF; CREATE TABLE named AS SELECT name, n FROM l")
+        .expect("a table");
     for table in
         ["a", "n"].iter().filter(|table| conn.column_exists(None, **table, "lid") == Ok(true))
     {
-        sql += &format!(
+        let sql = format!(
             "UPDATE {table} SET lid = coalesce((SELECT name FROM l WHERE id = lid), -lid);"
         );
+        conn.execute_batch(&sql).expect(&sql);
     }
-    conn.execute_batch(&format!("{sql} DROP TABLE l")).expect(&sql);
+    conn.execute_batch("DROP TABLE l").expect("a table");
     contents(&copy)
 }
 

@@ -421,6 +421,8 @@ impl Cutover<'_, '_, '_> {
     /// Deals with the first images of each log.
     pub fn round(&mut self) -> Result<Round> {
         let (site, shop) = (self.site, self.shop);
+        // The verification may have given out ids, which the switch should not have to store.
+        self.save_ids()?;
         let mut round = Round { backlog: site.backlog(self.runner.job.conn())?, was_whole: false };
         if round.backlog == 0 {
             return Ok(round);

@@ -37,6 +37,8 @@ const ID_MAX: i64 = 1 << 61;
 
 /// The number of a numbering, and the hash that identifies one of its rows.
 type Name = (usize, [u8; 16]);
+/// A row and an id.
+type Named = (Name, i64);
 
 /// The table `(numbering, row, id)`. The empty `row` has the highest id; it is written last, when all others exist.
 pub(super) struct Numbers {
@@ -85,7 +87,7 @@ impl Numbers {
         conn.first(WHAT, &sql, (numbering, row), |row| row.get(0))
     }
 
-    fn write(&self, conn: &Connection, ids: &[(Name, i64)]) -> Result<(), DbError> {
+    fn write(&self, conn: &Connection, ids: &[Named]) -> Result<(), DbError> {
         let sql = format!("INSERT OR REPLACE INTO {} VALUES (?1, ?2, ?3)", self.name());
         for ((numbering, row), id) in ids {
             conn.run(WHAT, &sql, (numbering, &row[..], id))?;
@@ -96,7 +98,7 @@ impl Numbers {
         Ok(())
     }
 
-    fn fresh(&self) -> Vec<(Name, i64)> {
+    fn fresh(&self) -> Vec<Named> {
         self.known.lock().fresh.iter().map(|(name, id)| (*name, *id)).collect()
     }
 
@@ -107,7 +109,7 @@ impl Numbers {
     }
 
     /// The kept id of each row, which has the id `own` in its slice. Ids up to `floor` belong to older rows.
-    fn assign(&self, live: &Connection, rows: &[(Name, i64)], floor: i64) -> Result<Vec<i64>> {
+    fn assign(&self, live: &Connection, rows: &[Named], floor: i64) -> Result<Vec<i64>> {
         // The snapshot begins under the lock, so it has every id that has left `fresh`.
         let mut known = self.known.lock();
         let snapshot = live.unchecked_transaction().doing(WHAT)?;
@@ -133,7 +135,7 @@ fn each_batch(
     slice: &Connection,
     (at, numbering): (usize, &Numbering),
     floor: i64,
-    take: &mut dyn FnMut(&[(Name, i64)]) -> Result<()>,
+    take: &mut dyn FnMut(&[Named]) -> Result<()>,
 ) -> Result<()> {
     let Numbering { rowid, key, others, .. } = numbering;
     let table = ident(&numbering.table);
@@ -309,7 +311,7 @@ impl Cutover<'_, '_, '_> {
         let mut ids =
             select.query_map([], |row| Ok(((n, row.get(0)?), row.get(1)?))).doing(WHAT)?;
         loop {
-            let batch: Vec<(Name, i64)> =
+            let batch: Vec<Named> =
                 ids.by_ref().take(BATCH_IDS / 2).collect::<rusqlite::Result<_>>().doing(WHAT)?;
             let Some(last) = batch.iter().map(|(_, id)| *id).max() else { return Ok(highest) };
             highest = highest.max(last);

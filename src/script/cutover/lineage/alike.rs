@@ -116,6 +116,24 @@ impl<'a> Tracer<'a> {
     }
 }
 
+/// The values by which a query without aggregates merges rows, if it selects nothing else from them. `terms` are those of its
+/// `GROUP BY`.
+pub(super) fn merged_values<'v>(
+    (columns, terms): (&'v [Value], &'v [Value]),
+    is_distinct: bool,
+) -> Option<&'v [Value]> {
+    let is_term = |value: &Value| {
+        value.rooted().is_some_and(|one| {
+            one.node.is_none() || terms.iter().any(|term| term.rooted() == Some(one))
+        })
+    };
+    if terms.is_empty() {
+        is_distinct.then_some(columns)
+    } else {
+        columns.iter().all(is_term).then_some(terms)
+    }
+}
+
 /// Whether `condition` is the same for all rows that `keys` match with one another.
 fn is_decided_by(condition: &str, keys: &[Key]) -> bool {
     let mut arguments = keys

@@ -21,6 +21,7 @@ mod select;
 mod statement;
 mod value;
 mod view;
+mod volatile;
 mod write;
 
 use std::collections::BTreeSet;

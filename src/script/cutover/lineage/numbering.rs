@@ -82,7 +82,9 @@ impl Tracer<'_> {
             }
             part.values[rowid].is_assigned = false;
         }
-        parts.iter_mut().for_each(|part| part.values[rowid].id_of = Some(object));
+        for part in &mut parts {
+            part.values[rowid].id_of = Some(object);
+        }
         let is_other = |at: &usize| {
             *at != rowid
                 && !key.contains(at)

@@ -39,7 +39,7 @@ impl Search {
             let option = tokens.is(item.start + 1, "=").then(|| name.to_ascii_lowercase());
             match option.as_deref() {
                 Some("content") => {
-                    (content, has_content) = (Some(value).filter(|table| !table.is_empty()), false)
+                    (content, has_content) = (Some(value).filter(|table| !table.is_empty()), false);
                 }
                 Some("content_rowid") => key = value,
                 Some("tokenize" | "prefix" | "detail" | "columnsize" | "tokendata") | None => {

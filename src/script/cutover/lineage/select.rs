@@ -5,6 +5,7 @@ use sqlite3_parser::ast::{
     Over, QualifiedName, ResultColumn, Select, Stmt, Window, WindowDef, With,
 };
 
+use super::alike::merged_values;
 use super::join::{Join, conjuncts};
 use super::part::{Anchor, Opaque, Part, group};
 use super::scope::{Scope, operands, unquoted};
@@ -60,24 +61,6 @@ fn extreme<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
         return None;
     };
     ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(name.0)).then_some(argument)
-}
-
-/// The values by which a query without aggregates merges rows, if it selects nothing else from them. `terms` are those of its
-/// `GROUP BY`.
-fn merged_by<'v>(
-    (columns, terms): (&'v [Value], &'v [Value]),
-    is_distinct: bool,
-) -> Option<&'v [Value]> {
-    let is_term = |value: &Value| {
-        value.rooted().is_some_and(|one| {
-            one.node.is_none() || terms.iter().any(|term| term.rooted() == Some(one))
-        })
-    };
-    if terms.is_empty() {
-        is_distinct.then_some(columns)
-    } else {
-        columns.iter().all(is_term).then_some(terms)
-    }
 }
 
 /// The calls of a query that combine rows.
@@ -289,7 +272,7 @@ impl<'a> Tracer<'a> {
                     numbered.and_then(|number| values.get(number.checked_sub(1)?).cloned());
                 values.push(numbered.unwrap_or_else(|| scope.value(term)));
             }
-            let merged = merged_by(values.split_at(names.len()), is_distinct);
+            let merged = merged_values(values.split_at(names.len()), is_distinct);
             if let Some(merged) = merged.filter(|_| only_merges) {
                 self.merge_selected((join, &scope), (before, &mut part), merged);
             }

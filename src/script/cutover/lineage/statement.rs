@@ -149,26 +149,6 @@ impl Tracer<'_> {
         })
     }
 
-    /// Whether `sql` calls a function whose value may differ each time. `reads_clock` if its time is not fixed.
-    pub(super) fn is_volatile(&self, sql: &str, reads_clock: bool) -> bool {
-        let Ok(tokens) = Tokens::new(sql) else { return true };
-        let is_unsteady = |name: &str| {
-            let mut all = self.functions.iter().filter(|(other, ..)| other == name).peekable();
-            all.peek().is_some()
-                && all.all(|(.., is_aggregate, is_steady)| !is_aggregate && !is_steady)
-        };
-        tokens.all().any(|at| {
-            tokens.call(at).is_some_and(|name| {
-                match db::clock::CLOCKS.iter().find(|(clock, ..)| *clock == name) {
-                    Some((_, time, _)) => {
-                        reads_clock && tokens.items(tokens.inside(at + 1)).len() == *time
-                    }
-                    None => is_unsteady(&name),
-                }
-            }) || reads_clock && tokens.is_any(at, "'now' 'subsec' \"now\"")
-        })
-    }
-
     /// Traces a statement that writes rows, and adds its operation.
     fn rows(&mut self, step: usize, begin: &dyn Fn() -> Current) -> Result<(), DbError> {
         self.statement = begin();

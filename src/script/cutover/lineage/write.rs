@@ -5,7 +5,6 @@ use sqlite3_parser::ast::{
 };
 
 use super::catalog::{Kind, Shape};
-use super::conflicts::ignores;
 use super::join::{Item, Join, conjuncts};
 use super::part::{Opaque, Part};
 use super::reactions::Event;
@@ -455,35 +454,6 @@ impl<'a> Tracer<'a> {
         self.objects[object].changes_rows |= self.is_direct();
         self.link_own_parents(object, shape)?;
         self.react(object, shape, &Event::Insert, &added)
-    }
-
-    /// Notes that the statement stores defaults that differ each time in the columns `random`.
-    fn note_random_defaults(
-        &mut self,
-        target: &Target<'_>,
-        random: &[usize],
-        upsert: Option<&'a Upsert<'a>>,
-    ) -> Result<(), Opaque> {
-        if upsert.is_some_and(|one| !ignores(one)) {
-            // `DO UPDATE` can read any column.
-            self.unread.clear();
-        }
-        if random.is_empty() {
-            return Ok(());
-        }
-        let name = self.objects[target.object].name.clone();
-        let is_unread = !self.statement.is_volatile
-            && target.fired.is_none()
-            && upsert.is_none_or(ignores)
-            && !target.shape.columns.iter().any(|column| column.is_generated)
-            && !target.shape.unique_keys.iter().any(|key| {
-                target.resolves_conflicts()
-                    && key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| random.contains(at)))
-            })
-            && self.stored_triggers(&name)?.is_empty();
-        self.unread.extend(is_unread.then_some(self.operations.len()));
-        self.statement.is_volatile = true;
-        Ok(())
     }
 
     /// The source whose every rowid these rows have, if there is one.
