@@ -8,7 +8,7 @@ use std::time::Duration;
 use crossbeam::channel::{Receiver, bounded};
 use rusqlite::Connection;
 
-use super::compare::{Expected, compare};
+use super::compare::{Expected, Held, compare};
 use super::definition::Definition;
 use super::holder::{Holder, Stage, is_building};
 use super::layout::{Layout, close_imposters};
@@ -74,6 +74,13 @@ pub(crate) fn build_recorded(
         Err(RunError::Db(_)) if job.session.schema_changed()? => Err(RunError::SchemaChanged),
         built => built,
     }
+}
+
+/// Whether the index `name` is sure to have the entries that building `same` would give it.
+pub(crate) fn is_sound(job: &mut Job<'_>, name: &str, same: &NewIndex) -> Result<bool> {
+    let Some(definition) = define(job, same)? else { return Ok(false) };
+    Ok(Layout::read(job.conn(), name)?.as_ref() == Some(&definition.layout)
+        && compare(job, &definition, Held::In(name), Expected::Table(None))?.is_some())
 }
 
 fn build_until_equal(
@@ -318,7 +325,7 @@ fn build_one(
             warn_if_outpaced(job, index, &stride);
         }
     }
-    let Some(entries) = compare(job, index, holder, expected)? else { return Ok(false) };
+    let Some(entries) = compare(job, index, Held::By(holder), expected)? else { return Ok(false) };
     let mut had_entries = entries > 0;
     loop {
         let published = batch::transact(job, |conn, budget| {

@@ -10,6 +10,7 @@ use super::batch;
 use super::definition::Definition;
 use super::entry::{self, Checksum};
 use super::holder::Holder;
+use super::schema::Object;
 use super::write_log::WriteLog;
 use crate::db::crdt::reader;
 use crate::db::{self, Doing, Range, Sql, threads};
@@ -24,6 +25,14 @@ const WHAT: &str = "compare an index with its table";
 /// Entries between two reports of progress.
 const REPORT_EVERY: u64 = 1 << 14;
 
+/// Where the entries are.
+#[derive(Clone, Copy)]
+pub(super) enum Held<'h> {
+    By(&'h Holder),
+    /// In the index of this name.
+    In(&'h str),
+}
+
 /// What the entries of a holder are compared with.
 #[derive(Clone, Copy)]
 pub(super) enum Expected<'e> {
@@ -37,7 +46,7 @@ pub(super) enum Expected<'e> {
 pub(super) fn compare(
     job: &mut Job<'_>,
     index: &Definition,
-    holder: &Holder,
+    holder: Held<'_>,
     expected: Expected<'_>,
 ) -> Result<Option<u64>> {
     let leave = Arc::<AtomicBool>::default();
@@ -101,11 +110,14 @@ fn read_log(conn: &Connection, log: &WriteLog<'_>) -> Result<HashSet<u128>> {
 
 fn read_holder(
     conn: &Connection,
-    (index, holder): (&Definition, &Holder),
+    (index, holder): (&Definition, Held<'_>),
     pending: &HashSet<u128>,
     read_progress: &ReadProgress<'_>,
 ) -> Result<Checksum> {
-    let sql = index.select_held(&holder.open(conn, &index.layout)?);
+    let sql = index.select_held(&match holder {
+        Held::By(holder) => holder.open(conn, &index.layout),
+        Held::In(name) => index.layout.open(conn, Object::existing(conn, name)?.root_page),
+    }?);
     let (mut checksum, mut entry, mut read) = (Checksum::default(), Vec::new(), 0);
     db::each_row(conn, (WHAT, &sql), [], &mut |row| {
         entry.clear();

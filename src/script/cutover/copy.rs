@@ -245,7 +245,10 @@ impl Cutover<'_, '_, '_> {
                 )
                 .map(drop)
         };
-        let work = |range: Range| shop.piece(shadow, &range, skips, &limit);
+        // The verification checks what the copy inherits, if it covers this copy.
+        let checks_indexes = shop.checks_indexes && self.calls_functions(shadow.copy);
+        let first = Workshop { checks_indexes, ..shop.clone() };
+        let work = |range: Range| first.piece(shadow, &range, skips, &limit);
         let failure = std::thread::scope(|scope| {
             let mut pieces = ordered(scope, (threads, threads + 2), &cut, &work)?;
             let stored = self.store_pieces(at, &mut pieces);
@@ -411,7 +414,8 @@ impl Cutover<'_, '_, '_> {
     /// Builds the indexes of the copies, and those that the file creates on other tables.
     pub fn load_indexes(&mut self) -> Result<()> {
         use crate::job::btree::{self, Writers};
-        let own: Vec<_> = self.site.shadows.iter().flat_map(Shadow::indexes).collect();
+        let own = self.site.shadows.iter().flat_map(|shadow| shadow.indexes(self.site.inherits));
+        let own = own.map(|(_, index)| index).collect();
         let (own, prebuilt) = (self.missing(own)?, self.missing(self.site.prebuilt.clone())?);
         if !own.is_empty() || !prebuilt.is_empty() {
             self.enter(Stage::Loading)?;

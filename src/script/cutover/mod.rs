@@ -11,6 +11,7 @@
 //! | [`slice`] | runs the author's statements on some rows, in a private database |
 //! | [`numbers`] | keeps the ids that `SQLite` assigns, so that all slices agree on them |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
+//! | [`inherit`] | the indexes that pass from a table to its copy |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
 //! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
@@ -28,6 +29,7 @@ mod end;
 mod finish;
 mod flow;
 mod guards;
+mod inherit;
 mod lineage;
 mod numbers;
 mod plan;

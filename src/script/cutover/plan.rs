@@ -9,6 +9,7 @@ use rusqlite::Connection;
 
 use super::dangling::Reference;
 use super::flow::Flow;
+use super::inherit::Inheritance;
 use super::lineage::{
     self, Kind, Numbering, Object, Operation, Role, Rows, Search, Shape, Sizes, Source, Trace, Use,
 };
@@ -36,6 +37,7 @@ pub(crate) struct Copy {
     /// The numbers of the columns that are stored, those of the key first.
     pub(super) columns: Vec<usize>,
     pub(super) flow: Flow,
+    pub(super) inheritance: Inheritance,
     /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
     pub why_whole: Option<(usize, &'static str)>,
 }
@@ -149,6 +151,9 @@ impl Plan {
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
         plan.add_copies((input.live, sizes), &scratch, (shared, &unread))?;
+        for at in 0..plan.copies.len() {
+            plan.copies[at].inheritance = Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
+        }
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);
         plan.obstacle = plan
@@ -284,6 +289,7 @@ impl Plan {
                 kind,
                 columns,
                 flow,
+                inheritance: Inheritance::default(),
                 why_whole,
             });
         }

@@ -137,6 +137,9 @@ pub(super) fn difference(old: &Rows, new: &Rows, key: usize, reuses_ids: bool) -
     if old == new {
         return Vec::new();
     }
+    // Usually few rows differ, and the others are at the same places.
+    let differs = |at: &usize| *at >= old.len().min(new.len()) || old.get(*at) != new.get(*at);
+    let [old, new]: [Rows; 2] = [old, new].map(|all| (0..all.len()).filter(differs).map(|at| all.get(at)).collect());
     let null = db::encoded(&[Datum::Null]);
     let mut left: HashMap<&[u8], &[u8]> = old.iter().map(|row| (split(row, key).0, row)).collect();
     let (mut changes, mut unnumbered) = (Vec::new(), Vec::new());

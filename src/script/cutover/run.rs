@@ -1,6 +1,7 @@
 //! Joins the stages of a cut-over: begins or continues it, and brings it to its switch.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rusqlite::{Connection, params_from_iter};
@@ -66,10 +67,13 @@ pub(crate) fn run(
 ) -> Result<Outcome> {
     let (plan, options) = (&survey.plan, runner.job.options);
     let equipment = runner.ledger.equipment(options);
+    // A skipped row would leave its entries behind.
+    let begun = runner.ledger.cutover.as_ref().filter(|state| state.is_open());
+    let inherits = !options.sql.skip_errors && begun.is_none_or(|state| state.inherits);
     runner.route(false)?;
     let is_undoable =
         around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
-    let site = Site::new(plan, prefix(runner.ledger.n), is_undoable);
+    let site = Site::new(plan, prefix(runner.ledger.n), is_undoable, inherits);
     let shop = Workshop {
         plan,
         steps,
@@ -81,6 +85,8 @@ pub(crate) fn run(
         functions: &survey.functions,
         readers: Arc::clone(&runner.job.pace.readers),
         cancel: Arc::clone(&options.cancel),
+        checks_indexes: inherits,
+        is_disinherited: Arc::default(),
     };
     let (db, kicked, token) =
         (runner.job.db.clone(), runner.job.pace.wal.kicked(), runner.job.session.token());
@@ -101,6 +107,7 @@ pub(crate) fn run(
         small: plan.small,
         tables: plan.tables(),
         is_undoable,
+        inherits,
         preparing_token: options.sql.prepare.then_some(token),
         ..State::default()
     };
@@ -116,6 +123,11 @@ pub(crate) fn run(
         cutover.assert_again(is_resumed)?;
         cutover.finish(around)
     });
+    if outcome.is_err() && shop.is_disinherited.load(Ordering::Relaxed) {
+        cutover.runner.job.monitor.note("an index does not fit the copy of its table: the indexes are built again");
+        cutover.update(State::disinherit)?;
+        return run(runner, steps, survey, around);
+    }
     let outcome = outcome.map_err(|error| site.name_index(&shop, error))?;
     match outcome {
         Outcome::Switched => super::end::tidy(runner),
@@ -148,6 +160,9 @@ impl Cutover<'_, '_, '_> {
                 return self.update(|begun| {
                     (begun.is_undoable, begun.preparing_token) =
                         (state.is_undoable, state.preparing_token);
+                    if !state.inherits {
+                        begun.disinherit();
+                    }
                 });
             }
             if begun.is_open() {

@@ -58,12 +58,11 @@ impl<'p> Shadow<'p> {
         self.fingerprints.iter().try_for_each(|one| one.create(conn, &self.copy.shape.table))
     }
 
-    pub fn indexes(&self) -> Vec<NewIndex> {
-        if let Layout::Table(storage) = &self.copy.kind {
-            storage.twins(&self.name)
-        } else {
-            Vec::new()
-        }
+    /// Its indexes with their numbers, without those that it `inherits`.
+    pub fn indexes(&self, inherits: bool) -> Vec<(usize, NewIndex)> {
+        let Layout::Table(storage) = &self.copy.kind else { return Vec::new() };
+        let all = storage.twins(&self.name).into_iter().enumerate();
+        all.filter(|(at, _)| !inherits || !self.copy.inheritance.has(*at)).collect()
     }
 
     /// The columns of the facet, each with its collation.

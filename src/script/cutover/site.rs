@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::counters::RowCounts;
+use super::inherit::Inherited;
 use super::lineage::Role;
 use super::numbers::Numbers;
 use super::plan::{Copy, Layout, Plan};
@@ -26,10 +27,12 @@ pub(super) struct Site<'p> {
     pub uniques: Vec<Unique<'p>>,
     pub suspects: Suspects,
     pub row_counts: RowCounts,
+    /// Whether copies take over the indexes that they leave unchanged.
+    pub inherits: bool,
 }
 
 impl<'p> Site<'p> {
-    pub fn new(plan: &'p Plan, prefix: String, is_undoable: bool) -> Self {
+    pub fn new(plan: &'p Plan, prefix: String, is_undoable: bool, inherits: bool) -> Self {
         let shadow = |(at, copy): (usize, &'p Copy)| {
             let fingerprints =
                 is_undoable.then(|| Fingerprints::of(plan, copy, format!("{prefix}wrote{at}")));
@@ -57,9 +60,8 @@ impl<'p> Site<'p> {
         }
         for shadow in &shadows {
             let (copy, Layout::Table(storage)) = (shadow.copy, &shadow.copy.kind) else { continue };
-            for (index, twin) in
-                storage.indexes.iter().zip(shadow.indexes()).filter(|(index, _)| index.is_unique)
-            {
+            for (at, twin) in shadow.indexes(inherits) {
+                let Some(index) = storage.indexes.get(at).filter(|index| index.is_unique) else { continue };
                 let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(&index.name));
                 let step = plan
                     .operations
@@ -85,7 +87,7 @@ impl<'p> Site<'p> {
             prebuilt,
             uniques,
             suspects,
-            row_counts: RowCounts::default(),
+            row_counts: RowCounts::default(), inherits,
         }
     }
 
@@ -103,7 +105,7 @@ impl<'p> Site<'p> {
                 Layout::Table(storage) => &storage.indexes[..],
                 Layout::Search(_) => &[],
             };
-            let pairs = shadow.indexes().into_iter().zip(indexes);
+            let pairs = shadow.indexes(false).into_iter().map(|(_, twin)| twin).zip(indexes);
             let pairs = pairs.filter(|(twin, index)| {
                 twin.name == *ours || shadow.name == *ours && index.has_expression()
             });
@@ -125,6 +127,19 @@ impl<'p> Site<'p> {
             },
             None => named,
         }
+    }
+
+    /// The indexes that the copies take over, each with the table that has it and the index that it becomes.
+    pub fn inherited(&self, plan: &'p Plan) -> Vec<(&'p Inherited, &'p str, NewIndex)> {
+        let mut all = Vec::new();
+        for shadow in self.shadows.iter().filter(|_| self.inherits) {
+            let (copy, twins) = (shadow.copy, shadow.indexes(false));
+            for one in &copy.inheritance.indexes {
+                let table = &plan.sources[copy.flow.nodes[0].source].table.name;
+                all.push((one, table.as_str(), twins[one.at].1.clone()));
+            }
+        }
+        all
     }
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {

@@ -23,6 +23,7 @@ use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::migration::Migration;
+use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::{Step, place, run_to_end};
 use crate::script::analyse::settings;
 use crate::script::connection::Equipment;
@@ -30,6 +31,7 @@ use crate::script::connection::Equipment;
 const WHAT: &str = "compute a slice of the rows";
 
 /// What computing a slice needs. Any thread may use it.
+#[derive(Clone)]
 pub(super) struct Workshop<'w> {
     pub plan: &'w Plan,
     pub steps: &'w [Step],
@@ -41,6 +43,10 @@ pub(super) struct Workshop<'w> {
     pub functions: &'w Remembered,
     pub readers: Arc<Readers>,
     pub cancel: Arc<AtomicBool>,
+    /// Whether slices check that inherited indexes fit their rows.
+    pub checks_indexes: bool,
+    /// Set by [`Workshop::disinherit`].
+    pub is_disinherited: Arc<AtomicBool>,
 }
 
 /// What ends a slice early, apart from a signal.
@@ -109,8 +115,28 @@ impl Workshop<'_> {
             Input::All(..) => self.load(&mut slice, input, searches),
         }?;
         self.complete_schema(&slice.conn, &uses, searches)?;
+        let before = self.inherited_entries(&slice.conn, input, false)?;
         self.run(&mut slice, &uses, searches)?;
+        if before != self.inherited_entries(&slice.conn, input, true)? {
+            return Err(self.disinherit());
+        }
         Ok(slice)
+    }
+
+    /// For each copy, a hash of what its inherited indexes must hold for the rows of a slice.
+    fn inherited_entries(&self, slice: &Connection, input: Input<'_>, is_after: bool) -> Result<Vec<u128>, DbError> {
+        let copies = match &input {
+            _ if !self.checks_indexes => &[],
+            Input::Part(copy, ..) => std::slice::from_ref(copy),
+            Input::All(copies, _) => *copies,
+        };
+        copies.iter().map(|copy| copy.inheritance.hash(slice, is_after)).collect()
+    }
+
+    /// The error by which the stages end if a copy cannot take an index over. They then begin again, and build it.
+    pub fn disinherit(&self) -> RunError {
+        self.is_disinherited.store(true, Ordering::Relaxed);
+        RunError::SchemaChanged
     }
 
     /// An empty private database with the tables of the sources. It moves to a file once it outgrows its cache.
@@ -278,6 +304,7 @@ impl Workshop<'_> {
                         && if *is_unique { is_used(at) } else { searches || is_lookup }
                 }
                 Role::Create(used) => uses.contains(used),
+                Role::Define { object, .. } if at >= last && self.only_hides(at, *object) => false,
                 Role::Define { object, visits_rows } => {
                     if *visits_rows && !is_used(at) {
                         clear(conn, &operation.sql)?;
@@ -297,6 +324,18 @@ impl Workshop<'_> {
         // Deferred foreign keys are checked now.
         let step = operations.get(last).map_or(0, |operation| operation.step);
         conn.execute_batch("COMMIT").doing(WHAT).map_err(|error| self.failure(step, error.into()))
+    }
+
+    /// Whether operation number `at` drops a column whose name `object` does not use again. Once no statement needs rows
+    /// any more, not reading that column has the same effect, and rewrites no row.
+    fn only_hides(&self, at: usize, object: usize) -> bool {
+        let ddl = |operation: &Operation| self.steps[operation.step].ddl();
+        let is_rowid = |name: &str| db::ROWID.iter().any(|one| one.eq_ignore_ascii_case(name));
+        let drops = |operation: &Operation| matches!(ddl(operation), Some(Ddl::DropColumn { column, .. }) if !is_rowid(column));
+        let mut later = self.plan.operations[at..]
+            .iter()
+            .filter(|one| matches!(one.role, Role::Define { object: other, .. } if other == object));
+        drops(&self.plan.operations[at]) && later.all(|one| drops(one) || matches!(ddl(one), Some(Ddl::RenameTable { .. })))
     }
 
     /// Runs one operation. Returns how many rows it has written.

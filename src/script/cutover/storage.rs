@@ -235,8 +235,12 @@ pub(super) fn swapped(conn: &Connection, left: &str, right: &str) -> Result<[Obj
     Ok([one, other])
 }
 
-/// Moves all rows of `table` to a new twin, at once. Returns false if it can have none.
-pub(super) fn retire(conn: &Connection, table: &str, twin: &str) -> Result<bool, DbError> {
+/// An index that passes to a copy: its row of `sqlite_schema`, which outlasts every renaming, and what it becomes.
+pub(super) type Heir = (i64, NewIndex);
+
+/// Moves all rows of `table` to a new twin, at once; an index that has one of `heirs` goes to that instead. Returns false
+/// if the table can have no twin.
+pub(super) fn retire(conn: &Connection, table: &str, twin: &str, heirs: &[Heir]) -> Result<bool, DbError> {
     let shape = Shape::read(conn, table)?;
     let storage = Storage::read(conn, &shape)?;
     if !storage.has_twin(&shape) {
@@ -246,6 +250,10 @@ pub(super) fn retire(conn: &Connection, table: &str, twin: &str) -> Result<bool,
     let (mut own, mut others) = (Object::of_table(conn, table)?, storage.described(conn, twin)?);
     for (one, other) in own.iter_mut().zip(&mut others) {
         std::mem::swap(&mut one.root_page, &mut other.root_page);
+        if let Some((_, heir)) = heirs.iter().find(|(rowid, _)| *rowid == one.rowid) {
+            let NewIndex { name, table, sql } = heir.clone();
+            (other.name, other.table, other.sql) = (name, table, Some(sql));
+        }
     }
     schema::write(conn, &[own, others].concat()).map(|()| true)
 }

@@ -1,7 +1,8 @@
 //! The one transaction in which a file takes effect.
 //!
 //! 1. The copies get the last writes.
-//! 2. Each computed table gives its rows to a twin of ours, as does a large table just before it is dropped.
+//! 2. Each computed table gives its rows to a twin of ours, as does a large table just before it is dropped. An
+//!    index that a copy inherits goes to that copy.
 //! 3. The author's statements run, except those that write computed tables. They take no time on empty tables, and leave
 //!    the schema exactly as they would in one go.
 //! 4. Each computed table gets the b-trees of its copy.
@@ -19,7 +20,7 @@ use super::site::Site;
 use super::slice::Workshop;
 use super::state::Stage;
 use super::state::Undo;
-use super::storage::{Index, SEARCH_TABLES, retire, retire_search, swapped};
+use super::storage::{Heir, Index, SEARCH_TABLES, retire, retire_search, swapped};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -51,7 +52,7 @@ impl Cutover<'_, '_, '_> {
                 return Ok(false);
             }
             let mut switch = |ledger: &mut Ledger| {
-                Switch { conn, site, shop, options, running: &mut running }.run(ledger)?;
+                Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }.run(ledger)?;
                 counters::complete(conn, &mut changes)?;
                 let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
                 if let Some(state) = &mut ledger.cutover {
@@ -82,7 +83,7 @@ impl Cutover<'_, '_, '_> {
                 return Ok(None);
             }
             conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
-            Switch { conn, site, shop, options, running: &mut running }.run(&mut ledger)?;
+            Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }.run(&mut ledger)?;
             conn.execute_batch(
                 "ROLLBACK TO rehearsal; RELEASE rehearsal; PRAGMA writable_schema = RESET",
             )
@@ -109,6 +110,7 @@ struct Switch<'s> {
     options: &'s RunOptions,
     /// The number of the step that is running.
     running: &'s mut usize,
+    heirs: Vec<Heir>,
 }
 
 impl Switch<'_> {
@@ -119,6 +121,9 @@ impl Switch<'_> {
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
         let is_undoable = ledger.cutover.as_ref().is_some_and(|state| state.is_undoable);
         let highest = self.highest_ids()?;
+        for (one, _, heir) in self.site.inherited(plan) {
+            self.heirs.push((Object::existing(conn, &one.from.name)?.rowid, heir));
+        }
         for &object in &plan.computed {
             if let (Some(name), Kind::Table) =
                 (&plan.objects[object].former_name, &plan.objects[object].kind)
@@ -170,7 +175,7 @@ impl Switch<'_> {
     fn retire(&self, object: usize, name: &str) -> Result<(), DbError> {
         let (conn, twin) = (self.conn, format!("{}old{object}", self.site.prefix));
         let is_ours = |index: &Object| index.name.starts_with(&self.site.prefix);
-        if retire(conn, name, &twin)? {
+        if retire(conn, name, &twin, &self.heirs)? {
             let helpers = Object::of_table(conn, name)?.into_iter().filter(is_ours);
             return helpers
                 .into_iter()

@@ -1,27 +1,32 @@
 //! Compares every row of the copies with what it should hold.
 //!
-//! A copy that was computed range by range is computed again, in slices with other bounds. A row may differ only if the
+//! A copy that was computed range by range is computed again: by one query over its source if each column is an expression
+//! of the source row, and else, or if that gives other rows, in slices with other bounds. A row may differ only if the
 //! write log explains that. Any other copy, and one with random values or the user's functions, is read back as it is
 //! written. The last round compares the newest rows of a table with BLOB columns once more.
 
 use std::collections::HashSet;
 
+use rusqlite::params_from_iter;
+
+use super::flow::filter;
 use super::lineage::Use;
 use super::plan::Copy;
 use super::rows::{self, Change, Rows};
 use super::run::Cutover;
 use super::shadow::Shadow;
-use super::slice::Limit;
+use super::slice::{Limit, Workshop};
 use super::state::Stage;
 use super::write_log::{self, Dirty};
+use crate::db::quote::list;
 use crate::db::{Doing, Range, Splitter};
 use crate::job::error::{Result, RunError};
-use crate::job::monitor;
+use crate::job::{btree, monitor};
 use crate::job::ordered::{HandOut, ordered};
 
 impl Cutover<'_, '_, '_> {
     /// Whether computing a copy again would pay for calls that an earlier run has made.
-    fn calls_functions(&self, copy: &Copy) -> bool {
+    pub fn calls_functions(&self, copy: &Copy) -> bool {
         let plan = self.shop.plan;
         let calls = |at: &usize| self.shop.steps[plan.operations[*at].step].calls_functions;
         plan.objects[copy.object]
@@ -60,22 +65,43 @@ impl Cutover<'_, '_, '_> {
             self.state().copies[*at].by_ranges && !self.calls_functions(&self.shop.plan.copies[*at])
         };
         for at in (0..self.site.shadows.len()).filter(is_waiting).collect::<Vec<_>>() {
+            let query = self.forecast(self.site.shadows[at].copy);
+            if query.is_some() && self.unexplained(at, query.as_deref())?.is_empty() {
+                continue;
+            }
             // A write through a BLOB handle fires no trigger. What is wrong again after its repair has another cause.
-            let keys = self.unexplained(at)?;
+            let keys = self.unexplained(at, None)?;
             if !keys.is_empty() {
                 self.recompute(at, &keys)?;
-                let keys = self.unexplained(at)?;
+                let keys = self.unexplained(at, None)?;
                 let wrong: Vec<Change> =
                     keys.iter().map(|key| Change::Delete(key.to_vec())).collect();
                 check_same(self.runner.job.id(), &self.site.shadows[at], &wrong)?;
             }
         }
+        for (one, table, _) in self.site.inherited(self.shop.plan) {
+            let same = one.from.twin("_dotfill_same", table);
+            if one.is_new && !btree::is_sound(self.runner.job, &one.from.name, &same)? {
+                return Err(self.shop.disinherit());
+            }
+        }
         self.update(|state| state.is_verified = true)
     }
 
+    /// A query that should give the rows of a copy from its source alone. Further conditions may follow it.
+    fn forecast(&self, copy: &Copy) -> Option<String> {
+        let [part] = &self.shop.plan.objects[copy.object].parts[..] else { return None };
+        let value = |at: &usize| Some(part.values[*at].rooted()?.sql.clone());
+        let values: Vec<String> = copy.columns.iter().map(value).collect::<Option<_>>()?;
+        // The plus signs keep SQLite from searching by the filter instead of the key.
+        let (table, filter) = (self.shop.root_table(copy).sql(), filter(&copy.flow.nodes[0], "+"));
+        (part.is_exact && self.is_repeatable(copy))
+            .then(|| format!("SELECT {} FROM main.{table} WHERE {filter}", list(values)))
+    }
+
     /// The keys of the rows of a copy that differ from a new computation, although no recorded write affects them.
-    fn unexplained(&mut self, at: usize) -> Result<Rows> {
-        let mut keys = match self.differing(at) {
+    fn unexplained(&mut self, at: usize, forecast: Option<&str>) -> Result<Rows> {
+        let mut keys = match self.differing(at, forecast) {
             // Only all rows together can tell whether that row fails.
             Err(RunError::Statement { .. })
                 if self.shop.may_fail_falsely(self.site.shadows[at].copy) =>
@@ -106,7 +132,7 @@ impl Cutover<'_, '_, '_> {
         Ok(keys.iter().map(Vec::as_slice).collect())
     }
 
-    fn differing(&mut self, at: usize) -> Result<HashSet<Vec<u8>>> {
+    fn differing(&mut self, at: usize, forecast: Option<&str>) -> Result<HashSet<Vec<u8>>> {
         let (shop, shadow, skips) =
             (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
         let (rows, threads, limit) =
@@ -140,9 +166,17 @@ impl Cutover<'_, '_, '_> {
             }
         };
         let work = |range: Range| {
-            let piece = shop.piece(shadow, &range, skips, &limit)?;
             let stored =
                 shop.readers.read(|conn| Ok(shadow.read_range(conn, &shadow.name, &range)?))?;
+            let expected = forecast.map(|query| shop.foretell(shadow.copy, query, &range));
+            if let Some(expected) = expected.transpose()?.flatten() {
+                let changes = rows::difference(&stored, &expected, shadow.key, false);
+                // So many would rather come from a wrong query than from the application.
+                if changes.len() <= stored.len() / 4 {
+                    return Ok((range.rows, changes, None));
+                }
+            }
+            let piece = shop.piece(shadow, &range, skips, &limit)?;
             Ok((
                 range.rows,
                 rows::difference(&stored, &piece.rows, shadow.key, false),
@@ -167,6 +201,18 @@ impl Cutover<'_, '_, '_> {
             })();
             limit.leave.store(true, std::sync::atomic::Ordering::Relaxed);
             compared.map(|()| keys)
+        })
+    }
+}
+
+impl Workshop<'_> {
+    /// The rows that the forecast `query` gives for a range; `None` if it fails for them.
+    fn foretell(&self, copy: &Copy, query: &str, range: &Range) -> Result<Option<Rows>> {
+        let (scan, mut rows) = (&self.root_table(copy).scan, Rows::default());
+        let sql = format!("{query} AND {} ORDER BY {}", scan.within(range), scan.order());
+        self.readers.read(|conn| match rows.read(conn, &sql, params_from_iter(range.parameters())) {
+            Err(error) if error.is_row_error() => Ok(None),
+            read => Ok(read.map(|()| Some(rows))?),
         })
     }
 }

@@ -76,6 +76,9 @@ pub(crate) struct State {
     pub is_distinct: bool,
     /// Whether the copies have fingerprints, so that the switch can be rolled back.
     pub is_undoable: bool,
+    /// Whether copies take over the indexes that they leave unchanged. Once it is false, it stays so.
+    #[serde(default)]
+    pub inherits: bool,
     /// Whether the application has lately written faster than the copies catch up.
     pub is_falling_behind: bool,
     /// The disk that the copies need, about.
@@ -106,6 +109,11 @@ impl State {
     /// Whether its copies wait for the switch.
     pub fn is_open(&self) -> bool {
         !matches!(self.stage, Stage::Switched | Stage::Discarding)
+    }
+
+    /// Has the copies build all of their indexes, which must then be searched for duplicates.
+    pub fn disinherit(&mut self) {
+        self.is_distinct &= !std::mem::take(&mut self.inherits);
     }
 
     /// The size of the former rows that it keeps for a rollback, about.
