@@ -18,6 +18,7 @@ pub(crate) mod feed;
 mod file;
 pub(crate) mod foreign_keys;
 pub(crate) mod index;
+mod inserts;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod mapped;
@@ -52,6 +53,7 @@ pub(crate) use file::{
     beside, file_uri, let_go, make_closed_durable, make_durable, sync_beside, sync_database,
     used_bytes,
 };
+pub(crate) use inserts::Inserts;
 pub(crate) use memory::PagesWritten;
 pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
@@ -67,3 +69,4 @@ pub use table::{Affinity, Table};
 pub(crate) use table::{
     Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table, relation, rows_of,
 };
+pub(crate) use vfs::CheckpointLock;

@@ -9,6 +9,7 @@ pub(crate) mod ask;
 pub(crate) mod btree;
 pub(crate) mod budget;
 pub(crate) mod cancellable;
+mod checkpointer;
 pub(crate) mod claim;
 pub(crate) mod error;
 pub(crate) mod firing;
@@ -158,7 +159,10 @@ impl<'a> Job<'a> {
             return Err(replaced.into());
         }
         self.session.release()?;
-        Wal::finish(self.session.conn())?;
+        self.pace.wal.end(
+            self.session.conn(),
+            self.pace.has_neighbour() && self.session.has_seen_writer(),
+        )?;
         if self.options.crsqlite.is_some() {
             crsqlite::finalize(self.session.conn())?;
         }

@@ -103,7 +103,8 @@ impl<'a> Pace<'a> {
         if let Some(sql) = &tuning.pause_when {
             crate::job::ask::check(conn, sql)?;
         }
-        let wal = Wal::new(db, conn, tuning.wal_bytes_max)?;
+        let readers = Arc::new(Readers::new(db));
+        let wal = Wal::new((db, conn), &readers, tuning.wal_bytes_max)?;
         let hold = Duration::from_millis(tuning.hold_ms);
         let mut throttles = Throttles::new(&tuning);
         if environment(conn)?.corrosion {
@@ -114,7 +115,7 @@ impl<'a> Pace<'a> {
             monitor,
             migration,
             cancel: Arc::clone(&options.cancel),
-            readers: Arc::new(Readers::new(db)),
+            readers,
             throttles,
             politeness: Politeness::new(hold, tuning.batch_rows_max),
             asked_for: (Limits::default(), None),
@@ -266,7 +267,7 @@ impl<'a> Pace<'a> {
             let (seen, wait) = (error.to_string(), Duration::from_millis(500));
             return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
         }
-        if let Some(pause) = self.wal.relieve(session.conn(), &self.readers, &self.locks)? {
+        if let Some(pause) = self.wal.relieve(session.conn(), &self.locks)? {
             return Ok(Verdict::Pause(pause));
         }
         let verdict = self.throttles.check(self.clock.now(), &self.work, &mut &*self.readers);

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 use rusqlite::Connection;
@@ -11,6 +12,9 @@ use crate::db::crdt::reader;
 use crate::db::{Position, Range, Splitter};
 use crate::job::error::Result;
 use crate::job::ordered::HandOut;
+
+/// The longest that a snapshot waits before it begins.
+const STOP_MAX: Duration = Duration::from_millis(100);
 
 pub(crate) struct Readers {
     db: PathBuf,
@@ -63,6 +67,12 @@ impl Readers {
         self.idle.lock().clear();
     }
 
+    /// Keeps short snapshots from beginning, until the result is dropped.
+    pub fn stop(&self) -> Stopped<'_> {
+        self.snapshots.open.lock().stops += 1;
+        Stopped(&self.snapshots)
+    }
+
     /// Waits until the short snapshots that are open now have ended. Readers begin new ones meanwhile.
     pub fn wait(&self) {
         let mut open = self.snapshots.open.lock();
@@ -84,6 +94,17 @@ struct Snapshots {
 struct Open {
     next: u64,
     numbers: BTreeSet<u64>,
+    stops: u32,
+}
+
+/// See [`Readers::stop`].
+pub(crate) struct Stopped<'s>(&'s Snapshots);
+
+impl Drop for Stopped<'_> {
+    fn drop(&mut self) {
+        self.0.open.lock().stops -= 1;
+        self.0.ended.notify_all();
+    }
 }
 
 /// Counts as open until it is dropped.
@@ -92,6 +113,8 @@ struct Snapshot<'s>(&'s Snapshots, u64);
 impl Snapshots {
     fn begin(&self) -> Snapshot<'_> {
         let mut open = self.open.lock();
+        // An open snapshot, for which the stop waits, may itself wait for this one.
+        self.ended.wait_while_for(&mut open, |open| open.stops > 0, STOP_MAX);
         let number = open.next;
         open.next += 1;
         open.numbers.insert(number);

@@ -67,6 +67,8 @@ pub struct Session<'a> {
     monitor: &'a dyn Monitor,
     schema_version: i64,
     data_version: i64,
+    /// When a transaction last found that somebody else had written.
+    saw_writer: Option<Instant>,
     firing: Firing,
     /// The number of the column change that the next transaction writes, if it writes only that.
     writes_only: Option<i64>,
@@ -183,6 +185,7 @@ impl<'a> Session<'a> {
             monitor,
             schema_version: 0,
             data_version: 0,
+            saw_writer: None,
             throttle: None,
             began: Instant::now(),
             sampled: None,
@@ -289,6 +292,11 @@ impl<'a> Session<'a> {
         self.conn.setting("data_version")
     }
 
+    /// Whether its transactions have found within the last second that somebody else writes.
+    pub(crate) fn has_seen_writer(&self) -> bool {
+        self.saw_writer.is_some_and(|at| at.elapsed().as_secs() < 1)
+    }
+
     /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
     pub fn within(&mut self, budget: TransactionBudget) {
         self.within = Some(budget);
@@ -361,6 +369,7 @@ impl<'a> Session<'a> {
         let hold = began.elapsed();
         self.monitor.commit(true);
         let foreign = data_version != self.data_version;
+        self.saw_writer = foreign.then_some(began).or(self.saw_writer);
         (self.data_version, self.schema_version) = (data_version, schema_version);
         Ok(Committed {
             value: (),

@@ -1,27 +1,21 @@
-//! Keeps the WAL small: copies it into the database outside the write lock, and has the writer
-//! wait a moment now and then so that the WAL can start again from its beginning.
-//!
-//! A WAL starts again when all of it has been copied and no reader needs it. The writer waits
-//! the few milliseconds that our own readers need.
+//! Keeps the WAL small: sizes the writer's batches, and has it wait a moment now and then so that the WAL can start again
+//! from its beginning. The [`Checkpointer`] does the copying.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam::channel::{Receiver, RecvTimeoutError};
 use rusqlite::Connection;
 
+use super::checkpointer::{Checkpointer, NEIGHBOUR_PAGES, checkpoint, with_helper};
 use super::session::{wal_pages, without_waiting};
 use crate::db::locks::LockWatch;
-use crate::db::threads;
-use crate::db::{self, Access, DbError, Doing, beside, has_table};
-use crate::job::error::{Result, RunError};
+use crate::db::{self, DbError, Doing, beside, has_table};
+use crate::job::error::Result;
 use crate::job::readers::Readers;
 use crate::job::throttle::Pause;
 
-/// Pages of WAL at which it is copied while others have the database open: usually the first, and up to the second
-/// before small batches. `SQLite` has whoever commits beyond 1000 pages copy the WAL (`wal_autocheckpoint`): below that our
-/// neighbours do not pay for what we wrote.
-const NEIGHBOUR_PAGES: (u64, u64) = (700, 970);
 /// Pages of WAL below which a job does not wait for a reader. Litestream keeps a read transaction
 /// open until the WAL has this many pages, so each would wait for the other.
 const LITESTREAM_PAGES: u64 = 1000;
@@ -30,13 +24,10 @@ const FRAME_HEADER_BYTES: u64 = 24;
 /// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
 /// so that little is left to copy while the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
-/// How often the checkpointer looks at what others have written.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
 /// The writer's side.
-#[derive(Debug)]
 pub(crate) struct Wal {
     path: PathBuf,
     page_bytes: u64,
@@ -49,15 +40,17 @@ pub(crate) struct Wal {
     seen_pages: u64,
     /// What the next transaction will write, if that is known.
     next_pages: Option<u64>,
-    kick: Sender<()>,
-    kicked: Receiver<()>,
+    checkpointer: Arc<Checkpointer>,
 }
 
 impl Wal {
-    pub(crate) fn new(db: &Path, conn: &Connection, max_bytes: u64) -> Result<Self, DbError> {
+    pub(crate) fn new(
+        (db, conn): (&Path, &Connection),
+        readers: &Arc<Readers>,
+        max_bytes: u64,
+    ) -> Result<Self, DbError> {
         let page_bytes: i64 =
             conn.query_row("PRAGMA page_size", [], |row| row.get(0)).doing("read the page size")?;
-        let (kick, kicked) = bounded(1);
         let page_bytes = page_bytes.unsigned_abs();
         // As many pages as the smallest limit holds of 4 KiB ones.
         let floor_bytes = if has_table(conn, "_litestream_seq")? { 1024 * page_bytes } else { 0 };
@@ -70,8 +63,7 @@ impl Wal {
             peak_bytes: 0,
             seen_pages: 0,
             next_pages: None,
-            kick,
-            kicked,
+            checkpointer: Arc::new(Checkpointer::new(db, Arc::clone(readers))),
         })
     }
 
@@ -140,9 +132,8 @@ impl Wal {
         (self.batch_bytes() / self.page_bytes.max(1)).max(16)
     }
 
-    /// What the checkpointer thread listens to.
-    pub(crate) fn kicked(&self) -> Receiver<()> {
-        self.kicked.clone()
+    pub(crate) fn checkpointer(&self) -> Arc<Checkpointer> {
+        Arc::clone(&self.checkpointer)
     }
 
     /// Takes about how many pages the next transaction will write, which lets the WAL restart later.
@@ -153,6 +144,7 @@ impl Wal {
     /// After a commit: measures, and wakes the checkpointer when there is enough to copy.
     pub(crate) fn after_commit(&mut self) {
         self.next_pages = None;
+        self.checkpointer.note_commit();
         let pages = wal_pages();
         self.peak_bytes = self.peak_bytes.max(self.used_bytes());
         if pages < self.seen_pages {
@@ -160,15 +152,14 @@ impl Wal {
         }
         if (pages - self.seen_pages) * self.page_bytes >= CHECKPOINT_BYTES {
             self.seen_pages = pages;
-            // A full channel means that the checkpointer has been woken already.
-            let _ = self.kick.try_send(());
+            self.checkpointer.wake();
         }
     }
 
     /// Has the checkpointer copy what there is, while others still work, if that is worth its syncs.
     pub(crate) fn copy_now(&self) {
         if self.used_bytes() >= LAST_BATCH_BYTES {
-            let _ = self.kick.try_send(());
+            self.checkpointer.wake();
         }
     }
 
@@ -177,7 +168,6 @@ impl Wal {
     pub(crate) fn relieve(
         &mut self,
         conn: &Connection,
-        readers: &Readers,
         locks: &LockWatch,
     ) -> Result<Option<Pause>, DbError> {
         let used = self.used_bytes();
@@ -188,7 +178,7 @@ impl Wal {
         if used < self.restart_bytes() && !crowded {
             return Ok(None);
         }
-        let complete = prepare_restart(conn, readers)?;
+        let complete = self.checkpointer.prepare_restart(conn, locks)?;
         self.is_held = !complete;
         let near_limit = self.room_bytes() <= (self.max_bytes / 4).min(8 << 20);
         let litestream_bytes = LITESTREAM_PAGES * (self.page_bytes + FRAME_HEADER_BYTES);
@@ -212,12 +202,24 @@ impl Wal {
 
     /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
     pub(crate) fn begin(&self, conn: &Connection) -> Result<(), DbError> {
-        let bytes = std::fs::metadata(&self.path).map_or(0, |meta| meta.len());
-        if bytes > self.max_bytes { Self::finish(conn) } else { Ok(()) }
+        if self.is_too_large() { Self::finish(conn) } else { Ok(()) }
     }
 
-    /// At the end of a job: copies what is left, and truncates the file where nobody uses it.
-    pub(crate) fn finish(conn: &Connection) -> Result<(), DbError> {
+    /// At the end of a job. Writers would wait while the file is truncated, and then make it grow again.
+    pub(crate) fn end(&self, conn: &Connection, has_writers: bool) -> Result<(), DbError> {
+        if has_writers && !self.is_too_large() {
+            checkpoint(conn, "PASSIVE").map(drop)
+        } else {
+            Self::finish(conn)
+        }
+    }
+
+    fn is_too_large(&self) -> bool {
+        std::fs::metadata(&self.path).is_ok_and(|meta| meta.len() > self.max_bytes)
+    }
+
+    /// Copies what is left, and truncates the file where nobody uses it.
+    fn finish(conn: &Connection) -> Result<(), DbError> {
         const TRIES: u32 = 10;
         for _ in 0..TRIES {
             // TRUNCATE holds the write lock while it waits for readers, so we wait between tries.
@@ -239,89 +241,6 @@ impl Wal {
     }
 }
 
-/// Copies all of the WAL and waits for our own readers, so that the next transaction restarts it. Returns false if
-/// another process prevents that. Our readers are never stopped: a snapshot that begins after the last commit does not
-/// hold the checkpoint back, and one that begins after the checkpoint does not use the WAL.
-fn prepare_restart(conn: &Connection, readers: &Readers) -> Result<bool, DbError> {
-    const TRIES: u32 = 400;
-    /// A commit of the application during a checkpoint prevents the restart. Each further round is shorter.
-    const ROUNDS: u32 = 4;
-    readers.wait();
-    let (mut copied, mut rounds) = (None, 0);
-    for _ in 0..TRIES {
-        match try_checkpoint(conn, "PASSIVE")? {
-            Some((pages, true)) if copied == Some(pages) || rounds == ROUNDS => return Ok(true),
-            Some((pages, true)) => {
-                readers.wait();
-                (copied, rounds) = (Some(pages), rounds + 1);
-            }
-            Some((_, false)) => break,
-            // Usually our own checkpointer, which is doing this work.
-            None => std::thread::sleep(Duration::from_micros(250)),
-        }
-    }
-    Ok(copied.is_some())
-}
-
-/// Whether the whole WAL is in the database now.
-fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
-    Ok(matches!(try_checkpoint(conn, mode)?, Some((_, true))))
-}
-
-/// As [`checkpoint`], with the pages of the WAL; `None` if another connection holds a lock that the checkpoint needs.
-fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(i64, bool)>, DbError> {
-    let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
-        let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
-        Ok((busy == 0).then_some((log, log == done)))
-    });
-    match result {
-        Err(error) if db::is_busy(&error) => Ok(None),
-        other => other.doing("checkpoint the WAL"),
-    }
-}
-
-/// Copies the WAL into the database whenever the writer says that there is enough, until the writer's side is gone. From
-/// the first time on it also copies what others write, whose own checkpoints would wait for the job's reads and syncs.
-pub(crate) fn checkpointer(
-    db: &Path,
-    kicked: &Receiver<()>,
-    ended: &Receiver<()>,
-) -> Result<(), DbError> {
-    // `None` at the end, and else whether the writer has asked.
-    let wait = |timeout: Receiver<Instant>| {
-        crossbeam::select! {
-            recv(kicked) -> woken => woken.ok().map(|()| true),
-            recv(ended) -> _ => None,
-            recv(timeout) -> _ => Some(false),
-        }
-    };
-    let mut next = wait(crossbeam::channel::never());
-    if next.is_some() {
-        let conn = db::open(db, Access::Write)?;
-        let mut tried = 0;
-        while let Some(is_asked) = next {
-            let (pages, copied) = count_pages(&conn);
-            // While a reader holds the WAL back, another try without new pages would only sync.
-            if is_asked
-                || pages.abs_diff(copied).min(pages.abs_diff(tried)) >= NEIGHBOUR_PAGES.0 / 5
-            {
-                tried = pages;
-                checkpoint(&conn, "PASSIVE")?;
-                // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-                db::sync_database(db)?;
-            }
-            next = wait(crossbeam::channel::after(LOOK_EVERY));
-        }
-    }
-    Ok(())
-}
-
-/// The pages of the WAL, and those that are in the database too; zeros if that cannot be told now.
-fn count_pages(conn: &Connection) -> (i64, i64) {
-    let sql = "PRAGMA wal_checkpoint(NOOP)";
-    conn.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?))).unwrap_or_default()
-}
-
 /// Does `work`, one large transaction, while another thread syncs what it adds to the WAL. The checkpoint after it then
 /// waits for little.
 pub(crate) fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> {
@@ -338,30 +257,4 @@ pub(crate) fn syncing<T>(db: &Path, work: impl FnOnce() -> Result<T>) -> Result<
         Ok(())
     };
     with_helper(sync, work)
-}
-
-/// Does `work` while another thread, if one is to be had, copies the WAL into the database.
-pub fn checkpointing<T>(
-    db: &Path,
-    kicked: &Receiver<()>,
-    work: impl FnOnce() -> Result<T>,
-) -> Result<T> {
-    with_helper(|ended| checkpointer(db, kicked, ended), work)
-}
-
-/// Does `work` beside `helper`, whose channel is disconnected when it is to end.
-fn with_helper<T>(
-    helper: impl FnOnce(&Receiver<()>) -> Result<(), DbError> + Send,
-    work: impl FnOnce() -> Result<T>,
-) -> Result<T> {
-    std::thread::scope(|scope| {
-        let (end, ended) = bounded::<()>(0);
-        let thread = threads::spawn(scope, move || helper(&ended));
-        let done = work()?;
-        drop(end);
-        if let Ok(thread) = thread {
-            thread.join().map_err(|_| RunError::Panicked { doing: "checkpointing" })??;
-        }
-        Ok(done)
-    })
 }

@@ -1,7 +1,8 @@
 //! A VFS that saves system calls. `SQLite` reads each page with one, and writes each frame of the WAL with two. Those
 //! writes cost a bulk update about a quarter of its time.
 //!
-//! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged.
+//! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
+//! except while a [`CheckpointLock`] exists.
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
 //! [`written`].
 //!
@@ -16,9 +17,10 @@
 #![expect(unsafe_code, reason = "a VFS is a table of C functions")]
 
 mod ahead;
+mod checkpoint_lock;
 mod gather;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::rc::Rc;
 use std::sync::OnceLock;
@@ -26,6 +28,8 @@ use std::sync::OnceLock;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use self::ahead::Ahead;
+pub(crate) use self::checkpoint_lock::CheckpointLock;
+use self::checkpoint_lock::Keeping;
 use self::gather::{Gather, WRITE_BYTES_MAX};
 use super::written;
 
@@ -68,6 +72,7 @@ struct Buffers {
     gather: RefCell<Gather>,
     db_ahead: RefCell<Ahead>,
     wal_ahead: RefCell<Ahead>,
+    checkpoint_lock: Cell<Keeping>,
 }
 
 impl Buffers {
@@ -158,7 +163,10 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
             methods(db).buffers.gather.borrow_mut().discard();
         }
         methods(db).buffers.forget_reads();
-        real!(xShmLock(db, at, n, flags))
+        let keeping = &methods(db).buffers.checkpoint_lock;
+        checkpoint_lock::pass_on(keeping, (at, n, flags), &|at, n, flags| {
+            real!(xShmLock(db, at, n, flags))
+        })
     }
 }
 

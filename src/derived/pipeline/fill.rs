@@ -33,7 +33,6 @@ use crate::job::report::ChangeReport;
 use crate::job::restart;
 use crate::job::state::{ChangeRow, Strategy};
 use crate::job::verifiers::Verifiers;
-use crate::job::wal::checkpointing;
 
 /// Rows of a range that the writer derives; it joins ranges to batches.
 const GRAIN_ROWS: u64 = 250;
@@ -164,7 +163,7 @@ fn run(
     start: Option<&Position>,
     ahead: Option<&ReadAhead>,
 ) -> Result<Vec<Findings>> {
-    let (db, readers, subject) = (&*job.db.clone(), &*Arc::clone(&job.pace.readers), &subjects[0]);
+    let (readers, subject) = (&*Arc::clone(&job.pace.readers), &subjects[0]);
     let (rows_total, by_readers) = (changes[0].rows_total.into(), ahead.is_some());
     let shared = &Shared { by_readers, rows_total, ..Shared::default() };
     let count = || count_rows(readers, subject.table(), &shared.rows_total);
@@ -192,7 +191,7 @@ fn run(
         if counter.is_err() {
             count()?;
         }
-        let ((), found) = checkpointing(db, &job.pace.wal.kicked(), || {
+        let ((), found) = job.pace.wal.checkpointer().beside(|| {
             verifiers.run(&verify, |to_verify| {
                 Writer::new(subjects, shared, changes, inputs, Trailing::new(to_verify)).run(job)
             })

@@ -9,7 +9,7 @@ use crate::job::Job;
 use crate::job::error::Result;
 
 /// What is left of a transaction's share.
-pub(super) struct Budget {
+pub(crate) struct Budget {
     /// The time of all steps.
     pub time: Duration,
     rows_max: u64,
@@ -34,7 +34,7 @@ impl Budget {
 }
 
 /// Waits for the job's turn, runs `body` in a transaction, and leaves the others their gap.
-pub(super) fn transact<T>(
+pub(crate) fn transact<T>(
     job: &mut Job<'_>,
     body: impl FnOnce(&Connection, &mut Budget) -> Result<T>,
 ) -> Result<T> {

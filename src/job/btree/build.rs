@@ -23,7 +23,6 @@ use crate::db::{self, DbError, Doing, Sql, threads};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
-use crate::job::wal::checkpointing;
 
 const WHAT: &str = "build an index";
 
@@ -58,8 +57,7 @@ pub(crate) fn build_recorded(
     writers: Writers,
     record: Record<'_>,
 ) -> Result<()> {
-    let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
-    let built = checkpointing(&db, &kicked, || {
+    let built = job.pace.wal.checkpointer().beside(|| {
         let built = build_until_equal(job, indexes, writers, record);
         if let Err(RunError::Index { .. }) = built {
             for index in indexes {

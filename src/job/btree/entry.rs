@@ -3,8 +3,8 @@
 //!
 //! `SQLite` places each entry itself, so the order of keys only affects speed. Their equality decides uniqueness.
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Row, Statement};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Row};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::layout::{Collation, Field};
@@ -151,16 +151,6 @@ pub(super) fn has_null(entry: &[u8]) -> bool {
 /// Appends the entry that the first `fields` columns of `row` hold.
 pub(super) fn push_row(row: &Row<'_>, fields: usize, entry: &mut Vec<u8>) -> rusqlite::Result<()> {
     (0..fields).try_for_each(|at| row.get_ref(at).map(|value| db::encode(value, entry)))
-}
-
-/// Binds the next of `values` to each parameter of `statement`.
-pub(super) fn bind<'v>(
-    statement: &mut Statement<'_>,
-    values: &mut impl Iterator<Item = ValueRef<'v>>,
-) -> rusqlite::Result<()> {
-    (1..=statement.parameter_count())
-        .zip(values)
-        .try_for_each(|(at, value)| statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value)))
 }
 
 /// A checksum of entries that does not depend on their order.

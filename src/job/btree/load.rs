@@ -10,32 +10,26 @@ use super::definition::Definition;
 use super::entry::{self, Checksum};
 use super::holder::{Holder, Stage};
 use super::sort::{Chunk, Sorted};
-use crate::db::quote::list;
-use crate::db::{DbError, Doing};
+use crate::db::{DbError, Doing, Inserts};
 use crate::job::error::{Result, RunError};
 use crate::job::{Job, monitor};
 
-/// The entries of one statement, and its parameters at most.
+/// The entries of one statement.
 const STATEMENT_ENTRIES: usize = 128;
-const PARAMETERS_MAX: usize = 2048;
 /// How often the job listens to the operator while it waits for entries.
 const LISTEN_EVERY: Duration = Duration::from_millis(50);
 
 /// Inserts entries into one holder.
 pub(super) struct Inserter<'i> {
     index: &'i Definition,
-    /// The imposter, and the statements for one entry and for [`Self::many`].
+    /// The imposter, and the statements for it.
     pub table: String,
-    sql: [String; 2],
+    inserts: Inserts,
 }
 
 impl<'i> Inserter<'i> {
     pub fn new(index: &'i Definition) -> Self {
-        Self { index, table: String::new(), sql: Default::default() }
-    }
-
-    fn many(&self) -> usize {
-        (PARAMETERS_MAX / self.index.layout.fields).clamp(1, STATEMENT_ENTRIES)
+        Self { index, table: String::new(), inserts: Inserts::default() }
     }
 
     /// Is called first in each transaction.
@@ -43,14 +37,9 @@ impl<'i> Inserter<'i> {
         let Definition { layout, encoding, .. } = self.index;
         let table = holder.open(conn, layout)?;
         if table != self.table {
-            let row = |at: usize| {
-                list(
-                    (1..=layout.fields).map(|field| encoding.parameter(at * layout.fields + field)),
-                )
-            };
-            let rows = |count| list((0..count).map(|at| format!("({})", row(at))));
-            self.sql = [1, self.many()]
-                .map(|count| format!("INSERT OR IGNORE INTO {table} VALUES {}", rows(count)));
+            let (insert, size) =
+                (format!("INSERT OR IGNORE INTO {table}"), (STATEMENT_ENTRIES, layout.fields));
+            self.inserts = Inserts::new(&insert, size, &|number| encoding.parameter(number));
             self.table = table;
         }
         Ok(())
@@ -67,21 +56,7 @@ impl<'i> Inserter<'i> {
             holder.admit_nulls(conn)?;
             self.open(conn, holder)?;
         }
-        let what = "load the entries of an index";
-        let mut values = entry::values(entries);
-        for (sql, times) in
-            [(&self.sql[1], count / self.many()), (&self.sql[0], count % self.many())]
-        {
-            if times > 0 {
-                let mut statement = conn.prepare_cached(sql).doing(what)?;
-                for _ in 0..times {
-                    entry::bind(&mut statement, &mut values)
-                        .and_then(|()| statement.raw_execute())
-                        .doing(what)?;
-                }
-            }
-        }
-        Ok(())
+        self.inserts.run(conn, count, entry::values(entries)).doing("load the entries of an index")
     }
 }
 

@@ -28,6 +28,7 @@ pub(crate) mod schema;
 mod sort;
 mod write_log;
 
+pub(crate) use batch::transact;
 pub(crate) use build::{build, build_recorded, is_sound, prefers_online, takes_online_way};
 pub(crate) use holder::{forget, is_building, is_recording_writes};
 pub(crate) use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};

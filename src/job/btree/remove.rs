@@ -19,7 +19,6 @@ use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
-use crate::job::wal::checkpointing;
 
 const WHAT: &str = "drop a table or an index";
 
@@ -203,8 +202,7 @@ pub(super) fn discard(job: &mut Job<'_>, chosen: &dyn Fn(&Holder) -> bool) -> Re
     batch::transact(job, |conn, _| {
         Ok(holders.iter_mut().try_for_each(|holder| holder.give_up(conn))?)
     })?;
-    let (db, kicked) = (job.db.clone(), job.pace.wal.kicked());
-    let discarded = checkpointing(&db, &kicked, || {
+    let discarded = job.pace.wal.checkpointer().beside(|| {
         holders.iter_mut().try_for_each(|holder| {
             let log = holder.write_log();
             shrink(job, &log, &Layout { key: Vec::new(), fields: 0 }, &|_| Ok(log.clone()))?;

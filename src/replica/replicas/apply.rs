@@ -41,7 +41,6 @@ use crate::job::report::Outcome;
 use crate::job::state::{
     self, AppliedRow, MigrationRow, Phase, any_dirty, is_noted, note_schema_drop, orphans,
 };
-use crate::job::wal::checkpointing;
 use crate::replica::epoch::chain::ChainEpoch;
 
 pub use report::ApplyReport;
@@ -220,7 +219,7 @@ impl<'r, 'a> Apply<'r, 'a> {
         self.begin_changes()?;
         self.job.pace.stage(Stage::Applying, 0, self.report.rows_total.unwrap_or(0));
         let feed = Feed::start(chain, again, self.job.options.follow)?;
-        checkpointing(&self.job.db.clone(), &self.job.pace.wal.kicked(), || self.feed(feed))?;
+        self.job.pace.wal.checkpointer().beside(|| self.feed(feed))?;
         self.fill_orphans()?;
         self.derive_noted()?;
         self.clear_strays()

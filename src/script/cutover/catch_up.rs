@@ -29,6 +29,8 @@ use crate::script::analyse::rehearse::place;
 /// The images of one log in a round, and the values of a facet in a slice.
 const ROUND_IMAGES: u64 = 4096;
 const SLICE_VALUES: usize = 512;
+/// The transactions after which a search index merges the segments that they have added.
+const SEGMENTS_BEFORE_MERGE: u32 = 8;
 /// By how much the holds of a round may exceed their target while it does not gain on the application.
 const URGENCY_MAX: u32 = 16;
 /// What the last round may take on, which runs under the write lock.
@@ -341,7 +343,7 @@ impl Computed {
 
 impl Workshop<'_> {
     /// Reads in one snapshot, until `limit`.
-    fn read_within<T>(
+    pub fn read_within<T>(
         &self,
         limit: &Limit,
         work: impl FnOnce(&Connection) -> Result<T>,
@@ -497,7 +499,7 @@ impl Cutover<'_, '_, '_> {
 
     /// Applies changes to a copy at the job's pace. Only a first copy counts against a limit on rows.
     pub fn store(&mut self, at: usize, mut changes: &[Change], is_first: bool) -> Result<()> {
-        let (site, has_indexes) = (self.site, self.has_indexes);
+        let (site, has_indexes, mut stored) = (self.site, self.has_indexes, 0);
         self.save_ids()?;
         while !changes.is_empty() {
             let rows = usize::try_from(self.turn()?).unwrap_or(usize::MAX).min(changes.len());
@@ -531,6 +533,10 @@ impl Cutover<'_, '_, '_> {
             } else {
                 pace.after_transaction(done, 0)
             }..];
+            stored += 1;
+            if changes.is_empty() || stored % SEGMENTS_BEFORE_MERGE == 0 {
+                self.merge_segments(&site.shadows[at])?;
+            }
         }
         Ok(())
     }

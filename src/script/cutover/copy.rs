@@ -422,6 +422,7 @@ impl Cutover<'_, '_, '_> {
             btree::build(self.runner.job, &own, Writers::Nobody)?;
             btree::build(self.runner.job, &prebuilt, Writers::Application)?;
         }
+        self.load_search_indexes()?;
         self.has_indexes = true;
         Ok(())
     }

@@ -10,13 +10,13 @@
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
-use xxhash_rust::xxh3::Xxh3;
 
 use super::lineage::{Kind, Role, Shape};
 use super::plan::{Copy, Layout, Plan};
+use super::rows;
 use super::storage::{Index, Storage};
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Sql};
+use crate::db::{DbError, Sql};
 use crate::migration::script::tokens::Tokens;
 
 const WHAT: &str = "compare the indexes of a table with those of its copy";
@@ -61,8 +61,10 @@ impl Inheritance {
         let former = Storage::read(schemas[0], &shape)?;
         let origin = |at: usize| {
             let lineage = part.values[at].rooted().filter(|one| one.node.is_some())?;
-            let from = (0..source.columns.len()).find(|it| source.column_sql(*it) == lineage.sql)?;
-            let is_stored = !source.columns[from].is_generated && !copy.shape.columns[at].is_generated;
+            let from =
+                (0..source.columns.len()).find(|it| source.column_sql(*it) == lineage.sql)?;
+            let is_stored =
+                !source.columns[from].is_generated && !copy.shape.columns[at].is_generated;
             is_stored.then_some(from)
         };
         let origins = (0..copy.shape.columns.len()).map(origin).collect();
@@ -71,7 +73,8 @@ impl Inheritance {
             let mut earlier = plan.copies.iter().flat_map(|other| &other.inheritance.indexes);
             name.starts_with("_dotfill") || earlier.any(|one| one.from.name == name)
         };
-        let mut free: Vec<&Index> = former.indexes.iter().filter(|one| !is_taken(&one.name)).collect();
+        let mut free: Vec<&Index> =
+            former.indexes.iter().filter(|one| !is_taken(&one.name)).collect();
         free.retain(|_| former.has_twin(&shape));
         let (mut indexes, mut columns) = (Vec::new(), BTreeSet::from_iter(copy.shape.key()));
         for (at, index) in storage.indexes.iter().enumerate() {
@@ -91,9 +94,17 @@ impl Inheritance {
         };
         let query = |shape: &Shape, columns: Vec<usize>| {
             let (table, columns) = (&shape.table, columns.iter().map(|at| shape.column_sql(*at)));
-            format!("SELECT {} FROM main.{} NOT INDEXED ORDER BY {}", list(columns), ident(&table.name), table.scan.order())
+            format!(
+                "SELECT {} FROM main.{} NOT INDEXED ORDER BY {}",
+                list(columns),
+                ident(&table.name),
+                table.scan.order()
+            )
         };
-        Ok(Self { indexes, queries: [query(&shape, before), query(&copy.shape, Vec::from_iter(columns))] })
+        Ok(Self {
+            indexes,
+            queries: [query(&shape, before), query(&copy.shape, Vec::from_iter(columns))],
+        })
     }
 
     pub fn has(&self, index: usize) -> bool {
@@ -102,24 +113,19 @@ impl Inheritance {
 
     /// A hash of what the indexes hold for the rows of a slice, before or after the file has run there.
     pub fn hash(&self, slice: &Connection, is_after: bool) -> Result<u128, DbError> {
-        let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
-        if !self.indexes.is_empty() {
-            db::each_row(slice, (WHAT, &self.queries[usize::from(is_after)]), [], &mut |row| {
-                bytes.clear();
-                for column in 0..row.as_ref().column_count() {
-                    db::encode(row.get_ref(column)?, &mut bytes);
-                }
-                hash.update(&bytes);
-                Ok(true)
-            })?;
+        if self.indexes.is_empty() {
+            Ok(0)
+        } else {
+            rows::hash(slice, &self.queries[usize::from(is_after)])
         }
-        Ok(hash.digest128())
     }
 }
 
 /// Whether the switch takes the rows of a source away, and writes none of them before that.
 fn is_given_up(plan: &Plan, source: usize) -> bool {
-    let Some(at) = plan.objects.iter().position(|one| one.source == Some(source)) else { return false };
+    let Some(at) = plan.objects.iter().position(|one| one.source == Some(source)) else {
+        return false;
+    };
     let writes = |role: &Role| matches!(role, Role::Rows(rows) if rows.writes.contains(&at));
     matches!(plan.objects[at].kind, Kind::Table)
         && plan.sources[source].rows > plan.small
@@ -137,11 +143,15 @@ impl Pair<'_> {
         /// The column (-1 for the rowid, -2 for an expression), the direction, the collation, and whether it is a term.
         type Field = (i64, bool, String, bool);
         let fields = |conn: &Connection, index: &Index| {
-            let sql = "SELECT cid, \"desc\", upper(coll), key FROM pragma_index_xinfo(?1) ORDER BY seqno";
+            let sql =
+                "SELECT cid, \"desc\", upper(coll), key FROM pragma_index_xinfo(?1) ORDER BY seqno";
             conn.all(WHAT, sql, [&index.name], |row| Field::try_from(row))
         };
         let (before, after) = (fields(schemas[0], old)?, fields(schemas[1], new)?);
-        if before.len() != after.len() || old.condition != new.condition || new.is_unique && !old.is_unique {
+        if before.len() != after.len()
+            || old.condition != new.condition
+            || new.is_unique && !old.is_unique
+        {
             return Ok(None);
         }
         let (mut read, mut texts) = (Vec::new(), Vec::from_iter(&new.condition));
@@ -172,7 +182,8 @@ impl Pair<'_> {
                 [None, None] => {}
                 [Some(from), Some(to)] if self.origins[to] == Some(from) => {
                     let (old, new) = (&self.shapes[0].columns[from], &self.shapes[1].columns[to]);
-                    ((old.affinity, &old.collation) == (new.affinity, &new.collation)).then(|| read.push(to))?;
+                    ((old.affinity, &old.collation) == (new.affinity, &new.collation))
+                        .then(|| read.push(to))?;
                 }
                 _ => return None,
             }

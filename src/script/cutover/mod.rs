@@ -12,6 +12,7 @@
 //! | [`numbers`] | keeps the ids that `SQLite` assigns, so that all slices agree on them |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
+//! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
 //! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
@@ -35,6 +36,7 @@ mod numbers;
 mod plan;
 mod rows;
 mod run;
+mod search_index;
 mod shadow;
 mod site;
 mod slice;

@@ -152,7 +152,8 @@ impl Plan {
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
         plan.add_copies((input.live, sizes), &scratch, (shared, &unread))?;
         for at in 0..plan.copies.len() {
-            plan.copies[at].inheritance = Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
+            plan.copies[at].inheritance =
+                Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
         }
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);

@@ -5,13 +5,13 @@
 use std::collections::HashMap;
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Params, Statement};
+use rusqlite::{Connection, Params, Row, Statement};
+use xxhash_rust::xxh3::Xxh3;
 
-use crate::db::{self, Datum, DbError, Position};
+use crate::db::{self, Datum, DbError, Inserts, Position};
 
-/// The rows of one `INSERT`, and its parameters at most.
+/// The rows of one `INSERT`.
 const STATEMENT_ROWS: usize = 32;
-const PARAMETERS_MAX: usize = 2048;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Rows {
@@ -54,6 +54,11 @@ impl Rows {
         &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
     }
 
+    /// The values of all rows.
+    pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+        cells(&self.bytes).map(|(value, _)| value)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len()).map(|at| self.get(at))
     }
@@ -93,27 +98,26 @@ pub(super) fn bind(statement: &mut Statement<'_>, row: &[u8]) -> rusqlite::Resul
     })
 }
 
-/// Stores rows of `columns` values by `insert`, the text before `VALUES`. One statement takes several rows, because
-/// `SQLite` then appends each without a search.
-pub(super) fn insert_all(
-    conn: &Connection,
-    (insert, columns): (&str, usize),
-    rows: &[&[u8]],
-) -> rusqlite::Result<()> {
-    let many = (PARAMETERS_MAX / columns).clamp(1, STATEMENT_ROWS);
-    let (most, rest) = rows.split_at(rows.len() - rows.len() % many);
-    for (rows, count) in [(most, many), (rest, 1)].into_iter().filter(|(rows, _)| !rows.is_empty())
-    {
-        let values = vec![format!("({})", vec!["?"; columns].join(",")); count].join(",");
-        let mut statement = conn.prepare_cached(&format!("{insert} VALUES {values}"))?;
-        for some in rows.chunks(count) {
-            for ((value, _), at) in some.iter().flat_map(|row| cells(row)).zip(1_usize..) {
-                statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))?;
-            }
-            statement.raw_execute()?;
-        }
-    }
-    Ok(())
+/// The statements that store rows of `columns` values by `insert`, the text before `VALUES`.
+pub(super) fn inserts(insert: &str, columns: usize) -> Inserts {
+    Inserts::new(insert, (STATEMENT_ROWS, columns), &|_| "?".to_owned())
+}
+
+/// Replaces `bytes` with the first `columns` values of a result.
+pub(super) fn encode(row: &Row<'_>, columns: usize, bytes: &mut Vec<u8>) -> rusqlite::Result<()> {
+    bytes.clear();
+    (0..columns).try_for_each(|at| row.get_ref(at).map(|value| db::encode(value, bytes)))
+}
+
+/// A hash of the rows of a query, in their order.
+pub(super) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
+    let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
+    db::each_row(conn, ("read rows", sql), [], &mut |row| {
+        encode(row, row.as_ref().column_count(), &mut bytes)?;
+        hash.update(&bytes);
+        Ok(true)
+    })?;
+    Ok(hash.digest128())
 }
 
 /// What is done to one row of a copy.
@@ -139,7 +143,8 @@ pub(super) fn difference(old: &Rows, new: &Rows, key: usize, reuses_ids: bool) -
     }
     // Usually few rows differ, and the others are at the same places.
     let differs = |at: &usize| *at >= old.len().min(new.len()) || old.get(*at) != new.get(*at);
-    let [old, new]: [Rows; 2] = [old, new].map(|all| (0..all.len()).filter(differs).map(|at| all.get(at)).collect());
+    let [old, new]: [Rows; 2] =
+        [old, new].map(|all| (0..all.len()).filter(differs).map(|at| all.get(at)).collect());
     let null = db::encoded(&[Datum::Null]);
     let mut left: HashMap<&[u8], &[u8]> = old.iter().map(|row| (split(row, key).0, row)).collect();
     let (mut changes, mut unnumbered) = (Vec::new(), Vec::new());

@@ -20,7 +20,6 @@ use crate::job::btree::NewIndex;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Ordered;
 use crate::job::state::{self, ChangeRow};
-use crate::job::wal::checkpointing;
 use crate::script::analyse::rehearse::Step;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
@@ -65,6 +64,15 @@ pub(crate) fn run(
     survey: &Survey,
     around: Option<Around<'_>>,
 ) -> Result<Outcome> {
+    runner.job.pace.wal.checkpointer().beside(|| run_stages(runner, steps, survey, around))
+}
+
+fn run_stages(
+    runner: &mut Runner<'_, '_>,
+    steps: &[Step],
+    survey: &Survey,
+    around: Option<Around<'_>>,
+) -> Result<Outcome> {
     let (plan, options) = (&survey.plan, runner.job.options);
     let equipment = runner.ledger.equipment(options);
     // A skipped row would leave its entries behind.
@@ -88,8 +96,7 @@ pub(crate) fn run(
         checks_indexes: inherits,
         is_disinherited: Arc::default(),
     };
-    let (db, kicked, token) =
-        (runner.job.db.clone(), runner.job.pace.wal.kicked(), runner.job.session.token());
+    let token = runner.job.session.token();
     let mut cutover = Cutover {
         runner,
         shop: &shop,
@@ -111,8 +118,7 @@ pub(crate) fn run(
         preparing_token: options.sql.prepare.then_some(token),
         ..State::default()
     };
-    let outcome = checkpointing(&db, &kicked, || {
-        cutover.begin(state, survey)?;
+    let outcome = cutover.begin(state, survey).and_then(|()| {
         cutover.count_rows_of_copies();
         let is_resumed = cutover.state().has_asserted;
         cutover.keep_ids()?;
@@ -124,9 +130,13 @@ pub(crate) fn run(
         cutover.finish(around)
     });
     if outcome.is_err() && shop.is_disinherited.load(Ordering::Relaxed) {
-        cutover.runner.job.monitor.note("an index does not fit the copy of its table: the indexes are built again");
+        cutover
+            .runner
+            .job
+            .monitor
+            .note("an index does not fit the copy of its table: the indexes are built again");
         cutover.update(State::disinherit)?;
-        return run(runner, steps, survey, around);
+        return run_stages(runner, steps, survey, around);
     }
     let outcome = outcome.map_err(|error| site.name_index(&shop, error))?;
     match outcome {

@@ -8,7 +8,7 @@ use super::rows::{self, Change, Rows};
 use super::undo::Fingerprints;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
-use crate::db::{self, DbError, Doing, Range, Sql};
+use crate::db::{self, DbError, Doing, Inserts, Range, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::error::RunError;
 
@@ -22,7 +22,7 @@ pub(super) struct Shadow<'p> {
     pub key: usize,
     /// The stored columns, as SQL.
     columns: Vec<String>,
-    insert: String,
+    appends: Inserts,
     pub fingerprints: Option<Fingerprints>,
     /// The table with the rowid and the facet of each row, for a search index: that only finds rows by their rowids.
     pub finder: Option<String>,
@@ -32,21 +32,27 @@ impl<'p> Shadow<'p> {
     pub fn new(copy: &'p Copy, name: String, fingerprints: Option<Fingerprints>) -> Self {
         let columns: Vec<String> =
             copy.columns.iter().map(|at| copy.shape.column_sql(*at)).collect();
-        let insert = format!(
-            "INSERT INTO {name} ({}) VALUES ({})",
-            columns.join(", "),
-            parameters(columns.len())
-        );
         let is_found = copy.flow.is_whole() || copy.flow.facet == copy.shape.key();
         let finder =
             (matches!(copy.kind, Layout::Search(_)) && !is_found).then(|| format!("{name}keys"));
-        Self { copy, name, key: copy.shape.key().len(), columns, insert, fingerprints, finder }
+        // The transaction is rolled back after a failure, so the statement needs no journal of its own.
+        let append = format!("INSERT OR FAIL INTO {name} ({})", columns.join(", "));
+        let appends = rows::inserts(&append, columns.len());
+        Self { copy, name, key: copy.shape.key().len(), columns, appends, fingerprints, finder }
+    }
+
+    /// The statement that inserts one of its rows into `table`.
+    pub fn insert_into(&self, table: &str) -> String {
+        let (names, values) = (self.columns.join(", "), parameters(self.columns.len()));
+        format!("INSERT INTO {table} ({names}) VALUES ({values})")
     }
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         match &self.copy.kind {
             Layout::Table(storage) => storage.create(conn, &self.name, false)?,
-            Layout::Search(search) => conn.execute_batch(&search.copy(&self.name)).doing(WHAT)?,
+            Layout::Search(search) => {
+                conn.execute_batch(&search.content(&self.name)).doing(WHAT)?
+            }
         }
         if let Some(finder) = &self.finder {
             let facet = list(self.copy.flow.facet.iter().map(|at| self.copy.shape.column_sql(*at)));
@@ -154,19 +160,9 @@ impl<'p> Shadow<'p> {
         conn: &Connection,
         rows: impl Iterator<Item = &'r [u8]> + Clone,
     ) -> Result<(), DbError> {
-        if let Layout::Table(_) = self.copy.kind {
-            // The transaction is rolled back after a failure, so the statement needs no journal of its own.
-            let insert = format!("INSERT OR FAIL INTO {} ({})", self.name, self.columns.join(", "));
-            let all: Vec<&[u8]> = rows.clone().collect();
-            rows::insert_all(conn, (&insert, self.columns.len()), &all).doing(WHAT)?;
-        } else {
-            // FTS5 would write a segment for each statement with several rows.
-            let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
-            for row in rows.clone() {
-                rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
-                self.note_facet(conn, row)?;
-            }
-        }
+        let values = rows.clone().flat_map(rows::cells).map(|(value, _)| value);
+        self.appends.run(conn, rows.clone().count(), values).doing(WHAT)?;
+        rows.clone().try_for_each(|row| self.note_facet(conn, row))?;
         self.fingerprints.as_ref().map_or(Ok(()), |one| one.record(conn, rows))
     }
 
@@ -257,7 +253,7 @@ impl<'p> Shadow<'p> {
             self.insert(conn, &moved)?;
             return self.update(conn, other, row);
         }
-        let mut insert = conn.prepare_cached(&self.insert).doing(WHAT)?;
+        let mut insert = conn.prepare_cached(&self.insert_into(&self.name)).doing(WHAT)?;
         rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
         let has_rowid = self.copy.shape.rowid().is_some();
         let key = if has_rowid {

@@ -61,7 +61,9 @@ impl<'p> Site<'p> {
         for shadow in &shadows {
             let (copy, Layout::Table(storage)) = (shadow.copy, &shadow.copy.kind) else { continue };
             for (at, twin) in shadow.indexes(inherits) {
-                let Some(index) = storage.indexes.get(at).filter(|index| index.is_unique) else { continue };
+                let Some(index) = storage.indexes.get(at).filter(|index| index.is_unique) else {
+                    continue;
+                };
                 let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(&index.name));
                 let step = plan
                     .operations
@@ -87,7 +89,8 @@ impl<'p> Site<'p> {
             prebuilt,
             uniques,
             suspects,
-            row_counts: RowCounts::default(), inherits,
+            row_counts: RowCounts::default(),
+            inherits,
         }
     }
 

@@ -124,7 +124,12 @@ impl Workshop<'_> {
     }
 
     /// For each copy, a hash of what its inherited indexes must hold for the rows of a slice.
-    fn inherited_entries(&self, slice: &Connection, input: Input<'_>, is_after: bool) -> Result<Vec<u128>, DbError> {
+    fn inherited_entries(
+        &self,
+        slice: &Connection,
+        input: Input<'_>,
+        is_after: bool,
+    ) -> Result<Vec<u128>, DbError> {
         let copies = match &input {
             _ if !self.checks_indexes => &[],
             Input::Part(copy, ..) => std::slice::from_ref(copy),
@@ -139,8 +144,8 @@ impl Workshop<'_> {
         RunError::SchemaChanged
     }
 
-    /// An empty private database with the tables of the sources. It moves to a file once it outgrows its cache.
-    fn open(&self, is_large: bool, limit: &Limit) -> Result<Connection, DbError> {
+    /// A private database. It moves to a file once it outgrows its cache.
+    pub fn open_empty(&self, is_large: bool, limit: &Limit) -> Result<Connection, DbError> {
         let mut conn = db::open_private("").doing(WHAT)?;
         let journal =
             if self.steps.iter().any(|step| step.calls_functions) { "DELETE" } else { "OFF" };
@@ -149,7 +154,12 @@ impl Workshop<'_> {
         conn.execute_batch(&format!("PRAGMA cache_size = -{cache}; PRAGMA journal_mode = {journal}; PRAGMA foreign_keys = OFF")).doing(WHAT)?;
         self.equipment.equip(&conn)?;
         db::absent::refuse_collations(&conn).doing(WHAT)?;
-        self.limit(&mut conn, limit)?;
+        self.limit(&mut conn, limit).map(|()| conn)
+    }
+
+    /// The same with the empty tables of the sources.
+    fn open(&self, is_large: bool, limit: &Limit) -> Result<Connection, DbError> {
+        let conn = self.open_empty(is_large, limit)?;
         conn.execute_batch("BEGIN").doing(WHAT)?;
         for table in self.plan.definitions.iter().filter(|one| one.kind == "table") {
             db::absent::naming_functions(&conn, || conn.execute_batch(&table.sql)).doing(WHAT)?;
@@ -332,10 +342,11 @@ impl Workshop<'_> {
         let ddl = |operation: &Operation| self.steps[operation.step].ddl();
         let is_rowid = |name: &str| db::ROWID.iter().any(|one| one.eq_ignore_ascii_case(name));
         let drops = |operation: &Operation| matches!(ddl(operation), Some(Ddl::DropColumn { column, .. }) if !is_rowid(column));
-        let mut later = self.plan.operations[at..]
-            .iter()
-            .filter(|one| matches!(one.role, Role::Define { object: other, .. } if other == object));
-        drops(&self.plan.operations[at]) && later.all(|one| drops(one) || matches!(ddl(one), Some(Ddl::RenameTable { .. })))
+        let mut later = self.plan.operations[at..].iter().filter(
+            |one| matches!(one.role, Role::Define { object: other, .. } if other == object),
+        );
+        drops(&self.plan.operations[at])
+            && later.all(|one| drops(one) || matches!(ddl(one), Some(Ddl::RenameTable { .. })))
     }
 
     /// Runs one operation. Returns how many rows it has written.

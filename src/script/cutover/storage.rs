@@ -240,7 +240,12 @@ pub(super) type Heir = (i64, NewIndex);
 
 /// Moves all rows of `table` to a new twin, at once; an index that has one of `heirs` goes to that instead. Returns false
 /// if the table can have no twin.
-pub(super) fn retire(conn: &Connection, table: &str, twin: &str, heirs: &[Heir]) -> Result<bool, DbError> {
+pub(super) fn retire(
+    conn: &Connection,
+    table: &str,
+    twin: &str,
+    heirs: &[Heir],
+) -> Result<bool, DbError> {
     let shape = Shape::read(conn, table)?;
     let storage = Storage::read(conn, &shape)?;
     if !storage.has_twin(&shape) {

@@ -52,7 +52,8 @@ impl Cutover<'_, '_, '_> {
                 return Ok(false);
             }
             let mut switch = |ledger: &mut Ledger| {
-                Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }.run(ledger)?;
+                Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }
+                    .run(ledger)?;
                 counters::complete(conn, &mut changes)?;
                 let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
                 if let Some(state) = &mut ledger.cutover {
@@ -83,7 +84,8 @@ impl Cutover<'_, '_, '_> {
                 return Ok(None);
             }
             conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
-            Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }.run(&mut ledger)?;
+            Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }
+                .run(&mut ledger)?;
             conn.execute_batch(
                 "ROLLBACK TO rehearsal; RELEASE rehearsal; PRAGMA writable_schema = RESET",
             )

@@ -13,7 +13,7 @@ use super::site::Site;
 use super::slice::Workshop;
 use super::state::{Pass, Undo};
 use crate::db::quote::{all, ident, list};
-use crate::db::{self, DbError, Doing, KeyKind, Position, Range, Splitter, Sql, Table};
+use crate::db::{self, DbError, Doing, Inserts, KeyKind, Position, Range, Splitter, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::job::state::Phase;
 use crate::job::state::proof::Proof;
@@ -38,6 +38,7 @@ pub(super) struct Fingerprints {
     pub name: String,
     key: usize,
     is_at: String,
+    inserts: Inserts,
     /// The columns of each fingerprint, by their place in a row of the copy.
     whole: Vec<usize>,
     written: Vec<usize>,
@@ -68,6 +69,10 @@ impl Fingerprints {
         };
         let written = guards(table, &updated).iter().chain(&updated).filter_map(place).collect();
         Some(Self {
+            inserts: rows::inserts(
+                &format!("INSERT OR REPLACE INTO {name}"),
+                table.scan.terms.len() + 2,
+            ),
             name,
             key: table.scan.terms.len(),
             is_at: table.scan.over('k').is_at(),
@@ -115,9 +120,7 @@ impl Fingerprints {
             }
             records.push(&record);
         }
-        let insert = format!("INSERT OR REPLACE INTO {}", self.name);
-        let all: Vec<&[u8]> = records.iter().collect();
-        rows::insert_all(conn, (&insert, self.key + 2), &all).doing(WHAT)
+        self.inserts.run(conn, records.len(), records.values()).doing(WHAT)
     }
 
     pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {

@@ -21,8 +21,8 @@ use super::write_log::{self, Dirty};
 use crate::db::quote::list;
 use crate::db::{Doing, Range, Splitter};
 use crate::job::error::{Result, RunError};
-use crate::job::{btree, monitor};
 use crate::job::ordered::{HandOut, ordered};
+use crate::job::{btree, monitor};
 
 impl Cutover<'_, '_, '_> {
     /// Whether computing a copy again would pay for calls that an earlier run has made.
@@ -210,9 +210,11 @@ impl Workshop<'_> {
     fn foretell(&self, copy: &Copy, query: &str, range: &Range) -> Result<Option<Rows>> {
         let (scan, mut rows) = (&self.root_table(copy).scan, Rows::default());
         let sql = format!("{query} AND {} ORDER BY {}", scan.within(range), scan.order());
-        self.readers.read(|conn| match rows.read(conn, &sql, params_from_iter(range.parameters())) {
-            Err(error) if error.is_row_error() => Ok(None),
-            read => Ok(read.map(|()| Some(rows))?),
+        self.readers.read(|conn| {
+            match rows.read(conn, &sql, params_from_iter(range.parameters())) {
+                Err(error) if error.is_row_error() => Ok(None),
+                read => Ok(read.map(|()| Some(rows))?),
+            }
         })
     }
 }

@@ -18,7 +18,6 @@ use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::state::{ChangeRow, Counters, Phase};
-use crate::job::wal::checkpointing;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::constants::constants;
 use crate::script::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
@@ -71,7 +70,6 @@ pub(crate) fn run(
     )?;
     writer.pins = pins;
     let reading = Reading::new(runner);
-    let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
     let write = |runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>| {
         if is_whole {
             staged::run(runner, writer, &reading)
@@ -82,7 +80,8 @@ pub(crate) fn run(
     };
     let mut had_parents = false;
     advise(runner, (step, &batched, &writer.change.clone()), &mut |runner| {
-        ((), had_parents) = checkpointing(&db, &kicked, || verifying(runner, &mut writer, write))?;
+        ((), had_parents) =
+            runner.job.pace.wal.checkpointer().beside(|| verifying(runner, &mut writer, write))?;
         Ok(())
     })?;
     capture::uninstall(runner.job.conn())?;

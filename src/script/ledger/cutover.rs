@@ -7,6 +7,7 @@
 //! | name | what it is |
 //! |---|---|
 //! | `copy<i>`, `copy<i>_<j>` | a copy, and its indexes |
+//! | `copy<i>new<inner>` | the pages of an FTS5 index while they are loaded; until then `copy<i>` is an ordinary table |
 //! | `log<s>`, `log<s>_<event>` | the application's writes to a source, and the triggers that record them |
 //! | `index<k>` | an index that the file creates or drops on a table that is not copied |
 //! | `helper_<hash>` | an index by which slices find their rows |

@@ -73,8 +73,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked, large };
     runner.marks.clear();
     runner.job.pace.stage(Stage::Clearing, 0, total);
-    let (db, kicked) = (runner.job.db.clone(), runner.job.pace.wal.kicked());
-    crate::job::wal::checkpointing(&db, &kicked, || {
+    runner.job.pace.wal.checkpointer().beside(|| {
         if is_atomic {
             *restored += replay.undo_at_once(runner, total)?;
         } else {

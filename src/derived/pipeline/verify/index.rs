@@ -20,7 +20,6 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::Stage;
 use crate::job::progress::{ReadProgress, interruptible};
 use crate::job::readers::Readers;
-use crate::job::wal::checkpointing;
 
 /// Rows without an entry that are named.
 const EXAMPLES: usize = 5;
@@ -83,7 +82,7 @@ pub(crate) fn verify(job: &mut Job<'_>, ready: &PreparedIndex) -> Result<IndexPr
     // The index is copied out of the WAL while its entries are counted.
     job.pace.wal.copy_now();
     let count = || verify_on(&job.pace.readers, &ready.target, false, &read_progress);
-    match checkpointing(&job.db, &job.pace.wal.kicked(), count) {
+    match job.pace.wal.checkpointer().beside(count) {
         Err(RunError::Interrupted { .. }) => Err(RunError::Stopped(Stop::Interrupted)),
         Err(error) => Err(error),
         Ok(proof) => {

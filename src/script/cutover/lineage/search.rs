@@ -66,6 +66,19 @@ impl Search {
         format!("CREATE VIRTUAL TABLE {} USING fts5({})", ident(name), self.arguments.join(", "))
     }
 
+    /// A table with the same index and no content.
+    pub fn index(&self, name: &str) -> String {
+        format!(
+            "CREATE VIRTUAL TABLE {name} USING fts5({}, content = '')",
+            self.arguments.join(", ")
+        )
+    }
+
+    /// An ordinary table with its columns that stores rows as the content of [`Self::copy`] does.
+    pub fn content(&self, name: &str) -> String {
+        format!("CREATE TABLE {name} (_dotfill_id INTEGER PRIMARY KEY, {})", self.column_list())
+    }
+
     /// Reads `INSERT INTO name (name, ..) VALUES ('command', ..)`.
     pub(super) fn command(&self, name: &str, sql: &str) -> Option<Command> {
         let tokens = Tokens::new(sql).ok()?;

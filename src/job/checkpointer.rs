@@ -1,0 +1,227 @@
+//! Copies the WAL into the database outside the write lock, so that the application does not have to.
+//!
+//! `SQLite` has whoever commits beyond 1000 pages copy the WAL, and wait for two syncs. So a thread copies what the job and
+//! the application write, and lets the WAL start again before that size: it does when all of it has been copied and no
+//! reader needs it. While a long read of the job prevents that, the thread keeps the checkpoint lock. Otherwise the
+//! application's first commit after that read would copy all that has piled up.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use crossbeam::channel::{Receiver, Sender, after, bounded};
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use crate::db::locks::LockWatch;
+use crate::db::{self, Access, CheckpointLock, DbError, Doing, threads};
+use crate::job::error::{Result, RunError};
+use crate::job::readers::Readers;
+
+/// Pages of WAL at which it is to start again while others have the database open: usually the first, and up to the
+/// second before small batches.
+pub(super) const NEIGHBOUR_PAGES: (u64, u64) = (700, 970);
+/// How often the thread looks at what others have written.
+const LOOK_EVERY: Duration = Duration::from_millis(10);
+/// For how long other processes must read before they count as holding the WAL back.
+const READS_LONG: Duration = Duration::from_millis(50);
+
+/// Shared by the job's writer and the thread.
+pub(crate) struct Checkpointer {
+    db: PathBuf,
+    readers: Arc<Readers>,
+    kick: Sender<()>,
+    kicked: Receiver<()>,
+    /// Held by whoever prepares a restart.
+    restarting: Mutex<()>,
+    is_running: AtomicBool,
+    keeps_lock: AtomicBool,
+    /// Whether the writer has committed since the thread last looked. It then prepares restarts itself.
+    has_committed: AtomicBool,
+}
+
+impl Checkpointer {
+    pub fn new(db: &Path, readers: Arc<Readers>) -> Self {
+        let (kick, kicked) = bounded(1);
+        let (restarting, is_running, keeps_lock, has_committed) = Default::default();
+        Self {
+            db: db.to_owned(),
+            readers,
+            kick,
+            kicked,
+            restarting,
+            is_running,
+            keeps_lock,
+            has_committed,
+        }
+    }
+
+    /// Does `work` while the thread runs, if one is to be had.
+    pub fn beside<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        if self.is_running.swap(true, Relaxed) {
+            return work();
+        }
+        let done = with_helper(|ended| self.run(ended), work);
+        self.is_running.store(false, Relaxed);
+        self.keeps_lock.store(false, Relaxed);
+        done
+    }
+
+    /// Has the thread copy what there is.
+    pub fn wake(&self) {
+        // A full channel means that it has been woken already.
+        let _ = self.kick.try_send(());
+    }
+
+    pub fn note_commit(&self) {
+        self.has_committed.store(true, Relaxed);
+    }
+
+    /// For the writer: copies all of the WAL, so that the next transaction restarts it. Returns false if a reader
+    /// prevents that.
+    pub fn prepare_restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
+        let _alone = self.restarting.lock();
+        Ok(!self.keeps_lock.load(Relaxed) && self.copy_all(conn, locks)?)
+    }
+
+    /// A snapshot that begins after the last commit does not hold a checkpoint back, and one that begins after the
+    /// checkpoint does not use the WAL. So our readers are stopped only if the application commits meanwhile.
+    fn copy_all(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
+        const TRIES: u32 = 400;
+        /// A commit of the application during a checkpoint prevents the restart. Each further round is shorter.
+        const ROUNDS: u32 = 8;
+        self.readers.wait();
+        let (mut copied, mut rounds, mut stopped) = (None, 0, None);
+        for _ in 0..TRIES {
+            match try_checkpoint(conn, "PASSIVE")? {
+                Some((pages, true)) if copied == Some(pages) || rounds == ROUNDS => {
+                    return Ok(true);
+                }
+                Some((pages, true)) => {
+                    stopped = stopped.or_else(|| copied.map(|_| self.readers.stop()));
+                    (copied, rounds) = (Some(pages), rounds + 1);
+                }
+                Some((_, false))
+                    if stopped.is_none()
+                        && locks.neighbour().is_some()
+                        && locks.readers().is_empty() =>
+                {
+                    stopped = Some(self.readers.stop());
+                }
+                Some((_, false)) => break,
+                // Usually the thread, which is doing this work.
+                None => {
+                    std::thread::sleep(Duration::from_micros(250));
+                    continue;
+                }
+            }
+            self.readers.wait();
+        }
+        Ok(copied.is_some())
+    }
+
+    fn run(&self, ended: &Receiver<()>) -> Result<(), DbError> {
+        // `None` at the end, and else whether the writer has asked.
+        let wait = || {
+            crossbeam::select! {
+                recv(self.kicked) -> _ => Some(true),
+                recv(ended) -> _ => None,
+                recv(after(LOOK_EVERY)) -> _ => Some(false),
+            }
+        };
+        let Some(mut is_asked) = wait() else { return Ok(()) };
+        let locks = LockWatch::new(&self.db);
+        while !is_asked && locks.neighbour().is_none() {
+            let Some(next) = wait() else { return Ok(()) };
+            is_asked = next;
+        }
+        let conn = db::open(&self.db, Access::Write)?;
+        let (mut lock, mut tried, mut unread) = (None, 0, Instant::now());
+        loop {
+            let (pages, copied) = count_pages(&conn);
+            let (early, late) = NEIGHBOUR_PAGES;
+            let most = if self.has_committed.swap(false, Relaxed) { late } else { early };
+            let is_crowded = pages >= most && pages > copied && locks.neighbour().is_some();
+            if !is_crowded || locks.readers().is_empty() {
+                unread = Instant::now();
+            }
+            // Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
+            let is_ours = is_crowded && unread.elapsed() < READS_LONG;
+            if !is_ours {
+                lock = None;
+            }
+            // While a reader holds the WAL back, another try without new pages would only sync.
+            let has_news = pages.abs_diff(copied).min(pages.abs_diff(tried)) >= early / 5;
+            if is_ours {
+                lock = lock.or_else(|| CheckpointLock::keep(&conn));
+                if self.restart(&conn, &locks)? {
+                    lock = None;
+                }
+            } else if is_asked || has_news {
+                tried = pages;
+                checkpoint(&conn, "PASSIVE")?;
+                // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
+                db::sync_database(&self.db)?;
+            }
+            self.keeps_lock.store(lock.is_some(), Relaxed);
+            let Some(next) = wait() else { return Ok(()) };
+            is_asked = next;
+        }
+    }
+
+    /// As [`Self::prepare_restart`], for the thread, whose connection keeps the lock. Returns whether that can be released.
+    fn restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
+        let Some(_alone) = self.restarting.try_lock() else { return Ok(true) };
+        // Our short reads are not stopped again and again while a long one lasts.
+        let is_held = self.keeps_lock.load(Relaxed) && self.is_held_for_long(conn)?;
+        Ok(!is_held && self.copy_all(conn, locks)?)
+    }
+
+    /// Whether a checkpoint gets no further, although our short snapshots have ended.
+    fn is_held_for_long(&self, conn: &Connection) -> Result<bool, DbError> {
+        let (_, before) = count_pages(conn);
+        self.readers.wait();
+        Ok(!checkpoint(conn, "PASSIVE")? && count_pages(conn).1 == before)
+    }
+}
+
+/// Whether the whole WAL is in the database now.
+pub(super) fn checkpoint(conn: &Connection, mode: &str) -> Result<bool, DbError> {
+    Ok(matches!(try_checkpoint(conn, mode)?, Some((_, true))))
+}
+
+/// As [`checkpoint`], with the pages of the WAL; `None` if another connection holds a lock that the checkpoint needs.
+fn try_checkpoint(conn: &Connection, mode: &str) -> Result<Option<(i64, bool)>, DbError> {
+    let result = conn.query_row(&format!("PRAGMA wal_checkpoint({mode})"), [], |row| {
+        let (busy, log, done): (i64, i64, i64) = (row.get(0)?, row.get(1)?, row.get(2)?);
+        Ok((busy == 0).then_some((log, log == done)))
+    });
+    match result {
+        Err(error) if db::is_busy(&error) => Ok(None),
+        other => other.doing("checkpoint the WAL"),
+    }
+}
+
+/// The pages of the WAL, and those that are in the database too; zeros if that cannot be told now.
+fn count_pages(conn: &Connection) -> (u64, u64) {
+    let sql = "PRAGMA wal_checkpoint(NOOP)";
+    conn.query_row(sql, [], |row| Ok((row.get(1)?, row.get(2)?))).unwrap_or_default()
+}
+
+/// Does `work` beside `helper`, whose channel is disconnected when it is to end.
+pub(super) fn with_helper<T>(
+    helper: impl FnOnce(&Receiver<()>) -> Result<(), DbError> + Send,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    std::thread::scope(|scope| {
+        let (end, ended) = bounded::<()>(0);
+        let thread = threads::spawn(scope, move || helper(&ended));
+        let done = work()?;
+        drop(end);
+        if let Ok(thread) = thread {
+            thread.join().map_err(|_| RunError::Panicked { doing: "checkpointing" })??;
+        }
+        Ok(done)
+    })
+}

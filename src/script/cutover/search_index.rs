@@ -1,0 +1,243 @@
+//! Builds the index of an FTS5 copy outside the write lock, and keeps its merges short.
+//!
+//! FTS5 merges its segments in steps that end only after a term, and a common term can have millions of rows. So the copy
+//! begins as an ordinary table. Its index is then built and merged in a private database, and loaded page by page. The
+//! ordinary table becomes the content of an FTS5 table of the same name, which takes the application's later writes.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use rusqlite::Connection;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::lineage::Search;
+use super::plan::Layout;
+use super::rows::{self, Rows};
+use super::run::Cutover;
+use super::shadow::Shadow;
+use super::slice::{Limit, Workshop};
+use super::state::Stage;
+use super::storage::{SEARCH_TABLES, swapped};
+use crate::db::{self, DbError, Doing, Splitter, Sql, Table};
+use crate::job::btree::schema::{self, Object};
+use crate::job::cancellable::run_cancellable;
+use crate::job::error::{Result, RunError};
+use crate::job::progress::ReadProgress;
+use crate::job::{btree, monitor};
+
+const WHAT: &str = "build a search index";
+
+/// The name of the index in the private database.
+const PRIVATE: &str = "search";
+/// The rows of one snapshot.
+const RANGE_ROWS: u64 = 8192;
+/// The bytes of one step of a transaction that loads pages, and the steps that are read ahead.
+const STEP_BYTES: usize = 16 << 10;
+const STEPS_AHEAD: usize = 256;
+/// Empty levels that the built index gets. The small segments of later writes fill those, and are not merged with it.
+const SPARE_LEVELS: u8 = 8;
+
+/// Only [`Cutover::merge_segments`] merges, unless a level gets that many segments.
+fn without_automatic_merges(table: &str) -> String {
+    format!("INSERT INTO {table} ({table}, rank) VALUES ('automerge', 0), ('crisismerge', 256);")
+}
+
+impl Cutover<'_, '_, '_> {
+    /// Gives every copy of an FTS5 table its index, unless it has one.
+    pub fn load_search_indexes(&mut self) -> Result<()> {
+        for shadow in &self.site.shadows {
+            let Layout::Search(search) = &shadow.copy.kind else { continue };
+            if Object::existing(self.runner.job.conn(), &shadow.name)?.root_page == 0 {
+                continue;
+            }
+            self.enter(Stage::Loading)?;
+            self.runner.job.pace.stage(monitor::Stage::Building, 0, 0);
+            let (shop, limit) = (self.shop, Limit::default());
+            let build =
+                |progress: &ReadProgress<'_>| shop.build_search(shadow, search, &limit, progress);
+            let private = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), build)?;
+            for inner in SEARCH_TABLES {
+                self.load_inner(&private, shadow, inner)?;
+            }
+            self.paced(|conn| Ok(assemble(conn, shadow, search)?))?;
+        }
+        Ok(())
+    }
+
+    /// Copies one inner table of the private index, if it has that one, and reads it back.
+    fn load_inner(&mut self, private: &Connection, shadow: &Shadow<'_>, inner: &str) -> Result<()> {
+        let (from, to) = (format!("{PRIVATE}_{inner}"), loaded(shadow, inner));
+        let Some(sql) = db::definition(private, "table", &from)? else { return Ok(()) };
+        btree::drop_table(self.runner.job, &to)?;
+        self.paced(|conn| Ok(conn.execute_batch(&sql.replacen(&from, &to, 1)).doing(WHAT)?))?;
+        let mut select = private.prepare(&format!("SELECT * FROM {from}")).doing(WHAT)?;
+        let columns = select.column_count();
+        let (inserts, mut all) =
+            (rows::inserts(&format!("INSERT OR FAIL INTO {to}"), columns), select.raw_query());
+        let (mut steps, mut hash, mut row) =
+            (std::collections::VecDeque::new(), Xxh3::new(), Vec::new());
+        loop {
+            while steps.len() < STEPS_AHEAD {
+                let (mut step, mut bytes) = (Rows::default(), 0);
+                while bytes < STEP_BYTES
+                    && let Some(next) = all.next().doing(WHAT)?
+                {
+                    rows::encode(next, columns, &mut row).doing(WHAT)?;
+                    hash.update(&row);
+                    step.push(&row);
+                    // A small row costs more than its bytes.
+                    bytes += row.len().max(STEP_BYTES / 64);
+                }
+                if step.is_empty() {
+                    break;
+                }
+                steps.push_back((step, bytes as u64));
+            }
+            if steps.is_empty() {
+                break;
+            }
+            btree::transact(self.runner.job, |conn, budget| {
+                while let Some((step, bytes)) = steps.pop_front() {
+                    inserts.run(conn, step.len(), step.values()).doing(WHAT)?;
+                    if !budget.spend(0, bytes) {
+                        break;
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        let (shop, limit) = (self.shop, Limit::default());
+        let read = |_: &ReadProgress<'_>| {
+            shop.read_within(&limit, |conn| Ok(rows::hash(conn, &format!("SELECT * FROM {to}"))?))
+        };
+        if run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), read)?
+            == hash.digest128()
+        {
+            return Ok(());
+        }
+        Err(RunError::Unverified {
+            migration: self.runner.job.id().to_owned(),
+            rows: 1,
+            example: Some(format!("a page of the search index {}", shadow.in_slice())),
+            diverged: false,
+            remedy: "the application's tables are unchanged; repeat the command".to_owned(),
+        })
+    }
+
+    /// Merges the segments that changes have added to the index of a copy, in short transactions.
+    pub fn merge_segments(&mut self, shadow: &Shadow<'_>) -> Result<()> {
+        let Layout::Search(_) = shadow.copy.kind else { return Ok(()) };
+        let (name, mut pages) = (&shadow.name, 8_u32);
+        let merge = format!("INSERT INTO {name} ({name}, rank) VALUES ('merge', ?1)");
+        let mut has_more = self.has_indexes;
+        while has_more {
+            let urgency = self.urgency;
+            has_more = btree::transact(self.runner.job, |conn, budget| {
+                budget.time *= urgency;
+                loop {
+                    let (began, before) = (Instant::now(), conn.total_changes());
+                    conn.run(WHAT, &merge, [pages])?;
+                    // The command itself counts as one change.
+                    if conn.total_changes() - before < 2 {
+                        return Ok(false);
+                    }
+                    let is_short = began.elapsed() < budget.time / 3;
+                    pages = if is_short { (pages + 2).min(256) } else { (pages * 3 / 4).max(4) };
+                    if !budget.spend(0, 0) {
+                        return Ok(true);
+                    }
+                }
+            })?;
+        }
+        Ok(())
+    }
+}
+
+impl Workshop<'_> {
+    /// A private database with the index of the rows of a copy, in one segment.
+    fn build_search(
+        &self,
+        shadow: &Shadow<'_>,
+        search: &Search,
+        limit: &Limit,
+        progress: &ReadProgress<'_>,
+    ) -> Result<Connection> {
+        let private = self.open_empty(true, limit)?;
+        let command = format!("INSERT INTO {PRIVATE} ({PRIVATE}");
+        let (create, merges) = (search.index(PRIVATE), without_automatic_merges(PRIVATE));
+        private
+            .execute_batch(&format!(
+                "BEGIN; {create}; {merges} {command}, rank) VALUES ('hashsize', 8388608)"
+            ))
+            .doing(WHAT)?;
+        let table = self.readers.read(|conn| Ok(Table::read_to_index(conn, &shadow.name)?))?;
+        let (mut ranges, insert) =
+            (Splitter::new(&table, RANGE_ROWS, None).weighing(8), shadow.insert_into(PRIVATE));
+        let mut next = |conn: &mut Connection| {
+            Ok(ranges
+                .next_range(conn)?
+                .map(|range| shadow.read_range(conn, &shadow.name, &range))
+                .transpose()?)
+        };
+        while let Some(some) = self.readers.read(&mut next)? {
+            // FTS5 would write a segment for each statement with several rows.
+            let mut insert = private.prepare_cached(&insert).doing(WHAT)?;
+            for row in some.iter() {
+                rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+            }
+            progress.passed(some.len() as u64);
+        }
+        private.execute_batch(&format!("{command}) VALUES ('optimize'); COMMIT")).doing(WHAT)?;
+        let structure: Vec<u8> =
+            private.value(WHAT, &format!("SELECT block FROM {PRIVATE}_data WHERE id = 10"), [])?;
+        if let Some(structure) = with_spare_levels(&structure) {
+            private.run(
+                WHAT,
+                &format!("UPDATE {PRIVATE}_data SET block = ?1 WHERE id = 10"),
+                [structure],
+            )?;
+        }
+        Ok(private)
+    }
+}
+
+/// A structure record of FTS5 with empty levels before its own; `None` if it has none, or another format.
+///
+/// The record has a cookie of four bytes, and then varints: the levels, the segments and the pages that were written. Each
+/// level follows, beginning with the segments that are being merged and all of its segments.
+fn with_spare_levels(record: &[u8]) -> Option<Vec<u8>> {
+    let (cookie, [levels @ 1..=32, 1, rest @ ..]) = record.split_at_checked(4)? else {
+        return None;
+    };
+    let (written, own) = rest.split_at(rest.iter().take(8).position(|byte| *byte < 0x80)? + 1);
+    Some(
+        [cookie, &[levels + SPARE_LEVELS, 1], written, &[0; 2 * SPARE_LEVELS as usize], own]
+            .concat(),
+    )
+}
+
+/// The table that holds the rows of an inner table until the copy is assembled.
+fn loaded(shadow: &Shadow<'_>, inner: &str) -> String {
+    format!("{}new{inner}", shadow.name)
+}
+
+/// Replaces the ordinary table of a copy with an FTS5 table that has its rows and the loaded index.
+fn assemble(conn: &Connection, shadow: &Shadow<'_>, search: &Search) -> Result<(), DbError> {
+    let (name, content) = (&shadow.name, loaded(shadow, "content"));
+    let (sql, plain) = (Some(search.content(&content)), Object::existing(conn, name)?);
+    schema::write(conn, &[Object { name: content.clone(), table: content, sql, ..plain }])?;
+    let (create, merges) = (search.copy(name), without_automatic_merges(name));
+    conn.execute_batch(&format!("{create}; {merges} SAVEPOINT flush; RELEASE flush"))
+        .doing(WHAT)?;
+    let (mut rows, mut drops) = (Vec::new(), Vec::new());
+    for (inner, loaded) in
+        SEARCH_TABLES.map(|inner| (format!("{name}_{inner}"), loaded(shadow, inner)))
+    {
+        if db::has_table(conn, &inner)? {
+            rows.extend(swapped(conn, &inner, &loaded)?);
+            drops.push(format!("DROP TABLE {loaded};"));
+        }
+    }
+    schema::write(conn, &rows)?;
+    conn.execute_batch(&drops.concat()).doing(WHAT)
+}
