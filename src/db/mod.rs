@@ -69,4 +69,4 @@ pub use table::{Affinity, Table};
 pub(crate) use table::{
     Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table, relation, rows_of,
 };
-pub(crate) use vfs::CheckpointLock;
+pub(crate) use vfs::keep_checkpoint_lock;

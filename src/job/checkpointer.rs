@@ -2,8 +2,8 @@
 //!
 //! `SQLite` has whoever commits beyond 1000 pages copy the WAL, and wait for two syncs. So a thread copies what the job and
 //! the application write, and lets the WAL start again before that size: it does when all of it has been copied and no
-//! reader needs it. While a long read of the job prevents that, the thread keeps the checkpoint lock. Otherwise the
-//! application's first commit after that read would copy all that has piled up.
+//! reader needs it. Until then the thread keeps the checkpoint lock. Otherwise the application's first commit after a
+//! long read of the job would copy all that has piled up.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use rusqlite::Connection;
 
 use crate::db::locks::LockWatch;
-use crate::db::{self, Access, CheckpointLock, DbError, Doing, threads};
+use crate::db::{self, Access, DbError, Doing, keep_checkpoint_lock, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 
@@ -33,10 +33,9 @@ pub(crate) struct Checkpointer {
     readers: Arc<Readers>,
     kick: Sender<()>,
     kicked: Receiver<()>,
-    /// Held by whoever prepares a restart.
-    restarting: Mutex<()>,
+    /// The thread's connection, which the writer uses too: only that one can checkpoint while it keeps the lock.
+    conn: Mutex<Option<Connection>>,
     is_running: AtomicBool,
-    keeps_lock: AtomicBool,
     /// Whether the writer has committed since the thread last looked. It then prepares restarts itself.
     has_committed: AtomicBool,
 }
@@ -44,17 +43,8 @@ pub(crate) struct Checkpointer {
 impl Checkpointer {
     pub fn new(db: &Path, readers: Arc<Readers>) -> Self {
         let (kick, kicked) = bounded(1);
-        let (restarting, is_running, keeps_lock, has_committed) = Default::default();
-        Self {
-            db: db.to_owned(),
-            readers,
-            kick,
-            kicked,
-            restarting,
-            is_running,
-            keeps_lock,
-            has_committed,
-        }
+        let (conn, is_running, has_committed) = Default::default();
+        Self { db: db.to_owned(), readers, kick, kicked, conn, is_running, has_committed }
     }
 
     /// Does `work` while the thread runs, if one is to be had.
@@ -63,8 +53,8 @@ impl Checkpointer {
             return work();
         }
         let done = with_helper(|ended| self.run(ended), work);
+        self.conn.lock().take().inspect(|conn| keep_checkpoint_lock(conn, false));
         self.is_running.store(false, Relaxed);
-        self.keeps_lock.store(false, Relaxed);
         done
     }
 
@@ -81,8 +71,7 @@ impl Checkpointer {
     /// For the writer: copies all of the WAL, so that the next transaction restarts it. Returns false if a reader
     /// prevents that.
     pub fn prepare_restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
-        let _alone = self.restarting.lock();
-        Ok(!self.keeps_lock.load(Relaxed) && self.copy_all(conn, locks)?)
+        self.copy_all(self.conn.lock().as_ref().unwrap_or(conn), locks)
     }
 
     /// A snapshot that begins after the last commit does not hold a checkpoint back, and one that begins after the
@@ -110,7 +99,7 @@ impl Checkpointer {
                     stopped = Some(self.readers.stop());
                 }
                 Some((_, false)) => break,
-                // Usually the thread, which is doing this work.
+                // Another process is doing this work.
                 None => {
                     std::thread::sleep(Duration::from_micros(250));
                     continue;
@@ -136,54 +125,65 @@ impl Checkpointer {
             let Some(next) = wait() else { return Ok(()) };
             is_asked = next;
         }
-        let conn = db::open(&self.db, Access::Write)?;
-        let (mut lock, mut tried, mut unread) = (None, 0, Instant::now());
+        *self.conn.lock() = Some(db::open(&self.db, Access::Write)?);
+        let mut seen = Seen { tried: 0, unread: Instant::now(), is_held: false };
         loop {
-            let (pages, copied) = count_pages(&conn);
-            let (early, late) = NEIGHBOUR_PAGES;
-            let most = if self.has_committed.swap(false, Relaxed) { late } else { early };
-            let is_crowded = pages >= most && pages > copied && locks.neighbour().is_some();
-            if !is_crowded || locks.readers().is_empty() {
-                unread = Instant::now();
-            }
-            // Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
-            let is_ours = is_crowded && unread.elapsed() < READS_LONG;
-            if !is_ours {
-                lock = None;
-            }
-            // While a reader holds the WAL back, another try without new pages would only sync.
-            let has_news = pages.abs_diff(copied).min(pages.abs_diff(tried)) >= early / 5;
-            if is_ours {
-                lock = lock.or_else(|| CheckpointLock::keep(&conn));
-                if self.restart(&conn, &locks)? {
-                    lock = None;
-                }
-            } else if is_asked || has_news {
-                tried = pages;
-                checkpoint(&conn, "PASSIVE")?;
+            let looked = self.conn.lock().as_ref().map(|conn| {
+                self.look(conn, &locks, &mut seen, is_asked)
+                    .inspect_err(|_| keep_checkpoint_lock(conn, false))
+            });
+            if looked.transpose()? == Some(true) {
                 // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
                 db::sync_database(&self.db)?;
             }
-            self.keeps_lock.store(lock.is_some(), Relaxed);
             let Some(next) = wait() else { return Ok(()) };
             is_asked = next;
         }
     }
 
-    /// As [`Self::prepare_restart`], for the thread, whose connection keeps the lock. Returns whether that can be released.
-    fn restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
-        let Some(_alone) = self.restarting.try_lock() else { return Ok(true) };
-        // Our short reads are not stopped again and again while a long one lasts.
-        let is_held = self.keeps_lock.load(Relaxed) && self.is_held_for_long(conn)?;
-        Ok(!is_held && self.copy_all(conn, locks)?)
+    /// Does what the WAL needs now. Returns whether it has copied pages that may not be synced.
+    fn look(
+        &self,
+        conn: &Connection,
+        locks: &LockWatch,
+        seen: &mut Seen,
+        is_asked: bool,
+    ) -> Result<bool, DbError> {
+        let ((pages, copied), (early, late)) = (count_pages(conn), NEIGHBOUR_PAGES);
+        let is_crowded = pages >= early && pages > copied && locks.neighbour().is_some();
+        if !is_crowded || locks.readers().is_empty() {
+            seen.unread = Instant::now();
+        }
+        // Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
+        let is_ours = is_crowded && seen.unread.elapsed() < READS_LONG;
+        keep_checkpoint_lock(conn, is_ours);
+        let is_due = !self.has_committed.swap(false, Relaxed) || pages >= late;
+        if is_ours && is_due {
+            // Our short reads are not stopped again and again while a long one lasts.
+            if seen.is_held {
+                self.readers.wait();
+                seen.is_held = !checkpoint(conn, "PASSIVE")? && count_pages(conn).1 == copied;
+            }
+            seen.is_held = seen.is_held || !self.copy_all(conn, locks)?;
+            return Ok(false);
+        }
+        // While a reader holds the WAL back, another try without new pages would only sync.
+        if !is_asked && pages.abs_diff(copied).min(pages.abs_diff(seen.tried)) < early / 5 {
+            return Ok(false);
+        }
+        seen.tried = pages;
+        checkpoint(conn, "PASSIVE").map(|_| true)
     }
+}
 
-    /// Whether a checkpoint gets no further, although our short snapshots have ended.
-    fn is_held_for_long(&self, conn: &Connection) -> Result<bool, DbError> {
-        let (_, before) = count_pages(conn);
-        self.readers.wait();
-        Ok(!checkpoint(conn, "PASSIVE")? && count_pages(conn).1 == before)
-    }
+/// What the thread remembers between two looks.
+struct Seen {
+    /// The pages of the WAL at its last checkpoint.
+    tried: u64,
+    /// When it last found that no other process holds the WAL back.
+    unread: Instant,
+    /// Whether a long read has prevented the last restart.
+    is_held: bool,
 }
 
 /// Whether the whole WAL is in the database now.

@@ -188,3 +188,25 @@ fn the_result_counts_the_rows_that_catching_up_has_added_and_removed() {
         assert_eq!(written(scene.run()), expected, "{sql}");
     }
 }
+
+#[test]
+fn slices_load_every_column_that_a_statement_can_read() {
+    let children = "CREATE TABLE c (code TEXT PRIMARY KEY NOT NULL, id INT NOT NULL, n INT NOT NULL, price REAL NOT NULL UNIQUE, tag);
+        CREATE INDEX c_id ON c (id); CREATE INDEX c_n ON c (n);
+        INSERT INTO c (rowid, code, id, n, price, tag) SELECT (1 << 60) + n, 'c' || n, n % 30 * 10, n % 7, n, 'x' FROM t;
+        CREATE VIEW v AS SELECT id, price AS cost FROM c;";
+    for sql in [
+        "UPDATE t SET n = (SELECT count(*) FROM c WHERE c.id = t.id)",
+        "UPDATE t SET n = (SELECT sum(cost) FROM v WHERE v.id = t.id)",
+        "CREATE TABLE u AS SELECT c.* FROM c",
+        "CREATE TABLE u AS SELECT note, count(*) FROM t NATURAL JOIN c GROUP BY note",
+        "PRAGMA foreign_keys = ON; CREATE TABLE u (parent REFERENCES c); INSERT INTO u SELECT 'c' || n FROM t",
+    ] {
+        let mut scene = Scene::new(&format!("{HUNDRED} {children}"), sql);
+        prepare(&mut scene);
+        scene.write("UPDATE c SET id = 20, n = 2, price = -price WHERE code = 'c9'");
+        let expected = scene.in_one_go();
+        scene.run();
+        assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
+    }
+}

@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::ffi::c_int;
+use std::ptr::null_mut;
 
 use rusqlite::Connection;
 use rusqlite::ffi::{self, sqlite3_file};
@@ -45,44 +46,27 @@ pub(super) fn pass_on(
     ffi::SQLITE_OK
 }
 
-/// While it exists, a connection keeps the lock from its next checkpoint on. It must stay in WAL mode meanwhile.
-pub(crate) struct CheckpointLock<'c> {
-    file: *mut sqlite3_file,
-    _conn: &'c Connection,
-}
-
-impl<'c> CheckpointLock<'c> {
-    /// `None` if the connection does not use our VFS.
-    pub fn keep(conn: &'c Connection) -> Option<Self> {
-        let (mut vfs, mut file) =
-            (std::ptr::null_mut::<ffi::sqlite3_vfs>(), std::ptr::null_mut::<sqlite3_file>());
-        // SAFETY: the connection is open, and each of these operations writes one pointer. The main file of a connection
-        // with our VFS was opened by it.
-        unsafe {
-            let ask =
-                |what, to| ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, to);
-            ask(ffi::SQLITE_FCNTL_VFS_POINTER, (&raw mut vfs).cast());
-            ask(ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
-            if file.is_null() || vfs.is_null() || vfs != ffi::sqlite3_vfs_find(super::NAME.as_ptr())
-            {
-                return None;
-            }
-            methods(file).buffers.checkpoint_lock.set(Keeping::Asked);
+/// Has a connection keep the lock from its next checkpoint on, or release it. It must do that before it is closed or leaves
+/// WAL mode. Without effect under another VFS.
+pub(crate) fn keep_checkpoint_lock(conn: &Connection, keeps: bool) {
+    let (mut vfs, mut file) = (null_mut::<ffi::sqlite3_vfs>(), null_mut::<sqlite3_file>());
+    // SAFETY: the connection is open, and each of these operations writes one pointer. The main file of a connection with
+    // our VFS was opened by it. The lock is released only if it is held.
+    unsafe {
+        let ask = |what, to| ffi::sqlite3_file_control(conn.handle(), c"main".as_ptr(), what, to);
+        ask(ffi::SQLITE_FCNTL_VFS_POINTER, (&raw mut vfs).cast());
+        ask(ffi::SQLITE_FCNTL_FILE_POINTER, (&raw mut file).cast());
+        if file.is_null() || vfs.is_null() || vfs != ffi::sqlite3_vfs_find(super::NAME.as_ptr()) {
+            return;
         }
-        Some(Self { file, _conn: conn })
-    }
-}
-
-impl Drop for CheckpointLock<'_> {
-    fn drop(&mut self) {
-        // SAFETY: the file is open as long as the connection is. The lock is released only if it is held.
-        unsafe {
-            let methods = methods(self.file);
-            if methods.buffers.checkpoint_lock.take() == Keeping::Kept
-                && let Some(lock) = methods.real.xShmLock
-            {
-                lock(self.file, CHECKPOINT_LOCK, 1, UNLOCK);
-            }
+        let (keeping, real) = (&methods(file).buffers.checkpoint_lock, methods(file).real);
+        if keeps && keeping.get() == Keeping::No {
+            keeping.set(Keeping::Asked);
+        } else if !keeps
+            && keeping.take() == Keeping::Kept
+            && let Some(lock) = real.xShmLock
+        {
+            lock(file, CHECKPOINT_LOCK, 1, UNLOCK);
         }
     }
 }
@@ -102,13 +86,13 @@ mod tests {
         let is_busy = |conn: &Connection| {
             conn.query_row("PRAGMA wal_checkpoint", [], |row| row.get::<_, bool>(0)).expect("a row")
         };
-        let lock = CheckpointLock::keep(&ours).expect("our VFS");
+        keep_checkpoint_lock(&ours, true);
         for _ in 0..2 {
             assert!(!is_busy(&ours));
             other.execute("INSERT INTO t VALUES (1)", []).expect("a commit");
             assert!(is_busy(&other));
         }
-        drop(lock);
+        keep_checkpoint_lock(&ours, false);
         assert!(!is_busy(&other) && !is_busy(&ours) && !is_busy(&other));
     }
 }

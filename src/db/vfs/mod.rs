@@ -2,7 +2,7 @@
 //! writes cost a bulk update about a quarter of its time.
 //!
 //! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
-//! except while a [`CheckpointLock`] exists.
+//! except after [`keep_checkpoint_lock`].
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
 //! [`written`].
 //!
@@ -28,8 +28,8 @@ use std::sync::OnceLock;
 use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 
 use self::ahead::Ahead;
-pub(crate) use self::checkpoint_lock::CheckpointLock;
 use self::checkpoint_lock::Keeping;
+pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 use self::gather::{Gather, WRITE_BYTES_MAX};
 use super::written;
 

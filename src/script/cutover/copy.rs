@@ -248,7 +248,11 @@ impl Cutover<'_, '_, '_> {
         // The verification checks what the copy inherits, if it covers this copy.
         let checks_indexes = shop.checks_indexes && self.calls_functions(shadow.copy);
         let first = Workshop { checks_indexes, ..shop.clone() };
-        let work = |range: Range| first.piece(shadow, &range, skips, &limit);
+        let gives_way = self.runner.job.pace.has_neighbour();
+        let work = |range: Range| {
+            gives_way.then(crate::db::threads::give_way);
+            first.piece(shadow, &range, skips, &limit)
+        };
         let failure = std::thread::scope(|scope| {
             let mut pieces = ordered(scope, (threads, threads + 2), &cut, &work)?;
             let stored = self.store_pieces(at, &mut pieces);

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`flow`] | decide which tables are copied, and how each is cut into slices |
-//! | [`slice`] | runs the author's statements on some rows, in a private database |
+//! | [`slice`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
 //! | [`numbers`] | keeps the ids that `SQLite` assigns, so that all slices agree on them |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
@@ -45,6 +45,7 @@ mod survey;
 mod switch;
 mod undo;
 mod unique;
+mod unused;
 mod verify;
 mod write_log;
 

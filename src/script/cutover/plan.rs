@@ -82,6 +82,8 @@ pub(crate) struct Plan {
     pub(super) references: Vec<Reference>,
     /// The definitions of the objects before the file, and of all views and triggers.
     pub(super) definitions: Vec<Definition>,
+    /// For each source, the columns that slices need not load.
+    pub(super) unused: Vec<BTreeSet<usize>>,
     /// The most rows of a table that counts as small.
     pub(super) small: u64,
     pub obstacle: Option<Obstacle>,
@@ -142,6 +144,7 @@ impl Plan {
             prebuilt,
             references: Vec::new(),
             definitions,
+            unused: Vec::new(),
             small,
             obstacle,
         };
@@ -155,6 +158,7 @@ impl Plan {
             plan.copies[at].inheritance =
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
         }
+        plan.unused = super::unused::columns(&plan);
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);
         plan.obstacle = plan
@@ -426,6 +430,18 @@ impl Plan {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
         let all: BTreeSet<usize> = self.tracked().into_keys().chain(computed).collect();
         all.into_iter().map(|at| self.sources[at].table.name.clone()).collect()
+    }
+
+    /// The names after the file of the indexes that copies take over.
+    pub(crate) fn inherited_indexes(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for copy in &self.copies {
+            let Layout::Table(storage) = &copy.kind else { continue };
+            names.extend(
+                copy.inheritance.indexes.iter().map(|one| storage.indexes[one.at].name.as_str()),
+            );
+        }
+        names
     }
 
     /// The names of the tables from whose rows a copy derives.

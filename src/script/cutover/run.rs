@@ -93,6 +93,7 @@ fn run_stages(
         functions: &survey.functions,
         readers: Arc::clone(&runner.job.pace.readers),
         cancel: Arc::clone(&options.cancel),
+        loads_all: false,
         checks_indexes: inherits,
         is_disinherited: Arc::default(),
     };

@@ -14,8 +14,9 @@ use rusqlite::{Connection, params_from_iter};
 use super::flow::{Ids, Selection, VALUES};
 use super::lineage::{Operation, Reach, Role, Use};
 use super::numbers::Numbers;
-use super::plan::{Copy, Plan};
+use super::plan::{Copy, Definition, Plan};
 use super::rows::{self, Rows};
+use super::unused::filler;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
@@ -24,6 +25,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
+use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::{Step, place, run_to_end};
 use crate::script::analyse::settings;
 use crate::script::connection::Equipment;
@@ -43,6 +45,8 @@ pub(super) struct Workshop<'w> {
     pub functions: &'w Remembered,
     pub readers: Arc<Readers>,
     pub cancel: Arc<AtomicBool>,
+    /// Whether slices also load the columns that seem to be unused.
+    pub loads_all: bool,
     /// Whether slices check that inherited indexes fit their rows.
     pub checks_indexes: bool,
     /// Set by [`Workshop::disinherit`].
@@ -187,12 +191,17 @@ impl Workshop<'_> {
         )
         .doing(WHAT)?;
         let load = |source: usize, rows: &str, range: Option<&db::Range>| {
+            let is_unused = |at: usize| !self.loads_all && self.plan.unused[source].contains(&at);
             let source = &sources[source];
             let stored = (0..source.columns.len()).filter(|at| !source.columns[*at].is_generated);
-            let columns = list(stored.map(|at| source.column_sql(at)));
+            let columns = list(stored.clone().map(|at| source.column_sql(at)));
+            let value = |at| {
+                if is_unused(at) { filler(source, at).to_owned() } else { source.column_sql(at) }
+            };
             let sql = format!(
-                "INSERT OR IGNORE INTO main.{} ({columns}) SELECT {columns} FROM {rows}",
-                source.table.sql()
+                "INSERT OR IGNORE INTO main.{} ({columns}) SELECT {} FROM {rows}",
+                source.table.sql(),
+                list(stored.map(value))
             );
             let mut insert = conn.prepare(&sql)?;
             let bounds =
@@ -267,7 +276,7 @@ impl Workshop<'_> {
                 "trigger" => uses.contains(&Use::Trigger(name)),
                 "index" if one.sql.starts_with("CREATE UNIQUE") => true,
                 // An index that needs a function or a collation of the application only makes a search faster.
-                "index" if searches => {
+                "index" if searches && !self.is_on_unused_column(one) => {
                     if conn.execute_batch(&one.sql).is_ok() && db::absent::has_compared() {
                         conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
                             .doing(WHAT)?;
@@ -285,6 +294,18 @@ impl Workshop<'_> {
         }
         db::fire_triggers(conn, true)?;
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
+    }
+
+    /// Whether an index begins with a column that no statement can search by.
+    fn is_on_unused_column(&self, index: &Definition) -> bool {
+        let Ok(tokens) = Tokens::new(&index.sql) else { return false };
+        let first = tokens.name(tokens.find(tokens.all(), "(").map_or(0, |open| open + 1));
+        let mut sources = self.plan.sources.iter().zip(&self.plan.unused);
+        !self.loads_all
+            && sources.any(|(source, unused)| {
+                source.table.name.eq_ignore_ascii_case(&index.table)
+                    && unused.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(&first))
+            })
     }
 
     fn run(&self, slice: &mut Slice, uses: &BTreeSet<&Use>, searches: bool) -> Result<()> {
@@ -418,7 +439,7 @@ fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbErr
 
 /// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.
 fn clear(conn: &Connection, alter: &str) -> Result<(), DbError> {
-    let Ok(tokens) = crate::migration::script::tokens::Tokens::new(alter) else { return Ok(()) };
+    let Ok(tokens) = Tokens::new(alter) else { return Ok(()) };
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false).doing(WHAT)?;
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(WHAT)?;
     conn.execute_batch(&format!("DELETE FROM {}", ident(&tokens.qualified_name(2).0)))

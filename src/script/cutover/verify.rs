@@ -6,6 +6,7 @@
 //! written. The last round compares the newest rows of a table with BLOB columns once more.
 
 use std::collections::HashSet;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use rusqlite::params_from_iter;
 
@@ -23,6 +24,9 @@ use crate::db::{Doing, Range, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{HandOut, ordered};
 use crate::job::{btree, monitor};
+
+/// One of so many slices also loads the columns that seem to be unused, which checks that they are.
+const ALL_COLUMNS_EVERY: u64 = 16;
 
 impl Cutover<'_, '_, '_> {
     /// Whether computing a copy again would pay for calls that an earlier run has made.
@@ -165,7 +169,10 @@ impl Cutover<'_, '_, '_> {
                 shop.plan.objects[shadow.copy.object].parts[0].is_exact
             }
         };
+        let slices = AtomicU64::new(0);
+        let gives_way = self.runner.job.pace.has_neighbour();
         let work = |range: Range| {
+            gives_way.then(crate::db::threads::give_way);
             let stored =
                 shop.readers.read(|conn| Ok(shadow.read_range(conn, &shadow.name, &range)?))?;
             let expected = forecast.map(|query| shop.foretell(shadow.copy, query, &range));
@@ -176,7 +183,9 @@ impl Cutover<'_, '_, '_> {
                     return Ok((range.rows, changes, None));
                 }
             }
-            let piece = shop.piece(shadow, &range, skips, &limit)?;
+            let loads_all = slices.fetch_add(1, Relaxed) % ALL_COLUMNS_EVERY == 0;
+            let piece =
+                Workshop { loads_all, ..shop.clone() }.piece(shadow, &range, skips, &limit)?;
             Ok((
                 range.rows,
                 rows::difference(&stored, &piece.rows, shadow.key, false),
@@ -199,7 +208,7 @@ impl Cutover<'_, '_, '_> {
                 );
                 self.runner.job.pace.passed(rows);
             })();
-            limit.leave.store(true, std::sync::atomic::Ordering::Relaxed);
+            limit.leave.store(true, Relaxed);
             compared.map(|()| keys)
         })
     }

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use super::sample::Sample;
 use super::trial::scaled;
-use super::written::{by_copy, by_search_copy};
+use super::written::{built_indexes, by_copy, by_search_copy};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::derived::plan::StatementPlan;
@@ -33,6 +33,7 @@ pub(super) fn charge_copies(
     planned: &mut [StatementPlan],
     survey: Option<&Survey>,
 ) -> Result<(), DbError> {
+    let inherited = &survey.map(|survey| survey.plan.inherited_indexes()).unwrap_or_default();
     // The present name of each copy, and the number of the first step that writes it.
     let mut copies: Vec<(String, usize)> = Vec::new();
     for (at, step) in steps.iter().enumerate() {
@@ -76,9 +77,10 @@ pub(super) fn charge_copies(
         }
     }
     for (table, at) in copies {
-        let bytes = scaled(by_copy(sample, &table)?, surviving(steps, planned, &table));
+        let bytes = scaled(by_copy(sample, &table, inherited)?, surviving(steps, planned, &table));
         planned[at].bytes_written += bytes;
-        planned[at].seconds += seconds_of_copy(sample, &table, planned[at].rows_total)?;
+        planned[at].seconds +=
+            seconds_of_copy(sample, (&table, inherited), planned[at].rows_total)?;
         // Each of the small batches also writes some pages of dotfill's own tables.
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
     }
@@ -120,7 +122,11 @@ pub(super) fn charge_fingerprints(
 
 /// How long a copy of a table takes, from a copy of its sample. Slices load all `source_rows`, also those that they
 /// leave out.
-fn seconds_of_copy(sample: &Sample, name: &str, source_rows: u64) -> Result<f64, DbError> {
+fn seconds_of_copy(
+    sample: &Sample,
+    (name, inherited): (&str, &[&str]),
+    source_rows: u64,
+) -> Result<f64, DbError> {
     let (conn, what) = (&sample.conn, "copy the sample");
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0.0) };
     let loaded = ratio(source_rows, table.count_rows(conn)?).max(sample.scale(name));
@@ -138,9 +144,12 @@ fn seconds_of_copy(sample: &Sample, name: &str, source_rows: u64) -> Result<f64,
         }
         Ok::<_, DbError>(least)
     };
+    let built = built_indexes(conn, &table, inherited)?;
+    let reindex: Vec<String> =
+        built.iter().map(|name| format!("REINDEX main.{};", ident(name))).collect();
     let table = ident(name);
     let rows = measure(format!("CREATE TABLE _dotfill_measured AS SELECT * FROM {table}"))?;
-    let indexes = measure(format!("REINDEX main.{table}"))?;
+    let indexes = measure(reindex.concat())?;
     // Of very few rows, the time is that of the statement itself.
     let loaded = loaded.min(LOADED_MAX * sample.scale(name));
     Ok(loaded * ROWS_FACTOR * rows + sample.scale(name) * INDEXES_FACTOR * indexes)

@@ -38,8 +38,8 @@ const WASTEFUL: (u64, u64) = (10, 32 << 20);
 /// A b-tree with less [`scatter`] is in the order of the rows.
 const SCATTERED_MIN: f64 = 0.02;
 
-/// How often FTS5 writes an entry while it merges the segments of small transactions.
-const SEARCH_MERGES: f64 = 3.0;
+/// How often an FTS5 index is written: to a private database as segments and then merged, to the WAL, and to the database.
+const SEARCH_WRITES: f64 = 4.0;
 
 const WHAT: &str = "measure the sample";
 
@@ -183,11 +183,21 @@ fn copying(rows_bytes: f64, index_bytes: f64) -> u64 {
     (2.0 * rows_bytes + 3.0 * index_bytes) as u64
 }
 
+/// The indexes of a table that a copy builds.
+pub(super) fn built_indexes(
+    conn: &Connection,
+    table: &Table,
+    inherited: &[&str],
+) -> Result<Vec<String>, DbError> {
+    let names = indexes(conn, table, None)?.into_iter().map(|(name, _)| name);
+    Ok(names.filter(|name| !inherited.contains(&name.as_str())).collect())
+}
+
 /// What a copy of a table writes, as the sample has it now.
-pub(super) fn by_copy(sample: &Sample, name: &str) -> Result<u64, DbError> {
+pub(super) fn by_copy(sample: &Sample, name: &str, inherited: &[&str]) -> Result<u64, DbError> {
     let (conn, scale) = (&sample.conn, sample.scale(name));
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0) };
-    let indexes = indexes(conn, &table, None)?.into_iter().map(|(name, _)| size(conn, &name));
+    let indexes = built_indexes(conn, &table, inherited)?.into_iter().map(|name| size(conn, &name));
     let index_bytes = indexes.map(|size| Ok(size?.0)).sum::<Result<f64, DbError>>()?;
     Ok(copying(scale * size(conn, &table.name)?.0, scale * index_bytes))
 }
@@ -196,7 +206,7 @@ pub(super) fn by_copy(sample: &Sample, name: &str) -> Result<u64, DbError> {
 pub(super) fn by_search_copy(sample: &Sample, name: &str, scale: f64) -> Result<u64, DbError> {
     let bytes = |inner: &str| Ok::<_, DbError>(size(&sample.conn, &format!("{name}_{inner}"))?.0);
     let rows = bytes("content")? + bytes("docsize")?;
-    Ok((2.0 * scale * (rows + SEARCH_MERGES * bytes("data")?)) as u64)
+    Ok((scale * (2.0 * rows + SEARCH_WRITES * bytes("data")?)) as u64)
 }
 
 /// What a statement that runs in one transaction writes. It has added `grown` bytes, and rewritten the rows of a table.
@@ -264,7 +274,8 @@ impl Trial<'_> {
             }
             dirtied.extend(self.in_target(sample, (before, after), &sizes, &keys));
             written.table = sizes.iter().map(|(old, new)| old.max(*new)).sum::<f64>() as u64;
-            written.by_copy = copying(sizes[0].1, sizes[1..].iter().map(|size| size.1).sum());
+            let built = sizes.iter().zip(&before.trees).skip(1).filter(|(_, tree)| tree.is_changed);
+            written.by_copy = copying(sizes[0].1, built.map(|(size, _)| size.1).sum());
         }
         let undo = self.blocks.iter().map(Vec::len).sum::<usize>() as f64;
         let grown = self.after.used_bytes.saturating_sub(self.before.used_bytes) as f64;
