@@ -26,11 +26,7 @@ fn rebuild(columns: &str, rest: &str, index: &str) -> String {
 fn taken_over(scene: &mut Scene) -> usize {
     let roots = "SELECT rootpage FROM sqlite_schema WHERE type = 'index' AND tbl_name = 't'";
     let before = scene.read(roots);
-    prepare(scene);
-    scene.write(WRITES);
-    let expected = scene.in_one_go();
-    scene.run();
-    assert_eq!(Some(contents(&scene.db)), expected, "{}", scene.migration().text);
+    scene.switches_after(WRITES);
     scene.read(roots).split(',').filter(|root| before.split(',').any(|old| old == *root)).count()
 }
 
@@ -82,7 +78,7 @@ fn values_that_a_copy_converts_get_new_entries() {
     let edit = "CREATE INDEX i ON t (spare); UPDATE t SET spare = 10 WHERE n = 4;
         PRAGMA writable_schema = ON; UPDATE sqlite_schema SET sql = replace(sql, 'spare', 'spare TEXT') WHERE name = 't'";
     let mut scene = scene("", edit, "UPDATE t SET n = 0");
-    prepare(&mut scene);
+    (scene.options.sql.no_undo, scene.options.tuning.batch_rows_max) = (true, 50);
     scene.run();
     contents(&scene.db);
     assert_eq!(scene.read("SELECT count(*) FROM t INDEXED BY i WHERE spare = '10'"), "7");
@@ -121,13 +117,8 @@ fn a_search_index_is_loaded_whole_and_takes_later_writes() {
             "CREATE VIRTUAL TABLE s USING fts5(note, code UNINDEXED {options}); INSERT INTO s (rowid, note, code) SELECT rowid, note, code FROM t"
         );
         let mut scene = scene("", "", &sql);
-        prepare(&mut scene);
-        // One segment has all rows, so no transaction of the application merges those.
-        assert_eq!(scene.read("SELECT count(DISTINCT segid) FROM _dotfill_cut_1_copy0_idx"), "1");
-        scene.write(&format!("UPDATE t SET note = note || ' again' WHERE n > 1; {WRITES}"));
-        let expected = scene.in_one_go();
-        scene.run();
-        assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
+        scene
+            .switches_after(&format!("UPDATE t SET note = note || ' again' WHERE n > 1; {WRITES}"));
         scene.write("INSERT INTO s (s, rank) VALUES ('integrity-check', 1); INSERT INTO s (s) VALUES ('optimize')");
         let count = "SELECT count(*) FROM s('again') UNION ALL SELECT count(*) FROM t WHERE note LIKE '%again'";
         let found = scene.read(count);

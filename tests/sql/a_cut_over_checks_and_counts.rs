@@ -202,11 +202,7 @@ fn slices_load_every_column_that_a_statement_can_read() {
         "CREATE TABLE u AS SELECT note, count(*) FROM t NATURAL JOIN c GROUP BY note",
         "PRAGMA foreign_keys = ON; CREATE TABLE u (parent REFERENCES c); INSERT INTO u SELECT 'c' || n FROM t",
     ] {
-        let mut scene = Scene::new(&format!("{HUNDRED} {children}"), sql);
-        prepare(&mut scene);
-        scene.write("UPDATE c SET id = 20, n = 2, price = -price WHERE code = 'c9'");
-        let expected = scene.in_one_go();
-        scene.run();
-        assert_eq!(Some(contents(&scene.db)), expected, "{sql}");
+        Scene::new(&format!("{HUNDRED} {children}"), sql)
+            .switches_after("UPDATE c SET id = 20, n = 2, price = -price WHERE code = 'c9'");
     }
 }

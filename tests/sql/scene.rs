@@ -151,6 +151,18 @@ impl Scene {
             .join(",")
     }
 
+    /// Prepares, makes `writes`, and switches. The result must be that of the file in one go after those writes.
+    #[track_caller]
+    pub fn switches_after(&mut self, writes: &str) {
+        let (copy, sql) = (self.folder.path().join("plain.db"), self.migration().text);
+        std::fs::copy(&self.db, &copy).expect("a copy");
+        connect(&copy).execute_batch(&format!("{writes}; {sql}")).expect(&sql);
+        crate::a_file_cuts_over::prepare(self);
+        self.write(writes);
+        self.run();
+        assert!(contents(&self.db) == contents(&copy), "{sql}");
+    }
+
     /// What `SQLite` makes of a copy with the file in one go; `None` if it fails.
     pub fn in_one_go(&self) -> Option<Contents> {
         let copy = self.folder.path().join("plain.db");

@@ -25,7 +25,7 @@ const WHAT: &str = "compare the indexes of a table with those of its copy";
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inheritance {
     pub indexes: Vec<Inherited>,
-    /// The queries for the key and the indexed columns of all rows in a slice, before and after the file.
+    /// The queries for the key and the indexed columns of the rows of a slice: in the application's table, and after the file.
     queries: [String; 2],
 }
 
@@ -92,26 +92,24 @@ impl Inheritance {
         let Some(before) = columns.iter().map(|at| pair.origins[*at]).collect() else {
             return Ok(Self::default());
         };
-        let query = |shape: &Shape, columns: Vec<usize>| {
-            let (table, columns) = (&shape.table, columns.iter().map(|at| shape.column_sql(*at)));
-            format!(
-                "SELECT {} FROM main.{} NOT INDEXED ORDER BY {}",
-                list(columns),
-                ident(&table.name),
-                table.scan.order()
-            )
+        let query = |shape: &Shape, columns: Vec<usize>, rows: String| {
+            let columns = list(columns.iter().map(|at| shape.column_sql(*at)));
+            format!("SELECT {columns} FROM {rows} ORDER BY {}", shape.table.scan.order())
         };
-        Ok(Self {
-            indexes,
-            queries: [query(&shape, before), query(&copy.shape, Vec::from_iter(columns))],
-        })
+        // Loading a slice can already convert a value, if the column's type was edited.
+        let (table, key) = (source.table.sql(), source.table.scan.columns());
+        let loaded = format!("live.{table} WHERE ({key}) IN (SELECT {key} FROM main.{table})");
+        let result = format!("main.{} NOT INDEXED", ident(&copy.name));
+        let queries =
+            [query(&shape, before, loaded), query(&copy.shape, Vec::from_iter(columns), result)];
+        Ok(Self { indexes, queries })
     }
 
     pub fn has(&self, index: usize) -> bool {
         self.indexes.iter().any(|one| one.at == index)
     }
 
-    /// A hash of what the indexes hold for the rows of a slice, before or after the file has run there.
+    /// A hash of what the indexes hold for the rows of a slice, while it is loaded or after the file has run there.
     pub fn hash(&self, slice: &Connection, is_after: bool) -> Result<u128, DbError> {
         if self.indexes.is_empty() {
             Ok(0)

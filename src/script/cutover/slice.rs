@@ -82,6 +82,8 @@ pub(super) struct Slice {
     pub written: Vec<u64>,
     /// The rowids that rows had before, if others get new ones.
     pub given: HashSet<i64>,
+    /// What [`Workshop::inherited_entries`] has found in the application's tables.
+    inherited: Vec<u128>,
 }
 
 /// A statement's failure.
@@ -112,16 +114,20 @@ impl Workshop<'_> {
         uses.retain(|used| !only_schema || !matches!(used, Use::Operation(at) if matches!(self.plan.operations[*at].role, Role::Rows(_))));
         let searches = !matches!(input, Input::Part(copy, ..) if copy.flow.nodes.len() == 1);
         let conn = self.open(matches!(input, Input::All(..)), limit)?;
-        let mut slice = Slice { conn, written: vec![0; self.steps.len()], given: HashSet::new() };
+        let mut slice = Slice {
+            conn,
+            written: vec![0; self.steps.len()],
+            given: HashSet::new(),
+            inherited: Vec::new(),
+        };
         let _ = db::absent::has_compared();
         match input {
             Input::Part(..) => self.readers.read(|_| self.load(&mut slice, input, searches)),
             Input::All(..) => self.load(&mut slice, input, searches),
         }?;
         self.complete_schema(&slice.conn, &uses, searches)?;
-        let before = self.inherited_entries(&slice.conn, input, false)?;
         self.run(&mut slice, &uses, searches)?;
-        if before != self.inherited_entries(&slice.conn, input, true)? {
+        if slice.inherited != self.inherited_entries(&slice.conn, input, true)? {
             return Err(self.disinherit());
         }
         Ok(slice)
@@ -256,6 +262,7 @@ impl Workshop<'_> {
             let sql = format!("SELECT {} FROM main.{}", table.scan.columns(), table.sql());
             slice.given = conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect();
         }
+        slice.inherited = self.inherited_entries(conn, input, false)?;
         copy_bookkeeping(conn, searches)?;
         Ok(conn
             .execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
