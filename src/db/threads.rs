@@ -39,19 +39,3 @@ pub(crate) fn rest(time: Duration, flag: &AtomicBool) {
         std::thread::sleep(time.saturating_sub(began.elapsed()).min(Duration::from_millis(50)));
     }
 }
-
-/// Lowers the priority of the calling thread, once. The application, and our writer while it holds the lock, then get a
-/// core first. Only Linux has a priority for each thread.
-pub(crate) fn give_way() {
-    #[cfg(target_os = "linux")]
-    {
-        use rustix::process::{getpriority_process, setpriority_process};
-        const NICENESS: i32 = 5;
-        thread_local!(static IS_LOWERED: std::cell::Cell<bool> = const { std::cell::Cell::new(false) });
-        if !IS_LOWERED.replace(true) {
-            // A refusal only costs the others some latency.
-            let _ =
-                getpriority_process(None).and_then(|own| setpriority_process(None, own + NICENESS));
-        }
-    }
-}

@@ -18,6 +18,7 @@ use crate::db::locks::LockWatch;
 use crate::db::{self, Access, DbError, Doing, keep_checkpoint_lock, threads};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
+use crate::job::session::{give_up_soon, without_waiting};
 
 /// Pages of WAL at which it is to start again while others have the database open: usually the first, and up to the
 /// second before small batches.
@@ -71,7 +72,12 @@ impl Checkpointer {
     /// For the writer: copies all of the WAL, so that the next transaction restarts it. Returns false if a reader
     /// prevents that.
     pub fn prepare_restart(&self, conn: &Connection, locks: &LockWatch) -> Result<bool, DbError> {
-        self.copy_all(self.conn.lock().as_ref().unwrap_or(conn), locks)
+        let shared = self.conn.lock();
+        // The thread cannot look meanwhile. It releases the lock afterwards.
+        shared.iter().for_each(|conn| {
+            keep_checkpoint_lock(conn, locks.neighbour().is_some() && locks.readers().is_empty())
+        });
+        self.copy_all(shared.as_ref().unwrap_or(conn), locks)
     }
 
     /// A snapshot that begins after the last commit does not hold a checkpoint back, and one that begins after the
@@ -84,9 +90,8 @@ impl Checkpointer {
         let (mut copied, mut rounds, mut stopped) = (None, 0, None);
         for _ in 0..TRIES {
             match try_checkpoint(conn, "PASSIVE")? {
-                Some((pages, true)) if copied == Some(pages) || rounds == ROUNDS => {
-                    return Ok(true);
-                }
+                Some((pages, true)) if copied == Some(pages) => return Ok(true),
+                Some((pages, true)) if rounds == ROUNDS => return outrun_writers(conn, pages),
                 Some((pages, true)) => {
                     stopped = stopped.or_else(|| copied.map(|_| self.readers.stop()));
                     (copied, rounds) = (Some(pages), rounds + 1);
@@ -125,7 +130,9 @@ impl Checkpointer {
             let Some(next) = wait() else { return Ok(()) };
             is_asked = next;
         }
-        *self.conn.lock() = Some(db::open(&self.db, Access::Write)?);
+        let mut conn = db::open(&self.db, Access::Write)?;
+        give_up_soon(&mut conn)?;
+        *self.conn.lock() = Some(conn);
         let mut seen = Seen { tried: 0, unread: Instant::now(), is_held: false };
         loop {
             let looked = self.conn.lock().as_ref().map(|conn| {
@@ -184,6 +191,19 @@ struct Seen {
     unread: Instant,
     /// Whether a long read has prevented the last restart.
     is_held: bool,
+}
+
+/// Ends the rounds of a restart that the application's commits have all overtaken. Once the WAL is large, one more round
+/// holds the write lock, for two small syncs.
+fn outrun_writers(conn: &Connection, pages: i64) -> Result<bool, DbError> {
+    const LARGE_PAGES: i64 = 4000;
+    const TRIES: u32 = 3;
+    for _ in (0..TRIES).filter(|_| pages >= LARGE_PAGES) {
+        if without_waiting(|| checkpoint(conn, "FULL"))? {
+            break;
+        }
+    }
+    Ok(true)
 }
 
 /// Whether the whole WAL is in the database now.

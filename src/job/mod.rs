@@ -34,6 +34,7 @@ pub(crate) mod track;
 pub(crate) mod triggers;
 mod unclaimed;
 pub(crate) mod verifiers;
+mod waiters;
 pub(crate) mod wal;
 
 use std::path::{Path, PathBuf};
@@ -145,6 +146,11 @@ impl<'a> Job<'a> {
         threads(self.pace.tuning().threads)
     }
 
+    /// The same, while the writer is busy. Beside an application it gets a core: it would wait for one under the lock.
+    pub(crate) fn threads_while_writing(&self) -> usize {
+        (self.threads() - usize::from(self.pace.has_neighbour())).max(1)
+    }
+
     /// Leaves the WAL small, and gives the lease back.
     fn leave(&mut self) -> Result<()> {
         if let Err(error) = self.pulse.stop() {
@@ -159,10 +165,7 @@ impl<'a> Job<'a> {
             return Err(replaced.into());
         }
         self.session.release()?;
-        self.pace.wal.end(
-            self.session.conn(),
-            self.pace.has_neighbour() && self.session.has_seen_writer(),
-        )?;
+        Wal::end(self.session.conn(), self.pace.has_neighbour() && self.session.has_seen_writer())?;
         if self.options.crsqlite.is_some() {
             crsqlite::finalize(self.session.conn())?;
         }

@@ -12,6 +12,7 @@ use rusqlite::{Connection, TransactionBehavior};
 use super::alarm::Alarm;
 use super::budget::TransactionBudget;
 use super::firing::Firing;
+use super::waiters::Waiters;
 use crate::db::cluster::AgentStart;
 use crate::db::crdt::crsqlite;
 use crate::db::{self, Access, DbError, Doing, PagesWritten, Sql};
@@ -67,8 +68,7 @@ pub struct Session<'a> {
     monitor: &'a dyn Monitor,
     schema_version: i64,
     data_version: i64,
-    /// When a transaction last found that somebody else had written.
-    saw_writer: Option<Instant>,
+    waiters: Waiters,
     firing: Firing,
     /// The number of the column change that the next transaction writes, if it writes only that.
     writes_only: Option<i64>,
@@ -185,7 +185,7 @@ impl<'a> Session<'a> {
             monitor,
             schema_version: 0,
             data_version: 0,
-            saw_writer: None,
+            waiters: Waiters::default(),
             throttle: None,
             began: Instant::now(),
             sampled: None,
@@ -294,7 +294,7 @@ impl<'a> Session<'a> {
 
     /// Whether its transactions have found within the last second that somebody else writes.
     pub(crate) fn has_seen_writer(&self) -> bool {
-        self.saw_writer.is_some_and(|at| at.elapsed().as_secs() < 1)
+        self.waiters.are_there()
     }
 
     /// Ends the next transaction with [`RunError::TooMuch`] once it writes more than `budget` allows.
@@ -328,6 +328,7 @@ impl<'a> Session<'a> {
         let written = PagesWritten::of(&self.conn);
         let before = written.now();
         self.agent_start.wait();
+        self.waiters.let_pass(|| self.data_version().ok() != Some(self.data_version));
         let behavior = TransactionBehavior::Immediate;
         let tx = db::begin_unless(&mut self.conn, behavior, "begin a batch", &self.cancel)?;
         let began = Instant::now();
@@ -369,7 +370,7 @@ impl<'a> Session<'a> {
         let hold = began.elapsed();
         self.monitor.commit(true);
         let foreign = data_version != self.data_version;
-        self.saw_writer = foreign.then_some(began).or(self.saw_writer);
+        self.waiters.note(began, foreign);
         (self.data_version, self.schema_version) = (data_version, schema_version);
         Ok(Committed {
             value: (),

@@ -97,7 +97,7 @@ impl<'a> Unclaimed<'a> {
         give_up_soon(&mut conn)?;
         let agent_start = AgentStart::new(db, &conn)?;
         agent_start.wait();
-        pace.wal.begin(&conn)?;
+        pace.wal.begin(&conn, pace.has_neighbour())?;
         let lease = claim::lease(
             &mut conn,
             migration,

@@ -24,6 +24,8 @@ const FRAME_HEADER_BYTES: u64 = 24;
 /// How much may be written before the checkpointer is woken, in bytes. It is a fifth of 700 usual pages,
 /// so that little is left to copy while the writer waits for a restart.
 const CHECKPOINT_BYTES: u64 = 600 << 10;
+/// A WAL that another process has written so recently is in use.
+const IN_USE: Duration = Duration::from_millis(100);
 /// The size to which transactions shrink before a restart.
 const LAST_BATCH_BYTES: u64 = 1 << 20;
 
@@ -201,21 +203,18 @@ impl Wal {
     }
 
     /// Before a job: a WAL that others have left above the limit is truncated, if nobody uses it.
-    pub(crate) fn begin(&self, conn: &Connection) -> Result<(), DbError> {
-        if self.is_too_large() { Self::finish(conn) } else { Ok(()) }
+    pub(crate) fn begin(&self, conn: &Connection, has_neighbour: bool) -> Result<(), DbError> {
+        let is_left = |meta: std::fs::Metadata| {
+            let idle = meta.modified().ok().and_then(|at| at.elapsed().ok());
+            meta.len() > self.max_bytes
+                && !(has_neighbour && idle.is_some_and(|idle| idle < IN_USE))
+        };
+        if std::fs::metadata(&self.path).is_ok_and(is_left) { Self::finish(conn) } else { Ok(()) }
     }
 
     /// At the end of a job. Writers would wait while the file is truncated, and then make it grow again.
-    pub(crate) fn end(&self, conn: &Connection, has_writers: bool) -> Result<(), DbError> {
-        if has_writers && !self.is_too_large() {
-            checkpoint(conn, "PASSIVE").map(drop)
-        } else {
-            Self::finish(conn)
-        }
-    }
-
-    fn is_too_large(&self) -> bool {
-        std::fs::metadata(&self.path).is_ok_and(|meta| meta.len() > self.max_bytes)
+    pub(crate) fn end(conn: &Connection, has_writers: bool) -> Result<(), DbError> {
+        if has_writers { checkpoint(conn, "PASSIVE").map(drop) } else { Self::finish(conn) }
     }
 
     /// Copies what is left, and truncates the file where nobody uses it.

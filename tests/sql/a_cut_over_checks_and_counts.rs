@@ -198,11 +198,32 @@ fn slices_load_every_column_that_a_statement_can_read() {
     for sql in [
         "UPDATE t SET n = (SELECT count(*) FROM c WHERE c.id = t.id)",
         "UPDATE t SET n = (SELECT sum(cost) FROM v WHERE v.id = t.id)",
+        "UPDATE t SET note = (SELECT max(t.n) || max(k.code) FROM main.c AS k, c t WHERE k.id = 20 AND t.id = k.id)",
+        "CREATE TABLE u AS SELECT k.code FROM (c) k",
         "CREATE TABLE u AS SELECT c.* FROM c",
         "CREATE TABLE u AS SELECT note, count(*) FROM t NATURAL JOIN c GROUP BY note",
         "PRAGMA foreign_keys = ON; CREATE TABLE u (parent REFERENCES c); INSERT INTO u SELECT 'c' || n FROM t",
     ] {
         Scene::new(&format!("{HUNDRED} {children}"), sql)
             .switches_after("UPDATE c SET id = 20, n = 2, price = -price WHERE code = 'c9'");
+    }
+}
+
+#[test]
+fn a_prepared_index_makes_no_write_of_the_application_fail() {
+    for (term, copies) in
+        [("note ->> 'a'", "1"), ("json_extract(note, '$.a')", "1"), ("lower(note) || (n + 1)", "0")]
+    {
+        let mut scene =
+            Scene::new(&HUNDRED.replace("'a'", "'{}'"), &format!("CREATE INDEX i ON t ({term})"));
+        prepare(&mut scene);
+        assert_eq!(scene.read(&format!("{OURS} AND name GLOB '*copy0'")), copies, "{term}");
+        scene.write("UPDATE t SET note = '{' WHERE id = 50");
+        if copies == "1" {
+            scene.fails(&["row (50)", "malformed JSON"]);
+            scene.write("UPDATE t SET note = NULL WHERE id = 50");
+        }
+        scene.run();
+        assert!(contents(&scene.db).contains_key("'i'"));
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn pass_on(
     ffi::SQLITE_OK
 }
 
-/// Has a connection keep the lock from its next checkpoint on, or release it. It must do that before it is closed or leaves
+/// Has a connection that has read its database take the lock as soon as it is free, or release it. It must do that before it is closed or leaves
 /// WAL mode. Without effect under another VFS.
 pub(crate) fn keep_checkpoint_lock(conn: &Connection, keeps: bool) {
     let (mut vfs, mut file) = (null_mut::<ffi::sqlite3_vfs>(), null_mut::<sqlite3_file>());
@@ -59,14 +59,17 @@ pub(crate) fn keep_checkpoint_lock(conn: &Connection, keeps: bool) {
         if file.is_null() || vfs.is_null() || vfs != ffi::sqlite3_vfs_find(super::NAME.as_ptr()) {
             return;
         }
-        let (keeping, real) = (&methods(file).buffers.checkpoint_lock, methods(file).real);
-        if keeps && keeping.get() == Keeping::No {
-            keeping.set(Keeping::Asked);
-        } else if !keeps
-            && keeping.take() == Keeping::Kept
-            && let Some(lock) = real.xShmLock
-        {
-            lock(file, CHECKPOINT_LOCK, 1, UNLOCK);
+        let keeping = &methods(file).buffers.checkpoint_lock;
+        let real = |flags| {
+            methods(file)
+                .real
+                .xShmLock
+                .is_some_and(|lock| lock(file, CHECKPOINT_LOCK, 1, flags) == ffi::SQLITE_OK)
+        };
+        if keeps && keeping.get() != Keeping::Kept {
+            keeping.set(if real(LOCK) { Keeping::Kept } else { Keeping::Asked });
+        } else if !keeps && keeping.take() == Keeping::Kept {
+            real(UNLOCK);
         }
     }
 }
@@ -87,6 +90,7 @@ mod tests {
             conn.query_row("PRAGMA wal_checkpoint", [], |row| row.get::<_, bool>(0)).expect("a row")
         };
         keep_checkpoint_lock(&ours, true);
+        assert!(is_busy(&other));
         for _ in 0..2 {
             assert!(!is_busy(&ours));
             other.execute("INSERT INTO t VALUES (1)", []).expect("a commit");

@@ -259,8 +259,7 @@ fn build_all(
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
     let folder =
         db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // A writer that has to wait for a core holds the lock meanwhile.
-    let threads = (job.threads() - usize::from(job.pace.has_neighbour())).clamp(1, THREADS_MAX);
+    let threads = job.threads_while_writing().min(THREADS_MAX);
     let workers = threads.min(indexes.len()).max(1);
     let sorter =
         Sorter { readers: &readers, folder, scanners: threads / workers, threads, leave: &leave };

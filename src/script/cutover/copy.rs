@@ -235,8 +235,11 @@ impl Cutover<'_, '_, '_> {
         let (shop, shadow, skips) =
             (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
         let after = self.state().copies[at].checkpoint.as_deref().and_then(Position::from_text);
-        let (rows, threads, limit) =
-            (self.root_rows(shadow.copy)?, self.runner.job.threads(), Limit::default());
+        let (rows, threads, limit) = (
+            self.root_rows(shadow.copy)?,
+            self.runner.job.threads_while_writing(),
+            Limit::default(),
+        );
         let cut = |hand_out: HandOut<'_, Range>| {
             shop.readers
                 .split(
@@ -248,11 +251,7 @@ impl Cutover<'_, '_, '_> {
         // The verification checks what the copy inherits, if it covers this copy.
         let checks_indexes = shop.checks_indexes && self.calls_functions(shadow.copy);
         let first = Workshop { checks_indexes, ..shop.clone() };
-        let gives_way = self.runner.job.pace.has_neighbour();
-        let work = |range: Range| {
-            gives_way.then(crate::db::threads::give_way);
-            first.piece(shadow, &range, skips, &limit)
-        };
+        let work = |range: Range| first.piece(shadow, &range, skips, &limit);
         let failure = std::thread::scope(|scope| {
             let mut pieces = ordered(scope, (threads, threads + 2), &cut, &work)?;
             let stored = self.store_pieces(at, &mut pieces);

@@ -13,7 +13,7 @@ use super::inherit::Inheritance;
 use super::lineage::{
     self, Kind, Numbering, Object, Operation, Role, Rows, Search, Shape, Sizes, Source, Trace, Use,
 };
-use super::storage::{Index, Storage};
+use super::storage::{Index, Storage, may_fail};
 use crate::db::quote::ident;
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
@@ -97,6 +97,8 @@ pub(crate) struct Input<'i> {
     pub steps: &'i [Step],
     pub equipment: &'i Equipment,
     pub functions: &'i Remembered,
+    /// Whether the switch may be long in coming.
+    pub waits: bool,
 }
 
 impl Plan {
@@ -149,7 +151,7 @@ impl Plan {
             obstacle,
         };
         plan.mark_pragma_readers(input.steps);
-        while plan.spread(input.steps) {}
+        while plan.spread(input) {}
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
@@ -195,7 +197,7 @@ impl Plan {
     }
 
     /// Marks further objects as computed. Returns whether it has found any.
-    fn spread(&mut self, steps: &[Step]) -> bool {
+    fn spread(&mut self, &Input { steps, waits, .. }: &Input<'_>) -> bool {
         let needed: BTreeSet<&Use> =
             self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();
         let mut found: Vec<usize> = Vec::new();
@@ -217,6 +219,10 @@ impl Plan {
                 }
                 Role::Define { object, visits_rows: true }
                 | Role::CreateIndex { object, is_on_source: false, .. } => {
+                    found.extend((!self.is_small(*object)).then_some(*object));
+                }
+                // An index that is built beforehand would make the application's writes fail.
+                Role::CreateIndex { object, .. } if waits && may_fail(&operation.sql) => {
                     found.extend((!self.is_small(*object)).then_some(*object));
                 }
                 // An index that is built beforehand would be checked against rows that the switch then changes.

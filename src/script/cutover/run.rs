@@ -113,6 +113,7 @@ fn run_stages(
         digest: plan.digest(),
         sizes: survey.sizes.clone(),
         small: plan.small,
+        waits: survey.waits,
         tables: plan.tables(),
         is_undoable,
         inherits,

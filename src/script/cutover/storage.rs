@@ -80,6 +80,19 @@ impl Index {
     }
 }
 
+/// Whether a `CREATE INDEX` has an expression that may fail for some row.
+pub(super) fn may_fail(sql: &str) -> bool {
+    const SAFE: &str = "lower upper trim ltrim rtrim length substr instr typeof coalesce ifnull nullif iif cast \
+                        where and or not in is when then else between";
+    let Ok(tokens) = Tokens::new(sql) else { return true };
+    let is_call = |at: usize| {
+        tokens.call(at).is_some_and(|name| name.contains(char::is_alphabetic))
+            && !tokens.is_any(at, SAFE)
+    };
+    let terms = tokens.find(tokens.all(), "(").unwrap_or(0)..tokens.all().end;
+    terms.into_iter().any(|at| is_call(at) || tokens.is_any(at, "-> ->> like glob regexp match"))
+}
+
 /// `sql` without the name of `table` before its columns.
 fn unqualified(sql: &str, table: &str) -> String {
     let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };

@@ -34,6 +34,7 @@ pub(super) fn without_wal(disk_bytes: u64) -> u64 {
 pub(crate) struct Survey {
     pub plan: Plan,
     pub(super) sizes: Sizes,
+    pub(super) waits: bool,
     pub(super) functions: Remembered,
     basis: Option<Basis>,
     disk_bytes: Cell<Option<u64>>,
@@ -113,9 +114,12 @@ impl Survey {
         };
         let (functions, equipment) =
             (options.functions.remembering(asking), ledger.equipment(options));
-        let input = Input { live, schema, steps, equipment: &equipment, functions: &functions };
+        let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let waits = begun.map_or(options.sql.prepare, |state| state.waits);
+        let input =
+            Input { live, schema, steps, equipment: &equipment, functions: &functions, waits };
         let plan = Plan::new(&input, small, &mut sizes)?;
-        Ok(Self { plan, sizes, functions, basis: None, disk_bytes: Cell::new(None) })
+        Ok(Self { plan, sizes, waits, functions, basis: None, disk_bytes: Cell::new(None) })
     }
 
     /// Why the copies may never have every write, and the step that is to blame.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use super::lineage::{Role, Shape, Source, Use};
+use super::lineage::{Operation, Role, Shape, Source, Use};
 use super::plan::Plan;
 use crate::db::{Affinity, KeyKind};
 use crate::migration::script::tokens::Tokens;
@@ -38,7 +38,12 @@ pub(super) fn filler(source: &Source, column: usize) -> &str {
 /// The words, in lower case, of all that a slice can run.
 #[derive(Default)]
 struct Names {
+    /// Those that follow no dot.
     words: BTreeSet<String>,
+    /// The others, each after the word before its dot.
+    qualified: BTreeSet<(String, String)>,
+    /// Each word with what follows it, which may be its alias. A closing bracket counts as a word.
+    aliases: BTreeSet<(String, String)>,
     /// The tables to which foreign keys refer.
     parents: BTreeSet<String>,
 }
@@ -53,7 +58,9 @@ impl Names {
         let uses: BTreeSet<&Use> =
             plan.objects.iter().map(|one| &one.uses).chain(of_rows).flatten().collect();
         let mut names = Self::default();
-        for operation in &plan.operations {
+        let runs =
+            |one: &&Operation| !matches!(&one.role, Role::Create(used) if !uses.contains(used));
+        for operation in plan.operations.iter().filter(runs) {
             let tokens = Tokens::new(&operation.sql).ok()?;
             names.add(&tokens, tokens.all())?;
         }
@@ -87,9 +94,28 @@ impl Names {
             self.parents.extend(
                 tokens.is(at, "references").then(|| tokens.name(at + 1).to_ascii_lowercase()),
             );
-            self.words.insert(tokens.name(at).to_ascii_lowercase());
+            let name = |at: usize| tokens.name(at).to_ascii_lowercase();
+            self.aliases.insert((name(at), name(tokens.skip(at + 1, "as"))));
+            if at >= 2 && tokens.is(at - 1, ".") {
+                self.qualified.insert((name(at - 2), name(at)));
+            } else {
+                self.words.insert(name(at));
+            }
         }
         Some(())
+    }
+
+    /// Whether a word may stand for this column of this table.
+    fn has(&self, table: &str, column: &str) -> bool {
+        let (table, column) = (table.to_ascii_lowercase(), column.to_ascii_lowercase());
+        let is_table = |name: &String| {
+            [&table, "new", "old"].contains(&name.as_str())
+                || [&table, ")"]
+                    .iter()
+                    .any(|it| self.aliases.contains(&((*it).to_owned(), name.clone())))
+        };
+        self.words.contains(&column)
+            || self.qualified.iter().any(|(before, word)| *word == column && is_table(before))
     }
 
     fn unused(&self, source: &Source, shape: &Shape) -> BTreeSet<usize> {
@@ -110,7 +136,7 @@ impl Names {
             let has_filler =
                 !column.is_not_null || table.key_kind != KeyKind::WithoutRowid && takes_rowid;
             let is_needed = needs_key && table.columns[*at].key_position > 0
-                || self.words.contains(&column.name.to_ascii_lowercase());
+                || self.has(&table.name, &column.name);
             has_filler && !is_needed
         };
         (0..table.columns.len()).filter(is_unused).collect()

@@ -170,9 +170,7 @@ impl Cutover<'_, '_, '_> {
             }
         };
         let slices = AtomicU64::new(0);
-        let gives_way = self.runner.job.pace.has_neighbour();
         let work = |range: Range| {
-            gives_way.then(crate::db::threads::give_way);
             let stored =
                 shop.readers.read(|conn| Ok(shadow.read_range(conn, &shadow.name, &range)?))?;
             let expected = forecast.map(|query| shop.foretell(shadow.copy, query, &range));

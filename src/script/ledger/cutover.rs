@@ -67,6 +67,9 @@ pub(crate) struct State {
     pub digest: String,
     pub sizes: Sizes,
     pub small: u64,
+    /// Whether `--prepare` has begun it, so that the switch may be long in coming.
+    #[serde(default)]
+    pub waits: bool,
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
     pub copies: Vec<Progress>,
