@@ -75,7 +75,7 @@ impl Checkpointer {
         let shared = self.conn.lock();
         // The thread cannot look meanwhile. It releases the lock afterwards.
         shared.iter().for_each(|conn| {
-            keep_checkpoint_lock(conn, locks.neighbour().is_some() && locks.readers().is_empty())
+            keep_checkpoint_lock(conn, locks.neighbour().is_some() && locks.readers().is_empty());
         });
         self.copy_all(shared.as_ref().unwrap_or(conn), locks)
     }

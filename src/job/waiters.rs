@@ -64,7 +64,7 @@ mod tests {
             waiters.ended = Some(now);
             waiters.note(now + Duration::from_millis(*gap), *foreign);
         }
-        waiters.ended = Some(now + Duration::from_secs(60));
+        waiters.ended = Some(now + Duration::from_mins(1));
         waiters.let_pass(|| !has_asked.replace(true));
         has_asked.get()
     }

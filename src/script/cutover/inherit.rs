@@ -154,16 +154,14 @@ impl Pair<'_> {
         }
         let (mut read, mut texts) = (Vec::new(), Vec::from_iter(&new.condition));
         for (at, (before, after)) in before.iter().zip(&after).enumerate() {
-            let is_same = match (usize::try_from(before.0), usize::try_from(after.0)) {
-                (Ok(from), Ok(to)) => {
+            let is_same =
+                if let (Ok(from), Ok(to)) = (usize::try_from(before.0), usize::try_from(after.0)) {
                     read.push(to);
                     self.origins[to] == Some(from)
-                }
-                _ => {
+                } else {
                     texts.extend(new.terms.get(at).map(|(sql, _)| sql));
                     before.0 == after.0 && old.terms.get(at) == new.terms.get(at)
-                }
-            };
+                };
             if !is_same || (before.1, &before.2, before.3) != (after.1, &after.2, after.3) {
                 return Ok(None);
             }

@@ -51,7 +51,7 @@ impl<'p> Shadow<'p> {
         match &self.copy.kind {
             Layout::Table(storage) => storage.create(conn, &self.name, false)?,
             Layout::Search(search) => {
-                conn.execute_batch(&search.content(&self.name)).doing(WHAT)?
+                conn.execute_batch(&search.content(&self.name)).doing(WHAT)?;
             }
         }
         if let Some(finder) = &self.finder {

@@ -51,7 +51,7 @@ struct Names {
 impl Names {
     /// `None` if something can read columns that it does not name.
     fn of(plan: &Plan) -> Option<Self> {
-        let of_rows = plan.operations.iter().flat_map(|one| match &one.role {
+        let of_rows = plan.operations.iter().filter_map(|one| match &one.role {
             Role::Rows(rows) => Some(&rows.uses),
             _ => None,
         });

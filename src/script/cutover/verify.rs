@@ -181,7 +181,7 @@ impl Cutover<'_, '_, '_> {
                     return Ok((range.rows, changes, None));
                 }
             }
-            let loads_all = slices.fetch_add(1, Relaxed) % ALL_COLUMNS_EVERY == 0;
+            let loads_all = slices.fetch_add(1, Relaxed).is_multiple_of(ALL_COLUMNS_EVERY);
             let piece =
                 Workshop { loads_all, ..shop.clone() }.piece(shadow, &range, skips, &limit)?;
             Ok((
