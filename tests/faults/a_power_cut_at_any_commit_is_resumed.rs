@@ -74,7 +74,9 @@ fn contents(db: &Path) -> BTreeMap<String, String> {
     assert_eq!(rows("PRAGMA integrity_check"), rows("SELECT 'ok'"));
     assert_eq!(rows("PRAGMA foreign_key_check"), "[]");
     let own = "FROM sqlite_schema WHERE name NOT GLOB '*_dotfill*'";
-    let mut tables = client.prepare(&format!("SELECT name {own} AND type = 'table'")).unwrap();
+    // The inner tables of a search index depend on how it was built.
+    let tables = format!("SELECT name {own} AND type = 'table' AND name NOT GLOB 'search_*'");
+    let mut tables = client.prepare(&tables).unwrap();
     let tables = tables.query_map([], |row| row.get::<_, String>(0)).unwrap().map(Result::unwrap);
     let mut found: BTreeMap<_, _> =
         tables.map(|name| (name.clone(), rows(&format!("SELECT * FROM {name}")))).collect();
@@ -158,6 +160,13 @@ fn of_a_rebuild() {
 #[test]
 fn of_a_file_that_can_be_rolled_back_after_its_switch() {
     check("UPDATE t SET b = b * 100, a = a || '!'; DELETE FROM t WHERE id > 80", Way::Atomic);
+}
+
+#[test]
+fn of_a_search_index() {
+    let sql = "CREATE VIRTUAL TABLE search USING fts5(a, content = t, content_rowid = id);
+               INSERT INTO search (search) VALUES ('rebuild')";
+    check(sql, Way::CutOver);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use rusqlite::Connection;
 
 use super::state::{Stage, prefix};
-use super::storage::retire_search;
+use super::storage::drop_search_copy;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::job::{btree, track};
@@ -50,10 +50,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     );
     btree::abandon(runner.job)?;
     for name in names(runner.job.conn(), &prefix, VIRTUAL)? {
-        runner.job.session.transact(|conn| {
-            retire_search(conn, &name, &format!("{name}old"))?;
-            Ok(conn.execute_batch(&format!("DROP TABLE {name}")).doing(WHAT)?)
-        })?;
+        runner.job.session.transact(|conn| Ok(drop_search_copy(conn, &name)?))?;
     }
     for name in names(runner.job.conn(), &prefix, ON_OTHER_TABLES)? {
         btree::drop_index(runner.job, &name)?;

@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`flow`] | decide which tables are copied, and how each is cut into slices |
-//! | [`slice`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
+//! | [`slice`], [`slice_load`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
 //! | [`numbers`] | keeps the ids that `SQLite` assigns, so that all slices agree on them |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
@@ -40,6 +40,7 @@ mod search_index;
 mod shadow;
 mod site;
 mod slice;
+mod slice_load;
 mod storage;
 mod survey;
 mod switch;

@@ -8,18 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use rusqlite::Connection;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, params_from_iter};
 
-use super::flow::{Ids, Selection, VALUES};
-use super::lineage::{Operation, Reach, Role, Use};
+use super::flow::Selection;
+use super::lineage::{Operation, Role, Use};
 use super::numbers::Numbers;
-use super::plan::{Copy, Definition, Plan};
-use super::rows::{self, Rows};
-use super::unused::filler;
-use crate::db::keys::parameters;
-use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Doing, Sql};
+use super::plan::{Copy, Plan};
+use super::rows::Rows;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
@@ -30,7 +28,7 @@ use crate::script::analyse::rehearse::{Step, place, run_to_end};
 use crate::script::analyse::settings;
 use crate::script::connection::Equipment;
 
-const WHAT: &str = "compute a slice of the rows";
+pub(super) const WHAT: &str = "compute a slice of the rows";
 
 /// What computing a slice needs. Any thread may use it.
 #[derive(Clone)]
@@ -83,7 +81,7 @@ pub(super) struct Slice {
     /// The rowids that rows had before, if others get new ones.
     pub given: HashSet<i64>,
     /// What [`Workshop::inherited_entries`] has found in the application's tables.
-    inherited: Vec<u128>,
+    pub inherited: Vec<u128>,
 }
 
 /// A statement's failure.
@@ -134,7 +132,7 @@ impl Workshop<'_> {
     }
 
     /// For each copy, a hash of what its inherited indexes must hold for the rows of a slice.
-    fn inherited_entries(
+    pub fn inherited_entries(
         &self,
         slice: &Connection,
         input: Input<'_>,
@@ -186,133 +184,6 @@ impl Workshop<'_> {
             Some(move || cancel.load(Ordering::Relaxed) || limit.is_over()),
         )
         .doing(WHAT)
-    }
-
-    /// Copies the source rows, from one snapshot of the application's database.
-    fn load(&self, slice: &mut Slice, input: Input<'_>, searches: bool) -> Result<()> {
-        db::attach_to_read(&mut slice.conn, &self.db, "live")?;
-        let (conn, sources) = (&slice.conn, &self.plan.sources);
-        conn.execute_batch(
-            "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
-        )
-        .doing(WHAT)?;
-        let load = |source: usize, rows: &str, range: Option<&db::Range>| {
-            let is_unused = |at: usize| !self.loads_all && self.plan.unused[source].contains(&at);
-            let source = &sources[source];
-            let stored = (0..source.columns.len()).filter(|at| !source.columns[*at].is_generated);
-            let columns = list(stored.clone().map(|at| source.column_sql(at)));
-            let value = |at| {
-                if is_unused(at) { filler(source, at).to_owned() } else { source.column_sql(at) }
-            };
-            let sql = format!(
-                "INSERT OR IGNORE INTO main.{} ({columns}) SELECT {} FROM {rows}",
-                source.table.sql(),
-                list(stored.map(value))
-            );
-            let mut insert = conn.prepare(&sql)?;
-            let bounds =
-                range.into_iter().flat_map(db::Range::parameters).take(insert.parameter_count());
-            insert.execute(params_from_iter(bounds)).map(drop)
-        };
-        let loaded = match input {
-            Input::All(copies, has_assertions) => {
-                let asserted =
-                    self.plan.assertions().filter(|_| has_assertions).flat_map(|rows| &rows.writes);
-                let nodes = asserted
-                    .flat_map(|at| &self.plan.objects[*at].parts)
-                    .flat_map(|part| &part.nodes);
-                let all: BTreeSet<usize> = copies
-                    .iter()
-                    .flat_map(|copy| &copy.flow.nodes)
-                    .chain(nodes)
-                    .map(|node| node.source)
-                    .collect();
-                all.into_iter().try_for_each(|at| {
-                    load(at, &format!("live.{} NOT INDEXED", sources[at].table.sql()), None)
-                })
-            }
-            Input::Part(copy, selection, values) => {
-                fill_values(conn, copy, values).and_then(|()| {
-                    let range =
-                        if let Selection::Range(_, range) = selection { Some(range) } else { None };
-                    copy.flow.nodes.iter().enumerate().try_for_each(|(at, node)| {
-                        let Some(rows) = copy.flow.rows(sources, "live", at, selection) else {
-                            return Ok(());
-                        };
-                        load(
-                            node.source,
-                            &if node.reach == Reach::Any {
-                                format!("{rows} LIMIT 1")
-                            } else {
-                                rows
-                            },
-                            range,
-                        )
-                    })
-                })
-            }
-        };
-        loaded.doing(WHAT).map_err(|error| self.failure(0, error.into()))?;
-        if let Input::Part(
-            Copy { flow: super::flow::Flow { ids: Ids::Mixed(source), .. }, .. },
-            ..,
-        ) = input
-        {
-            let table = &sources[*source].table;
-            let sql = format!("SELECT {} FROM main.{}", table.scan.columns(), table.sql());
-            slice.given = conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect();
-        }
-        slice.inherited = self.inherited_entries(conn, input, false)?;
-        copy_bookkeeping(conn, searches)?;
-        Ok(conn
-            .execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
-            .doing(WHAT)?)
-    }
-
-    /// Creates the indexes, views and triggers that the statements need.
-    fn complete_schema(
-        &self,
-        conn: &Connection,
-        uses: &BTreeSet<&Use>,
-        searches: bool,
-    ) -> Result<(), DbError> {
-        for one in &self.plan.definitions {
-            let name = one.name.to_ascii_lowercase();
-            let is_needed = match one.kind.as_str() {
-                "view" => uses.contains(&Use::View(name)),
-                "trigger" => uses.contains(&Use::Trigger(name)),
-                "index" if one.sql.starts_with("CREATE UNIQUE") => true,
-                // An index that needs a function or a collation of the application only makes a search faster.
-                "index" if searches && !self.is_on_unused_column(one) => {
-                    if conn.execute_batch(&one.sql).is_ok() && db::absent::has_compared() {
-                        conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
-                            .doing(WHAT)?;
-                    }
-                    false
-                }
-                _ => false,
-            };
-            if is_needed {
-                db::absent::naming_functions(conn, || conn.execute_batch(&one.sql)).doing(WHAT)?;
-            }
-        }
-        if searches && db::has_table(conn, "sqlite_stat1")? {
-            conn.execute_batch("ANALYZE sqlite_schema").doing(WHAT)?;
-        }
-        db::fire_triggers(conn, true)?;
-        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
-    }
-
-    /// Whether an index begins with a column that no statement can search by.
-    fn is_on_unused_column(&self, index: &Definition) -> bool {
-        let Ok(tokens) = Tokens::new(&index.sql) else { return false };
-        let first = tokens.name(tokens.find(tokens.all(), "(").map_or(0, |open| open + 1));
-        let mut sources = self.plan.sources.iter().zip(&self.plan.unused);
-        !self.loads_all
-            && sources.any(|(source, unused)| {
-                source.table.name.eq_ignore_ascii_case(&index.table)
-                    && unused.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(&first))
-            })
     }
 
     fn run(&self, slice: &mut Slice, uses: &BTreeSet<&Use>, searches: bool) -> Result<()> {
@@ -395,7 +266,7 @@ impl Workshop<'_> {
     }
 
     /// Names the statement in an error that its rows have caused.
-    fn failure(&self, step: usize, error: RunError) -> RunError {
+    pub fn failure(&self, step: usize, error: RunError) -> RunError {
         let problem = match error {
             RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
                 db::expr::plain(&source)
@@ -405,43 +276,6 @@ impl Workshop<'_> {
         };
         RunError::Statement { at: place(self.migration, &self.steps[step].statement), problem }
     }
-}
-
-fn fill_values(conn: &Connection, copy: &Copy, values: &Rows) -> rusqlite::Result<()> {
-    if values.is_empty() {
-        return Ok(());
-    }
-    let count = copy.flow.facet.len();
-    conn.execute_batch(&format!(
-        "CREATE TABLE {VALUES} ({})",
-        list((1..=count).map(|n| format!("v{n}")))
-    ))?;
-    let mut insert =
-        conn.prepare(&format!("INSERT INTO {VALUES} VALUES ({})", parameters(count)))?;
-    values.iter().try_for_each(|row| {
-        rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).map(drop)
-    })
-}
-
-/// Copies the counters of `AUTOINCREMENT`, and with `has_statistics` those by which `SQLite` orders its loops.
-fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
-    let has = |schema: &str, name: &str| {
-        conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
-    };
-    let own = "IN (SELECT name FROM main.sqlite_schema)";
-    if has("main", "sqlite_sequence")? && has("live", "sqlite_sequence")? {
-        let sql = format!(
-            "DELETE FROM main.sqlite_sequence; INSERT INTO main.sqlite_sequence SELECT * FROM live.sqlite_sequence WHERE name {own}"
-        );
-        conn.execute_batch(&sql).doing(WHAT)?;
-    }
-    if has_statistics && has("live", "sqlite_stat1")? {
-        let sql = format!(
-            "ANALYZE main.sqlite_schema; INSERT INTO main.sqlite_stat1 SELECT tbl, idx, stat FROM live.sqlite_stat1 WHERE tbl {own}"
-        );
-        conn.execute_batch(&sql).doing(WHAT)?;
-    }
-    Ok(())
 }
 
 /// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.

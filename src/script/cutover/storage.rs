@@ -295,6 +295,12 @@ pub(super) fn retire_search(conn: &Connection, name: &str, twin: &str) -> Result
     if rows.is_empty() { Ok(()) } else { schema::write(conn, &rows.concat()) }
 }
 
+/// Drops the copy of an FTS5 table at once. Its rows stay in ordinary tables whose names begin with its own.
+pub(super) fn drop_search_copy(conn: &Connection, name: &str) -> Result<(), DbError> {
+    retire_search(conn, name, &format!("{name}old"))?;
+    conn.execute_batch(&format!("DROP TABLE {name}")).doing(WHAT)
+}
+
 /// How a table or an index lays its records out.
 fn layout(conn: &Connection, name: &str) -> Result<Vec<Vec<db::Datum>>, DbError> {
     let sql = "SELECT name, cid, hidden, NULL FROM pragma_table_xinfo(?1, 'main') \

@@ -20,7 +20,9 @@ use super::site::Site;
 use super::slice::Workshop;
 use super::state::Stage;
 use super::state::Undo;
-use super::storage::{Heir, Index, SEARCH_TABLES, retire, retire_search, swapped};
+use super::storage::{
+    Heir, Index, SEARCH_TABLES, drop_search_copy, retire, retire_search, swapped,
+};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -344,6 +346,12 @@ impl Switch<'_> {
             return Ok(());
         }
         schema::write(conn, &rows)?;
+        // Such a copy may still have its content, which its index no longer covers: `integrity_check` would report that.
+        for shadow in
+            self.site.shadows.iter().filter(|one| matches!(one.copy.kind, Layout::Search(_)))
+        {
+            drop_search_copy(conn, &shadow.name)?;
+        }
         self.site.shadows.iter().try_for_each(|shadow| self.move_helper(shadow))?;
         self.site.shadows.iter().try_for_each(|shadow| {
             conn.has(WHAT, &format!("SELECT 1 FROM main.{}", ident(&shadow.copy.name)), [])
