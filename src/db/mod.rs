@@ -35,6 +35,7 @@ mod sql;
 pub(crate) mod sql_tokens;
 pub(crate) mod standing;
 mod table;
+pub(crate) mod temporary;
 pub(crate) mod threads;
 pub(crate) mod unlocked;
 mod vfs;

@@ -4,7 +4,7 @@
 //! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
 //! except after [`keep_checkpoint_lock`].
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
-//! [`written`].
+//! [`written`], and a [`temporary`] file is shrunk before it is closed.
 //!
 //! # Invariants
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.
@@ -31,7 +31,7 @@ use self::ahead::Ahead;
 use self::checkpoint_lock::Keeping;
 pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 use self::gather::{Gather, WRITE_BYTES_MAX};
-use super::written;
+use super::{temporary, written};
 
 const NAME: &CStr = c"dotfill";
 const UNIX: &CStr = c"unix";
@@ -140,6 +140,9 @@ unsafe extern "C" fn open(
             buffers
         } else {
             ours.xWrite = Some(write_in_parts);
+            if flags & ffi::SQLITE_OPEN_DELETEONCLOSE != 0 {
+                ours.xClose = Some(close_temporary);
+            }
             Rc::default()
         };
         (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers })).cast();
@@ -153,6 +156,19 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
         let methods = Box::from_raw((*file).pMethods.cast::<Methods>().cast_mut());
         (*file).pMethods = methods.real;
         methods.real.xClose.map_or(ffi::SQLITE_OK, |close| close(file))
+    }
+}
+
+unsafe extern "C" fn close_temporary(file: *mut sqlite3_file) -> c_int {
+    // SAFETY: see `methods` and `close`; the size is written to a local variable.
+    unsafe {
+        let mut bytes = 0;
+        if real!(xFileSize(file, &raw mut bytes)) == ffi::SQLITE_OK {
+            temporary::shrink(bytes.unsigned_abs(), |bytes| {
+                real!(xTruncate(file, bytes.cast_signed())) == ffi::SQLITE_OK
+            });
+        }
+        close(file)
     }
 }
 

@@ -11,6 +11,8 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use crate::db::temporary::TemporaryFile;
+
 /// The bytes that a merge reads ahead: of all runs together, and the bounds for one run.
 const MERGE_BYTES: usize = 4 << 20;
 const READ_BYTES: (usize, usize) = (4 << 10, 64 << 10);
@@ -33,7 +35,7 @@ pub(super) struct Runs<'r> {
     /// The entries that are in no run yet.
     bytes: Vec<u8>,
     slots: Vec<Slot>,
-    file: Option<File>,
+    file: Option<TemporaryFile>,
     written: Vec<Range<u64>>,
 }
 
@@ -70,7 +72,7 @@ impl<'r> Runs<'r> {
 
     /// Writes those entries to the file as one run.
     pub fn spill(&mut self) -> io::Result<()> {
-        let file = self.file.take().map_or_else(|| tempfile::tempfile_in(self.folder), Ok)?;
+        let file = self.file.take().map_or_else(|| TemporaryFile::create(self.folder), Ok)?;
         let mut out = BufWriter::with_capacity(READ_BYTES.1, file);
         let start = self.written.last().map_or(0, |run| run.end);
         let length = self.drain(&mut out)?;
@@ -104,7 +106,7 @@ impl<'r> Runs<'r> {
 }
 
 pub(super) struct SortedRuns {
-    file: Option<File>,
+    file: Option<TemporaryFile>,
     written: Vec<Range<u64>>,
     last: Vec<u8>,
 }
