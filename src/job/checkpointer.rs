@@ -141,11 +141,23 @@ impl Checkpointer {
             });
             if looked.transpose()? == Some(true) {
                 // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-                db::sync_database(&self.db)?;
+                self.sync(&locks, &mut seen)?;
             }
             let Some(next) = wait() else { return Ok(()) };
             is_asked = next;
         }
+    }
+
+    /// The thread cannot look during a sync, so it keeps the lock: on a busy disk, the WAL may reach the size at which
+    /// the application would checkpoint, and wait for that disk too.
+    fn sync(&self, locks: &LockWatch, seen: &mut Seen) -> Result<(), DbError> {
+        let keeps = locks.neighbour().is_some() && seen.unread.elapsed() < READS_LONG;
+        self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
+        let synced = db::sync_database(&self.db);
+        self.conn.lock().iter().for_each(|conn| {
+            keep_checkpoint_lock(conn, synced.is_ok() && seen.is_ours(count_pages(conn), locks));
+        });
+        synced
     }
 
     /// Does what the WAL needs now. Returns whether it has copied pages that may not be synced.
@@ -157,12 +169,7 @@ impl Checkpointer {
         is_asked: bool,
     ) -> Result<bool, DbError> {
         let ((pages, copied), (early, late)) = (count_pages(conn), NEIGHBOUR_PAGES);
-        let is_crowded = pages >= early && pages > copied && locks.neighbour().is_some();
-        if !is_crowded || locks.readers().is_empty() {
-            seen.unread = Instant::now();
-        }
-        // Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
-        let is_ours = is_crowded && seen.unread.elapsed() < READS_LONG;
+        let is_ours = seen.is_ours((pages, copied), locks);
         keep_checkpoint_lock(conn, is_ours);
         let is_due = !self.has_committed.swap(false, Relaxed) || pages >= late;
         if is_ours && is_due {
@@ -191,6 +198,19 @@ struct Seen {
     unread: Instant,
     /// Whether a long read has prevented the last restart.
     is_held: bool,
+}
+
+impl Seen {
+    /// Whether the thread is to keep the checkpoint lock while the WAL has so many pages, and so many are copied.
+    fn is_ours(&mut self, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
+        let is_crowded =
+            pages >= NEIGHBOUR_PAGES.0 && pages > copied && locks.neighbour().is_some();
+        if !is_crowded || locks.readers().is_empty() {
+            self.unread = Instant::now();
+        }
+        // Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
+        is_crowded && self.unread.elapsed() < READS_LONG
+    }
 }
 
 /// Ends the rounds of a restart that the application's commits have all overtaken. Once the WAL is large, one more round
