@@ -37,6 +37,7 @@ mod plan;
 mod rows;
 mod run;
 mod search_index;
+mod search_levels;
 mod shadow;
 mod site;
 mod slice;

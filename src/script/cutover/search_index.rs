@@ -14,6 +14,7 @@ use super::lineage::Search;
 use super::plan::Layout;
 use super::rows::{self, Rows};
 use super::run::Cutover;
+use super::search_levels::{self, BUILT_LEVEL};
 use super::shadow::Shadow;
 use super::slice::{Limit, Workshop};
 use super::state::Stage;
@@ -34,8 +35,6 @@ const RANGE_ROWS: u64 = 8192;
 /// The bytes of one step of a transaction that loads pages, and the steps that are read ahead.
 const STEP_BYTES: usize = 16 << 10;
 const STEPS_AHEAD: usize = 256;
-/// Empty levels that the built index gets. The small segments of later writes fill those, and are not merged with it.
-const SPARE_LEVELS: u8 = 8;
 
 /// Only [`Cutover::merge_segments`] merges, unless a level gets that many segments.
 fn without_automatic_merges(table: &str) -> String {
@@ -188,32 +187,9 @@ impl Workshop<'_> {
             progress.passed(some.len() as u64);
         }
         private.execute_batch(&format!("{command}) VALUES ('optimize'); COMMIT")).doing(WHAT)?;
-        let structure: Vec<u8> =
-            private.value(WHAT, &format!("SELECT block FROM {PRIVATE}_data WHERE id = 10"), [])?;
-        if let Some(structure) = with_spare_levels(&structure) {
-            private.run(
-                WHAT,
-                &format!("UPDATE {PRIVATE}_data SET block = ?1 WHERE id = 10"),
-                [structure],
-            )?;
-        }
+        search_levels::raise(&private, PRIVATE, BUILT_LEVEL)?;
         Ok(private)
     }
-}
-
-/// A structure record of FTS5 with empty levels before its own; `None` if it has none, or another format.
-///
-/// The record has a cookie of four bytes, and then varints: the levels, the segments and the pages that were written. Each
-/// level follows, beginning with the segments that are being merged and all of its segments.
-fn with_spare_levels(record: &[u8]) -> Option<Vec<u8>> {
-    let (cookie, [levels @ 1..=32, 1, rest @ ..]) = record.split_at_checked(4)? else {
-        return None;
-    };
-    let (written, own) = rest.split_at(rest.iter().take(8).position(|byte| *byte < 0x80)? + 1);
-    Some(
-        [cookie, &[levels + SPARE_LEVELS, 1], written, &[0; 2 * SPARE_LEVELS as usize], own]
-            .concat(),
-    )
 }
 
 /// The table that holds the rows of an inner table until the copy is assembled.

@@ -15,6 +15,7 @@ use super::counters;
 use super::lineage::{Counter, Kind, Operation, Role};
 use super::plan::{Layout, stored_index};
 use super::run::{Around, Cutover};
+use super::search_levels::{self, CAUGHT_UP_LEVEL};
 use super::shadow::Shadow;
 use super::site::Site;
 use super::slice::Workshop;
@@ -332,6 +333,7 @@ impl Switch<'_> {
                     rows.extend(storage.exchanged(conn, name, &shadow.name)?);
                 }
                 Layout::Search(_) => {
+                    search_levels::raise(conn, &shadow.name, CAUGHT_UP_LEVEL)?;
                     for inner in SEARCH_TABLES {
                         let (own, ours) =
                             (format!("{name}_{inner}"), format!("{}_{inner}", shadow.name));
