@@ -2,6 +2,7 @@
 //! `SQLite`, which is the version that dotfill bundles; by dotfill alone; and by dotfill beside a writer.
 
 pub mod application;
+mod cache;
 pub mod jobs;
 mod process;
 mod report;
@@ -33,6 +34,8 @@ const PREPARED: i32 = 4;
 #[derive(Debug)]
 pub struct Indexed {
     database_bytes: u64,
+    /// Whether the databases were locked in memory.
+    is_cached: bool,
     standings: Vec<Standing>,
     pub others: f64,
 }
@@ -65,6 +68,7 @@ struct Trial<'t> {
     job: &'t Job,
     options: &'t Options,
     fixture: &'t Path,
+    is_cached: bool,
     file: PathBuf,
     plain: PathBuf,
     ours: PathBuf,
@@ -78,6 +82,12 @@ pub fn indexed(options: &Options) -> Outcome<Indexed> {
         conn.pragma_update(None, "page_size", options.page_size)?;
         Ok(jobs::create(&conn, options.rows)?)
     })?;
+    let refused = |error: &std::io::Error| {
+        eprintln!(
+            "the databases may leave the page cache: they cannot be locked in memory ({error})"
+        );
+    };
+    let is_cached = !options.evictable && cache::check(&fixture).inspect_err(refused).is_ok();
     let began = Moment::now()?;
     let chosen = JOBS.into_iter().filter(|job| options.includes(job.id));
     let mut standings: Vec<_> =
@@ -87,7 +97,8 @@ pub fn indexed(options: &Options) -> Outcome<Indexed> {
             eprintln!("round {round}: {}", standing.job.id);
             let [file, plain, ours] =
                 ["job.sql", "plain.db", "run.db"].map(|name| options.work.join(name));
-            let trial = Trial { job: &standing.job, options, fixture: &fixture, file, plain, ours };
+            let (job, fixture) = (&standing.job, &fixture);
+            let trial = Trial { job, options, fixture, is_cached, file, plain, ours };
             standing.fate =
                 trial.play(&mut standing.rounds).unwrap_or_else(|Failed(why)| Fate::Failed(why));
             sqlite::remove(&trial.plain)?;
@@ -95,7 +106,7 @@ pub fn indexed(options: &Options) -> Outcome<Indexed> {
         }
     }
     let database_bytes = std::fs::metadata(&fixture)?.len();
-    Ok(Indexed { database_bytes, standings, others: began.others_since()? })
+    Ok(Indexed { database_bytes, is_cached, standings, others: began.others_since()? })
 }
 
 /// Runs a file as a migration tool would: in one transaction, here with a cache of 64 MiB.
@@ -109,29 +120,28 @@ impl Trial<'_> {
     /// Adds a round, unless a result is wrong.
     fn play(&self, rounds: &mut Vec<Round>) -> Outcome<Fate> {
         std::fs::write(&self.file, self.job.sql())?;
-        fixture::copy(self.fixture, &self.plain)?;
         let mut rival = Command::new(std::env::current_exe()?);
         rival.arg("plain").arg("--db").arg(&self.plain).arg("--file").arg(&self.file);
-        let plain = self.measure(rival, 0)?;
+        let plain = self.on_copy(&self.plain, || self.measure(rival, 0))?;
 
-        fixture::copy(self.fixture, &self.ours)?;
-        let alone = self.measure(self.dotfill(&[]), 0)?;
+        let alone = self.on_copy(&self.ours, || self.measure(self.dotfill(&[]), 0))?;
         if let Some(what) = application::difference(&self.ours, &self.plain)? {
             return Ok(Fate::Wrong(what));
         }
 
-        fixture::copy(self.fixture, &self.ours)?;
-        let writer = Other::beside_job(self.job, &self.ours, self.options.rows)?;
         let is_fast = matches!(self.job.goal, Goal::Switch);
-        if is_fast {
-            std::thread::sleep(UNDISTURBED_TIME);
-        }
-        let began = now_us()?;
-        let (live, switch_seconds) = match self.job.goal {
-            Goal::Cost { .. } => (self.measure(self.dotfill(&[]), 0)?, None),
-            Goal::Switch => self.prepare_and_switch()?,
-        };
-        let (during, notes) = (began..now_us()?, writer.finish()?);
+        let ((live, switch_seconds), during, notes) = self.on_copy(&self.ours, || {
+            let writer = Other::beside_job(self.job, &self.ours, self.options.rows)?;
+            if is_fast {
+                std::thread::sleep(UNDISTURBED_TIME);
+            }
+            let began = now_us()?;
+            let costs = match self.job.goal {
+                Goal::Cost { .. } => (self.measure(self.dotfill(&[]), 0)?, None),
+                Goal::Switch => self.prepare_and_switch()?,
+            };
+            Ok((costs, began..now_us()?, writer.finish()?))
+        })?;
         application::replay(&self.plain, self.job, self.options.rows, &notes)?;
         let damage = application::check_indexes(&self.ours).err().map(|Failed(why)| why);
         if let Some(what) = application::difference(&self.ours, &self.plain)?.or(damage) {
@@ -139,10 +149,16 @@ impl Trial<'_> {
         }
         let due = notes.iter().filter(|note| during.contains(&note.due_us));
         let waits_us = due.map(|note| note.latency_us).collect();
-        let before = notes.iter().filter(|note| is_fast && note.due_us < began);
+        let before = notes.iter().filter(|note| is_fast && note.due_us < during.start);
         let undisturbed_us = before.map(|note| note.latency_us).collect();
         rounds.push(Round { plain, alone, live, switch_seconds, waits_us, undisturbed_us });
         Ok(Fate::Right)
+    }
+
+    /// Does `work` on a fresh copy of the fixture at `db`.
+    fn on_copy<T>(&self, db: &Path, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+        fixture::copy(self.fixture, db)?;
+        if self.is_cached { cache::holding(db, work) } else { work() }
     }
 
     /// Deploys in steps. Returns the cost without the time of following, and the seconds of the last run up to the switch.

@@ -36,6 +36,9 @@ pub struct Options {
     /// Seconds after which a run on the table with indexes counts as failed
     #[arg(long, default_value_t = 1800)]
     pub seconds_max: u64,
+    /// Let the kernel evict the table with indexes from the page cache, instead of locking it in memory
+    #[arg(long)]
+    pub evictable: bool,
     /// Run only this part (may be repeated)
     #[arg(long, value_enum)]
     pub only: Vec<Part>,

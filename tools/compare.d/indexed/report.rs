@@ -89,8 +89,10 @@ impl Indexed {
             "{HEADING}{lines}\n\
              Speed is the time of the plain SQL, alone and in one transaction, over dotfill's. Written is all that the\n\
              process writes alone, as a multiple of the database's {:.0} MiB. Writer thread is that thread's share of\n\
-             dotfill's processor time. The last run is the one after `--prepare --follow`.\n",
-            self.database_bytes as f64 / MIB
+             dotfill's processor time. The last run is the one after `--prepare --follow`.\n\
+             The databases were {}locked in memory.\n",
+            self.database_bytes as f64 / MIB,
+            if self.is_cached { "" } else { "not " }
         )
     }
 
@@ -104,7 +106,12 @@ impl Indexed {
             })
         };
         let jobs: Vec<Value> = self.all().map(job).collect();
-        json!({ "database_bytes": self.database_bytes, "others": self.others, "jobs": jobs })
+        json!({
+            "database_bytes": self.database_bytes,
+            "locked_in_memory": self.is_cached,
+            "others": self.others,
+            "jobs": jobs,
+        })
     }
 
     pub fn targets(&self) -> Vec<Target> {
