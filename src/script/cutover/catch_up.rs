@@ -3,12 +3,13 @@
 //! A round removes its images from the log only after it has stored all that they affect, and storing a slice twice does
 //! no harm. So a kill at any moment only repeats work.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rusqlite::Connection;
 
 use super::copy::Failure;
 use super::flow::{Ids, Selection, is_indexed};
+use super::last_round::LAST_IMAGES;
 use super::lineage::SHARED_ROWS_MAX;
 use super::plan::Copy;
 use super::rows::{self, Change, Rows};
@@ -20,26 +21,18 @@ use super::state::prefix;
 use super::unique::FOUND_MAX;
 use super::write_log::{self, Dirty, WriteLog};
 use crate::db::quote::ident;
-use crate::db::{self, Datum, Doing, Range};
+use crate::db::{self, Datum, Doing};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
-use crate::script::analyse::rehearse::place;
 
 /// The images of one log in a round, and the values of a facet in a slice.
 const ROUND_IMAGES: u64 = 4096;
-const SLICE_VALUES: usize = 512;
+pub(super) const SLICE_VALUES: usize = 512;
 /// The transactions after which a search index merges the segments that they have added.
 const SEGMENTS_BEFORE_MERGE: u32 = 8;
 /// By how much the holds of a round may exceed their target while it does not gain on the application.
 const URGENCY_MAX: u32 = 16;
-/// What the last round may take on, which runs under the write lock.
-pub(super) const LAST_IMAGES: u64 = 256;
-const LAST_TIME: Duration = Duration::from_millis(40);
-
-/// How many of the newest rows with BLOB columns it compares again.
-const BLOB_ROWS: u64 = 256;
-const BLOB_BYTES: u64 = 4 << 20;
 
 /// What one round has done.
 #[derive(Default)]
@@ -58,7 +51,7 @@ impl<'p> Site<'p> {
         Ok(self.logs.iter().map(|log| log.backlog(conn)).sum::<Result<u64, _>>()?)
     }
 
-    fn affected(
+    pub fn affected(
         &self,
         conn: &Connection,
         shop: &Workshop<'_>,
@@ -121,7 +114,7 @@ impl<'p> Site<'p> {
     }
 
     /// Removes at most `limit` images that a round has dealt with. Returns whether any of those is left.
-    fn remove_images(
+    pub fn remove_images(
         &self,
         conn: &Connection,
         (log, last): (&WriteLog<'_>, i64),
@@ -132,205 +125,17 @@ impl<'p> Site<'p> {
         // Once the log is empty, its numbers begin again.
         Ok(log.last_of_first(conn, 1)?.is_some_and(|first| first <= last))
     }
-
-    /// The last round, inside the caller's transaction. Returns false if that would take too long; else the copies have
-    /// every write.
-    ///
-    /// # Errors
-    /// [`RunError::Statement`] for a row that the file refuses.
-    pub fn settle(&self, conn: &Connection, shop: &Workshop<'_>, skips: bool) -> Result<bool> {
-        if self.backlog(conn)? > LAST_IMAGES {
-            return Ok(false);
-        }
-        let limit = Limit { deadline: Some(Instant::now() + LAST_TIME), ..Limit::default() };
-        let is_settled = match self.last_round(conn, shop, skips, &limit) {
-            Err(RunError::Db(db::DbError::Sql { source, .. }))
-                if limit.is_over()
-                    && source.sqlite_error_code()
-                        == Some(rusqlite::ErrorCode::OperationInterrupted) =>
-            {
-                false
-            }
-            settled => settled?,
-        };
-        self.numbers.save(conn)?;
-        if is_settled {
-            self.judge_duplicates(conn, shop)?;
-        }
-        Ok(is_settled)
-    }
-
-    fn last_round(
-        &self,
-        conn: &Connection,
-        shop: &Workshop<'_>,
-        skips: bool,
-        limit: &Limit,
-    ) -> Result<bool> {
-        let (logs, dirty) =
-            shop.read_within(limit, |reader| self.affected(reader, shop, LAST_IMAGES))?;
-        let is_light = |(shadow, dirty): (&Shadow<'_>, &Dirty)| match dirty {
-            Dirty::Values(values) => values.len() <= SLICE_VALUES,
-            Dirty::All => shadow
-                .copy
-                .flow
-                .nodes
-                .iter()
-                .all(|node| shop.plan.sources[node.source].rows <= SHARED_ROWS_MAX),
-        };
-        if !self.shadows.iter().zip(&dirty).all(is_light) {
-            return Ok(false);
-        }
-        let mut whole = Vec::new();
-        for (at, dirty) in dirty.iter().enumerate() {
-            let Dirty::Values(values) = dirty else {
-                whole.push(at);
-                continue;
-            };
-            if !self.replace(conn, shop, (at, values), skips, limit)? {
-                return Ok(false);
-            }
-        }
-        if !whole.is_empty() {
-            let copies: Vec<_> = whole.iter().map(|at| self.shadows[*at].copy).collect();
-            let slice = match shop.compute(Input::All(&copies, false), false, limit) {
-                // The next round names the row.
-                Err(RunError::Statement { .. }) => return Ok(false),
-                slice => slice?,
-            };
-            for at in whole {
-                let (shadow, all) = (&self.shadows[at], Range::beyond(None));
-                let (old, new) = (
-                    shadow.read_range(conn, &shadow.name, &all)?,
-                    shadow.read_range(&slice.conn, &shadow.in_slice(), &all)?,
-                );
-                rows::difference(&old, &new, shadow.key, false)
-                    .iter()
-                    .try_for_each(|change| self.apply(conn, at, change, true))?;
-            }
-        }
-        for at in 0..self.shadows.len() {
-            let newest = newest_blobs(conn, shop, self.shadows[at].copy)?;
-            if !newest.is_empty()
-                && !self.replace(conn, shop, (at, &newest), skips, &Limit::default())?
-                && !skips
-            {
-                return Ok(false);
-            }
-        }
-        self.retry_collisions(conn, shop, skips)?;
-        logs.into_iter()
-            .try_for_each(|log| self.remove_images(conn, log, LAST_IMAGES).map(drop))?;
-        Ok(true)
-    }
-
-    /// Computes and stores some values of a facet. Returns false if a round outside of the lock must deal with them.
-    fn replace(
-        &self,
-        conn: &Connection,
-        shop: &Workshop<'_>,
-        (at, values): (usize, &Rows),
-        skips: bool,
-        limit: &Limit,
-    ) -> Result<bool> {
-        let shadow = &self.shadows[at];
-        let Some(computed) =
-            shop.rows_for(shadow, values, skips, limit)?.filter(|one| one.skipped.is_empty())
-        else {
-            return Ok(false);
-        };
-        computed
-            .changes(conn, shadow, values)?
-            .iter()
-            .try_for_each(|change| self.apply(conn, at, change, true))?;
-        Ok(true)
-    }
-
-    /// Stores the rows whose keys were taken by rows that have gone since.
-    fn retry_collisions(&self, conn: &Connection, shop: &Workshop<'_>, skips: bool) -> Result<()> {
-        for (at, value) in self.suspects.take(conn, false)? {
-            if !self.replace(
-                conn,
-                shop,
-                (at, &Rows::from_iter([&value[..]])),
-                skips,
-                &Limit::default(),
-            )? {
-                self.suspects.add_collision(conn, at, &value)?;
-            }
-        }
-        let Some((at, value)) = self.suspects.take(conn, false)?.pop() else { return Ok(()) };
-        let (copy, key) = (self.shadows[at].copy, &self.shadows[at].copy.shape.table.key);
-        let message = format!(
-            "UNIQUE constraint failed: {}",
-            db::quote::list(key.iter().map(|one| format!("{}.{}", copy.name, one.name)))
-        );
-        let at = place(shop.migration, &shop.steps[shop.plan.last_step(copy)].statement);
-        Err(Failure { at, table: copy.name.clone(), key: Some(described(copy, &value)), message }
-            .into())
-    }
-
-    fn judge_duplicates(&self, conn: &Connection, shop: &Workshop<'_>) -> Result<()> {
-        for (number, values) in self.suspects.take(conn, true)? {
-            let unique = &self.uniques[number];
-            if let Some([first, second]) = unique.duplicates(conn, &values)? {
-                let at = place(shop.migration, &shop.steps[unique.step].statement);
-                let message = format!(
-                    "{}, as row ({}) has the same value",
-                    unique.message(),
-                    db::quote::shown(&first.to_string())
-                );
-                return Err(Failure {
-                    at,
-                    table: unique.table.name.clone(),
-                    key: Some(second.to_string()),
-                    message,
-                }
-                .into());
-            }
-        }
-        Ok(())
-    }
-}
-
-/// The keys of the newest rows of a table with BLOB columns. Applications insert such a row empty and then fill it through
-/// a BLOB handle, which fires no trigger.
-fn newest_blobs(conn: &Connection, shop: &Workshop<'_>, copy: &Copy) -> Result<Rows> {
-    let mut keys = Rows::default();
-    let Some(table) =
-        copy.flow.keeps_keys.then(|| shop.root_table(copy)).filter(|table| table.has_blobs())
-    else {
-        return Ok(keys);
-    };
-    let bytes: Vec<String> = table
-        .stored_columns()
-        .map(|column| format!("coalesce(octet_length({}), 0)", ident(&column.name)))
-        .collect();
-    let (key, bytes) = (table.scan.columns(), db::quote::list(bytes));
-    let sql =
-        format!("SELECT {key}, {bytes} FROM {} ORDER BY {key} DESC LIMIT {BLOB_ROWS}", table.sql());
-    let mut total = 0;
-    db::each_row(conn, ("read the newest rows", &sql), [], &mut |row| {
-        total += (1..row.as_ref().column_count())
-            .map(|at| row.get::<_, u64>(at))
-            .sum::<rusqlite::Result<u64>>()?;
-        if total <= BLOB_BYTES {
-            keys.push(&db::encoded(&[Datum::Integer(row.get(0)?)]));
-        }
-        Ok(total <= BLOB_BYTES)
-    })?;
-    Ok(keys)
 }
 
 /// The rows of a copy for some values of its facet. Those that may have any rowid have NULL.
 #[derive(Default)]
-struct Computed {
+pub(super) struct Computed {
     rows: Rows,
-    skipped: Vec<Failure>,
+    pub skipped: Vec<Failure>,
 }
 
 impl Computed {
-    fn changes(
+    pub fn changes(
         &self,
         conn: &Connection,
         shadow: &Shadow<'_>,
@@ -358,7 +163,7 @@ impl Workshop<'_> {
     }
 
     /// Computes the rows for some values of a facet. `None` if only all rows together can tell whether they fail.
-    fn rows_for(
+    pub fn rows_for(
         &self,
         shadow: &Shadow<'_>,
         values: &Rows,
@@ -413,7 +218,7 @@ impl Workshop<'_> {
 }
 
 /// A value of a facet, for people.
-fn described(copy: &Copy, value: &[u8]) -> String {
+pub(super) fn described(copy: &Copy, value: &[u8]) -> String {
     let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
     let pairs = copy.flow.facet.iter().zip(values);
     db::quote::list(pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)))

@@ -14,7 +14,7 @@
 //! | [`inherit`] | the indexes that pass from a table to its copy |
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
 //! | [`write_log`] | the triggers that record the application's writes |
-//! | [`copy`], [`verify`], [`catch_up`], [`unique`] | fill the copies, and keep them right |
+//! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
 //! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
@@ -31,6 +31,7 @@ mod finish;
 mod flow;
 mod guards;
 mod inherit;
+mod last_round;
 mod lineage;
 mod numbers;
 mod plan;
