@@ -32,6 +32,7 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         max_lock: context.get("max-lock"),
         foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
         double_quoted_text: is_set("double-quoted-text"),
+        allow_attach: true,
         bytes_written_max: context.get("bytes-written-max"),
         sqlite_version: context.get("sqlite-version"),
         ignore_sqlite_version: is_set("ignore-sqlite-version"),

@@ -84,6 +84,8 @@ pub struct SqlOptions {
     pub foreign_keys: Option<bool>,
     /// Reads a word in double quotes as a text if no column has that name, as most of `SQLite`'s drivers do.
     pub double_quoted_text: bool,
+    /// Lets the file `ATTACH` and read any database that this process can read. The command line always allows that.
+    pub allow_attach: bool,
     /// Stops a run once it has written this many bytes to the database, its WAL and temporary files. The next run
     /// continues, and counts from 0. Also for TOML files.
     pub bytes_written_max: Option<u64>,

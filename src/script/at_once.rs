@@ -145,7 +145,7 @@ impl Shared {
         }
         let (mut ledger, steps, _) = judge(conn, &mut self.scratch, migration, options)?;
         if !locked::can_run(conn, &ledger, &steps)?
-            || steps.iter().any(|step| step.upkeep().is_some())
+            || steps.iter().any(|step| step.upkeep().is_some() || step.attaches())
         {
             return Ok(None);
         }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
+use super::analyse::attached::check_is_other;
 use super::analyse::references::check_dangling;
 use super::analyse::rehearse::{Step, copy_schema, place, refused, rehearse, statements};
 use super::conflicts::checks::{check_is_free, lost};
@@ -56,7 +57,8 @@ pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
         return Vec::new();
     }
     // The steps of a rebuild take effect together in any case.
-    let single = steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none());
+    let single =
+        steps.iter().enumerate().filter(|(_, step)| step.rebuild.is_none() && step.trial.is_none());
     let warning = |(at, step): (usize, &Step)| {
         let why = super::way::why_not_in_place(step, &steps[..at])?;
         let message = format!(
@@ -135,6 +137,7 @@ fn check_statements(
     for (at, step) in steps.iter().enumerate() {
         let is_untouched = |table: &str| !steps[..at].iter().any(|earlier| earlier.changes(table));
         let refusal = check_dangling(conn, step, is_untouched)?;
+        let refusal = refusal.or_else(|| check_is_other(conn, &step.statement));
         let not_in_place = step.not_in_place.clone().filter(|_| options.sql.in_place);
         if let Some(refusal) = refusal.or(not_in_place) {
             return Err(refused(migration, &step.statement, refusal));

@@ -14,7 +14,7 @@ pub(crate) use self::estimate::estimate;
 use super::analyse::counts::Counts;
 use super::analyse::rehearse::{Step, place, statements};
 use super::analyse::schema_edits::SchemaEdits;
-use super::analyse::settings;
+use super::analyse::{attached, settings};
 use super::history;
 use super::ledger::Ledger;
 use super::replicated;
@@ -109,6 +109,9 @@ fn transact(
     // After an interruption, neither of these has happened.
     capture::take_events();
     settings::restore(runner.job.conn(), &running.statement)?;
+    if steps.iter().any(Step::attaches) {
+        attached::detach_all(runner.job.conn())?;
+    }
     match done {
         Err(_) if is_late => return Ok(Locked::TooLong),
         Err(error) => return Err(statement::failure_of_all(migration, running, error)),
@@ -130,7 +133,7 @@ pub(crate) fn apply<'s>(
 ) -> Result<Vec<u64>> {
     let (mut counts, mut edits) = (Counts::new(steps), SchemaEdits::default());
     let keeps_undo = can_roll_back_after(ledger, steps);
-    if steps.iter().any(|step| step.ddl().is_some()) {
+    if steps.iter().any(|step| step.as_run().ddl().is_some()) {
         ledger.write_logs.iter().try_for_each(|write_log| write_log.drop_triggers(conn))?;
     }
     let mut written = Vec::new();

@@ -67,6 +67,8 @@ pub(super) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> 
     };
     let why = match (&step.statement.action, step.ddl()) {
         _ if step.statement.temporary != Temporary::No => "uses a temporary object",
+        (Action::Attach(_) | Action::Detach(_), _) => "uses another database file",
+        (Action::RolledBack(_), _) => "is rolled back by the file",
         _ if step.not_in_place.is_some() || step.prefers_one_transaction => {
             "needs the file to be one transaction"
         }
@@ -209,6 +211,9 @@ pub(crate) fn choose(
     if let Some(step) = steps.iter().find(|step| step.is_locked_only()) {
         return locks(step, "it writes sqlite_schema".to_owned());
     }
+    if let Some(step) = steps.iter().find(|step| step.attaches()) {
+        return locks(step, "it attaches another database file".to_owned());
+    }
     let survey = match Survey::new((conn, schema), ledger, steps, options, earlier) {
         Err(RunError::Db(error @ DbError::Sql { .. }))
             if !error.is_of_file()
@@ -242,7 +247,7 @@ pub(crate) fn choose(
 
 /// Whether release 30d5802 ran all of these statements under the lock.
 fn has_run_locked(steps: &[Step]) -> bool {
-    steps.iter().all(|step| step.batched().is_none())
+    steps.iter().all(|step| step.batched().is_none() && step.trial.is_none() && !step.attaches())
 }
 
 /// Runs `steps` so that they take effect at one moment, in the way of `choice`.
@@ -329,8 +334,11 @@ fn run_locked(
     } else {
         String::new()
     };
-    let problem = format!(
-        "{reason}; nothing has changed: {allow}run the file while the application writes nothing, or pass --in-place"
-    );
+    let idle = "run the file while the application writes nothing";
+    let problem = if steps.iter().any(|step| step.not_in_place.is_some()) {
+        format!("{reason}; nothing has changed: {allow}{}{idle}", if can_run { "or " } else { "" })
+    } else {
+        format!("{reason}; nothing has changed: {allow}{idle}, or pass --in-place")
+    };
     Err(RunError::Blocked { at: place(runner.job.migration, &step.statement), problem })
 }

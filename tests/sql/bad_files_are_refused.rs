@@ -28,7 +28,8 @@ fn a_bad_second_statement_keeps_the_first_from_running() {
         ("DROP TABLE t", "never cascades"),
         ("DELETE FROM _dotfill_changes", "dotfill's own"),
         ("CREATE TEMP TABLE x (a)", "cannot run in place"),
-        ("ATTACH 'b.db' AS b", "cannot run online"),
+        ("ATTACH 'b.db' AS b", "allow_attach"),
+        ("VACUUM INTO 'b.db'", "cannot run online"),
         ("CREATE TABLE t (a)", "already exists"),
     ] {
         let mut scene = Scene::new(

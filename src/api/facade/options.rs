@@ -138,6 +138,12 @@ impl Options {
         self
     }
 
+    /// Lets a SQL file `ATTACH` and read any database that this process can read.
+    pub fn allow_attach(mut self, allow_attach: bool) -> Self {
+        self.run.sql.allow_attach = allow_attach;
+        self
+    }
+
     /// Returns [`Error::Held`](crate::Error::Held) instead of waiting for another process that runs the migration.
     pub fn no_wait(mut self, no_wait: bool) -> Self {
         self.run.no_wait = no_wait;

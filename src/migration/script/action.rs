@@ -1,7 +1,9 @@
 //! What a statement of a SQL file does, told from its first words; and which statements are refused.
 
+use super::attach::{self, Attachment};
 use super::pragma::Pragmas;
 use super::tokens::{Span, Tokens};
+use super::transactions::{Control, RolledBack};
 
 /// What a statement does.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,6 +18,11 @@ pub(crate) enum Action {
     Afterwards(Upkeep),
     /// `SELECT`, or an `ANALYZE` whose tables a later statement uses. These leave nothing to roll back.
     Other,
+    /// Any of the above, which a later `ROLLBACK` of the file undoes.
+    RolledBack(Box<RolledBack>),
+    Attach(Attachment),
+    /// With the name of the database, in lower case.
+    Detach(String),
 }
 
 /// A statement that changes neither the schema nor a row.
@@ -99,6 +106,7 @@ pub(super) enum Meaning {
     Does(Action),
     /// It only changes how later statements run.
     Setting,
+    Controls(Control),
     /// The problem and its remedy.
     Refused(String),
 }
@@ -130,20 +138,23 @@ pub(super) fn read(tokens: &Tokens<'_>, span: Span, pragmas: &mut Pragmas) -> Me
         }
         "alter" => Meaning::Does(Action::Schema(alter(tokens, at + 2))),
         "begin" | "commit" | "end" if span.len() <= 4 && !has_verb(tokens, span.clone()) => {
-            pragmas.set_in_transaction(verb == "begin");
-            Meaning::Setting
+            Meaning::Controls(if verb == "begin" { Control::Begin } else { Control::Commit })
         }
-        "savepoint" | "release" if span.len() <= 3 => Meaning::Setting,
+        "savepoint" | "release" if span.len() <= 3 => {
+            let name = tokens.name(span.end - 1).to_ascii_lowercase();
+            let control = if verb == "release" { Control::Release } else { Control::Savepoint };
+            Meaning::Controls(control(name))
+        }
+        "rollback" if let Some(control) = Control::rollback(tokens, &span) => {
+            Meaning::Controls(control)
+        }
         "pragma" => pragmas.read(tokens, at + 1..span.end),
-        "rollback" => Meaning::Refused(
-            "ROLLBACK cannot undo batches that are committed; remove it, and preview the file \
-             with `dotfill plan`"
+        "attach" => attach::attach(tokens, &span),
+        "detach" => attach::detach(tokens, &span),
+        "vacuum" => Meaning::Refused(
+            "VACUUM INTO cannot run online, because it uses another database file; remove it, and run it separately if you need it"
                 .to_owned(),
         ),
-        "attach" | "detach" | "vacuum" => Meaning::Refused(format!(
-            "{} cannot run online, because it uses another database file; remove it, and run it separately if you need it",
-            if verb == "vacuum" { "VACUUM INTO".to_owned() } else { verb.to_ascii_uppercase() }
-        )),
         "." => {
             Meaning::Refused("commands of the sqlite3 shell are not SQL; remove the line".into())
         }

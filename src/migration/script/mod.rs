@@ -3,6 +3,7 @@
 //! Looks at no database. Whether a statement compiles is judged by `SQLite`, before the first write.
 
 mod action;
+mod attach;
 pub(crate) mod clauses;
 mod pragma;
 pub(super) mod saved;
@@ -10,15 +11,19 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 pub(crate) mod tokens;
+mod transactions;
 
 use std::path::Path;
 
 use self::action::Meaning;
 pub(crate) use self::action::{Action, Ddl, Upkeep};
+pub(crate) use self::attach::Attachment;
 use self::pragma::{Pragmas, Settings};
 use self::temporary::Temporaries;
 pub(crate) use self::temporary::Temporary;
 use self::tokens::{Span, Tokens};
+pub(crate) use self::transactions::RolledBack;
+use self::transactions::{Control, Transactions};
 use super::tools::down;
 use super::{Budget, FILE_BYTES_MAX, Migration, MigrationError, MigrationId, place};
 
@@ -61,6 +66,10 @@ impl Statement {
         };
         line.replace(char::is_control, " ")
     }
+
+    pub fn rolled_back(&self) -> Option<&RolledBack> {
+        if let Action::RolledBack(marked) = &self.action { Some(marked) } else { None }
+    }
 }
 
 /// Whether a migration is SQL and not TOML.
@@ -97,36 +106,8 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         let problem = format!("{}; correct the statement", error.problem);
         refused(Some(line_of(&up, error.offset)), problem)
     })?;
-    let (mut statements, mut pragmas) = (Vec::new(), Pragmas::default());
-    let (mut line, mut counted, mut temporaries) = (1, 0, Temporaries::default());
-    let is_statistics =
-        |at: &usize| tokens.name(*at).to_ascii_lowercase().starts_with("sqlite_stat");
-    let statistics = tokens.all().rev().find(is_statistics);
-    for span in split(&tokens) {
-        let start = tokens.bytes(&span).start;
-        line += up[counted..start].matches('\n').count();
-        counted = start;
-        let meaning = match action::read(&tokens, span.clone(), &mut pragmas) {
-            Meaning::Does(Action::Afterwards(Upkeep::Analyze)) if statistics >= Some(span.end) => {
-                Meaning::Does(Action::Other)
-            }
-            meaning => meaning,
-        };
-        match meaning {
-            Meaning::Refused(problem) => return Err(refused(Some(line), problem)),
-            Meaning::Setting => {}
-            Meaning::Does(action) => statements.push(Statement {
-                text: tokens.text(span.clone()).to_owned(),
-                line,
-                temporary: temporaries.follow(&tokens, span.clone(), &action),
-                action,
-                settings: pragmas.settings.clone(),
-                foreign_keys: pragmas.foreign_keys,
-                legacy_alter_table: pragmas.legacy_alter_table,
-                digest: digest(&tokens, span),
-            }),
-        }
-    }
+    let statements = read_statements(&up, &tokens);
+    let statements = statements.map_err(|(line, problem)| refused(Some(line), problem))?;
     if statements.len() > STATEMENTS_MAX {
         let problem = format!("a file has at most {STATEMENTS_MAX} statements; split it up");
         return Err(refused(None, problem));
@@ -144,6 +125,53 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         said: Vec::new(),
         script: Some(Script { statements }),
     })
+}
+
+/// The statements of `sql` that do something; or a line and its problem.
+fn read_statements(sql: &str, tokens: &Tokens<'_>) -> Result<Vec<Statement>, (usize, String)> {
+    let (mut statements, mut pragmas) = (Vec::new(), Pragmas::default());
+    let (mut line, mut counted, mut temporaries) = (1, 0, Temporaries::default());
+    let is_statistics =
+        |at: &usize| tokens.name(*at).to_ascii_lowercase().starts_with("sqlite_stat");
+    let statistics = tokens.all().rev().find(is_statistics);
+    let spans = split(tokens);
+    // Without a rollback, it makes no difference whether transactions are properly nested.
+    let rolls_back = spans.iter().any(|span| tokens.is(span.start, "rollback"));
+    let mut transactions = Transactions::default();
+    for span in spans {
+        let start = tokens.bytes(&span).start;
+        line += sql[counted..start].matches('\n').count();
+        counted = start;
+        let meaning = match action::read(tokens, span.clone(), &mut pragmas) {
+            Meaning::Does(Action::Afterwards(Upkeep::Analyze)) if statistics >= Some(span.end) => {
+                Meaning::Does(Action::Other)
+            }
+            meaning => meaning,
+        };
+        match meaning {
+            Meaning::Refused(problem) => return Err((line, problem)),
+            Meaning::Controls(control) if rolls_back => {
+                let followed =
+                    transactions.follow((control, line), &mut statements, &mut temporaries);
+                followed.map_err(|problem| (line, problem))?;
+                pragmas.set_in_transaction(transactions.is_open());
+            }
+            Meaning::Controls(Control::Begin) => pragmas.set_in_transaction(true),
+            Meaning::Controls(Control::Commit) => pragmas.set_in_transaction(false),
+            Meaning::Controls(_) | Meaning::Setting => {}
+            Meaning::Does(action) => statements.push(Statement {
+                text: tokens.text(span.clone()).to_owned(),
+                line,
+                temporary: temporaries.follow(tokens, span.clone(), &action),
+                action,
+                settings: pragmas.settings.clone(),
+                foreign_keys: pragmas.foreign_keys,
+                legacy_alter_table: pragmas.legacy_alter_table,
+                digest: digest(tokens, span),
+            }),
+        }
+    }
+    transactions.finish(&statements).map(|()| statements)
 }
 
 /// The file's name, or its folder's for `up.sql` and `migration.sql`: in lower case, other characters as `-`.

@@ -60,7 +60,7 @@ impl Default for Pragmas {
 }
 
 impl Pragmas {
-    /// Follows `BEGIN` or `COMMIT`.
+    /// Follows the beginning or the end of a transaction.
     pub fn set_in_transaction(&mut self, in_transaction: bool) {
         self.in_transaction = in_transaction;
         self.settings.defers_foreign_keys &= in_transaction;

@@ -15,7 +15,7 @@ pub(crate) enum Temporary {
 }
 
 /// The temporary objects that exist: the name of each and that of its table, in lower case.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Temporaries(Vec<(String, String)>);
 
 impl Temporaries {

@@ -1,6 +1,7 @@
 //! What a statement that writes rows reads and writes, and whether it can be evaluated range by range. Works on an
 //! empty copy of the schema, and compiles statements without running them.
 
+pub(crate) mod attached;
 pub(crate) mod calls;
 pub(crate) mod constants;
 pub(crate) mod counts;
@@ -13,6 +14,7 @@ mod quotes;
 pub(crate) mod rebuild;
 pub(crate) mod references;
 pub(crate) mod rehearse;
+pub(crate) mod rolled_back;
 pub(crate) mod schema_edits;
 pub(crate) mod settings;
 mod step;

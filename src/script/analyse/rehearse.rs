@@ -4,10 +4,12 @@
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
+use super::attached::{self, Attached};
 use super::calls;
 use super::constants::with_one_instant;
 use super::counts;
 use super::explain::{explained, faulty_line};
+use super::rolled_back::{self, Trial};
 use super::schema_edits::SchemaEdits;
 pub(crate) use super::step::{How, Step};
 use super::{Refusal, analyse, quotes, reads, references, settings};
@@ -21,7 +23,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Statement, Temporary, Upkeep};
+use crate::migration::script::{Action, RolledBack, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
@@ -121,23 +123,38 @@ pub(crate) fn rehearse(
         }
     };
     let (mut cascades, missing) = (Vec::new(), super::explain::missing_tables(scratch)?);
-    let mut has_temporary = false;
+    let (mut has_temporary, mut attached) = (false, Attached::default());
     for position in first..all.len() {
         let statement = prepared(scratch, (all, position), ledger, options)?;
         if !statement.settings.writable_schema {
             edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
         }
         cascades.push(references::cascading_children(scratch, &statement)?);
-        let step =
-            rehearse_one(scratch, functions, position, &statement, has_begun && position == first);
-        let mut step =
+        let mut rehearse = |scratch: &mut Connection, statement: &Statement| {
+            let step = attached.follow(scratch, statement, options).and_then(|reads_attached| {
+                let step =
+                    Step::new(position, statement.clone(), statement.text.clone(), How::default());
+                let has_begun = has_begun && position == first;
+                rehearse_one(scratch, functions, Step { reads_attached, ..step }, has_begun)
+            });
             step.and_then(|step| check_has_modules(step, &missing)).map_err(|refusal| {
-                let line = faulty_line(scratch, functions, &statement, &refusal);
+                let line = faulty_line(scratch, functions, statement, &refusal);
                 let statement =
                     Statement { line: line.unwrap_or(statement.line), ..statement.clone() };
                 refused(migration, &statement, explained(scratch, functions, refusal))
-            })?;
-        step.not_in_place = step.not_in_place.take().or_else(|| why_not_in_place(&step, all));
+            })
+        };
+        let mut step = match statement.rolled_back() {
+            Some(marked) => rehearse_rolled_back(
+                scratch,
+                (migration, &statement, marked),
+                (ledger, options),
+                &mut rehearse,
+            )?,
+            None => rehearse(scratch, &statement)?,
+        };
+        step.not_in_place =
+            step.not_in_place.take().or_else(|| why_not_in_place(step.as_run(), all));
         has_temporary |= statement.temporary == Temporary::Target;
         if has_temporary {
             step.hides = super::hidden::hidden_names(scratch)?;
@@ -150,6 +167,7 @@ pub(crate) fn rehearse(
     steps.last().map_or(Ok(()), |last| settings::restore(scratch, &last.statement))?;
     edits.finish(scratch).map_err(|error| unreadable(&steps, error))?;
     settings::drop_temporary_objects(scratch)?;
+    attached::detach_all(scratch)?;
     references::mark_dangling(scratch, &mut steps)?;
     for (step, children) in steps.iter_mut().zip(cascades) {
         references::warn_of_cascade(scratch, step, &children)?;
@@ -181,15 +199,38 @@ pub(crate) fn prepared(
     Ok(statement)
 }
 
+/// Has `rehearse` judge a statement that the file rolls back, inside the same savepoints as in a run.
+fn rehearse_rolled_back(
+    scratch: &mut Connection,
+    (migration, statement, marked): (&Migration, &Statement, &RolledBack),
+    (ledger, options): (&Ledger, &RunOptions),
+    rehearse: &mut dyn FnMut(&mut Connection, &Statement) -> Result<Step>,
+) -> Result<Step> {
+    let (action, temporary) = (marked.action.clone(), marked.temporary);
+    let inner = [Statement { action, temporary, ..statement.clone() }];
+    let inner = prepared(scratch, (&inner, 0), ledger, options)?;
+    rolled_back::open(scratch, marked)?;
+    let owner = rolled_back::owner(scratch, &inner.action)?;
+    let step = rehearse(scratch, &inner)?;
+    if step.calls_functions || step.is_locked_only() {
+        let what = if step.calls_functions { "call your functions" } else { "write sqlite_schema" };
+        let problem = format!("a statement that the file rolls back cannot {what}; remove it");
+        return Err(refused(migration, statement, Refusal(problem)));
+    }
+    let outer = Step::new(step.position, statement.clone(), step.sql.clone(), How::default());
+    let trial = Some(Box::new(Trial::new(scratch, step, owner)?));
+    rolled_back::close(scratch, marked)?;
+    Ok(Step { trial, is_effective: false, ..outer })
+}
+
 fn rehearse_one(
     scratch: &mut Connection,
     functions: &Functions,
-    position: usize,
-    statement: &Statement,
+    mut step: Step,
     has_begun: bool,
 ) -> Result<Step, Refusal> {
+    let statement = &step.statement.clone();
     check_names(statement)?;
-    let mut step = Step::new(position, statement.clone(), statement.text.clone(), How::default());
     let is_temporary = statement.temporary == Temporary::Target;
     let version = if is_temporary { "temp.schema_version" } else { "schema_version" };
     let before: i64 = scratch.setting(version)?;
@@ -204,6 +245,7 @@ fn rehearse_one(
         // It creates the tables of statistics.
         Action::Other if step.begins_with("analyze") => run_to_end(scratch, &step.sql)?,
         Action::Header(_) | Action::Other => drop(scratch.prepare(&step.sql)?),
+        Action::RolledBack(_) | Action::Attach(_) | Action::Detach(_) => {}
         Action::Schema(_) => rehearse_definition(scratch, statement)?,
         Action::Rows => {
             let written = quoted_text::with_strict_names(scratch, &step.sql);
@@ -240,6 +282,8 @@ fn why_not_in_place(step: &Step, all: &[Statement]) -> Option<Refusal> {
     let counter = counts::first_call(&step.sql).filter(|_| statement.action == Action::Rows);
     let problem = if statement.temporary != Temporary::No {
         "a temporary table, view or trigger would not survive a restart".to_owned()
+    } else if step.attaches() {
+        "an attached database is only read under the write lock".to_owned()
     } else if step.is_locked_only() {
         "edits of sqlite_schema must take effect together".to_owned()
     } else if let Some(name) = counter {
@@ -299,7 +343,7 @@ fn rehearse_rows(
             without_calls(scratch, &table)?
         });
     }
-    if !is_temporary {
+    if !is_temporary && !step.reads_attached {
         match analyse(scratch, functions, &step.sql) {
             Ok(Some(batched)) => {
                 step.how = How::Batched { batched: Box::new(batched), create };

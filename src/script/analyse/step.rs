@@ -6,6 +6,7 @@ use super::query::Rows;
 use super::rebuild::{Part, REBUILD};
 use super::references::Dangling;
 use super::rehearse::{cut, split_creation};
+use super::rolled_back::Trial;
 use super::{Batched, Reads, Refusal};
 use crate::db::effects::Effects;
 use crate::db::quote::ident;
@@ -17,6 +18,7 @@ use crate::migration::script::{Action, Ddl, Statement, Temporary, Upkeep};
 
 /// One statement, as it will run.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct Step {
     /// Its position in the file, from 0.
     pub position: usize,
@@ -33,6 +35,10 @@ pub(crate) struct Step {
     pub prefers_one_transaction: bool,
     /// Whether it calls the user's functions.
     pub calls_functions: bool,
+    /// Whether it reads an attached database. [`Self::reads`] has only the names of those tables.
+    pub reads_attached: bool,
+    /// If the file rolls it back, what it does until then.
+    pub trial: Option<Box<Trial>>,
     /// The foreign keys that still refer to the table that it drops when the file ends.
     pub dangling: Vec<Dangling>,
     /// The names that both a temporary and an ordinary object have after it.
@@ -71,6 +77,8 @@ impl Step {
             not_in_place: None,
             prefers_one_transaction: false,
             calls_functions: false,
+            reads_attached: false,
+            trial: None,
             dangling: Vec::new(),
             hides: Vec::new(),
             rebuild: None,
@@ -80,6 +88,15 @@ impl Step {
 
     pub fn batched(&self) -> Option<&Batched> {
         if let How::Batched { batched, .. } = &self.how { Some(batched) } else { None }
+    }
+
+    /// The step that runs for it: itself, unless the file rolls it back.
+    pub fn as_run(&self) -> &Self {
+        self.trial.as_ref().map_or(self, |trial| &trial.step)
+    }
+
+    pub fn attaches(&self) -> bool {
+        matches!(self.statement.action, Action::Attach(_))
     }
 
     /// Its change of the database's schema; `None` for a temporary object, and for `CREATE TABLE .. AS`.

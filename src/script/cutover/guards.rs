@@ -1,6 +1,8 @@
 //! Statements that check the database instead of converting it, and others that a private database would misread.
 
-use super::lineage::{Operation, Role};
+use std::collections::BTreeSet;
+
+use super::lineage::{Kind, Operation, Role};
 use super::plan::{Obstacle, Plan};
 use super::run::Cutover;
 use crate::db::quote::ident;
@@ -31,13 +33,33 @@ impl Plan {
         }
     }
 
+    /// The first of the steps that the file rolls back which the switch cannot run: it has only the rows of tables that are
+    /// not copied, and time only for small ones.
+    pub(super) fn trial_without_rows(
+        &self,
+        trials: &[(usize, Option<BTreeSet<usize>>)],
+    ) -> Option<Obstacle> {
+        let is_at_hand = |at: &usize| {
+            !matches!(self.objects[*at].kind, Kind::Foreign | Kind::Search(_))
+                && !self.computed.contains(at)
+                && self.is_small(*at)
+        };
+        let (step, _) = trials
+            .iter()
+            .find(|(_, used)| used.as_ref().is_none_or(|all| !all.iter().all(is_at_hand)))?;
+        Some((
+            *step,
+            "the file rolls it back, and only the real rows show whether it fails".to_owned(),
+        ))
+    }
+
     /// The first step that would have another meaning in the switch.
     pub(super) fn misread_step(&self, steps: &[Step]) -> Option<Obstacle> {
         steps.iter().enumerate().find_map(|(at, step)| {
             let hides = step.hides.first().map(|name| {
                 format!("a temporary object has the same name as the ordinary {}", ident(name))
             });
-            let check = pragma_tables(step).find(|name| CHECKS.contains(&name.as_str()));
+            let check = pragma_tables(step.as_run()).find(|name| CHECKS.contains(&name.as_str()));
             let checks = check.filter(|_| !self.is_trivial()).map(|name| {
                 format!(
                     "it reads {name}, which needs all rows as the earlier statements leave them"

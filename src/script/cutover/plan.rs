@@ -126,8 +126,17 @@ impl Plan {
             Ok(Definition { kind, name, table, sql })
         })?;
         let empty = copy_schema(schema, input.equipment)?;
-        let Trace { sources, objects, operations, volatile, shared, unread, numberings, scratch } =
-            lineage::trace((input.live, empty), input.steps, input.functions, sizes, keeps_ids)?;
+        let Trace {
+            sources,
+            objects,
+            operations,
+            volatile,
+            shared,
+            unread,
+            numberings,
+            trials,
+            scratch,
+        } = lineage::trace((input.live, empty), input.steps, input.functions, sizes, keeps_ids)?;
         let is_source =
             |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
         let views = definitions.iter().filter(|one| one.kind == "view");
@@ -165,6 +174,7 @@ impl Plan {
         plan.references = Reference::all(&plan, input.live, input.steps);
         plan.obstacle = plan
             .misread_step(input.steps)
+            .or_else(|| plan.trial_without_rows(&trials))
             .or(plan.obstacle.take())
             .or_else(|| plan.find_obstacle());
         Ok(plan)

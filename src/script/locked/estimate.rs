@@ -5,10 +5,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use rusqlite::Connection;
+use rusqlite::{Connection, OpenFlags};
 
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, Sql, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Upkeep};
 use crate::script::analyse::rehearse::{Step, cut};
@@ -49,6 +49,9 @@ struct Sizes<'c> {
     known: HashMap<String, Size>,
     /// The content table of each full-text table that the file has created.
     contents: HashMap<String, String>,
+    attached: Vec<Connection>,
+    /// `known` at each savepoint that the file will roll back to.
+    saved: Vec<HashMap<String, Size>>,
 }
 
 /// How long `steps` take in one transaction, without those that run afterwards.
@@ -59,7 +62,13 @@ pub(crate) fn estimate(conn: &Connection, steps: &[Step]) -> Result<Duration, Db
 
 /// How long each of `steps` holds the lock. `conn` has the tables as the first one finds them.
 pub(crate) fn each(conn: &Connection, steps: &[Step]) -> Result<Vec<Duration>, DbError> {
-    let mut sizes = Sizes { conn, known: HashMap::new(), contents: HashMap::new() };
+    let mut sizes = Sizes {
+        conn,
+        known: HashMap::new(),
+        contents: HashMap::new(),
+        attached: Vec::new(),
+        saved: Vec::new(),
+    };
     steps.iter().map(|step| Ok(duration(STATEMENT + sizes.seconds(step)?))).collect()
 }
 
@@ -79,7 +88,23 @@ impl Sizes<'_> {
             Action::Afterwards(Upkeep::Vacuum) => Ok(vacuum(self.conn)?.as_secs_f64()),
             Action::Afterwards(Upkeep::Analyze) => Ok(all_bytes()? * BYTE_READ),
             Action::Afterwards(Upkeep::Reindex) => Ok(all_bytes()? * BYTE_WRITTEN),
-            Action::Afterwards(_) | Action::Header(_) => Ok(0.0),
+            Action::Afterwards(_) | Action::Header(_) | Action::Detach(_) => Ok(0.0),
+            Action::Attach(attachment) => {
+                let other =
+                    Connection::open_with_flags(&attachment.path, OpenFlags::SQLITE_OPEN_READ_ONLY);
+                self.attached.push(other.doing("attach a database")?);
+                Ok(0.0)
+            }
+            Action::RolledBack(marked) => {
+                self.saved.extend(std::iter::repeat_n(&self.known, marked.opens).cloned());
+                let seconds =
+                    step.trial.as_ref().map_or(Ok(0.0), |trial| self.seconds(&trial.step));
+                let outermost = self.saved.len().saturating_sub(marked.closes);
+                if let Some(known) = self.saved.drain(outermost..).next() {
+                    self.known = known;
+                }
+                seconds
+            }
             Action::Schema(ddl) => self.change_schema(step, ddl),
             Action::Rows | Action::Other => self.write_rows(step),
         }
@@ -129,7 +154,11 @@ impl Sizes<'_> {
     fn write_rows(&mut self, step: &Step) -> Result<f64, DbError> {
         let (mut seconds, mut source) = (0.0, Size::default());
         for table in step.reads().keys() {
-            let size = *self.of(table)?;
+            let mut size = *self.of(table)?;
+            for other in self.attached.iter().filter(|_| step.reads_attached) {
+                size =
+                    Some(measure(other, table)?).filter(|it| it.rows > size.rows).unwrap_or(size);
+            }
             seconds += size.read();
             source = if size.rows > source.rows { size } else { source };
         }

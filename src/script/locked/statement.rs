@@ -14,7 +14,7 @@ use crate::script::analyse::references::check_dangling;
 use crate::script::analyse::rehearse::{
     Step, cut, place, run_to_end, split_creation, with_foreign_key_hint,
 };
-use crate::script::analyse::{Refusal, queries, settings, strict};
+use crate::script::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::conflicts::write_log::label;
 use crate::script::ledger::Ledger;
@@ -82,7 +82,13 @@ pub(crate) fn run_whole(
         |sql: &str| settings::with(conn, &step.statement, || run_to_end(conn, sql).doing(what));
     match &step.statement.action {
         Action::Rows => return write_rows(conn, ledger, step, (counts, keeps_undo)),
-        Action::Afterwards(_) => {}
+        Action::Afterwards(_) | Action::Detach(_) => {}
+        Action::Attach(attachment) => attached::attach(conn, attachment)?,
+        Action::RolledBack(marked) => {
+            step.trial
+                .iter()
+                .try_for_each(|trial| rolled_back::run(conn, (marked, trial), counts))?;
+        }
         Action::Other if queries::is_only_output(step) => {}
         Action::Header(field) => {
             let old = format!("PRAGMA {field} = {}", conn.setting::<i64>(field)?);

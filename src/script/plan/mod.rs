@@ -18,7 +18,7 @@ pub(super) use self::wasteful::warning_if_wasteful;
 use super::analyse::counts;
 use super::analyse::rehearse::{How, Step, copy_schema, cut};
 use super::analyse::schema_edits::SchemaEdits;
-use super::analyse::settings;
+use super::analyse::{attached, settings};
 use super::check::judge;
 use super::ledger::Ledger;
 use super::locked::deadline::{is_cancelled, until_cancelled};
@@ -184,13 +184,18 @@ fn plan_file(
         plan.bytes_written_beside_writers += planned.bytes_written_beside_writers;
     }
     settings::drop_temporary_objects(&sample.conn)?;
+    attached::detach_all(&sample.conn)?;
     Ok(ScriptPlan { point_of_no_return: ledger.dropped_at, ..plan })
 }
 
 /// For each of `steps` that goes through rows which no sample has, the seconds for which it holds the lock.
 fn estimated_locks(conn: &Connection, steps: &[Step]) -> Result<Vec<Option<f64>>, DbError> {
-    let is_estimated =
-        |step: &Step| step.upkeep().is_some() || estimate::is_search_command(&step.sql);
+    let is_estimated = |step: &Step| {
+        step.upkeep().is_some()
+            || step.trial.is_some()
+            || step.reads_attached
+            || estimate::is_search_command(&step.sql)
+    };
     if !steps.iter().any(is_estimated) {
         return Ok(vec![None; steps.len()]);
     }

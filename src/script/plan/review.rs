@@ -15,7 +15,7 @@ use crate::derived::plan::Warning;
 use crate::migration::script::{Action, Ddl, Upkeep};
 use crate::script::analyse::rehearse::{How, Step, run_to_end, split_creation};
 use crate::script::analyse::schema_edits::SchemaEdits;
-use crate::script::analyse::settings;
+use crate::script::analyse::{attached, settings};
 use crate::script::connection::enforce_foreign_keys;
 use crate::script::warning::Concern;
 
@@ -103,6 +103,11 @@ fn replay<'s>(
     for step in steps {
         edits.before(schema, step)?;
         found.extend(blocks_writers(step));
+        match &step.statement.action {
+            Action::Attach(attachment) => attached::attach(schema, attachment)?,
+            Action::RolledBack(_) => continue,
+            _ => {}
+        }
         let sql = match (&step.how, &step.statement.action) {
             (How::Batched { create, .. }, _) => create.clone(),
             (_, Action::Schema(_)) => Some(step.sql.clone()),
@@ -128,6 +133,7 @@ fn replay<'s>(
     }
     edits.finish(schema)?;
     settings::drop_temporary_objects(schema)?;
+    attached::detach_all(schema)?;
     enforce_foreign_keys(schema, false).map(|()| found)
 }
 

@@ -17,8 +17,8 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Temporary};
 use crate::script::analyse::query::Rows;
-use crate::script::analyse::rehearse::{Step, cut, run_to_end};
-use crate::script::analyse::{Batched, Verb, queries};
+use crate::script::analyse::rehearse::{Step, cut, run_to_end, split_creation};
+use crate::script::analyse::{Batched, Verb, attached, queries};
 use crate::script::conflicts::left::shown;
 use crate::script::in_place::feed::Feed;
 use crate::script::in_place::proposal::{Proposal, Proposals};
@@ -41,8 +41,18 @@ pub(super) fn try_plain(
     options: &RunOptions,
     planned: &mut StatementPlan,
 ) -> Result<(), DbError> {
-    if queries::is_only_output(step) {
-        return Ok(());
+    match &step.statement.action {
+        Action::Attach(attachment) => return attached::attach(&sample.conn, attachment),
+        Action::Detach(_) | Action::RolledBack(_) => return Ok(()),
+        _ if queries::is_only_output(step) => return Ok(()),
+        // An attached database has no sample, and may not fit into memory.
+        _ if step.reads_attached && !sample.is_whole => {
+            sample.is_faithful = false;
+            let creation = step.begins_with("create").then(|| split_creation(&step.sql)).flatten();
+            let created = creation.map(|(_, create, _)| run_to_end(&sample.conn, &create));
+            return created.unwrap_or(Ok(())).doing("try a statement");
+        }
+        _ => {}
     }
     if step.calls_functions {
         // Only a statement that runs in batches is tried with the user's functions.

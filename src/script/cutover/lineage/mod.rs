@@ -137,6 +137,8 @@ pub(crate) struct Trace {
     /// Operations whose only such values are defaults that no statement reads.
     pub unread: BTreeSet<usize>,
     pub numberings: Vec<Numbering>,
+    /// The steps that the file rolls back, each with the objects that it uses if they are known.
+    pub trials: Vec<(usize, Option<BTreeSet<usize>>)>,
     /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.
     pub scratch: Connection,
 }
@@ -176,15 +178,33 @@ pub(crate) fn trace(
         correlated: 0,
         unresolved: 0,
     };
+    let mut trials = Vec::new();
     for at in 0..steps.len() {
         tracer.later = &steps[at + 1..];
+        if let Some(trial) = &steps[at].trial {
+            trials.push((
+                at,
+                trial.tables.as_ref().map(|names| tracer.objects_of(names)).transpose()?,
+            ));
+            continue;
+        }
         tracer.step(steps, at, functions)?;
     }
     tracer.link_deferred_keys(steps)?;
     let Tracer {
         sources, objects, operations, volatile, shared, unread, numberings, scratch, ..
     } = tracer;
-    Ok(Trace { sources, objects, operations, volatile, shared, unread, numberings, scratch })
+    Ok(Trace {
+        sources,
+        objects,
+        operations,
+        volatile,
+        shared,
+        unread,
+        numberings,
+        trials,
+        scratch,
+    })
 }
 
 struct Tracer<'a> {

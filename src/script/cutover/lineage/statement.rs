@@ -149,14 +149,20 @@ impl Tracer<'_> {
         })
     }
 
+    /// The objects of those `names` that are tables.
+    pub(super) fn objects_of(
+        &mut self,
+        names: &BTreeSet<String>,
+    ) -> Result<BTreeSet<usize>, DbError> {
+        names.iter().filter_map(|name| self.object(name).transpose()).collect()
+    }
+
     /// Traces a statement that writes rows, and adds its operation.
     fn rows(&mut self, step: usize, begin: &dyn Fn() -> Current) -> Result<(), DbError> {
         self.statement = begin();
         let accesses = self.accesses()?;
-        let mut objects_of = |names: &BTreeSet<String>| -> Result<BTreeSet<usize>, DbError> {
-            names.iter().filter_map(|name| self.object(name).transpose()).collect()
-        };
-        let (reads, writes) = (objects_of(&accesses.reads)?, objects_of(&accesses.writes)?);
+        let (reads, writes) =
+            (self.objects_of(&accesses.reads)?, self.objects_of(&accesses.writes)?);
         let opaque = loop {
             let before = self.objects.clone();
             self.statement = Current { will_write: writes.clone(), ..begin() };

@@ -1,0 +1,134 @@
+//! The other database files that a file attaches. They are opened read-only, and only the locked way reads them.
+//!
+//! `SQLite` cannot detach a database that the open transaction has read. So each stays attached until the file ends,
+//! in the rehearsal as in the run, and the rehearsal refuses to read one after its `DETACH`.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rusqlite::Connection;
+
+use super::Refusal;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::options::RunOptions;
+use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Action, Attachment, Statement};
+
+pub(crate) fn attach(conn: &Connection, attachment: &Attachment) -> Result<(), DbError> {
+    let uri = db::file_uri(&attachment.path, "mode=ro");
+    conn.execute("ATTACH ?1 AS ?2", (uri, &attachment.schema)).doing("attach a database").map(drop)
+}
+
+/// Detaches what a file has attached, outside of a transaction.
+pub(crate) fn detach_all(conn: &Connection) -> Result<(), DbError> {
+    let what = "detach a database";
+    let sql = "SELECT name FROM pragma_database_list WHERE seq > 1 AND name NOT GLOB '_dotfill*'";
+    let names: Vec<String> = conn.all(what, sql, [], |row| row.get(0))?;
+    names.iter().try_for_each(|name| conn.execute("DETACH ?1", [name]).map(drop)).doing(what)
+}
+
+/// Refuses to attach the database of `conn`: it would not show what the file's transaction has written.
+pub(crate) fn check_is_other(conn: &Connection, statement: &Statement) -> Option<Refusal> {
+    let Action::Attach(attachment) = &statement.action else { return None };
+    let identity = |path: &Path| std::fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
+    (identity(&attachment.path)? == identity(Path::new(conn.path()?))?).then(|| {
+        Refusal("this is the database that is being migrated; call its tables main.NAME".to_owned())
+    })
+}
+
+/// The names that a rehearsal has attached, each with whether the file has detached it.
+#[derive(Default)]
+pub(super) struct Attached(Vec<(String, bool)>);
+
+impl Attached {
+    /// Follows `statement` on `scratch`, before it is rehearsed. Returns whether it reads an attached database.
+    pub fn follow(
+        &mut self,
+        scratch: &Connection,
+        statement: &Statement,
+        options: &RunOptions,
+    ) -> Result<bool, Refusal> {
+        match &statement.action {
+            Action::Attach(attachment) => self.add(scratch, attachment, options).map(|()| false),
+            Action::Detach(schema) => {
+                let found = self.0.iter_mut().find(|(name, is_gone)| name == schema && !is_gone);
+                let unknown = || format!("no such database: {}; correct the name", ident(schema));
+                found.ok_or_else(|| Refusal(unknown()))?.1 = true;
+                Ok(false)
+            }
+            _ if self.0.is_empty() => Ok(false),
+            // SQLite acts on some pragmas while it compiles them.
+            Action::Header(_) | Action::Afterwards(_) => {
+                let Ok(tokens) = Tokens::new(&statement.text) else { return Ok(false) };
+                let schema = tokens.name(1).to_ascii_lowercase();
+                let is_attached = self.0.iter().any(|(name, _)| *name == schema);
+                if is_attached { Err(read_only(&schema)) } else { Ok(false) }
+            }
+            _ => self.check_accesses(scratch, statement),
+        }
+    }
+
+    fn add(
+        &mut self,
+        scratch: &Connection,
+        attachment: &Attachment,
+        options: &RunOptions,
+    ) -> Result<(), Refusal> {
+        let (path, schema) = (attachment.path.display().to_string(), &attachment.schema);
+        let problem = if !options.sql.allow_attach {
+            "ATTACH reads another file, which this program has not allowed; set the option allow_attach".to_owned()
+        } else if schema.starts_with("_dotfill") || self.0.iter().any(|(name, _)| name == schema) {
+            format!("the name {} is in use until the file ends; choose another", ident(schema))
+        } else if !attachment.path.is_file() {
+            format!(
+                "there is no file {path:?}; correct the path, which is relative to the working directory"
+            )
+        } else {
+            attach(scratch, attachment)?;
+            self.0.push((schema.clone(), false));
+            return Ok(());
+        };
+        Err(Refusal(problem))
+    }
+
+    /// A compiled statement begins a transaction on each database that it uses, whether it names that or not.
+    fn check_accesses(&self, scratch: &Connection, statement: &Statement) -> Result<bool, Refusal> {
+        // The rehearsal reports what does not compile.
+        let Ok(mut program) = scratch.prepare(&format!("EXPLAIN {}", statement.text)) else {
+            return Ok(false);
+        };
+        let (mut instructions, mut reads) = (program.raw_query(), false);
+        while let Some(instruction) = instructions.next()? {
+            if instruction.get::<_, String>("opcode")? != "Transaction" {
+                continue;
+            }
+            // The main and the temporary database come first.
+            let at = instruction.get::<_, usize>("p1")?.checked_sub(2);
+            let Some((schema, is_detached)) = at.and_then(|at| self.0.get(at)) else { continue };
+            if instruction.get::<_, i64>("p2")? != 0 {
+                return Err(read_only(schema));
+            }
+            // `IF EXISTS` looks into every database.
+            if matches!(statement.action, Action::Schema(_)) {
+                continue;
+            }
+            if *is_detached {
+                return Err(Refusal(format!(
+                    "this reads database {}, which the file has detached; move the DETACH, or write the right database before the table's name",
+                    ident(schema)
+                )));
+            }
+            reads = true;
+        }
+        Ok(reads)
+    }
+}
+
+fn read_only(schema: &str) -> Refusal {
+    Refusal(format!(
+        "the attached database {} can only be read, because a write to it could not commit together with this database; \
+         move the statement into a file that runs on that database",
+        ident(schema)
+    ))
+}
