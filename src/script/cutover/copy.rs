@@ -43,6 +43,8 @@ pub(super) struct Piece {
     pub passed: u64,
     pub through: Option<Position>,
     pub skipped: Vec<Failure>,
+    /// See [`Progress::lost_id`].
+    pub lost_id: Option<i64>,
     /// The row after these, if it has failed.
     pub failure: Option<Failure>,
 }
@@ -88,6 +90,7 @@ impl Workshop<'_> {
                 slice => slice?,
             };
             let rows = shadow.read_range(&slice.conn, &shadow.in_slice(), &range)?;
+            piece.lost_id = piece.lost_id.max(self.lost_id(shadow.copy, &slice.conn)?);
             let written =
                 self.written_for(shadow.copy, slice.written, (range.rows, rows.len() as u64));
             piece.written.iter_mut().zip(written).for_each(|(sum, rows)| *sum += rows);
@@ -152,6 +155,12 @@ impl Workshop<'_> {
 
     /// Looks for the first source row with which computing `copies` fails as the whole has.
     pub fn blame(&self, copies: &[&Copy], mut failure: Failure, limit: &Limit) -> Result<Failure> {
+        if failure.message.starts_with("FOREIGN KEY")
+            && copies.iter().any(|copy| copy.flow.is_whole() || self.may_fail_falsely(copy))
+            && let Some(failure) = self.blame_orphan(copies, &failure, limit)?
+        {
+            return Ok(failure);
+        }
         let none = Rows::default();
         for (copy, root) in
             copies.iter().flat_map(|copy| copy.flow.roots().map(move |root| (*copy, root)))
@@ -309,6 +318,7 @@ impl Cutover<'_, '_, '_> {
                 shadow.append(conn, rows.clone())?;
                 tally.progress.checkpoint = Some(checkpoint.to_text());
                 tally.progress.rows_done += passed;
+                tally.progress.lost_id = tally.progress.lost_id.max(piece.lost_id);
                 // Each transaction counts its share: a run that continues begins at the checkpoint, inside this piece.
                 let share = |rows: u64, stored: usize| rows * stored as u64 / total.max(1) as u64;
                 let up_to_end = |rows: u64| if is_last { rows } else { share(rows, end) };
@@ -376,14 +386,17 @@ impl Cutover<'_, '_, '_> {
     /// Makes a copy equal to its table in `slice`.
     fn synchronise(&mut self, at: usize, slice: &Slice, is_first: bool) -> Result<()> {
         let shadow = &self.site.shadows[at];
-        let table = &shadow.copy.shape.table;
+        let (table, lost_id) =
+            (&shadow.copy.shape.table, self.shop.lost_id(shadow.copy, &slice.conn)?);
         if is_first {
             let rows = table.count_rows(&slice.conn)?;
             self.advance(at, |progress| {
-                *progress = Progress { rows_total: rows, ..Progress::default() }
+                *progress = Progress { rows_total: rows, lost_id, ..Progress::default() }
             })?;
             let (done, total) = self.state().rows();
             self.runner.job.pace.stage(monitor::Stage::Filling, done, total);
+        } else if lost_id != self.state().copies[at].lost_id {
+            self.advance(at, |progress| progress.lost_id = lost_id)?;
         }
         let (mut splitter, mut after) =
             (Splitter::new(table, self.slice_rows(), None).weighing(8), None);

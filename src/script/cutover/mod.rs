@@ -9,7 +9,7 @@
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`flow`] | decide which tables are copied, and how each is cut into slices |
 //! | [`slice`], [`slice_load`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
-//! | [`numbers`] | keeps the ids that `SQLite` assigns, so that all slices agree on them |
+//! | [`numbers`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
@@ -17,6 +17,7 @@
 //! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
 //! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
+//! | [`orphans`] | names the row that violates a deferred foreign key |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
 //!
@@ -34,11 +35,13 @@ mod inherit;
 mod last_round;
 mod lineage;
 mod numbers;
+mod orphans;
 mod plan;
 mod rows;
 mod run;
 mod search_index;
 mod search_levels;
+mod sequence;
 mod shadow;
 mod site;
 mod slice;

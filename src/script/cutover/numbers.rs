@@ -248,7 +248,7 @@ impl Workshop<'_> {
 }
 
 /// The `AUTOINCREMENT` counter of `table`, which also counts the rows that a conflict clause has left out.
-fn counter(slice: &Connection, table: &str) -> Result<i64, DbError> {
+pub(super) fn counter(slice: &Connection, table: &str) -> Result<i64, DbError> {
     let sql =
         "SELECT coalesce(max(CAST(seq AS INTEGER)), 0) FROM main.sqlite_sequence WHERE name = ?1";
     if db::has_table(slice, "sqlite_sequence")? { slice.value(WHAT, sql, [table]) } else { Ok(0) }

@@ -73,6 +73,13 @@ pub(super) enum Input<'i> {
     All(&'i [&'i Copy], bool),
 }
 
+impl Input<'_> {
+    /// Whether statements may look up other rows.
+    fn searches(self) -> bool {
+        !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1)
+    }
+}
+
 /// A private database after the file has run there.
 pub(super) struct Slice {
     pub conn: Connection,
@@ -99,6 +106,25 @@ impl Workshop<'_> {
     /// # Errors
     /// [`RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: Input<'_>, only_schema: bool, limit: &Limit) -> Result<Slice> {
+        let (mut slice, uses) = self.prepare(input, only_schema, limit)?;
+        if let Some(step) = self.run(&mut slice, &uses, input.searches())? {
+            // Deferred foreign keys are checked now.
+            let committed = slice.conn.execute_batch("COMMIT").doing(WHAT);
+            committed.map_err(|error| self.failure(step, error.into()))?;
+        }
+        if slice.inherited != self.inherited_entries(&slice.conn, input, true)? {
+            return Err(self.disinherit());
+        }
+        Ok(slice)
+    }
+
+    /// A private database with `input`, before the file; and what must run there.
+    pub fn prepare<'s>(
+        &'s self,
+        input: Input<'_>,
+        only_schema: bool,
+        limit: &Limit,
+    ) -> Result<(Slice, BTreeSet<&'s Use>)> {
         let objects = &self.plan.objects;
         let mut uses: BTreeSet<&Use> = match input {
             Input::Part(copy, ..) => objects[copy.object].uses.iter().collect(),
@@ -110,7 +136,7 @@ impl Workshop<'_> {
             uses.extend(self.plan.assertions().flat_map(|rows| &rows.uses));
         }
         uses.retain(|used| !only_schema || !matches!(used, Use::Operation(at) if matches!(self.plan.operations[*at].role, Role::Rows(_))));
-        let searches = !matches!(input, Input::Part(copy, ..) if copy.flow.nodes.len() == 1);
+        let searches = input.searches();
         let conn = self.open(matches!(input, Input::All(..)), limit)?;
         let mut slice = Slice {
             conn,
@@ -124,11 +150,7 @@ impl Workshop<'_> {
             Input::All(..) => self.load(&mut slice, input, searches),
         }?;
         self.complete_schema(&slice.conn, &uses, searches)?;
-        self.run(&mut slice, &uses, searches)?;
-        if slice.inherited != self.inherited_entries(&slice.conn, input, true)? {
-            return Err(self.disinherit());
-        }
-        Ok(slice)
+        Ok((slice, uses))
     }
 
     /// For each copy, a hash of what its inherited indexes must hold for the rows of a slice.
@@ -186,7 +208,13 @@ impl Workshop<'_> {
         .doing(WHAT)
     }
 
-    fn run(&self, slice: &mut Slice, uses: &BTreeSet<&Use>, searches: bool) -> Result<()> {
+    /// Runs the file up to its commit. Returns the last step that has written rows; `None` if it has ended early, for its ids.
+    pub fn run(
+        &self,
+        slice: &mut Slice,
+        uses: &BTreeSet<&Use>,
+        searches: bool,
+    ) -> Result<Option<usize>> {
         let (conn, operations) = (&slice.conn, &self.plan.operations);
         let is_used = |at: usize| uses.contains(&Use::Operation(at));
         let last = (0..operations.len())
@@ -196,7 +224,7 @@ impl Workshop<'_> {
         for (at, operation) in operations.iter().enumerate() {
             let numbered = self.number(conn, uses, at, &mut floors);
             if !numbered.map_err(|error| self.failure(operation.step, error))? {
-                return Ok(());
+                return Ok(None);
             }
             let runs = match &operation.role {
                 Role::Rows(rows) if self.plan.is_internal(rows) => {
@@ -230,9 +258,7 @@ impl Workshop<'_> {
                     .map_err(|error| self.failure(operation.step, error))?;
             }
         }
-        // Deferred foreign keys are checked now.
-        let step = operations.get(last).map_or(0, |operation| operation.step);
-        conn.execute_batch("COMMIT").doing(WHAT).map_err(|error| self.failure(step, error.into()))
+        Ok(Some(operations.get(last).map_or(0, |operation| operation.step)))
     }
 
     /// Whether operation number `at` drops a column whose name `object` does not use again. Once no statement needs rows

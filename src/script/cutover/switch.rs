@@ -125,7 +125,7 @@ impl Switch<'_> {
         // FTS5 writes what it holds in memory at a savepoint.
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
         let is_undoable = ledger.cutover.as_ref().is_some_and(|state| state.is_undoable);
-        let highest = self.highest_ids()?;
+        let highest = self.highest_ids(ledger)?;
         for (one, _, heir) in self.site.inherited(plan) {
             self.heirs.push((Object::existing(conn, &one.from.name)?.rowid, heir));
         }
@@ -282,8 +282,8 @@ impl Switch<'_> {
         Ok(schema::write(self.conn, &Vec::from_iter(index))?)
     }
 
-    /// For each counter of each operation, the highest id that its `INSERT` has stored.
-    fn highest_ids(&self) -> Result<Vec<Vec<i64>>, DbError> {
+    /// For each counter of each operation, the highest id that its `INSERT` has counted.
+    fn highest_ids(&self, ledger: &Ledger) -> Result<Vec<Vec<i64>>, DbError> {
         let plan = self.shop.plan;
         let highest = |counter: &Counter| {
             let copy = self.site.shadows.iter().find(|shadow| shadow.copy.object == counter.object);
@@ -298,6 +298,12 @@ impl Switch<'_> {
                 )
             });
             let kept = self.site.numbers.highest(plan, counter.object).unwrap_or(0);
+            let copies =
+                ledger.cutover.iter().flat_map(|state| plan.copies.iter().zip(&state.copies));
+            let lost = copies
+                .filter(|(copy, _)| copy.object == counter.object)
+                .filter_map(|(_, one)| one.lost_id);
+            let kept = lost.fold(kept, i64::max);
             ids.collect::<Result<Vec<i64>, _>>().map(|ids| ids.into_iter().fold(kept, i64::max))
         };
         let of = |operation: &Operation| match &operation.role {

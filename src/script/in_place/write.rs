@@ -340,9 +340,14 @@ impl<'w> Writer<'w> {
             Ok(())
         })?;
         let is_editable = self.source != Source::Staged || self.change.counters.rows_written == 0;
+        let later = if self.batched.defers_foreign_keys && message.starts_with("FOREIGN KEY") {
+            "; if a later row repairs the reference, run `dotfill rollback`, then the file with --atomic"
+        } else {
+            ""
+        };
         Ok(RunError::Statement {
             at: place(runner.job.migration, &self.step.statement),
-            problem: format!("{row}: {}", with_remedy(message, is_editable)),
+            problem: format!("{row}: {}{later}", with_remedy(message, is_editable)),
         })
     }
 }

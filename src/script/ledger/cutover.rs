@@ -107,6 +107,9 @@ pub(crate) struct Progress {
     pub is_copied: bool,
     pub rows_done: u64,
     pub rows_total: u64,
+    /// The highest id that `AUTOINCREMENT` has counted for a row which the copy does not have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_id: Option<i64>,
 }
 
 impl State {

@@ -1,0 +1,41 @@
+//! The `AUTOINCREMENT` counters of the copies, which also count rows that the file leaves out or deletes.
+
+use rusqlite::Connection;
+
+use super::lineage::Role;
+use super::numbers::counter;
+use super::plan::Copy;
+use super::slice::{WHAT, Workshop};
+use crate::db::quote::ident;
+use crate::db::{DbError, Sql};
+
+impl Workshop<'_> {
+    /// The `AUTOINCREMENT` counter of `copy` in a slice, if the file has left out or deleted the row that it has counted last.
+    pub fn lost_id(&self, copy: &Copy, slice: &Connection) -> Result<Option<i64>, DbError> {
+        let plan = self.plan;
+        let statements = || {
+            plan.operations
+                .iter()
+                .filter_map(|one| if let Role::Rows(rows) = &one.role { Some(rows) } else { None })
+        };
+        let counts = statements()
+            .flat_map(|rows| &rows.counters)
+            .any(|one| one.object == copy.object && one.source.is_none());
+        // Slices do not run every statement that sets a counter.
+        let sets_counter =
+            |at: &usize| plan.objects[*at].name.eq_ignore_ascii_case("sqlite_sequence");
+        if !counts
+            || statements()
+                .any(|rows| plan.is_internal(rows) && rows.writes.iter().any(sets_counter))
+        {
+            return Ok(None);
+        }
+        let sql = format!(
+            "SELECT coalesce(max({}), 0) FROM main.{}",
+            copy.shape.table.scan.columns(),
+            ident(&copy.name)
+        );
+        let highest: i64 = slice.value(WHAT, &sql, [])?;
+        Ok(Some(counter(slice, &copy.name)?).filter(|counted| *counted > highest))
+    }
+}
