@@ -13,14 +13,14 @@ use super::plan::Copy;
 use super::site::Site;
 use super::slice::Workshop;
 use super::state::{Progress, Stage, State, VERSION, prefix};
-use super::survey::Survey;
+use super::survey::{self, Survey, with_wal, without_wal};
 use crate::db::quote::ident;
 use crate::db::{self, Doing, Splitter, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Ordered;
 use crate::job::state::{self, ChangeRow};
-use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::rehearse::{Step, place};
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
 
@@ -75,9 +75,7 @@ fn run_stages(
 ) -> Result<Outcome> {
     let (plan, options) = (&survey.plan, runner.job.options);
     let equipment = runner.ledger.equipment(options);
-    // A skipped row would leave its entries behind.
-    let begun = runner.ledger.cutover.as_ref().filter(|state| state.is_open());
-    let inherits = !options.sql.skip_errors && begun.is_none_or(|state| state.inherits);
+    let inherits = survey::inherits(&runner.ledger, options);
     runner.route(false)?;
     let is_undoable =
         around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
@@ -132,12 +130,17 @@ fn run_stages(
         cutover.finish(around)
     });
     if outcome.is_err() && shop.is_disinherited.load(Ordering::Relaxed) {
+        let at = place(shop.migration, &steps[0].statement);
+        let more = survey.room_for_inherited(cutover.runner.job.conn(), at)?;
         cutover
             .runner
             .job
             .monitor
             .note("an index does not fit the copy of its table: the indexes are built again");
-        cutover.update(State::disinherit)?;
+        cutover.update(|state| {
+            state.disinherit();
+            state.disk_bytes = state.disk_bytes.map(|bytes| with_wal(without_wal(bytes) + more));
+        })?;
         return run_stages(runner, steps, survey, around);
     }
     let outcome = outcome.map_err(|error| site.name_index(&shop, error))?;

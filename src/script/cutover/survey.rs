@@ -12,7 +12,7 @@ use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, size, used_bytes};
 use crate::function::{AskOptions, Remembered};
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::script::analyse::rehearse::Step;
 use crate::script::ledger::Ledger;
@@ -21,7 +21,7 @@ use crate::script::ledger::Ledger;
 const WAL_BYTES: u64 = 64 << 20;
 
 /// The disk that copies of `bytes` need.
-fn with_wal(bytes: u64) -> u64 {
+pub(super) fn with_wal(bytes: u64) -> u64 {
     bytes + bytes.min(WAL_BYTES)
 }
 
@@ -30,11 +30,28 @@ pub(super) fn without_wal(disk_bytes: u64) -> u64 {
     disk_bytes - (disk_bytes / 2).min(WAL_BYTES)
 }
 
+/// Whether copies take over the indexes that they leave unchanged. A skipped row would leave its entries behind.
+pub(super) fn inherits(ledger: &Ledger, options: &RunOptions) -> bool {
+    let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+    !options.sql.skip_errors && begun.is_none_or(|state| state.inherits)
+}
+
+/// The bytes by which the database can grow, if the file system tells.
+fn free_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
+    let Ok(disk) = rustix::fs::statvfs(Path::new(conn.path().unwrap_or_default())) else {
+        return Ok(None);
+    };
+    let unused = conn.setting::<u64>("page_size")? * conn.setting::<u64>("freelist_count")?;
+    Ok(Some(disk.f_bavail.saturating_mul(disk.f_frsize) + unused))
+}
+
 /// The plan of a cut-over, with what decides it.
 pub(crate) struct Survey {
     pub plan: Plan,
     pub(super) sizes: Sizes,
     pub(super) waits: bool,
+    /// Whether the copies were to take over indexes when it was made.
+    inherits: bool,
     pub(super) functions: Remembered,
     basis: Option<Basis>,
     disk_bytes: Cell<Option<u64>>,
@@ -119,7 +136,16 @@ impl Survey {
         let input =
             Input { live, schema, steps, equipment: &equipment, functions: &functions, waits };
         let plan = Plan::new(&input, small, &mut sizes)?;
-        Ok(Self { plan, sizes, waits, functions, basis: None, disk_bytes: Cell::new(None) })
+        let inherits = inherits(ledger, options);
+        Ok(Self {
+            plan,
+            sizes,
+            waits,
+            inherits,
+            functions,
+            basis: None,
+            disk_bytes: Cell::new(None),
+        })
     }
 
     /// Why the copies may never have every write, and the step that is to blame.
@@ -195,11 +221,39 @@ impl Survey {
                 }
             }
         }
+        for index in self.inherited().filter(|_| self.inherits) {
+            trees.entry(index).and_modify(|quarters| *quarters = quarters.saturating_sub(4));
+        }
         let sizes = measure(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
         let bytes = sizes.iter().zip(trees.values()).map(|(bytes, quarters)| bytes * quarters / 4);
         let bytes = with_wal(bytes.sum());
         self.disk_bytes.set(Some(bytes));
         Ok(bytes)
+    }
+
+    /// The indexes of the application's tables that the copies can take over.
+    fn inherited(&self) -> impl Iterator<Item = String> {
+        let all = self.plan.copies.iter().flat_map(|copy| &copy.inheritance.indexes);
+        all.map(|one| one.from.name.clone())
+    }
+
+    /// The disk that building those indexes needs after all, which [`Self::disk_bytes`] has left out.
+    ///
+    /// # Errors
+    /// [`RunError::Blocked`] at the statement `at` if it is not free.
+    pub(super) fn room_for_inherited(&self, conn: &Connection, at: String) -> Result<u64> {
+        let bytes = size::estimated(conn, &self.inherited().collect::<Vec<_>>())?.iter().sum();
+        match free_bytes(conn)?.filter(|free| *free < with_wal(bytes)) {
+            None => Ok(bytes),
+            Some(free) => {
+                let problem = format!(
+                    "an index does not fit the copy of its table, and building the indexes again needs about {} bytes of disk, \
+                     of which {free} are free; the application's tables are unchanged: free some space, and repeat the command",
+                    with_wal(bytes)
+                );
+                Err(RunError::Blocked { at, problem })
+            }
+        }
     }
 
     /// Why the cut-over cannot begin now, with the remedy.
@@ -222,12 +276,7 @@ impl Survey {
         if ledger.cutover.as_ref().is_some_and(super::State::is_open) {
             return Ok(None);
         }
-        let Ok(disk) = rustix::fs::statvfs(Path::new(conn.path().unwrap_or_default())) else {
-            return Ok(None);
-        };
-        let page_bytes: u64 = conn.setting("page_size")?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize)
-            + page_bytes * conn.setting::<u64>("freelist_count")?;
+        let Some(free) = free_bytes(conn)? else { return Ok(None) };
         let quarters: u64 = self.weights().map(|(_, quarters)| quarters).sum();
         if free >= with_wal(used_bytes(conn)? * quarters / 4) {
             return Ok(None);
