@@ -105,6 +105,9 @@ pub(super) fn judge(
     if choice.way == super::way::Way::InPlace && found.is_none() {
         super::in_place::rebuild::check(conn, migration, &ledger, &steps, options)?;
     }
+    if choice.way == super::way::Way::InPlace {
+        super::in_place::unindexed::warn(conn, &mut steps, options)?;
+    }
     super::application::check(conn, (&before, schema), migration, (&mut steps, &choice), options)?;
     ledger.way = Some(choice.recorded());
     Ok((ledger, steps, choice))

@@ -112,8 +112,11 @@ fn begin(
         return Ok(batched);
     }
     runner.job.pace.stage(Stage::Preparing, 0, 0);
-    let sql =
-        if needs_snapshot { step.sql.clone() } else { with_constants(runner, step, rehearsed)? };
+    let sql = if needs_snapshot {
+        step.sql.clone()
+    } else {
+        with_constants(runner, step, &rehearsed.clauses.with)?
+    };
     let batched = reanalyse(runner, step, rehearsed, &sql, create)?;
     let driver = batched.driver().map(|driver| driver.name.clone());
     let is_whole = needs_snapshot || batched.why_whole(runner.job.conn())?.is_some();
@@ -178,8 +181,12 @@ fn count(conn: &Connection, table: &Table, counted: u64) -> Result<u64, DbError>
     if counted > 0 { Ok(counted) } else { table.count_rows(conn) }
 }
 
-/// The text of a statement with the value of each uncorrelated subquery in its place.
-fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched) -> Result<String> {
+/// The text of a statement with the value of each uncorrelated subquery in its place. It begins with the clause `with`.
+pub(super) fn with_constants(
+    runner: &mut Runner<'_, '_>,
+    step: &Step,
+    with: &str,
+) -> Result<String> {
     let has_subquery = |tokens: Tokens<'_>| tokens.all().any(|at| tokens.is_subquery(at));
     if !Tokens::new(&step.sql).is_ok_and(has_subquery) {
         return Ok(step.sql.clone());
@@ -189,7 +196,7 @@ fn with_constants(runner: &mut Runner<'_, '_>, step: &Step, rehearsed: &Batched)
         crate::script::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
             .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
     let Ok(tokens) = Tokens::new(&sql) else { return Ok(step.sql.clone()) };
-    let constants = constants(&scratch, &tokens, &rehearsed.clauses.with);
+    let constants = constants(&scratch, &tokens, with);
     let reading = Reading::new(runner);
     let mut resolver = calls.resolver(reading.ask_options());
     let edits = reading.resolve_long(runner, &mut resolver, &mut |_| Ok(()), |conn| {

@@ -14,5 +14,7 @@ pub(crate) mod recheck;
 pub(crate) mod staged;
 pub(crate) mod store;
 pub(crate) mod stragglers;
+mod subqueries;
+pub(crate) mod unindexed;
 pub(crate) mod verify;
 pub(crate) mod write;

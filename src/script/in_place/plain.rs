@@ -1,5 +1,6 @@
 //! Runs the statements of a file that need no batches: neighbours in one transaction, with the checkpoint.
 
+use super::subqueries;
 use crate::db;
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::Result;
@@ -42,7 +43,16 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
             && replicated::written(runner.job.conn(), step).is_ok_and(|table| table.is_none())
     };
     let local = 1 + steps[1..].iter().take_while(is_local).count();
-    let (group, later) = steps.split_at(neighbours(&steps[..local]));
+    // A slow subquery is evaluated once the statements before it are committed.
+    let is_slow = |at: &usize| subqueries::may_be_slow(runner.job.conn(), steps, *at);
+    let count = neighbours(&steps[..local]);
+    let first_slow = (0..count).find(is_slow);
+    let (mut group, later) = steps.split_at(first_slow.map_or(count, |at| at.max(1)));
+    let evaluated;
+    if first_slow == Some(0) {
+        evaluated = [subqueries::evaluated(runner, &group[0])?];
+        group = &evaluated;
+    }
     let (migration, options) = (runner.job.migration, runner.job.options);
     let wanted = write_log::wanted(later);
     runner.job.turn()?;

@@ -77,6 +77,11 @@ pub(crate) fn vacuum(conn: &Connection) -> Result<Duration, DbError> {
     Ok(duration(2.0 * BYTE_WRITTEN * ratio(db::used_bytes(conn)?, 1)))
 }
 
+/// How long reading all rows of a table takes.
+pub(crate) fn scan(conn: &Connection, table: &str) -> Result<Duration, DbError> {
+    Ok(duration(measure(conn, table)?.read()))
+}
+
 fn duration(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds.min(1e9))
 }

@@ -1,0 +1,146 @@
+//! Details of a file beside an application: the row that an error names, `sqlite_sequence`, the disk, and long locks in place.
+
+use std::time::{Duration, Instant};
+
+use dotfill::engine;
+use dotfill::monitor::{Monitor, Progress};
+
+use crate::scene::{HUNDRED, Scene, connect};
+
+#[test]
+fn a_deferred_key_names_the_row_without_a_parent() {
+    // Row 3 has lost its parent before the file.
+    let schema = format!(
+        "{HUNDRED} PRAGMA foreign_keys = OFF; CREATE TABLE c (id INTEGER PRIMARY KEY, t REFERENCES t DEFERRABLE INITIALLY DEFERRED);
+         CREATE INDEX c_t ON c (t); INSERT INTO c SELECT n, iif(n = 3, 5, 1010 - id) FROM t"
+    );
+    for (sql, row, parent) in [
+        ("UPDATE t SET id = id + 5000; UPDATE c SET t = t + 5000 WHERE id NOT IN (3, 40)", "\"c\", row (40)", "(610)"),
+        ("UPDATE c SET t = t + 5000 WHERE id <> 3; UPDATE t SET id = id + 5000 WHERE n <> 61", "\"c\", row (40)", "(5610)"),
+        ("DELETE FROM t WHERE n > 20; UPDATE c SET t = 10 WHERE t > 200 AND id <> 40", "\"c\", row (40)", "(610)"),
+        (
+            "CREATE TABLE e (id INTEGER PRIMARY KEY, boss REFERENCES e DEFERRABLE INITIALLY DEFERRED);
+             INSERT INTO e SELECT id, iif(n = 40, 7, 1010 - id) FROM t",
+            "\"e\", row (400)",
+            "(7)",
+        ),
+    ] {
+        let mut scene = Scene::new(&schema, &format!("BEGIN; {sql}; COMMIT"));
+        scene.options.sql.atomic = true;
+        scene.fails(&["FOREIGN KEY", row, parent]);
+    }
+}
+
+#[test]
+fn a_counter_includes_the_rows_that_were_left_out() {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT, k UNIQUE NOT NULL)"
+    );
+    for (sql, counter) in [
+        ("INSERT OR IGNORE INTO a (k) SELECT n % 30 FROM t", "100"),
+        ("INSERT INTO a (k) SELECT n % 30 FROM t WHERE 1 ON CONFLICT DO NOTHING", "100"),
+        ("INSERT OR IGNORE INTO a SELECT id, n % 30 FROM t WHERE n < 90", "890"),
+        ("INSERT OR IGNORE INTO a SELECT id, iif(n < 50, n, NULL) FROM t WHERE n < 90", "890"),
+        ("INSERT INTO a (k) SELECT n FROM t; DELETE FROM a WHERE k > 50", "100"),
+        (
+            "INSERT OR IGNORE INTO a (k) SELECT n % 30 FROM t; UPDATE t SET note = (SELECT id FROM a WHERE k = n % 30)",
+            "100",
+        ),
+    ] {
+        let mut scene = Scene::new(&schema, sql);
+        scene.switches_after("UPDATE t SET note = 'b' WHERE n = 1");
+        let seq = "SELECT CAST(seq AS TEXT) FROM sqlite_sequence WHERE name = 'a'";
+        let plain =
+            connect(&scene.folder.path().join("plain.db")).query_row(seq, [], |row| row.get(0));
+        assert_eq!((scene.read(seq), plain), (counter.to_owned(), Ok(counter.to_owned())), "{sql}");
+    }
+}
+
+/// `big` has 30,000 rows, which refer to `t`.
+fn with_big(sql: &str) -> Scene {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE big (id INTEGER PRIMARY KEY, t REFERENCES t, x);
+         WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 30000) INSERT INTO big SELECT x, 10, 1 FROM c"
+    );
+    let mut scene = Scene::new(&schema, sql);
+    scene.options.sql.max_lock = Some(Duration::from_millis(1));
+    scene
+}
+
+#[test]
+fn the_disk_leaves_out_inherited_indexes() {
+    let mut scene = with_big("UPDATE big SET x = 2");
+    scene.options.sql.atomic = true;
+    let disk = |scene: &Scene| {
+        engine::plan_script(&scene.db, &scene.migration(), &scene.options, false)
+            .expect("a plan")
+            .disk_bytes
+    };
+    let without = disk(&scene);
+    scene.write("CREATE INDEX big_t ON big (t)");
+    assert_eq!(disk(&scene), without);
+    scene.options.sql.skip_errors = true;
+    assert!(disk(&scene) > without * 3 / 2);
+}
+
+#[test]
+fn a_child_without_an_index_is_warned_of() {
+    let scene = with_big("");
+    for (sql, is_warned) in [
+        ("DELETE FROM t WHERE n > 98", true),
+        ("UPDATE t SET id = id + 1 WHERE n > 98", true),
+        ("UPDATE t SET n = 0", false),
+        ("PRAGMA foreign_keys = OFF; DELETE FROM t WHERE n > 98", false),
+        ("CREATE INDEX big_t ON big (t); DELETE FROM t WHERE n > 98", false),
+    ] {
+        scene.edit(sql);
+        let plan =
+            engine::plan_script(&scene.db, &scene.migration(), &scene.options, false).expect(sql);
+        let advises = plan.warnings.iter().any(|one| one.remedy.contains("ON \"big\" (\"t\")"));
+        assert_eq!(advises, is_warned, "{sql}");
+    }
+}
+
+/// Collects the warnings of a run.
+#[derive(Default)]
+struct Warnings(parking_lot::Mutex<Vec<String>>);
+
+impl Monitor for Warnings {
+    fn progress(&self, _: &Progress) {}
+
+    fn note(&self, _: &str) {}
+
+    fn warn(&self, warning: &str) {
+        self.0.lock().push(warning.to_owned());
+    }
+}
+
+#[test]
+fn a_slow_subquery_of_values_runs_before_the_lock() {
+    let slow = "SELECT sum(x * length(hex(zeroblob(9000 + x))) / (18000 + 2 * x)) FROM big";
+    let mut scene = with_big(&format!(
+        "CREATE TABLE s (total); INSERT INTO big VALUES (NULL, 10, 5);
+         INSERT INTO s VALUES (({slow}));
+         INSERT INTO s VALUES ((SELECT x FROM big WHERE id = 30001))"
+    ));
+    let began = Instant::now();
+    scene.read(slow);
+    // The subquery alone would exceed the limit, however fast the machine is.
+    scene.options.sql.max_lock = Some(began.elapsed() / 2);
+    let warnings = Warnings::default();
+    engine::run(&scene.db, &scene.migration(), &scene.options, &warnings).expect("a run");
+    let warnings = warnings.0.into_inner();
+    // The statements of line 1 would share its transaction.
+    assert!(
+        !warnings.iter().any(|one| one.contains("blocked") && !one.contains("m.sql:3")),
+        "{warnings:?}"
+    );
+    assert_eq!(scene.read("SELECT total FROM s"), "30005,5");
+    scene.rollback();
+    assert_eq!(
+        scene.read(
+            "SELECT count(*) FROM big UNION ALL SELECT name FROM sqlite_schema WHERE name = 's'"
+        ),
+        "30000"
+    );
+}
