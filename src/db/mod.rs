@@ -64,7 +64,7 @@ pub(crate) use open::{
 };
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};
-pub(crate) use sql::{Sql, cells, each_row, json_column};
+pub(crate) use sql::{Sql, cells, each_row, encode_row, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{

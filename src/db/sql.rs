@@ -98,3 +98,8 @@ pub(crate) fn each_row(
 pub fn cells(row: &Row<'_>) -> rusqlite::Result<Vec<Datum>> {
     (0..row.as_ref().column_count()).map(|i| row.get(i)).collect()
 }
+
+/// Appends the first `columns` values of a result to `bytes`, as [`super::encode`] writes them.
+pub fn encode_row(row: &Row<'_>, columns: usize, bytes: &mut Vec<u8>) -> rusqlite::Result<()> {
+    (0..columns).try_for_each(|at| row.get_ref(at).map(|value| super::encode(value, bytes)))
+}

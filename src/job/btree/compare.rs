@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use super::batch;
 use super::definition::Definition;
-use super::entry::{self, Checksum};
+use super::entry::Checksum;
 use super::holder::Holder;
 use super::schema::Object;
 use super::write_log::WriteLog;
@@ -121,7 +121,7 @@ fn read_holder(
     let (mut checksum, mut entry, mut read) = (Checksum::default(), Vec::new(), 0);
     db::each_row(conn, (WHAT, &sql), [], &mut |row| {
         entry.clear();
-        entry::push_row(row, index.layout.fields, &mut entry)?;
+        db::encode_row(row, index.layout.fields, &mut entry)?;
         add(&mut checksum, &entry, pending);
         read += 1;
         if read % REPORT_EVERY == 0 {

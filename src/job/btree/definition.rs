@@ -163,7 +163,7 @@ impl Definition {
         let scanned =
             db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
                 entry.clear();
-                entry::push_row(row, self.layout.fields, &mut entry)?;
+                db::encode_row(row, self.layout.fields, &mut entry)?;
                 take(&entry);
                 Ok(true)
             });
@@ -187,7 +187,7 @@ impl Definition {
     ) -> Result<Option<Vec<u8>>, DbError> {
         conn.first(WHAT, sql, values, |row| {
             let mut entry = Vec::new();
-            entry::push_row(row, self.layout.fields, &mut entry).map(|()| entry)
+            db::encode_row(row, self.layout.fields, &mut entry).map(|()| entry)
         })
     }
 

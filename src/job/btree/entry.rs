@@ -3,8 +3,8 @@
 //!
 //! `SQLite` places each entry itself, so the order of keys only affects speed. Their equality decides uniqueness.
 
+use rusqlite::Connection;
 use rusqlite::types::ValueRef;
-use rusqlite::{Connection, Row};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::layout::{Collation, Field};
@@ -146,11 +146,6 @@ pub(super) fn values(mut entries: &[u8]) -> impl Iterator<Item = ValueRef<'_>> {
 
 pub(super) fn has_null(entry: &[u8]) -> bool {
     values(entry).any(|value| value == ValueRef::Null)
-}
-
-/// Appends the entry that the first `fields` columns of `row` hold.
-pub(super) fn push_row(row: &Row<'_>, fields: usize, entry: &mut Vec<u8>) -> rusqlite::Result<()> {
-    (0..fields).try_for_each(|at| row.get_ref(at).map(|value| db::encode(value, entry)))
 }
 
 /// A checksum of entries that does not depend on their order.

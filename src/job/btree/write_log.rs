@@ -222,7 +222,7 @@ impl<'l> WriteLog<'l> {
         let terms = entry::values(current).take(index.unique).map(ToSqlOutput::Borrowed);
         let equal = conn.all(WHAT, &sql, params_from_iter(terms), |row| {
             let mut other = Vec::new();
-            entry::push_row(row, index.layout.fields, &mut other).map(|()| other)
+            db::encode_row(row, index.layout.fields, &mut other).map(|()| other)
         })?;
         for other in equal.iter().filter(|other| *other != current) {
             if index.is_current(conn, other)? {

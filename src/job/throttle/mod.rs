@@ -19,7 +19,7 @@ mod tuning;
 mod window;
 
 use corrosion::Corrosion;
-pub(crate) use politeness::{Company, Politeness};
+pub(crate) use politeness::{Company, Politeness, busy_sleep};
 #[cfg(test)]
 pub(crate) use tests::SimulatedClock;
 pub use tuning::{Limits, Tuning, TuningError};

@@ -106,6 +106,8 @@ impl Cutover<'_, '_, '_> {
         let (steps, mut changes) = (self.shop.steps, self.changes.clone());
         let last = &steps[self.shop.plan.last_step(&self.shop.plan.copies[at])];
         let progress = self.state().copies[at].clone();
+        // Ranges are only appended, which `RowCounts` does not count.
+        let is_appending = progress.by_ranges && !progress.is_copied;
         let mut tally = Tally {
             progress,
             written: Vec::new(),
@@ -117,7 +119,11 @@ impl Cutover<'_, '_, '_> {
             body(conn, ledger, &mut tally)?;
             tally.progress.rows_total = tally.progress.rows_total.max(tally.progress.rows_done);
             for (_, change) in changes.iter_mut().filter(|(copy, _)| *copy == at) {
-                let stored = stored_rows(conn, change)?;
+                let stored = if is_appending {
+                    change.counters.rows_written
+                } else {
+                    stored_rows(conn, change)?
+                };
                 let (step, counters) = (change.position - steps[0].position, &mut change.counters);
                 counters.rows_written = stored + tally.written.get(step).copied().unwrap_or(0);
                 counters.rows_written =

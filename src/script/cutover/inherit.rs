@@ -80,9 +80,8 @@ impl Inheritance {
         for (at, index) in storage.indexes.iter().enumerate() {
             for candidate in 0..free.len() {
                 if let Some(read) = pair.same_entries(schemas, [free[candidate], index])? {
-                    let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(&index.name));
                     let is_new = plan.objects[copy.object].source != Some(root)
-                        || plan.operations.iter().any(|one| creates(&one.role));
+                        || plan.creator_of(&index.name).is_some();
                     indexes.push(Inherited { at, from: free.remove(candidate).clone(), is_new });
                     columns.extend(read);
                     break;

@@ -7,7 +7,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
-//! | [`plan`], [`flow`] | decide which tables are copied, and how each is cut into slices |
+//! | [`plan`], [`computed`], [`layout`], [`flow`] | decide which tables are copied, and how each is cut into slices |
 //! | [`slice`], [`slice_load`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
 //! | [`numbers`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
@@ -24,6 +24,7 @@
 //! Until the switch no table of the application is written, and nothing of ours can make its statements fail.
 
 mod catch_up;
+mod computed;
 mod copy;
 mod counters;
 mod dangling;
@@ -33,6 +34,7 @@ mod flow;
 mod guards;
 mod inherit;
 mod last_round;
+mod layout;
 mod lineage;
 mod numbers;
 mod orphans;

@@ -1,7 +1,5 @@
-//! Decides which tables are copied, which statements run in the switch as they are written, and what is tracked.
-//!
-//! A table is *computed* if a statement that is too costly for the switch writes it, or one that uses a computed table.
-//! In the switch a computed table is empty until it gets the rows of its copy.
+//! The plan of a cut-over: what is copied, what is built beforehand, and what is tracked. [`super::computed`] and
+//! [`super::layout`] make its decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +9,11 @@ use super::dangling::Reference;
 use super::flow::Flow;
 use super::inherit::Inheritance;
 use super::lineage::{
-    self, Kind, Numbering, Object, Operation, Role, Rows, Search, Shape, Sizes, Source, Trace, Use,
+    self, Numbering, Object, Operation, Role, Search, Shape, Sizes, Source, Trace, Use,
 };
-use super::storage::{Index, Storage, may_fail};
-use crate::db::quote::ident;
+use super::storage::{Index, Storage};
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
-use crate::job::btree::schema;
 use crate::job::error::Result;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::{Step, copy_schema};
@@ -180,186 +176,6 @@ impl Plan {
         Ok(plan)
     }
 
-    pub(super) fn is_small(&self, object: usize) -> bool {
-        let object = &self.objects[object];
-        let own = object.source.into_iter();
-        let read = object
-            .parts
-            .iter()
-            .flat_map(|part| &part.nodes)
-            .filter(|node| node.anchor == lineage::Anchor::Root);
-        own.chain(read.map(|node| node.source))
-            .all(|source| self.sources[source].rows <= self.small)
-    }
-
-    /// Whether an operation only writes tables of `SQLite`'s own, which the switch does whatever it reads.
-    pub(super) fn is_internal(&self, rows: &Rows) -> bool {
-        rows.writes.iter().all(|at| matches!(self.objects[*at].kind, Kind::Internal))
-    }
-
-    pub(super) fn is_computed(&self, operation: &Operation) -> bool {
-        matches!(&operation.role, Role::Rows(rows) if !self.computed.is_disjoint(&rows.writes))
-    }
-
-    /// Whether an operation of the switch must wait until the tables have the rows of their copies.
-    pub(super) fn is_late(&self, operation: &Operation) -> bool {
-        matches!(&operation.role, Role::Rows(rows) if self.is_internal(rows) && !self.computed.is_disjoint(&rows.reads))
-    }
-
-    /// Marks further objects as computed. Returns whether it has found any.
-    fn spread(&mut self, &Input { steps, waits, .. }: &Input<'_>) -> bool {
-        let needed: BTreeSet<&Use> =
-            self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();
-        let mut found: Vec<usize> = Vec::new();
-        for (at, operation) in self.operations.iter().enumerate() {
-            match &operation.role {
-                Role::Rows(rows) if !self.is_internal(rows) => {
-                    // Slices repeat what the switch does to small tables, so that must give the same values.
-                    let differs =
-                        self.volatile.contains(&at) && needed.contains(&Use::Operation(at));
-                    let is_costly = rows.size > self.small
-                        || steps[operation.step].calls_functions
-                        || self.small == 0 && rows.obstacle.is_none();
-                    if is_costly
-                        || differs
-                        || rows.reads.union(&rows.writes).any(|at| self.computed.contains(at))
-                    {
-                        found.extend(&rows.writes);
-                    }
-                }
-                Role::Define { object, visits_rows: true }
-                | Role::CreateIndex { object, is_on_source: false, .. } => {
-                    found.extend((!self.is_small(*object)).then_some(*object));
-                }
-                // An index that is built beforehand would make the application's writes fail.
-                Role::CreateIndex { object, .. } if waits && may_fail(&operation.sql) => {
-                    found.extend((!self.is_small(*object)).then_some(*object));
-                }
-                // An index that is built beforehand would be checked against rows that the switch then changes.
-                Role::CreateIndex { object, is_unique: true, .. } if !self.is_small(*object) => {
-                    let writes = |other: &Operation| matches!(&other.role, Role::Rows(rows) if rows.writes.contains(object));
-                    found.extend(self.operations[..at].iter().any(writes).then_some(*object));
-                }
-                _ => {}
-            }
-        }
-        let before = self.computed.len();
-        self.computed.extend(
-            found.into_iter().filter(|at| !matches!(self.objects[*at].kind, Kind::Internal)),
-        );
-        self.computed.len() > before
-    }
-
-    fn add_copies(
-        &mut self,
-        (live, sizes): (&Connection, &mut Sizes),
-        scratch: &Connection,
-        (mut shared, unread): (BTreeSet<usize>, &BTreeSet<usize>),
-    ) -> Result<()> {
-        let lasting: Vec<usize> =
-            self.computed.iter().copied().filter(|at| self.objects[*at].lasts()).collect();
-        let users = |at: &usize| {
-            lasting
-                .iter()
-                .filter(|object| self.objects[**object].uses.contains(&Use::Operation(*at)))
-                .count()
-        };
-        shared.extend(self.volatile.iter().filter(|at| users(at) > 1));
-        shared.retain(|at| !unread.contains(at));
-        for object in lasting {
-            let one = &self.objects[object];
-            let Some(shape) = one.shape.clone() else { continue };
-            let kind = match &one.kind {
-                Kind::Search(search) => Layout::Search(search.clone()),
-                _ => Layout::Table(Storage::read(scratch, &shape)?),
-            };
-            let operations = || {
-                one.uses
-                    .iter()
-                    .filter_map(|used| if let Use::Operation(at) = used { Some(*at) } else { None })
-            };
-            let last = operations().next_back().map_or(0, |at| self.operations[at].step);
-            if let Layout::Table(storage) = &kind {
-                self.obstacle = self
-                    .obstacle
-                    .take()
-                    .or_else(|| why_no_copy(scratch, storage, &shape).map(|why| (last, why)));
-            }
-            let is_shared = operations().any(|at| shared.contains(&at));
-            let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
-            let opaque = operations().find_map(|at| match &self.operations[at] {
-                Operation { step, role: Role::Rows(rows), .. } => Some((*step, rows.opaque?)),
-                _ => None,
-            });
-            let other = if is_shared {
-                "other rows read its random values or its new ids"
-            } else {
-                "each of its rows depends on many others"
-            };
-            let why_whole = (flow.is_whole() && !flow.nodes.is_empty())
-                .then(|| opaque.unwrap_or((last, other)));
-            let mut columns = shape.key();
-            columns.extend(
-                (0..shape.columns.len())
-                    .filter(|at| !shape.columns[*at].is_generated && !shape.key().contains(at)),
-            );
-            self.copies.push(Copy {
-                object,
-                name: one.name.clone(),
-                shape,
-                kind,
-                columns,
-                flow,
-                inheritance: Inheritance::default(),
-                why_whole,
-            });
-        }
-        Ok(())
-    }
-
-    fn add_prebuilt(&mut self, schema: &Connection, equipment: &Equipment) -> Result<()> {
-        let mut before = None;
-        for (at, operation) in self.operations.iter().enumerate() {
-            let Role::CreateIndex { object, name, .. } = &operation.role else { continue };
-            let is_kept = !self.computed.contains(object) && !self.is_small(*object);
-            let Some(source) = self.objects[*object].source.filter(|_| is_kept) else { continue };
-            let before = match &mut before {
-                Some(before) => before,
-                None => before.insert(copy_schema(schema, equipment)?),
-            };
-            // The file may drop something of that name first.
-            let (ours, table) = ("_dotfill_prebuilt", &self.sources[source].table.name);
-            let text = stored_index(&operation.sql, ours);
-            db::absent::imitate(before, &format!("DROP INDEX IF EXISTS {ours}; {text}"))
-                .doing("rehearse an index")?;
-            if let Some(index) = schema::Object::named(before, ours)? {
-                let index = Index { name: name.clone(), ..Index::read(before, table, &index)? };
-                self.prebuilt.push(Prebuilt { operation: at, source, index });
-            }
-        }
-        Ok(())
-    }
-
-    fn find_obstacle(&self) -> Option<Obstacle> {
-        let needed: BTreeSet<&Use> =
-            self.copies.iter().flat_map(|copy| &self.objects[copy.object].uses).collect();
-        self.operations.iter().enumerate().find_map(|(at, operation)| {
-            let Role::Rows(rows) = &operation.role else { return None };
-            let changes = |later: &Operation| match &later.role {
-                Role::Rows(other) => !other.writes.is_disjoint(&rows.reads) || !other.writes.is_disjoint(&rows.writes),
-                Role::Define { object, .. } | Role::DropTable { object } => rows.reads.contains(object),
-                _ => false,
-            };
-            let why = if self.is_late(operation) {
-                let is_overtaken = self.operations[at + 1..].iter().any(|later| !self.is_late(later) && changes(later));
-                is_overtaken.then(|| "it reads a table that later statements change, and writes one of SQLite's own".to_owned())
-            } else {
-                rows.obstacle.clone().filter(|_| self.is_computed(operation) || needed.contains(&Use::Operation(at)))
-            };
-            Some((operation.step, why?))
-        })
-    }
-
     /// The last step that writes a copy, or that checks or rewrites its rows.
     pub(super) fn last_step(&self, copy: &Copy) -> usize {
         let concerns = |operation: &&Operation| match &operation.role {
@@ -373,34 +189,10 @@ impl Plan {
         last.map_or(0, |operation| operation.step)
     }
 
-    /// Whether the switch alone does the file's work.
-    pub(crate) fn is_trivial(&self) -> bool {
-        let drops_much = |operation: &Operation| match operation.role {
-            Role::DropTable { object } | Role::DropIndex { object, .. } => {
-                !self.is_small(object)
-                    || matches!(self.objects[object].kind, Kind::Foreign)
-                        && self.objects[object].former_name.is_some()
-            }
-            _ => false,
-        };
-        self.computed.is_empty()
-            && self.prebuilt.is_empty()
-            && self.references.iter().all(Reference::is_cheap)
-            && !self.operations.iter().any(drops_much)
-    }
-
-    /// The statements that insert rows of which no result needs any. They still run: one may be there to fail.
-    pub(super) fn assertions(&self) -> impl Iterator<Item = &Rows> {
-        self.operations.iter().enumerate().filter_map(|(at, operation)| {
-            let Role::Rows(rows) = &operation.role else { return None };
-            let is_needed = self
-                .copies
-                .iter()
-                .any(|copy| self.objects[copy.object].uses.contains(&Use::Operation(at)));
-            let inserts = Tokens::new(&operation.sql)
-                .is_ok_and(|tokens| tokens.find(tokens.all(), "insert replace").is_some());
-            (self.is_computed(operation) && !is_needed && inserts).then_some(rows)
-        })
+    /// The last operation that creates an index of this name.
+    pub(super) fn creator_of(&self, index: &str) -> Option<&Operation> {
+        let creates = |one: &&Operation| matches!(&one.role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(index));
+        self.operations.iter().rfind(creates)
     }
 
     /// Whether the file removes a table or a column that exists.
@@ -490,35 +282,4 @@ impl Plan {
             .iter()
             .any(|object| object.uses.contains(&Use::View(name.to_ascii_lowercase())))
     }
-}
-
-/// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.
-pub(super) fn stored_index(sql: &str, name: &str) -> String {
-    let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
-    let on = tokens.find(tokens.all(), "on").unwrap_or(1);
-    let unique = if tokens.is(1, "unique") { "UNIQUE " } else { "" };
-    let rest = |from: usize| tokens.text(from..tokens.all().end);
-    if name.is_empty() {
-        format!("CREATE {unique}INDEX {}", rest(on - 1))
-    } else {
-        format!("CREATE {unique}INDEX {name} {}", rest(on))
-    }
-}
-
-/// Why the b-trees of a table cannot be built here, if they cannot.
-fn why_no_copy(scratch: &Connection, storage: &Storage, shape: &Shape) -> Option<String> {
-    let table = shape.table.sql();
-    if !storage.has_twin(shape) {
-        return Some(format!(
-            "table {table} has a UNIQUE constraint and a descending key without a rowid"
-        ));
-    }
-    storage.indexes.iter().find_map(|index| {
-        let error = scratch.prepare(&index.twin("_dotfill_tried", &shape.table.name).sql).err()?;
-        Some(format!(
-            "index {} needs something that only the application has: {}",
-            ident(&index.name),
-            db::expr::plain(&error)
-        ))
-    })
 }

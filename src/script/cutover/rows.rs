@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 
 use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Params, Row, Statement};
+use rusqlite::{Connection, Params, Statement};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::db::{self, Datum, DbError, Inserts, Position};
@@ -29,9 +29,8 @@ impl Rows {
     ) -> Result<(), DbError> {
         let mut columns = None;
         db::each_row(conn, ("read rows", sql), values, &mut |row| {
-            for column in 0..*columns.get_or_insert_with(|| row.as_ref().column_count()) {
-                db::encode(row.get_ref(column)?, &mut self.bytes);
-            }
+            let columns = *columns.get_or_insert_with(|| row.as_ref().column_count());
+            db::encode_row(row, columns, &mut self.bytes)?;
             self.ends.push(self.bytes.len());
             Ok(true)
         })
@@ -103,17 +102,12 @@ pub(super) fn inserts(insert: &str, columns: usize) -> Inserts {
     Inserts::new(insert, (STATEMENT_ROWS, columns), &|_| "?".to_owned())
 }
 
-/// Replaces `bytes` with the first `columns` values of a result.
-pub(super) fn encode(row: &Row<'_>, columns: usize, bytes: &mut Vec<u8>) -> rusqlite::Result<()> {
-    bytes.clear();
-    (0..columns).try_for_each(|at| row.get_ref(at).map(|value| db::encode(value, bytes)))
-}
-
 /// A hash of the rows of a query, in their order.
 pub(super) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
     let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
     db::each_row(conn, ("read rows", sql), [], &mut |row| {
-        encode(row, row.as_ref().column_count(), &mut bytes)?;
+        bytes.clear();
+        db::encode_row(row, row.as_ref().column_count(), &mut bytes)?;
         hash.update(&bytes);
         Ok(true)
     })?;

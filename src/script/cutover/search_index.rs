@@ -81,7 +81,8 @@ impl Cutover<'_, '_, '_> {
                 while bytes < STEP_BYTES
                     && let Some(next) = all.next().doing(WHAT)?
                 {
-                    rows::encode(next, columns, &mut row).doing(WHAT)?;
+                    row.clear();
+                    db::encode_row(next, columns, &mut row).doing(WHAT)?;
                     hash.update(&row);
                     step.push(&row);
                     // A small row costs more than its bytes.

@@ -4,7 +4,6 @@ use rusqlite::Connection;
 
 use super::counters::RowCounts;
 use super::inherit::Inherited;
-use super::lineage::Role;
 use super::numbers::Numbers;
 use super::plan::{Copy, Layout, Plan};
 use super::shadow::Shadow;
@@ -64,11 +63,8 @@ impl<'p> Site<'p> {
                 let Some(index) = storage.indexes.get(at).filter(|index| index.is_unique) else {
                     continue;
                 };
-                let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(&index.name));
                 let step = plan
-                    .operations
-                    .iter()
-                    .rfind(|one| creates(&one.role))
+                    .creator_of(&index.name)
                     .map_or_else(|| plan.last_step(copy), |one| one.step);
                 uniques.push(Unique {
                     index,
@@ -117,13 +113,12 @@ impl<'p> Site<'p> {
         let Some((index, table)) = prebuilt.chain(of_copies).next() else {
             return error;
         };
-        let creates = |role: &Role| matches!(role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(index));
         let named = RunError::Index {
             index: index.clone(),
             table: table.clone(),
             problem: problem.clone(),
         };
-        match plan.operations.iter().rfind(|one| creates(&one.role)) {
+        match plan.creator_of(index) {
             Some(one) => RunError::Statement {
                 at: place(shop.migration, &shop.steps[one.step].statement),
                 problem: named.to_string(),

@@ -3,7 +3,7 @@
 
 use rusqlite::Connection;
 
-use super::lineage::Shape;
+use super::lineage::{SAFE_TEXT, Shape};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
@@ -82,11 +82,11 @@ impl Index {
 
 /// Whether a `CREATE INDEX` has an expression that may fail for some row.
 pub(super) fn may_fail(sql: &str) -> bool {
-    const SAFE: &str = "lower upper trim ltrim rtrim length substr instr typeof coalesce ifnull nullif iif cast \
-                        where and or not in is when then else between";
+    const SAFE: &str = "length substr instr typeof coalesce ifnull nullif iif cast where and or not in is when then else between";
     let Ok(tokens) = Tokens::new(sql) else { return true };
     let is_call = |at: usize| {
         tokens.call(at).is_some_and(|name| name.contains(char::is_alphabetic))
+            && !tokens.is_any(at, SAFE_TEXT)
             && !tokens.is_any(at, SAFE)
     };
     let terms = tokens.find(tokens.all(), "(").unwrap_or(0)..tokens.all().end;

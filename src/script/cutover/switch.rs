@@ -12,8 +12,9 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::counters;
+use super::layout::stored_index;
 use super::lineage::{Counter, Kind, Operation, Role};
-use super::plan::{Layout, stored_index};
+use super::plan::Layout;
 use super::run::{Around, Cutover};
 use super::search_levels::{self, CAUGHT_UP_LEVEL};
 use super::shadow::Shadow;

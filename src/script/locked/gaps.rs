@@ -5,6 +5,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::job::throttle::busy_sleep;
+
 /// The transactions since the last gap.
 #[derive(Default)]
 pub(crate) struct Gaps {
@@ -37,12 +39,7 @@ impl Gaps {
     }
 }
 
-/// The longest sleep of `SQLite`'s busy handler after it has `waited`.
+/// The longest sleep of `SQLite`'s busy handler after it has `waited`, with a margin for the short ones.
 fn poll_interval(waited: Duration) -> Duration {
-    match waited.as_millis() {
-        ..23 => waited + Duration::from_millis(2),
-        23..128 => Duration::from_millis(25),
-        128..228 => Duration::from_millis(50),
-        _ => Duration::from_millis(100),
-    }
+    busy_sleep(waited).max((waited + Duration::from_millis(2)).min(Duration::from_millis(25)))
 }

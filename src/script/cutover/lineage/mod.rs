@@ -35,6 +35,7 @@ pub(crate) use self::catalog::{Kind, Object, Shape, Source};
 pub(crate) use self::numbering::Numbering;
 use self::part::Opaque;
 pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
+pub(crate) use self::scope::SAFE_TEXT;
 pub(crate) use self::search::Search;
 use crate::db::{DbError, Sql};
 use crate::function::Remembered;

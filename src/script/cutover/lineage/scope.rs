@@ -10,7 +10,7 @@ use crate::db::quote::{ident, list};
 pub(super) const ROWID: [&str; 3] = ["rowid", "oid", "_rowid_"];
 
 /// Functions of their arguments alone that return text, and never fail.
-pub(super) const SAFE_TEXT: &str = "lower upper trim ltrim rtrim";
+pub(crate) const SAFE_TEXT: &str = "lower upper trim ltrim rtrim";
 /// Functions that return one of their arguments.
 const CHOOSING: &str = "coalesce ifnull iif nullif";
 /// Further functions of their arguments alone.
