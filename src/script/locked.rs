@@ -210,9 +210,11 @@ pub(crate) fn overrun(held: Duration, options: &RunOptions) -> Option<String> {
     })
 }
 
-/// Whether what is estimated to take `needed` may fit `limit`. The estimate errs on the slow side.
-pub(crate) fn is_worth_trying(needed: Duration, limit: Duration) -> bool {
-    !limit.is_zero() && needed < limit.saturating_mul(2)
+/// Whether `steps`, which are estimated to take `needed`, may fit `limit`. The estimate errs on the slow side.
+pub(crate) fn is_worth_trying(steps: &[Step], needed: Duration, limit: Duration) -> bool {
+    // It ignores conditions, and a check or an import often has one that leaves few rows.
+    let may_be_few = |step: &Step| step.trial.is_some() || step.reads_attached;
+    !limit.is_zero() && (needed < limit.saturating_mul(2) || steps.iter().any(may_be_few))
 }
 
 /// A round value of `--max-lock` that leaves a margin over the estimate `needed`.

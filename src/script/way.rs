@@ -314,12 +314,14 @@ fn run_locked(
     line: Option<usize>,
     reason: &str,
 ) -> Result<()> {
+    // Until its first turn, a job assumes that others write.
+    runner.job.turn()?;
     let (options, conn) = (&runner.job.options.sql, runner.job.conn());
     let is_unlimited =
         options.max_lock.is_none() && (has_run_locked(steps) || !runner.job.pace.has_company());
     let (limit, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
     let can_run = locked::can_run(conn, &runner.ledger, steps)?;
-    if can_run && (is_unlimited || locked::is_worth_trying(needed, limit)) {
+    if can_run && (is_unlimited || locked::is_worth_trying(steps, needed, limit)) {
         runner.ledger.way =
             Some(Recorded { way: Way::Locked.to_string(), line, reason: reason.to_owned() });
         if locked::run(runner, steps, Some(limit).filter(|_| !is_unlimited))? == Locked::Done {

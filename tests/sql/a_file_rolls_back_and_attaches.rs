@@ -159,3 +159,12 @@ fn reading_an_attached_database_keeps_to_the_lock_limit() {
     scene.options.sql.max_lock = Some(Duration::ZERO);
     assert!(matches!(scene.fails(&["attaches", "--max-lock 100ms"]), RunError::Blocked { .. }));
 }
+
+#[test]
+fn alone_on_the_database_a_locked_file_has_no_limit() {
+    // A temporary table hides `k`, so the file has no online way. It is estimated at more than twice the limit.
+    let mut scene = scene("CREATE TEMP TABLE k (a); UPDATE t SET note = 'b' WHERE n = 1");
+    scene.write("INSERT INTO t (n) SELECT 0 FROM t, t AS u, (SELECT 1 FROM t LIMIT 10)");
+    scene.options.sql.max_lock = None;
+    assert_eq!(scene.run().script.and_then(|script| script.way).as_deref(), Some("locked"));
+}

@@ -64,7 +64,8 @@ impl Statement {
             Some((end, _)) => format!("{}...", &line[..end]),
             None => line,
         };
-        line.replace(char::is_control, " ")
+        let mark = if self.rolled_back().is_some() { " -- the file rolls this back" } else { "" };
+        line.replace(char::is_control, " ") + mark
     }
 
     pub fn rolled_back(&self) -> Option<&RolledBack> {

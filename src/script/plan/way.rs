@@ -92,7 +92,12 @@ impl Tried<'_> {
             "allow a pause of the application's writes with --max-lock {}",
             locked::sufficient(needed)
         );
-        if self.options.sql.max_lock.is_some_and(|limit| !locked::is_worth_trying(needed, limit)) {
+        if self
+            .options
+            .sql
+            .max_lock
+            .is_some_and(|limit| !locked::is_worth_trying(self.steps, needed, limit))
+        {
             let at = place(self.migration, &step.statement);
             return Err(RunError::Blocked { at, problem: format!("{}; {allow}", choice.reason) });
         }
