@@ -9,10 +9,9 @@ use super::calls;
 use super::constants::with_one_instant;
 use super::counts;
 use super::explain::{explained, faulty_line};
-use super::rolled_back::{self, Trial};
 use super::schema_edits::SchemaEdits;
 pub(crate) use super::step::{How, Step};
-use super::{Refusal, analyse, quotes, reads, references, settings};
+use super::{Refusal, analyse, quotes, reads, references, rolled_back, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
@@ -23,7 +22,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, RolledBack, Statement, Temporary, Upkeep};
+use crate::migration::script::{Action, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
@@ -145,7 +144,7 @@ pub(crate) fn rehearse(
             })
         };
         let mut step = match statement.rolled_back() {
-            Some(marked) => rehearse_rolled_back(
+            Some(marked) => rolled_back::rehearse(
                 scratch,
                 (migration, &statement, marked),
                 (ledger, options),
@@ -197,30 +196,6 @@ pub(crate) fn prepared(
         statement.text = quotes::with_single_quotes(scratch, &statement.text, compiled);
     }
     Ok(statement)
-}
-
-/// Has `rehearse` judge a statement that the file rolls back, inside the same savepoints as in a run.
-fn rehearse_rolled_back(
-    scratch: &mut Connection,
-    (migration, statement, marked): (&Migration, &Statement, &RolledBack),
-    (ledger, options): (&Ledger, &RunOptions),
-    rehearse: &mut dyn FnMut(&mut Connection, &Statement) -> Result<Step>,
-) -> Result<Step> {
-    let (action, temporary) = (marked.action.clone(), marked.temporary);
-    let inner = [Statement { action, temporary, ..statement.clone() }];
-    let inner = prepared(scratch, (&inner, 0), ledger, options)?;
-    rolled_back::open(scratch, marked)?;
-    let owner = rolled_back::owner(scratch, &inner.action)?;
-    let step = rehearse(scratch, &inner)?;
-    if step.calls_functions || step.is_locked_only() {
-        let what = if step.calls_functions { "call your functions" } else { "write sqlite_schema" };
-        let problem = format!("a statement that the file rolls back cannot {what}; remove it");
-        return Err(refused(migration, statement, Refusal(problem)));
-    }
-    let outer = Step::new(step.position, statement.clone(), step.sql.clone(), How::default());
-    let trial = Some(Box::new(Trial::new(scratch, step, owner)?));
-    rolled_back::close(scratch, marked)?;
-    Ok(Step { trial, is_effective: false, ..outer })
 }
 
 fn rehearse_one(

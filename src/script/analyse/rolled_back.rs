@@ -6,10 +6,14 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::counts::Counts;
-use super::rehearse::{Step, run_to_end};
-use super::{queries, reads, settings};
+use super::rehearse::{How, Step, prepared, refused, run_to_end};
+use super::{Refusal, queries, reads, settings};
 use crate::db::{self, DbError, Doing, Sql};
-use crate::migration::script::{Action, Ddl, RolledBack};
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl, RolledBack, Statement};
+use crate::script::ledger::Ledger;
 
 const WHAT: &str = "run a statement";
 
@@ -21,13 +25,37 @@ pub(crate) struct Trial {
     pub tables: Option<BTreeSet<String>>,
 }
 
+/// Has `judge` rehearse a statement that the file rolls back, inside the same savepoints as in a run.
+pub(super) fn rehearse(
+    scratch: &mut Connection,
+    (migration, statement, marked): (&Migration, &Statement, &RolledBack),
+    (ledger, options): (&Ledger, &RunOptions),
+    judge: &mut dyn FnMut(&mut Connection, &Statement) -> Result<Step>,
+) -> Result<Step> {
+    let (action, temporary) = (marked.action.clone(), marked.temporary);
+    let inner = [Statement { action, temporary, ..statement.clone() }];
+    let inner = prepared(scratch, (&inner, 0), ledger, options)?;
+    open(scratch, marked)?;
+    let owner = owner(scratch, &inner.action)?;
+    let step = judge(scratch, &inner)?;
+    if step.calls_functions || step.is_locked_only() {
+        let what = if step.calls_functions { "call your functions" } else { "write sqlite_schema" };
+        let problem = format!("a statement that the file rolls back cannot {what}; remove it");
+        return Err(refused(migration, statement, Refusal(problem)));
+    }
+    let outer = Step::new(step.position, statement.clone(), step.sql.clone(), How::default());
+    let trial = Some(Box::new(Trial::new(scratch, step, owner)?));
+    close(scratch, marked)?;
+    Ok(Step { trial, is_effective: false, ..outer })
+}
+
 /// Begins the savepoints that come before a statement.
-pub(super) fn open(conn: &Connection, marked: &RolledBack) -> Result<(), DbError> {
+fn open(conn: &Connection, marked: &RolledBack) -> Result<(), DbError> {
     conn.execute_batch(&"SAVEPOINT _dotfill_trial;".repeat(marked.opens)).doing(WHAT)
 }
 
 /// Rolls back to the savepoints that end after a statement.
-pub(super) fn close(conn: &Connection, marked: &RolledBack) -> Result<(), DbError> {
+fn close(conn: &Connection, marked: &RolledBack) -> Result<(), DbError> {
     let end = "ROLLBACK TO _dotfill_trial; RELEASE _dotfill_trial;";
     conn.execute_batch(&end.repeat(marked.closes)).doing(WHAT)
 }
@@ -52,7 +80,7 @@ pub(crate) fn run(
 }
 
 /// The table of the index or the trigger that `action` is about to drop.
-pub(super) fn owner(scratch: &Connection, action: &Action) -> Result<Option<String>, DbError> {
+fn owner(scratch: &Connection, action: &Action) -> Result<Option<String>, DbError> {
     let Action::Schema(Ddl::Drop { kind, name }) = action else { return Ok(None) };
     let sql = "SELECT tbl_name FROM sqlite_schema WHERE type = ?1 AND name = ?2 COLLATE NOCASE";
     scratch.first("read the schema", sql, (kind, name), |row| row.get(0))
@@ -60,11 +88,7 @@ pub(super) fn owner(scratch: &Connection, action: &Action) -> Result<Option<Stri
 
 impl Trial {
     /// `step` has just been rehearsed on `scratch`. `owner` is what [`owner`] has found before that.
-    pub(super) fn new(
-        scratch: &mut Connection,
-        step: Step,
-        owner: Option<String>,
-    ) -> Result<Self, DbError> {
+    fn new(scratch: &mut Connection, step: Step, owner: Option<String>) -> Result<Self, DbError> {
         let mut read = Some(step.reads());
         if step.statement.action == Action::Rows && !step.begins_with("create") {
             db::fire_triggers(scratch, true)?;
