@@ -3,22 +3,24 @@
 //! Only files without a name are mapped. Any other file can be truncated by another process, and reading the map would
 //! then kill this one.
 
-use std::fs::File;
 use std::io::{self, BufWriter, Write};
+use std::ops::Deref;
 use std::path::Path;
 
-use memmap2::{Mmap, MmapOptions};
+use memmap2::MmapOptions;
+
+use super::temporary::TemporaryFile;
 
 /// A file without a name, while it is written.
-pub(crate) struct SpillWriter(BufWriter<File>);
+pub(crate) struct SpillWriter(BufWriter<TemporaryFile>);
 
 /// The same file once it is complete. Nothing can change it any more.
-pub(crate) struct SpillFile(File);
+pub(crate) struct SpillFile(TemporaryFile);
 
 impl SpillWriter {
     /// Creates the file in `folder`.
     pub(crate) fn create(folder: &Path) -> io::Result<Self> {
-        tempfile::tempfile_in(folder).map(|file| Self(BufWriter::new(file)))
+        TemporaryFile::create(folder).map(|file| Self(BufWriter::new(file)))
     }
 
     pub(crate) fn push(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -35,8 +37,9 @@ impl SpillFile {
     /// Maps the bytes from `offset` on. The pages that are read count as memory of the process until the map is
     /// dropped, so callers map again for each batch.
     #[expect(unsafe_code, reason = "a map is sound only while nobody changes the file")]
-    pub(crate) fn map_from(&self, offset: u64) -> io::Result<Mmap> {
-        // SAFETY: the file has no name, and its only descriptor is private to this type, which does not write.
-        unsafe { MmapOptions::new().offset(offset).map(&self.0) }
+    pub(crate) fn map_from(&self, offset: u64) -> io::Result<impl Deref<Target = [u8]>> {
+        // SAFETY: the file has no name, and its only descriptor is private to this type, which does not write. The
+        // result borrows it, so the file is not shrunk meanwhile.
+        unsafe { MmapOptions::new().offset(offset).map(&*self.0) }
     }
 }
