@@ -141,7 +141,7 @@ impl Checkpointer {
             });
             if looked.transpose()? == Some(true) {
                 // SQLite syncs the database only after a complete checkpoint, for which the writer waits.
-                self.sync(&locks, &mut seen)?;
+                self.syncing(&locks, &mut seen, || db::sync_database(&self.db))?;
             }
             let Some(next) = wait() else { return Ok(()) };
             is_asked = next;
@@ -150,10 +150,15 @@ impl Checkpointer {
 
     /// The thread cannot look during a sync, so it keeps the lock: on a busy disk, the WAL may reach the size at which
     /// the application would checkpoint, and wait for that disk too.
-    fn sync(&self, locks: &LockWatch, seen: &mut Seen) -> Result<(), DbError> {
+    fn syncing(
+        &self,
+        locks: &LockWatch,
+        seen: &mut Seen,
+        sync: impl FnOnce() -> Result<(), DbError>,
+    ) -> Result<(), DbError> {
         let keeps = locks.neighbour().is_some() && seen.unread.elapsed() < READS_LONG;
         self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
-        let synced = db::sync_database(&self.db);
+        let synced = sync();
         self.conn.lock().iter().for_each(|conn| {
             keep_checkpoint_lock(conn, synced.is_ok() && seen.is_ours(count_pages(conn), locks));
         });
@@ -264,4 +269,45 @@ pub(super) fn with_helper<T>(
         }
         Ok(done)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn the_application_does_not_checkpoint_during_a_sync() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let path = folder.path().join("t.db");
+        let made = Connection::open(&path).expect("a database");
+        made.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE t (x)").expect("a table");
+        let mut shell = Command::new("sqlite3");
+        shell.arg(&path).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut application = shell.spawn().expect("sqlite3");
+        let mut input = application.stdin.take().expect("its input");
+        let mut output = BufReader::new(application.stdout.take().expect("its output")).lines();
+        let mut is_busy = || {
+            writeln!(input, "PRAGMA wal_checkpoint;").expect("a command");
+            output.next().expect("a row").expect("a row").starts_with('1')
+        };
+        assert!(!is_busy());
+
+        let ours = db::open(&path, Access::Write).expect("ours");
+        checkpoint(&ours, "PASSIVE").expect("a checkpoint");
+        let checkpointer = Checkpointer::new(&path, Arc::new(Readers::new(&path)));
+        *checkpointer.conn.lock() = Some(ours);
+        let (locks, unread) = (LockWatch::new(&path), Instant::now() + Duration::from_mins(1));
+        let mut seen = Seen { tried: 0, unread, is_held: false };
+        let sync = || {
+            assert!(is_busy());
+            Ok(())
+        };
+        checkpointer.syncing(&locks, &mut seen, sync).expect("a sync");
+        assert!(!is_busy());
+        drop(input);
+        application.wait().expect("its end");
+    }
 }
