@@ -42,6 +42,8 @@ fn a_counter_includes_the_rows_that_were_left_out() {
         ("INSERT OR IGNORE INTO a SELECT id, n % 30 FROM t WHERE n < 90", "890"),
         ("INSERT OR IGNORE INTO a SELECT id, iif(n < 50, n, NULL) FROM t WHERE n < 90", "890"),
         ("INSERT INTO a (k) SELECT n FROM t; DELETE FROM a WHERE k > 50", "100"),
+        ("INSERT INTO a (k) SELECT n FROM t; DELETE FROM a", "100"),
+        ("INSERT INTO a (k) SELECT n FROM t; DELETE FROM a; INSERT INTO a (k) VALUES (0)", "101"),
         (
             "INSERT OR IGNORE INTO a (k) SELECT n % 30 FROM t; UPDATE t SET note = (SELECT id FROM a WHERE k = n % 30)",
             "100",
@@ -53,6 +55,23 @@ fn a_counter_includes_the_rows_that_were_left_out() {
         let plain =
             connect(&scene.folder.path().join("plain.db")).query_row(seq, [], |row| row.get(0));
         assert_eq!((scene.read(seq), plain), (counter.to_owned(), Ok(counter.to_owned())), "{sql}");
+    }
+}
+
+#[test]
+fn an_insert_fails_although_its_table_is_emptied() {
+    let check = "INSERT INTO guard SELECT n FROM t; DELETE FROM guard";
+    for sql in [
+        check.to_owned(),
+        format!("CREATE TEMP TABLE probe (n CHECK (n < 90)); {}", check.replace("guard", "probe")),
+    ] {
+        let schema = format!(
+            "{HUNDRED} INSERT INTO t (n) VALUES (1); CREATE TABLE guard (n CHECK (n < 90))"
+        );
+        let mut scene = Scene::new(&schema, &format!("{sql}; UPDATE t SET note = 'b'"));
+        scene.options.sql.atomic = true;
+        scene.fails(&["CHECK constraint failed"]);
+        assert_eq!(scene.read("SELECT DISTINCT note FROM t WHERE note NOT NULL"), "a", "{sql}");
     }
 }
 

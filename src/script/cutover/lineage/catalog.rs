@@ -98,6 +98,8 @@ pub(crate) struct Object {
     pub updated: BTreeSet<String>,
     /// Whether statements or foreign key actions insert or delete its rows.
     pub changes_rows: bool,
+    /// Whether the file may have inserted rows into it, if it is an ordinary table.
+    pub is_filled: bool,
     /// For each column, its number in the source.
     pub origins: Vec<Option<usize>>,
     pub(super) assigning: Option<Assigning>,
@@ -208,6 +210,7 @@ impl Object {
             uses: BTreeSet::new(),
             updated: BTreeSet::new(),
             changes_rows: false,
+            is_filled: false,
             assigning: None,
             is_altered: false,
             is_temporary: false,

@@ -281,6 +281,7 @@ impl Tracer<'_> {
             object.parts = vec![Part { values, ..all.clone() }];
             object.uses.clone_from(&self.used);
             object.changes_rows = true;
+            object.is_filled = matches!(object.kind, Kind::Table);
             object
                 .updated
                 .extend(shape.table.columns.iter().map(|column| column.name.to_ascii_lowercase()));

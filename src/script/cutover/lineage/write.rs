@@ -149,7 +149,9 @@ impl<'a> Tracer<'a> {
             let scope = self.join(&join, Some(0), part, None)?;
             self.note_pinpoint(target, &join, &scope);
         }
-        let deletes_all = condition.is_none() && target.fired.is_none();
+        // Rows that the file has inserted must still be computed: they may violate a constraint, or raise a counter.
+        let deletes_all =
+            condition.is_none() && target.fired.is_none() && !self.objects[target.object].is_filled;
         self.remove_rows(target.object, &target.shape, before, deleted, deletes_all)
     }
 
@@ -451,6 +453,7 @@ impl<'a> Tracer<'a> {
         let noted = self.note_counter(object, copied);
         self.checked(noted)?;
         self.store(object, shape, parts);
+        self.objects[object].is_filled = matches!(self.objects[object].kind, Kind::Table);
         self.objects[object].changes_rows |= self.is_direct();
         self.link_own_parents(object, shape)?;
         self.react(object, shape, &Event::Insert, &added)
