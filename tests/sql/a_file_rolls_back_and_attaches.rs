@@ -139,6 +139,13 @@ fn an_attached_database_is_never_written() {
         ("VACUUM old", "can only be read"),
         ("DETACH old; INSERT INTO k (a) SELECT count(*) FROM u", "has detached"),
         ("DETACH old; ATTACH 'OLD' AS old", "choose another"),
+        ("ANALYZE u", "can only be read"),
+        ("PRAGMA foreign_key_check(u)", "no longer attached"),
+        ("PRAGMA old.integrity_check", "no longer attached"),
+        (
+            "ATTACH 'Cargo.toml' AS other",
+            "\"Cargo.toml\" cannot be attached: file is not a database",
+        ),
         ("DETACH other", "no such database"),
         ("ATTACH 'OLD.absent' AS other", "there is no file"),
         ("ATTACH 'OWN' AS other", "is being migrated"),
@@ -151,6 +158,12 @@ fn an_attached_database_is_never_written() {
         scene.fails(&["m.sql:2", words]);
         assert!(files() == before, "{sql} has written");
     }
+}
+
+#[test]
+fn the_eleventh_database_is_refused() {
+    let each = (0..11).map(|n| format!("ATTACH 'OLD' AS a{n}; DETACH a{n};"));
+    with_old(&each.collect::<Vec<_>>().join("\n")).fails(&["m.sql:11", "at most 10", "split it"]);
 }
 
 #[test]

@@ -13,7 +13,10 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
 use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Attachment, Statement};
+use crate::migration::script::{Action, Attachment, Statement, Upkeep};
+
+/// The most databases that `SQLite` attaches to one connection.
+const ATTACHED_MAX: usize = 10;
 
 pub(crate) fn attach(conn: &Connection, attachment: &Attachment) -> Result<(), DbError> {
     let uri = db::file_uri(&attachment.path, "mode=ro");
@@ -60,10 +63,7 @@ impl Attached {
             _ if self.0.is_empty() => Ok(false),
             // SQLite acts on some pragmas while it compiles them.
             Action::Header(_) | Action::Afterwards(_) => {
-                let Ok(tokens) = Tokens::new(&statement.text) else { return Ok(false) };
-                let schema = tokens.name(1).to_ascii_lowercase();
-                let is_attached = self.0.iter().any(|(name, _)| *name == schema);
-                if is_attached { Err(read_only(&schema)) } else { Ok(false) }
+                self.check_upkeep(scratch, statement).map(|()| false)
             }
             _ => self.check_accesses(scratch, statement),
         }
@@ -84,12 +84,50 @@ impl Attached {
             format!(
                 "there is no file {path:?}; correct the path, which is relative to the working directory"
             )
+        } else if self.0.len() == ATTACHED_MAX {
+            format!(
+                "a file can attach at most {ATTACHED_MAX} databases, even one after the other; split it"
+            )
         } else {
-            attach(scratch, attachment)?;
-            self.0.push((schema.clone(), false));
-            return Ok(());
+            let Err(error) = attach(scratch, attachment) else {
+                self.0.push((schema.clone(), false));
+                return Ok(());
+            };
+            let DbError::Sql { source, .. } = &error else { return Err(error.into()) };
+            let cause = db::expr::plain(source);
+            format!(
+                "{path:?} cannot be attached: {cause}; name a readable SQLite database in UTF-8"
+            )
         };
         Err(Refusal(problem))
+    }
+
+    /// Refuses a pragma or maintenance that names an attached database, or a table or an index that only such a one has.
+    fn check_upkeep(&self, scratch: &Connection, statement: &Statement) -> Result<(), Refusal> {
+        let Ok(tokens) = Tokens::new(&statement.text) else { return Ok(()) };
+        let (object, is_check) = match statement.action {
+            Action::Afterwards(Upkeep::Analyze | Upkeep::Reindex) => (tokens.name(1), false),
+            Action::Afterwards(Upkeep::CheckForeignKeys | Upkeep::CheckIntegrity) => {
+                (tokens.name(3), true)
+            }
+            _ => (String::new(), false),
+        };
+        let has_object = |schema: &str| {
+            let table = format!("{}.sqlite_schema", ident(schema));
+            let sql = format!("SELECT 1 FROM {table} WHERE name = ?1 COLLATE NOCASE");
+            scratch.has("read the schema", &sql, [&object])
+        };
+        let is_own = tokens.is(2, ".") || has_object("main")? || has_object("temp")?;
+        for (schema, _) in &self.0 {
+            if tokens.name(1).eq_ignore_ascii_case(schema) || !is_own && has_object(schema)? {
+                let unchecked = format!(
+                    "this check runs after the file, when database {} is no longer attached; run it with sqlite3 instead",
+                    ident(schema)
+                );
+                return Err(if is_check { Refusal(unchecked) } else { read_only(schema) });
+            }
+        }
+        Ok(())
     }
 
     /// A compiled statement begins a transaction on each database that it uses, whether it names that or not.
