@@ -61,7 +61,7 @@ impl<'c> Application<'c> {
         before: &[Definition],
         after: &'d [Definition],
     ) -> Result<Vec<(&'d Definition, Mismatch)>, DbError> {
-        let found = unreadable(self.conn, (before, after), self.version.unwrap_or(ASSUMED))?;
+        let found = unreadable(self.conn, (before, after), self.assumed_version())?;
         let described = found.into_iter().map(|(definition, need)| {
             let harm = if need.feature.contains("()") || need.feature.starts_with("FTS5") {
                 "its statements that use this definition would fail"
@@ -82,7 +82,7 @@ impl<'c> Application<'c> {
         schema: &[Definition],
         written: &Written,
     ) -> Result<Vec<Mismatch>, DbError> {
-        let found = differing(self.conn, schema, written, self.version.unwrap_or(ASSUMED))?;
+        let found = differing(self.conn, schema, written, self.assumed_version())?;
         let own = SqliteVersion::own();
         let described = found.into_iter().map(|(index, cause)| {
             let problem = format!(
@@ -97,7 +97,12 @@ impl<'c> Application<'c> {
         Ok(described.collect())
     }
 
-    fn mismatch(&self, problem: &str, harm: &str, remedy: &str) -> Mismatch {
+    /// The version to judge by.
+    pub(crate) fn assumed_version(&self) -> SqliteVersion {
+        self.version.unwrap_or(ASSUMED)
+    }
+
+    pub(crate) fn mismatch(&self, problem: &str, harm: &str, remedy: &str) -> Mismatch {
         let problem = match self.version {
             Some(version) => format!("{problem}. The application has SQLite {version}: {harm}"),
             None => format!("{problem}. If the application has an older SQLite, {harm}"),

@@ -3,8 +3,8 @@
 
 use rusqlite::Connection;
 
-use super::analyse::Refusal;
 use super::analyse::rehearse::{Step, place, refused};
+use super::analyse::{Refusal, nested_json};
 use super::warning::Concern;
 use super::way::{Choice, Way};
 use crate::db::application::Definition;
@@ -13,11 +13,12 @@ use crate::db::effects::TableWrites;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
 use crate::db::sql_tokens::{items, tokens};
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Sql, SqliteVersion};
 use crate::job::application::{Application, Mismatch};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
+use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Upkeep};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
@@ -64,6 +65,7 @@ pub(super) fn check(
             }
         }
     }
+    found.extend(quoted_json(&application, before.iter().chain(&after), steps));
     for (at, mismatch) in found {
         let Some(step) = steps.get_mut(at) else { continue };
         if mismatch.is_refused {
@@ -76,6 +78,38 @@ pub(super) fn check(
         ));
     }
     Ok(())
+}
+
+/// The steps that would store a subquery's JSON as a string: by a view or a trigger, whose text stays as it is, or because the
+/// application's version is not known.
+fn quoted_json<'d>(
+    application: &Application<'_>,
+    schema: impl Iterator<Item = &'d Definition>,
+    steps: &[Step],
+) -> Vec<(usize, Mismatch)> {
+    if !nested_json::differs_in(application.assumed_version()) {
+        return Vec::new();
+    }
+    let is_affected = |sql: &str| nested_json::with_json_calls(sql).is_some();
+    let affected: Vec<&Definition> = schema.filter(|one| is_affected(&one.sql)).collect();
+    let uses = |step: &Step, one: &Definition| {
+        let is_named = |tokens: Tokens<'_>| tokens.all().any(|at| one.is("view", &tokens.name(at)));
+        let mut fired = step.effects().into_iter().flat_map(|effects| effects.triggers.keys());
+        fired.any(|name| one.is("trigger", name)) || Tokens::new(&step.sql).is_ok_and(is_named)
+    };
+    let mismatch = |(at, step): (usize, &Step)| {
+        let used = affected.iter().find(|one| uses(step, one)).map(|one| one.title());
+        let title = used.or_else(|| is_affected(&step.sql).then(|| "this statement".to_owned()))?;
+        let problem = format!(
+            "{title} passes JSON from a subquery to a JSON function, which dotfill's SQLite {} stores as a quoted string",
+            SqliteVersion::own()
+        );
+        let remedy = "write json((SELECT ..)) there, which every version nests";
+        Some((at, application.mismatch(&problem, "it nests that value instead", remedy)))
+    };
+    let writing =
+        steps.iter().enumerate().filter(|(_, step)| step.statement.action == Action::Rows);
+    writing.filter_map(mismatch).collect()
 }
 
 /// The warnings of all steps, each with its place in the file.

@@ -7,6 +7,7 @@ pub(crate) mod constants;
 pub(crate) mod counts;
 pub(crate) mod explain;
 mod hidden;
+pub(crate) mod nested_json;
 pub(crate) mod order;
 pub(crate) mod queries;
 pub(crate) mod query;

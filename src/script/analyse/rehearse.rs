@@ -11,7 +11,7 @@ use super::counts;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
 pub(crate) use super::step::{How, Step};
-use super::{Refusal, analyse, quotes, reads, references, rolled_back, settings};
+use super::{Refusal, analyse, nested_json, quotes, reads, references, rolled_back, settings};
 use crate::db::application::quoted_text;
 use crate::db::crdt::crsqlite;
 use crate::db::effects::{Effects, is_application_trigger};
@@ -194,6 +194,10 @@ pub(crate) fn prepared(
             calls::find(scratch, &options.functions, &strict).map_or(strict, |found| found.0)
         };
         statement.text = quotes::with_single_quotes(scratch, &statement.text, compiled);
+    }
+    let sqlite = ledger.equipment(options).sqlite;
+    if statement.action == Action::Rows && sqlite.is_some_and(nested_json::differs_in) {
+        statement.text = nested_json::with_json_calls(&statement.text).unwrap_or(statement.text);
     }
     Ok(statement)
 }
