@@ -75,7 +75,7 @@ impl Checkpointer {
         let shared = self.conn.lock();
         // The thread cannot look meanwhile. It releases the lock afterwards.
         shared.iter().for_each(|conn| {
-            keep_checkpoint_lock(conn, locks.neighbour().is_some() && locks.readers().is_empty());
+            keep_checkpoint_lock(conn, locks.neighbour().is_some() && !is_read(locks));
         });
         self.copy_all(shared.as_ref().unwrap_or(conn), locks)
     }
@@ -133,7 +133,7 @@ impl Checkpointer {
         let mut conn = db::open(&self.db, Access::Write)?;
         give_up_soon(&mut conn)?;
         *self.conn.lock() = Some(conn);
-        let mut seen = Seen { tried: 0, unread: Instant::now(), is_held: false };
+        let mut seen = Seen { tried: 0, read_since: None, is_held: false };
         loop {
             let looked = self.conn.lock().as_ref().map(|conn| {
                 self.look(conn, &locks, &mut seen, is_asked)
@@ -156,7 +156,7 @@ impl Checkpointer {
         seen: &mut Seen,
         sync: impl FnOnce() -> Result<(), DbError>,
     ) -> Result<(), DbError> {
-        let keeps = locks.neighbour().is_some() && seen.unread.elapsed() < READS_LONG;
+        let keeps = locks.neighbour().is_some() && !seen.is_read_long();
         self.conn.lock().iter().for_each(|conn| keep_checkpoint_lock(conn, keeps));
         let synced = sync();
         self.conn.lock().iter().for_each(|conn| {
@@ -199,8 +199,8 @@ impl Checkpointer {
 struct Seen {
     /// The pages of the WAL at its last checkpoint.
     tried: u64,
-    /// When it last found that no other process holds the WAL back.
-    unread: Instant,
+    /// Since when every look has found that another process holds the WAL back.
+    read_since: Option<Instant>,
     /// Whether a long read has prevented the last restart.
     is_held: bool,
 }
@@ -210,12 +210,21 @@ impl Seen {
     fn is_ours(&mut self, (pages, copied): (u64, u64), locks: &LockWatch) -> bool {
         let is_crowded =
             pages >= NEIGHBOUR_PAGES.0 && pages > copied && locks.neighbour().is_some();
-        if !is_crowded || locks.readers().is_empty() {
-            self.unread = Instant::now();
-        }
-        // Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
-        is_crowded && self.unread.elapsed() < READS_LONG
+        self.read_since =
+            (is_crowded && is_read(locks)).then(|| self.read_since.unwrap_or_else(Instant::now));
+        is_crowded && !self.is_read_long()
     }
+
+    /// Whoever holds the WAL back for long, such as Litestream, may want to copy it afterwards.
+    fn is_read_long(&self) -> bool {
+        self.read_since.is_some_and(|since| since.elapsed() >= READS_LONG)
+    }
+}
+
+/// Whether another process reads, other than for a write transaction.
+fn is_read(locks: &LockWatch) -> bool {
+    let writer = locks.writer();
+    locks.readers().into_iter().any(|reader| Some(reader) != writer)
 }
 
 /// Ends the rounds of a restart that the application's commits have all overtaken. Once the WAL is large, one more round
@@ -279,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_application_does_not_checkpoint_during_a_sync() {
+    fn the_lock_is_kept_during_a_sync_and_until_a_read_has_lasted() {
         let folder = tempfile::tempdir().expect("a folder");
         let path = folder.path().join("t.db");
         let made = Connection::open(&path).expect("a database");
@@ -289,24 +298,35 @@ mod tests {
         let mut application = shell.spawn().expect("sqlite3");
         let mut input = application.stdin.take().expect("its input");
         let mut output = BufReader::new(application.stdout.take().expect("its output")).lines();
-        let mut is_busy = || {
-            writeln!(input, "PRAGMA wal_checkpoint;").expect("a command");
-            output.next().expect("a row").expect("a row").starts_with('1')
+        let mut ask = |sql: &str| {
+            writeln!(input, "{sql};").expect("a command");
+            output.next().expect("a row").expect("a row")
         };
+        let mut is_busy = || ask("PRAGMA wal_checkpoint").starts_with('1');
         assert!(!is_busy());
 
         let ours = db::open(&path, Access::Write).expect("ours");
         checkpoint(&ours, "PASSIVE").expect("a checkpoint");
         let checkpointer = Checkpointer::new(&path, Arc::new(Readers::new(&path)));
         *checkpointer.conn.lock() = Some(ours);
-        let (locks, unread) = (LockWatch::new(&path), Instant::now() + Duration::from_mins(1));
-        let mut seen = Seen { tried: 0, unread, is_held: false };
+        let locks = LockWatch::new(&path);
+        let mut seen = Seen { tried: 0, read_since: None, is_held: false };
         let sync = || {
             assert!(is_busy());
             Ok(())
         };
         checkpointer.syncing(&locks, &mut seen, sync).expect("a sync");
         assert!(!is_busy());
+
+        // However long ago the last look was, and however long a write lasts.
+        let crowded = (NEIGHBOUR_PAGES.0, 0);
+        for (sql, stays_ours) in [("BEGIN IMMEDIATE", true), ("COMMIT; BEGIN", false)] {
+            ask(&format!("{sql}; SELECT count(*) FROM t"));
+            std::thread::sleep(READS_LONG);
+            assert!(seen.is_ours(crowded, &locks), "{sql}");
+            std::thread::sleep(READS_LONG);
+            assert_eq!(seen.is_ours(crowded, &locks), stays_ours, "{sql}");
+        }
         drop(input);
         application.wait().expect("its end");
     }
