@@ -151,6 +151,11 @@ impl<'a> Job<'a> {
         (self.threads() - usize::from(self.pace.has_neighbour())).max(1)
     }
 
+    /// The same, while the job only reads. An application that is writing gets a core.
+    pub(crate) fn threads_beside_writers(&self) -> usize {
+        if self.session.has_seen_writer() { self.threads_while_writing() } else { self.threads() }
+    }
+
     /// Leaves the WAL small, and gives the lease back.
     fn leave(&mut self) -> Result<()> {
         if let Err(error) = self.pulse.stop() {

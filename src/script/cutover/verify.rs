@@ -139,8 +139,11 @@ impl Cutover<'_, '_, '_> {
     fn differing(&mut self, at: usize, forecast: Option<&str>) -> Result<HashSet<Vec<u8>>> {
         let (shop, shadow, skips) =
             (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
-        let (rows, threads, limit) =
-            (self.root_rows(shadow.copy)? * 3 / 2 + 1, self.runner.job.threads(), Limit::default());
+        let (rows, threads, limit) = (
+            self.root_rows(shadow.copy)? * 3 / 2 + 1,
+            self.runner.job.threads_beside_writers(),
+            Limit::default(),
+        );
         self.runner.job.pace.stage(
             monitor::Stage::Verifying,
             0,
