@@ -55,6 +55,8 @@ struct Round {
     live: Cost,
     /// From the start of the run after `--prepare --follow` until the application sees the new schema.
     switch_seconds: Option<f64>,
+    /// From the start of dotfill until the write with the longest wait was due.
+    longest_wait_after_seconds: Option<f64>,
     /// Of the writes that were due while dotfill ran.
     #[serde(skip)]
     waits_us: Vec<u64>,
@@ -148,10 +150,21 @@ impl Trial<'_> {
             return Ok(Fate::Wrong(format!("beside the writer, {what}")));
         }
         let due = notes.iter().filter(|note| during.contains(&note.due_us));
+        let longest = due.clone().max_by_key(|note| note.latency_us);
+        let longest_wait_after_seconds =
+            longest.map(|note| Duration::from_micros(note.due_us - during.start).as_secs_f64());
         let waits_us = due.map(|note| note.latency_us).collect();
         let before = notes.iter().filter(|note| is_fast && note.due_us < during.start);
         let undisturbed_us = before.map(|note| note.latency_us).collect();
-        rounds.push(Round { plain, alone, live, switch_seconds, waits_us, undisturbed_us });
+        rounds.push(Round {
+            plain,
+            alone,
+            live,
+            switch_seconds,
+            longest_wait_after_seconds,
+            waits_us,
+            undisturbed_us,
+        });
         Ok(Fate::Right)
     }
 
