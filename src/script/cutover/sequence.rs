@@ -7,7 +7,7 @@ use super::numbers::counter;
 use super::plan::Copy;
 use super::slice::{WHAT, Workshop};
 use crate::db::quote::ident;
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Sql, Table};
 
 impl Workshop<'_> {
     /// The `AUTOINCREMENT` counter of `copy` in a slice, if the file has left out or deleted the row that it has counted last.
@@ -30,12 +30,13 @@ impl Workshop<'_> {
         {
             return Ok(None);
         }
-        let sql = format!(
-            "SELECT coalesce(max({}), 0) FROM main.{}",
-            copy.shape.table.scan.columns(),
-            ident(&copy.name)
-        );
-        let highest: i64 = slice.value(WHAT, &sql, [])?;
+        let highest = highest_id(slice, &ident(&copy.name), &copy.shape.table)?;
         Ok(Some(counter(slice, &copy.name)?).filter(|counted| *counted > highest))
     }
+}
+
+/// The highest id in the table with the quoted `name`, which has the key of `table`; 0 if it is empty.
+pub(super) fn highest_id(conn: &Connection, name: &str, table: &Table) -> Result<i64, DbError> {
+    let sql = format!("SELECT coalesce(max({}), 0) FROM main.{name}", table.scan.columns());
+    conn.value(WHAT, &sql, [])
 }

@@ -17,6 +17,7 @@ use super::lineage::{Counter, Kind, Operation, Role};
 use super::plan::Layout;
 use super::run::{Around, Cutover};
 use super::search_levels::{self, CAUGHT_UP_LEVEL};
+use super::sequence::highest_id;
 use super::shadow::Shadow;
 use super::site::Site;
 use super::slice::Workshop;
@@ -291,13 +292,8 @@ impl Switch<'_> {
             let copy = copy.map(|shadow| (shadow.name.clone(), &shadow.copy.shape.table));
             let source =
                 counter.source.map(|at| &plan.sources[at].table).map(|table| (table.sql(), table));
-            let ids = copy.into_iter().chain(source).map(|(name, table)| {
-                self.conn.value(
-                    WHAT,
-                    &format!("SELECT coalesce(max({}), 0) FROM main.{name}", table.scan.columns()),
-                    [],
-                )
-            });
+            let tables = copy.into_iter().chain(source);
+            let ids = tables.map(|(name, table)| highest_id(self.conn, &name, table));
             let kept = self.site.numbers.highest(plan, counter.object).unwrap_or(0);
             let copies =
                 ledger.cutover.iter().flat_map(|state| plan.copies.iter().zip(&state.copies));
