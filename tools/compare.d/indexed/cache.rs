@@ -22,6 +22,11 @@ struct Locked {
 }
 
 impl Locked {
+    fn whole(file: File) -> io::Result<Self> {
+        let mut locked = Self { file, maps: Vec::new(), bytes: 0 };
+        locked.grow().map(|()| locked)
+    }
+
     fn grow(&mut self) -> io::Result<()> {
         let more = self.file.metadata()?.len().saturating_sub(self.bytes);
         if more > 0 {
@@ -36,17 +41,16 @@ impl Locked {
     }
 }
 
-/// Whether this process may lock the whole file in memory.
+/// Whether this process may lock the whole file in memory: its limit is a number of bytes.
 pub fn check(path: &Path) -> io::Result<()> {
-    Locked { file: File::open(path)?, maps: Vec::new(), bytes: 0 }.grow()
+    Locked::whole(File::open(path)?).map(drop)
 }
 
 /// Does `work` while `db` is locked in memory. `work` must close its connections: closing the file releases their locks.
 pub fn holding<T>(db: &Path, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
     let failed =
         |error| Failed(format!("cannot lock the database in memory ({error}): use --evictable"));
-    let mut locked = Locked { file: File::open(db)?, maps: Vec::new(), bytes: 0 };
-    locked.grow().map_err(failed)?;
+    let mut locked = Locked::whole(File::open(db)?).map_err(failed)?;
     std::thread::scope(|scope| {
         let ((end, ended), locked) = (channel::<()>(), &mut locked);
         let growing = scope.spawn(move || {
