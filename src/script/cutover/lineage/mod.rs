@@ -24,6 +24,7 @@ mod view;
 mod volatile;
 mod write;
 
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
@@ -160,6 +161,7 @@ pub(crate) fn trace(
         arena: &arena,
         live,
         later: steps,
+        last_rowid_reader: OnceCell::new(),
         scratch,
         sizes,
         sources: Vec::new(),
@@ -213,6 +215,8 @@ struct Tracer<'a> {
     live: &'a Connection,
     /// The steps after the one that is being traced.
     later: &'a [Step],
+    /// The last step that names a rowid.
+    last_rowid_reader: OnceCell<Option<usize>>,
     scratch: Connection,
     sizes: &'a mut Sizes,
     /// Name, number of arguments, whether it is an aggregate, and whether it is deterministic.

@@ -118,8 +118,8 @@ impl Tracer<'_> {
         };
         for sql in statements {
             let is_volatile = functions.is_volatile(&sql)? || self.is_volatile(&sql, false);
-            let may_keep_rowids =
-                !steps[at + 1..].iter().take(200).any(|later| mentions(&later.sql, &ROWID));
+            let last = || steps.iter().rposition(|step| mentions(&step.sql, &ROWID));
+            let may_keep_rowids = *self.last_rowid_reader.get_or_init(last) <= Some(at);
             self.rows(at, &|| Current { may_keep_rowids, is_volatile, ..new(sql.clone()) })?;
         }
         Ok(())
