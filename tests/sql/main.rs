@@ -31,6 +31,7 @@ mod older;
 mod plain_rows_are_stored_by_sets;
 mod plan_reviews_a_file;
 mod program;
+mod random_comparisons_use_their_collation;
 mod random_files_end_as_in_one_go;
 mod random_files_keep_assigned_ids;
 mod random_files_meet_foreign_keys;

@@ -8,7 +8,7 @@ use sqlite3_parser::ast::Expr;
 use super::join::Join;
 use super::part::{Anchor, Key, Node, Part, Reach};
 use super::scope::{ROWID, SAFE_TEXT, Scope, operands};
-use super::value::{Class, Collation, Lineage, Value};
+use super::value::{Class, Lineage, Value};
 use super::{Source, Tracer};
 use crate::migration::script::tokens::Tokens;
 
@@ -31,7 +31,7 @@ impl Part {
         let exact = |value: &Value| {
             let lineage = value.rooted()?;
             let is_exact = matches!(lineage.class, Class::Text | Class::Number)
-                && Collation::between(&value.collation, &Collation::None) == "BINARY";
+                && value.collation.name() == "BINARY";
             (lineage.node.is_none() || is_exact).then(|| lineage.clone())
         };
         let all: Vec<_> = values.iter().map(exact).collect::<Option<_>>()?;

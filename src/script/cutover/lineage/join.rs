@@ -53,9 +53,12 @@ impl Item<'_> {
                 .map(|part| part.values[at].id_of)
                 .reduce(|a, b| a.filter(|_| a == b))
                 .flatten(),
-            ..parts.first().map(|part| part.values[at].without_lineage()).unwrap_or_default()
+            ..parts.first().map_or_else(Value::without_rows, |one| one.values[at].without_lineage())
         };
-        let value = |at| part.map_or_else(|| unknown(at), |part| part.values[at].moved(&node));
+        let value = |at| {
+            let value = part.map_or_else(|| unknown(at), |part| part.values[at].moved(&node));
+            Value { collation: value.collation.outside(), ..value }
+        };
         Binding {
             alias: self.alias.clone(),
             names: names.clone(),
@@ -325,6 +328,13 @@ impl<'a> Tracer<'a> {
                 more.extend(filter_over.iter().flat_map(window_terms));
             }
             _ => {}
+        }
+        if self.is_aggregate_call(expr)
+            && !scope.owns_aggregate([operands(expr), more.clone()].concat())
+        {
+            return Err(Opaque(
+                "an aggregate in a subquery may combine the rows of the outer query",
+            ));
         }
         let is_condition = is_condition
             && matches!(

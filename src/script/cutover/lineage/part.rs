@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Source;
-use super::value::{Collation, Value};
+use super::value::Value;
 
 /// The most nodes of one part. A chain of statements can double them at each step.
 const NODES_MAX: usize = 64;
@@ -260,8 +260,7 @@ pub(crate) fn group(
         for other in &before {
             let mut link = Link::default();
             for &at in columns {
-                let collation =
-                    Collation::between(&before[0].values[at].collation, &Collation::None);
+                let collation = before[0].values[at].collation.name();
                 let is_null_equal = is_null_equal && !part.is_not_null(&part.values[at]);
                 link.require(&part.values[at], &other.values[at], collation, is_null_equal);
             }

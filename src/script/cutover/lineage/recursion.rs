@@ -9,7 +9,7 @@ use super::join::{Item, Join, conjuncts};
 use super::part::{Opaque, Part, group};
 use super::scope::unquoted;
 use super::select::{Relation, arms, renamed};
-use super::value::{Class, Lineage, Value};
+use super::value::{Class, Collation, Lineage, Value};
 
 /// The name by which `arm` reads `table`, if it reads nothing else.
 fn own_alias(arm: &OneSelect<'_>, table: &str) -> Option<String> {
@@ -76,7 +76,10 @@ impl<'a> Tracer<'a> {
         names: &[String],
     ) -> Result<Vec<bool>, Opaque> {
         let OneSelect::Select { where_clause, .. } = step else { return Ok(Vec::new()) };
-        let marker = |at: usize| Value::of(Lineage::constant(format!("?{at}"), Class::Any));
+        let marker = |at: usize| Value {
+            collation: Collation::None.outside(),
+            ..Value::of(Lineage::constant(format!("?{at}"), Class::Any))
+        };
         let mut row = Part { values: (0..names.len()).map(marker).collect(), ..Part::default() };
         let items = vec![Item::new(alias, Relation::new(names.to_vec(), vec![row.clone()]))];
         let join = Join { items, conditions: conjuncts(*where_clause) };

@@ -106,6 +106,25 @@ impl Scope<'_> {
             .or_else(|| self.outer?.find(table, name))
     }
 
+    /// Whether an aggregate of `arguments` is sure to combine the rows of this query. It combines those of an outer query
+    /// if it reads only that one's columns.
+    pub fn owns_aggregate(&self, arguments: Vec<&Expr<'_>>) -> bool {
+        let (mut waiting, mut is_constant) = (arguments, true);
+        while let Some(expr) = waiting.pop() {
+            let found = self.resolve(expr);
+            if let Some(Some(Found::Column(binding, _))) = found
+                && self.bindings.iter().any(|own| std::ptr::eq(own, binding))
+            {
+                return true;
+            }
+            let is_query =
+                matches!(expr, Expr::Exists(_) | Expr::Subquery(_) | Expr::InSelect { .. });
+            is_constant &= found.is_none() && !is_query;
+            waiting.extend(operands(expr));
+        }
+        is_constant || self.outer.is_none()
+    }
+
     /// What is known of the value of `expr`.
     pub fn value(&self, expr: &Expr<'_>) -> Value {
         match (self.resolve(expr), expr) {
@@ -127,7 +146,10 @@ impl Scope<'_> {
                 let collation =
                     collations.find(|one| inherits || matches!(one, Collation::Explicit(_)));
                 let collation = collation.cloned().unwrap_or_default();
-                Value { lineage: composed(expr, &operands), collation, ..Value::default() }
+                // The text of a lineage has no COLLATE.
+                let is_pure = !matches!(collation, Collation::Explicit(_));
+                let lineage = composed(expr, &operands).map(|one| Lineage { is_pure, ..one });
+                Value { lineage, collation, ..Value::default() }
             }
         }
     }
@@ -183,6 +205,8 @@ fn composed(expr: &Expr<'_>, operands: &[Value]) -> Option<Lineage> {
         }
         _ => {}
     }
+    let is_collation_known = operands.iter().all(|one| one.collation.name() == "BINARY")
+        || !operands.iter().any(|one| matches!(one.collation, Collation::AtMost(_)));
     let operands: Vec<&Lineage> = operands
         .iter()
         .map(|operand| operand.lineage.as_ref().filter(|one| !one.may_be_missing))
@@ -191,7 +215,7 @@ fn composed(expr: &Expr<'_>, operands: &[Value]) -> Option<Lineage> {
     let operation = operation(expr, &operands)?;
     let is_sound = operands.iter().all(|operand| {
         operand.node.is_none_or(|other| Some(other) == node)
-            && (operand.is_pure || !operation.compares)
+            && (operand.is_pure && is_collation_known || !operation.compares)
     });
     (is_sound && operation.sql.len() <= TEXT_MAX).then(|| Lineage {
         node,

@@ -55,6 +55,23 @@ fn partition<'a>(over: &'a Over<'a>, defined: &'a [WindowDef<'a>]) -> &'a [Expr<
     found.and_then(|one| one.window.partition_by).unwrap_or_default()
 }
 
+/// The name of a call, its number of arguments, and its `FILTER` and `OVER`.
+fn call<'e, 'a>(expr: &'e Expr<'a>) -> Option<(&'a str, usize, Option<&'e FunctionTail<'a>>)> {
+    match expr {
+        Expr::FunctionCall { name, args, filter_over, .. } => {
+            Some((name.0, args.map_or(0, <[_]>::len), filter_over.as_ref()))
+        }
+        Expr::FunctionCallStar { name, filter_over } => Some((name.0, 0, filter_over.as_ref())),
+        _ => None,
+    }
+}
+
+/// What is known of a column that has all of `values`: only how it compares.
+fn common<'v>(values: impl Iterator<Item = &'v Value>) -> Value {
+    let collation = values.map(|one| one.collation.clone()).reduce(|all, one| all.or(&one));
+    Value { collation: collation.unwrap_or_default(), ..Value::default() }
+}
+
 /// The argument of `min(x)` or `max(x)`.
 fn extreme<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
     let Expr::FunctionCall { name, args: Some([argument]), filter_over: None, .. } = expr else {
@@ -139,8 +156,14 @@ impl<'a> Tracer<'a> {
             }
             let operators = || select.body.compounds.iter().flat_map(|all| all.iter());
             if operators().next().is_some() {
-                let values = relation.parts.iter_mut().flat_map(|part| &mut part.values);
-                values.flat_map(|value| &mut value.lineage).for_each(|one| one.is_pure = false);
+                for at in 0..relation.names.len() {
+                    let column = common(relation.parts.iter().filter_map(|one| one.values.get(at)));
+                    for value in relation.parts.iter_mut().filter_map(|one| one.values.get_mut(at))
+                    {
+                        value.collation = column.collation.clone();
+                        value.lineage.iter_mut().for_each(|one| one.is_pure = false);
+                    }
+                }
             }
             if operators().any(|one| one.operator != CompoundOperator::UnionAll) {
                 let all: Vec<usize> = (0..relation.names.len()).collect();
@@ -171,26 +194,21 @@ impl<'a> Tracer<'a> {
         Part::of_all(&self.sources, &relation.parts, (0..relation.names.len()).map(value).collect())
     }
 
+    /// Whether `expr` calls an aggregate function, and not over a window.
+    pub(super) fn is_aggregate_call(&self, expr: &Expr<'_>) -> bool {
+        call(expr).is_some_and(|(name, count, tail)| {
+            tail.is_none_or(|tail| tail.over_clause.is_none())
+                && self.is_aggregate(&unquoted(name), count)
+        })
+    }
+
     fn combining(&self, expr: &'a Expr<'a>, found: &mut Combining<'a>) {
-        let call = match expr {
-            Expr::FunctionCall { name, args, filter_over, .. } => {
-                Some((name, args.map_or(0, <[_]>::len), filter_over))
-            }
-            Expr::FunctionCallStar { name, filter_over } => Some((name, 0, filter_over)),
-            _ => None,
-        };
-        match call {
-            Some((_, _, Some(FunctionTail { over_clause: Some(over), .. }))) => {
-                found.windows.push(over);
-                let tail = call.and_then(|(.., tail)| tail.as_ref());
-                tail.into_iter().flat_map(window_terms).for_each(|one| self.combining(one, found));
-            }
-            Some((name, count, _)) => {
-                found.has_aggregate |= self.is_aggregate(&unquoted(name.0), count);
-                found.extremes += usize::from(extreme(expr).is_some());
-            }
-            None => {}
+        if let Some((.., Some(tail @ FunctionTail { over_clause: Some(over), .. }))) = call(expr) {
+            found.windows.push(over);
+            window_terms(tail).into_iter().for_each(|one| self.combining(one, found));
         }
+        found.has_aggregate |= self.is_aggregate_call(expr);
+        found.extremes += usize::from(extreme(expr).is_some());
         for one in operands(expr) {
             self.combining(one, found);
         }
@@ -256,7 +274,7 @@ impl<'a> Tracer<'a> {
         let mut relation = Relation::default();
         // A table without rows still has names, and an aggregate of it has a row.
         let width = driving.names.len() + usize::from(driving.has_rowid);
-        let none = [Part { values: vec![Value::default(); width], ..Part::default() }];
+        let none = [Part { values: vec![Value::without_rows(); width], ..Part::default() }];
         for before in if driving.parts.is_empty() { &none[..] } else { &driving.parts } {
             let mut part = before.clone();
             let mut scope = self.join(join, Some(driver), &mut part, None)?;
@@ -436,13 +454,13 @@ impl<'a> Tracer<'a> {
             OneSelect::Values(rows) => {
                 let (scope, mut values) = (Scope { outer, ..Scope::default() }, Vec::new());
                 for row in rows {
-                    values = row
-                        .iter()
-                        .map(|one| self.evaluate(one, &scope, part))
-                        .collect::<Result<_, _>>()?;
-                }
-                if rows.len() > 1 {
-                    values.fill(Value::default());
+                    let before = std::mem::take(&mut values);
+                    for (at, one) in row.iter().enumerate() {
+                        let value = self.evaluate(one, &scope, part)?;
+                        let merged =
+                            before.get(at).map(|other| common([other, &value].into_iter()));
+                        values.push(merged.unwrap_or(value));
+                    }
                 }
                 Ok(((1..=values.len()).map(|n| format!("column{n}")).collect(), values))
             }

@@ -74,22 +74,55 @@ impl Lineage {
     }
 }
 
-/// Where the collation of a value comes from. A later variant wins a comparison.
+/// The name of a collation that is not known. No link is made by it.
+pub(super) const UNKNOWN: &str = "UNKNOWN";
+
+/// Where the collation of a value comes from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Collation {
     #[default]
     None,
     Column(String),
     Explicit(String),
+    /// A comparison may use this one, `BINARY`, or that of its other side.
+    AtMost(String),
 }
 
 impl Collation {
-    /// The collation of a comparison, in upper case.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::None => "BINARY",
+            Self::Column(name) | Self::Explicit(name) | Self::AtMost(name) => name,
+        }
+    }
+
+    /// A collation, in upper case, by which two values are equal whenever their comparison finds them equal.
     pub fn between<'c>(left: &'c Self, right: &'c Self) -> &'c str {
         match (left, right) {
-            (Self::Explicit(name) | Self::Column(name), _)
-            | (_, Self::Explicit(name) | Self::Column(name)) => name,
-            _ => "BINARY",
+            (Self::AtMost(_), _) | (_, Self::AtMost(_)) => match (left.name(), right.name()) {
+                ("BINARY", name) | (name, "BINARY") => name,
+                (name, other) if name == other => name,
+                _ => UNKNOWN,
+            },
+            // A COLLATE on either side wins over a column's collation, and otherwise the left side wins.
+            (Self::Explicit(_), _) | (Self::Column(_), Self::Column(_) | Self::None) => left.name(),
+            _ => right.name(),
+        }
+    }
+
+    /// The collation of a column that has values of both kinds. Which arm of a query decides depends on its use.
+    pub fn or(&self, other: &Self) -> Self {
+        if self == other {
+            return self.clone();
+        }
+        Self::AtMost(Self::between(&Self::AtMost(self.name().to_owned()), other).to_owned())
+    }
+
+    /// The collation that a subquery's column has outside. A `COLLATE` no longer wins there, and an expression has `BINARY`.
+    pub fn outside(&self) -> Self {
+        match self {
+            Self::Column(_) => self.clone(),
+            _ => Self::AtMost(self.name().to_owned()),
         }
     }
 }
@@ -144,6 +177,11 @@ impl Value {
 
     pub fn null() -> Self {
         Self::of(Lineage::constant("NULL".to_owned(), Class::Null))
+    }
+
+    /// A column of a table that has no rows. Its collation may still decide for the other arms of a query.
+    pub fn without_rows() -> Self {
+        Self { collation: Collation::AtMost(UNKNOWN.to_owned()), ..Self::default() }
     }
 
     /// A column of the root row, which `sql` names.

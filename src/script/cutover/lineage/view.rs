@@ -7,7 +7,7 @@ use super::join::{Item, Join, conjuncts};
 use super::part::{Opaque, Part};
 use super::scope::unquoted;
 use super::select::Relation;
-use super::value::{Collation, Lineage, Value};
+use super::value::{Collation, Lineage, UNKNOWN, Value};
 use crate::migration::script::tokens::Tokens;
 
 fn position(view: &Relation, name: &str) -> Result<usize, Opaque> {
@@ -20,8 +20,7 @@ fn position(view: &Relation, name: &str) -> Result<usize, Opaque> {
 fn fired(view: &Relation, mut rows: Vec<Part>) -> Relation {
     let collation = |at: usize| match view.parts.first().map(|part| &part.values[at].collation) {
         Some(Collation::Column(name) | Collation::Explicit(name)) => name.clone(),
-        // No link is made by a collation that is not known.
-        _ => "UNKNOWN".to_owned(),
+        _ => UNKNOWN.to_owned(),
     };
     for (at, value) in rows.iter_mut().flat_map(|row| row.values.iter_mut().enumerate()) {
         value.collation = Collation::Column(collation(at % view.names.len()));
