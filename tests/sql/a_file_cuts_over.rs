@@ -197,6 +197,26 @@ fn a_search_index_that_exists_is_rebuilt_beside_its_triggers() {
     assert_eq!(scene.read(OURS), "0");
 }
 
+#[test]
+fn a_search_index_or_its_content_is_renamed() {
+    let index = "CREATE VIRTUAL TABLE f USING fts5(note, content = t, content_rowid = id)";
+    let fill = "CREATE VIRTUAL TABLE new USING fts5(note); INSERT INTO new (rowid, note) SELECT id, note FROM t;
+                INSERT INTO new (rowid, note) VALUES (1, 'other')";
+    for (sql, name) in [
+        ("ALTER TABLE f RENAME TO s; INSERT INTO s (s) VALUES ('rebuild')", "s"),
+        ("ALTER TABLE f RENAME TO g; INSERT INTO g (g) VALUES ('rebuild'); ALTER TABLE g RENAME TO s", "s"),
+        ("INSERT INTO f (f) VALUES ('rebuild'); ALTER TABLE t RENAME TO u", "f"),
+        (&format!("{fill}; DROP TABLE f; ALTER TABLE new RENAME TO f"), "f"),
+    ] {
+        let mut scene = Scene::new(&format!("{HUNDRED} {index}"), sql);
+        prepare(&mut scene);
+        scene.write("INSERT INTO t VALUES (5, 0, 'walrus')");
+        assert_eq!(way(&scene), "cut-over", "{sql}");
+        assert_eq!(scene.read(&format!("SELECT count(*) FROM {name}('a OR walrus')")), "101", "{sql}");
+        assert_eq!(scene.read(OURS), "0", "{sql}");
+    }
+}
+
 /// 3,000 rows, so that computing all of them again is too much for the last round.
 const LARGE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, parent INT REFERENCES t);
     WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 3000) INSERT INTO t SELECT x, x / 2, nullif(x / 9, 0) FROM c";

@@ -246,9 +246,9 @@ impl Workshop<'_> {
                     if *visits_rows && !is_used(at) {
                         clear(conn, &operation.sql)?;
                     }
-                    self.plan.objects[*object].shape.is_some()
+                    self.has_table(at, *object)
                 }
-                Role::StandIn | Role::DropTable { .. } | Role::DropIndex { .. } | Role::Drop => {
+                Role::StandIn { .. } | Role::DropTable { .. } | Role::DropIndex { .. } | Role::Drop => {
                     true
                 }
             };
@@ -259,6 +259,12 @@ impl Workshop<'_> {
             }
         }
         Ok(Some(operations.get(last).map_or(0, |operation| operation.step)))
+    }
+
+    /// Whether a slice has a table for `object` at operation number `at`. A search index that exists has none before its stand-in.
+    fn has_table(&self, at: usize, object: usize) -> bool {
+        let creates = |one: &Operation| matches!(one.role, Role::StandIn { object: other } if other == object);
+        self.plan.objects[object].shape.is_some() && !self.plan.operations[at..].iter().any(creates)
     }
 
     /// Whether operation number `at` drops a column whose name `object` does not use again. Once no statement needs rows

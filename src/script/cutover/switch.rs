@@ -244,7 +244,7 @@ impl Switch<'_> {
                     if step.ddl().is_some() && plan.objects[*object].former_name.is_some() =>
                 {
                     let one = &plan.objects[*object];
-                    if matches!(one.kind, Kind::Foreign) {
+                    if matches!(one.kind, Kind::Foreign | Kind::Search(_)) {
                         retire_search(
                             conn,
                             &one.name,
@@ -359,8 +359,10 @@ impl Switch<'_> {
         }
         self.site.shadows.iter().try_for_each(|shadow| self.move_helper(shadow))?;
         self.site.shadows.iter().try_for_each(|shadow| {
-            conn.has(WHAT, &format!("SELECT 1 FROM main.{}", ident(&shadow.copy.name)), [])
-                .map(drop)
+            // A search index would read its content table, which the file may have renamed or dropped.
+            let inner = if matches!(shadow.copy.kind, Layout::Search(_)) { "_data" } else { "" };
+            let table = ident(&format!("{}{inner}", shadow.copy.name));
+            conn.has(WHAT, &format!("SELECT 1 FROM main.{table}"), []).map(drop)
         })
     }
 

@@ -80,7 +80,9 @@ pub(crate) enum Role {
         object: usize,
     },
     /// Creates the stand-in of a search index that exists.
-    StandIn,
+    StandIn {
+        object: usize,
+    },
     /// `is_on_source` if the statement would also run before the file.
     CreateIndex {
         object: usize,

@@ -59,7 +59,7 @@ impl Tracer<'_> {
                 former_name,
                 ..Object::new(&object.name, Kind::Search(search), Some(shape))
             };
-            self.operations.push(Operation { step, sql, role: Role::StandIn });
+            self.operations.push(Operation { step, sql, role: Role::StandIn { object: at } });
         }
         Ok(())
     }
@@ -143,8 +143,10 @@ impl Tracer<'_> {
     /// Reads the definition of a table again. `is_needed` if its rows depend on the operation that comes next.
     fn reshape(&mut self, object: usize, is_needed: bool) -> Result<(), DbError> {
         let object = &mut self.objects[object];
-        if matches!(object.kind, Kind::Table) {
-            object.shape = Some(Shape::read(&self.scratch, &object.name)?);
+        match &object.kind {
+            Kind::Table => object.shape = Some(Shape::read(&self.scratch, &object.name)?),
+            Kind::Search(search) => object.shape = Some(stand_in(search, &object.name)?.1),
+            Kind::Internal | Kind::Foreign => {}
         }
         object.uses.extend(is_needed.then_some(Use::Operation(self.operations.len())));
         Ok(())
