@@ -90,3 +90,27 @@ fn dropping_a_table_that_the_file_has_created_keeps_the_way_back() {
     scene.edit("ALTER TABLE t RENAME TO old; CREATE TABLE IF NOT EXISTS old (a); DROP TABLE old");
     assert!(scene.run().script.is_some_and(|script| !script.can_roll_back));
 }
+
+#[test]
+fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
+    let schema = format!(
+        "{HUNDRED} ALTER TABLE t ADD boss REFERENCES t; CREATE TABLE c (id INTEGER PRIMARY KEY, t REFERENCES t, x);
+         INSERT INTO c (id, t) SELECT id, nullif(id, 70) FROM t"
+    );
+    let adopt = "INSERT INTO t (id) VALUES (5); UPDATE c SET t = 5 WHERE t IS NULL;
+                 UPDATE t SET n = (SELECT count(*) FROM c WHERE c.t = t.id)";
+    for sql in [
+        adopt,
+        &format!("ALTER TABLE t ADD extra; {adopt}"),
+        &format!("ALTER TABLE c RENAME x TO y; ALTER TABLE c ADD x; {adopt}"),
+        "INSERT INTO t (id) VALUES (5); UPDATE t SET boss = 5 WHERE id > 5",
+        "INSERT INTO t (id) SELECT id + 1 FROM t; INSERT INTO c (id, t) SELECT id + 1, t + 1 FROM c; UPDATE t SET n = 0",
+    ] {
+        let mut scene = Scene::new(&schema, sql);
+        let before = contents(&scene.db);
+        crate::a_file_cuts_over::prepare(&mut scene);
+        scene.run();
+        assert_eq!(scene.rollback().kept, [""; 0], "{sql}");
+        assert!(contents(&scene.db) == before, "{sql}");
+    }
+}

@@ -2,6 +2,9 @@
 //! transaction that undoes them; that transaction also keeps the entries that stay ([`crate::script::undo::kept`]).
 //!
 //! After an obstacle the rest of that statement is undone, and no earlier one: those may rely on what is missing.
+//!
+//! The log of a cut-over is ordered by table, not by statement, so an entry may wait for one that is undone later: an inserted
+//! parent for the update of its child. Such entries are kept, and tried again before the schema changes and at the end.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::{Duration, Instant};
@@ -42,6 +45,16 @@ struct Limit {
     may_wait: bool,
 }
 
+/// Whether it can help to try the kept records again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiting {
+    Nothing,
+    /// An entry was kept because other rows were in its way.
+    Kept,
+    /// Rows have been restored since then.
+    MayBeFree,
+}
+
 /// One pass through the log.
 struct Replay<'r> {
     id: &'r str,
@@ -55,6 +68,9 @@ struct Replay<'r> {
     /// The tables that have got old values without a check of their foreign keys.
     unchecked: BTreeSet<String>,
     large: LargeIndexes,
+    waiting: Waiting,
+    /// How often the kept records may still be tried again.
+    retries: u32,
 }
 
 /// Undoes the whole log, and adds the rows that it restores to `restored`.
@@ -70,7 +86,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
     let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
     let large = LargeIndexes::find(runner.job, indexes)?;
     let mut replay =
-        Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked, large };
+        Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked, large, waiting: Waiting::Nothing, retries: RETRIES };
     runner.marks.clear();
     runner.job.pace.stage(Stage::Clearing, 0, total);
     runner.job.pace.wal.checkpointer().beside(|| {
@@ -112,6 +128,16 @@ fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
     Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
 }
 
+/// Moves the kept records back to the end of the log.
+fn reinstate_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
+    while runner.ledger.has_kept(runner.job.conn())? {
+        runner.job.turn()?;
+        let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
+        runner.job.pace.after_transaction(done, 0);
+    }
+    Ok(())
+}
+
 /// The last record that is not kept.
 fn last_record(conn: &Connection, ledger: &Ledger) -> Result<Option<Record>, DbError> {
     ledger.record(conn, ledger.last_record(conn)?.max(0))
@@ -135,14 +161,33 @@ fn save(
 }
 
 impl Replay<'_> {
-    fn undo_in_batches(&mut self, runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
-        while runner.ledger.has_kept(runner.job.conn())? {
-            runner.job.turn()?;
-            let done = runner.transact(|conn, ledger| Ok(ledger.reinstate_one(conn)?))?;
-            runner.job.pace.after_transaction(done, 0);
+    /// Whether the kept records are tried again before the `next` one. If so, forgets what it knows about them.
+    fn begin_retry(&mut self, conn: &Connection, next: Option<&Record>) -> Result<bool, DbError> {
+        let is_due = self.waiting == Waiting::MayBeFree
+            && self.retries > 0
+            && self.obstacle.is_none()
+            && next.is_none_or(|record| !record.is_rows);
+        if is_due {
+            (self.waiting, self.retries) = (Waiting::Nothing, self.retries - 1);
+            self.restorer = Restorer::new(conn)?;
+            // The kept records get the ids of those that are undone.
+            self.replacements.retain(|id| next.is_some_and(|record| *id <= record.id));
         }
+        Ok(is_due)
+    }
+
+    fn undo_in_batches(&mut self, runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
+        reinstate_in_batches(runner)?;
         let mut position = None;
-        while let Some(record) = last_record(runner.job.conn(), &runner.ledger)? {
+        loop {
+            let next = last_record(runner.job.conn(), &runner.ledger)?;
+            if self.begin_retry(runner.job.conn(), next.as_ref())? {
+                runner.route(false)?;
+                runner.transact(|conn, ledger| Ok(Restorer::forget_stays(conn, ledger)?))?;
+                reinstate_in_batches(runner)?;
+                continue;
+            }
+            let Some(record) = next else { break };
             if self.obstacle.is_some() && (!record.is_rows || position != Some(record.position)) {
                 break;
             }
@@ -173,7 +218,14 @@ impl Replay<'_> {
         let done = runner.transact(|conn, ledger| {
             begin(conn, ledger, self.id)?;
             let mut restored = 0;
-            while let Some(record) = last_record(conn, ledger)? {
+            loop {
+                let next = last_record(conn, ledger)?;
+                if self.begin_retry(conn, next.as_ref())? {
+                    Restorer::forget_stays(conn, ledger)?;
+                    while ledger.reinstate_one(conn)? {}
+                    continue;
+                }
+                let Some(record) = next else { break };
                 if record.is_rows {
                     let block = self.block(conn, ledger, &record)?;
                     restored += self.undo_entries(
@@ -400,6 +452,11 @@ impl Replay<'_> {
                 break;
             }
         }
+        self.waiting = match self.waiting {
+            Waiting::Nothing if !waiting.is_empty() => Waiting::Kept,
+            Waiting::Kept if *tried > kept.len() + waiting.len() => Waiting::MayBeFree,
+            unchanged => unchanged,
+        };
         for (at, stay) in waiting {
             kept.push(at);
             self.leave(conn, ledger, block, &block.entries[at], stay)?;
