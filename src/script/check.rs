@@ -41,10 +41,11 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
         let (_, steps, choice) = judge(&snapshot, &mut None, migration, options)?;
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = super::warning::allowed(migration);
-        if options.sql.in_place && !allowed.contains(&Concern::IntermediateState.as_str()) {
-            let first = intermediate_states(&steps).into_iter().next();
-            let path = migration.path.display();
-            warnings.extend(first.map(|warning| format!("{path}:{}: {warning}", warning.line)));
+        let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
+        for warning in states.into_iter().take(1).chain(super::warning::unclosed_comment(migration)) {
+            if !allowed.contains(&warning.name.as_str()) {
+                warnings.push(format!("{}:{}: {warning}", migration.path.display(), warning.line));
+            }
         }
         warnings.extend(crate::job::application::litestream_warning(&snapshot)?);
         Ok(Checked { warnings, survey: choice.survey })

@@ -46,6 +46,8 @@ words! {
         ConcurrentWrite = "concurrent-write",
         /// The application's `SQLite` may not be able to use the result.
         ApplicationSqlite = "application-sqlite",
+        /// A block comment lasts to the end of the file.
+        UnclosedComment = "unclosed-comment",
     }
 }
 
@@ -54,6 +56,13 @@ impl Concern {
     pub fn warning(self, line: usize, message: String, remedy: impl Into<String>) -> Warning {
         Warning { name: self.as_str().to_owned(), line, message, remedy: remedy.into() }
     }
+}
+
+/// The warning about a block comment that only the end of the file closes.
+pub(super) fn unclosed_comment(migration: &Migration) -> Option<Warning> {
+    let line = migration.script()?.unclosed_comment?;
+    let message = "this comment is never closed, so nothing after it runs".to_owned();
+    Some(Concern::UnclosedComment.warning(line, message, "close it with */, and check that the file is complete"))
 }
 
 /// The names in the file's comments of the form `-- dotfill: allow NAME, NAME`.

@@ -118,3 +118,16 @@ fn a_file_waits_for_an_unfinished_one_that_writes_its_table() {
     engine::run(&scene.db, &other, &scene.options, &Quiet).expect("a run");
     assert_eq!(scene.read("SELECT count(*) FROM t"), "91");
 }
+
+#[test]
+fn an_unclosed_comment_may_follow_a_statement_but_not_cut_one_short() {
+    let scene = Scene::new(HUNDRED, "SELECT 1;\nDELETE FROM t /* only the first\nWHERE id = 10;");
+    scene.fails(&["m.sql:2", "never closed"]);
+    scene.edit("SELECT 1;\nDELETE FROM t -- only the first\rWHERE id = 10\n; /* to do");
+    scene.fails(&["m.sql:2", "carriage return"]);
+    scene.edit("DELETE FROM t WHERE id = 10;\n/* to do: it's\nDELETE FROM t;");
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM t"), "99");
+    scene.rollback();
+    assert_eq!(scene.read("SELECT count(*) FROM t"), "100");
+}

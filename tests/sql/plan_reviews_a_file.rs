@@ -56,6 +56,7 @@ fn each_warning_has_its_name() {
         ("CREATE UNIQUE INDEX i ON other (x)", "new-constraint"),
         ("CREATE UNIQUE INDEX i ON other (x, id)", ""),
         ("REINDEX; PRAGMA foreign_key = off", "blocks-writers ignored-pragma"),
+        ("UPDATE p SET n = 1; /* to do", "unclosed-comment"),
         (&faithful, ""),
         (&faithful.replace("OFF", "ON"), "drop-would-cascade"),
         (&rebuild(COLUMNS, "* FROM p", ""), "lost-index lost-trigger"),

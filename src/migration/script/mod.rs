@@ -37,6 +37,8 @@ const STATEMENTS_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Script {
     pub(crate) statements: Vec<Statement>,
+    /// The line of a block comment that only the end of the file closes.
+    pub(crate) unclosed_comment: Option<usize>,
 }
 
 /// One statement, with the pragmas that are in force for it.
@@ -102,12 +104,15 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
     // A stored text keeps the meaning that it had when it ran.
     let text = if is_stored { Ok(text) } else { saved::clean(&text) };
     let text = text.map_err(|(line, problem)| refused(Some(line), problem))?;
-    let up = down::without_marked_down(&text);
-    let tokens = Tokens::new(&up).map_err(|error| {
+    let whole = down::without_marked_down(&text);
+    let up = saved::before_unclosed_comment(&whole)
+        .map_err(|error| refused(Some(line_of(&whole, error.offset)), error.problem))?;
+    let unclosed_comment = (up.len() < whole.len()).then(|| line_of(&whole, up.len()));
+    let tokens = Tokens::new(up).map_err(|error| {
         let problem = format!("{}; correct the statement", error.problem);
-        refused(Some(line_of(&up, error.offset)), problem)
+        refused(Some(line_of(up, error.offset)), problem)
     })?;
-    let statements = read_statements(&up, &tokens);
+    let statements = read_statements(up, &tokens);
     let statements = statements.map_err(|(line, problem)| refused(Some(line), problem))?;
     if statements.len() > STATEMENTS_MAX {
         let problem = format!("a file has at most {STATEMENTS_MAX} statements; split it up");
@@ -124,7 +129,7 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
         text: format!("{MARKER}{text}"),
         digest: blake3::derive_key("dotfill 2026-12 sql file digest v1", digests.as_bytes()),
         said: Vec::new(),
-        script: Some(Script { statements }),
+        script: Some(Script { statements, unclosed_comment }),
     })
 }
 

@@ -2,7 +2,7 @@
 //! comments. Such a file reads like a clean one, or is refused with the cause.
 
 use super::tokens::Tokens;
-use crate::migration::lexer::Malformed;
+use crate::migration::lexer::{self, Malformed};
 use crate::migration::tools::down;
 
 /// What Django's `sqlmigrate` prints in place of a `RunPython` step.
@@ -18,8 +18,28 @@ pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
     };
     let text = down::without_headed_down(&text).map_err(|error| in_line(&text, error))?;
     let up = down::without_marked_down(&text);
-    check(&up).map_err(|error| in_line(&up, error))?;
+    let checked = before_unclosed_comment(&up).and_then(check);
+    checked.map_err(|error| in_line(&up, error))?;
     Ok(text)
+}
+
+/// The text before a block comment that the end of the file closes, as in `SQLite`; all of it if there is none. Fails for
+/// such a comment inside a statement, which would run without its end.
+pub(super) fn before_unclosed_comment(sql: &str) -> Result<&str, Malformed> {
+    let mut last = ";";
+    for place in lexer::places(sql) {
+        match place {
+            Ok(place) => last = &sql[place],
+            Err(error) if !sql[error.offset..].starts_with("/*") => break,
+            Err(error) if last == ";" => return Ok(&sql[..error.offset]),
+            Err(error) => {
+                let problem = "this comment is never closed, so SQLite would ignore the rest of its \
+                               statement; close it with */, or end the statement with ; before it";
+                return Err(Malformed { problem: problem.to_owned(), ..error });
+            }
+        }
+    }
+    Ok(sql)
 }
 
 fn check(sql: &str) -> Result<(), Malformed> {

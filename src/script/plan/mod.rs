@@ -98,6 +98,7 @@ fn plan_each(
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&choice, &mut plan)?;
                 plan.warnings.extend(reviewed);
+                plan.warnings.extend(super::warning::unclosed_comment(migration));
                 plan.warnings.sort_by_key(|warning| warning.line);
                 let allowed = super::warning::allowed(migration);
                 plan.warnings.retain(|warning| !allowed.contains(&warning.name.as_str()));
