@@ -42,7 +42,8 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
         let mut warnings = super::application::warnings(migration, &steps);
         let allowed = super::warning::allowed(migration);
         let states = if options.sql.in_place { intermediate_states(&steps) } else { Vec::new() };
-        for warning in states.into_iter().take(1).chain(super::warning::unclosed_comment(migration)) {
+        for warning in states.into_iter().take(1).chain(super::warning::unclosed_comment(migration))
+        {
             if !allowed.contains(&warning.name.as_str()) {
                 warnings.push(format!("{}:{}: {warning}", migration.path.display(), warning.line));
             }

@@ -62,7 +62,11 @@ impl Concern {
 pub(super) fn unclosed_comment(migration: &Migration) -> Option<Warning> {
     let line = migration.script()?.unclosed_comment?;
     let message = "this comment is never closed, so nothing after it runs".to_owned();
-    Some(Concern::UnclosedComment.warning(line, message, "close it with */, and check that the file is complete"))
+    Some(Concern::UnclosedComment.warning(
+        line,
+        message,
+        "close it with */, and check that the file is complete",
+    ))
 }
 
 /// The names in the file's comments of the form `-- dotfill: allow NAME, NAME`.

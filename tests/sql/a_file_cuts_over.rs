@@ -204,7 +204,10 @@ fn a_search_index_or_its_content_is_renamed() {
                 INSERT INTO new (rowid, note) VALUES (1, 'other')";
     for (sql, name) in [
         ("ALTER TABLE f RENAME TO s; INSERT INTO s (s) VALUES ('rebuild')", "s"),
-        ("ALTER TABLE f RENAME TO g; INSERT INTO g (g) VALUES ('rebuild'); ALTER TABLE g RENAME TO s", "s"),
+        (
+            "ALTER TABLE f RENAME TO g; INSERT INTO g (g) VALUES ('rebuild'); ALTER TABLE g RENAME TO s",
+            "s",
+        ),
         ("INSERT INTO f (f) VALUES ('rebuild'); ALTER TABLE t RENAME TO u", "f"),
         (&format!("{fill}; DROP TABLE f; ALTER TABLE new RENAME TO f"), "f"),
     ] {
@@ -212,7 +215,11 @@ fn a_search_index_or_its_content_is_renamed() {
         prepare(&mut scene);
         scene.write("INSERT INTO t VALUES (5, 0, 'walrus')");
         assert_eq!(way(&scene), "cut-over", "{sql}");
-        assert_eq!(scene.read(&format!("SELECT count(*) FROM {name}('a OR walrus')")), "101", "{sql}");
+        assert_eq!(
+            scene.read(&format!("SELECT count(*) FROM {name}('a OR walrus')")),
+            "101",
+            "{sql}"
+        );
         assert_eq!(scene.read(OURS), "0", "{sql}");
     }
 }

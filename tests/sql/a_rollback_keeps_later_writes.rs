@@ -114,3 +114,34 @@ fn an_inserted_row_goes_if_only_the_file_has_referred_to_it() {
         assert!(contents(&scene.db) == before, "{sql}");
     }
 }
+
+#[test]
+fn renumbered_parents_with_a_unique_value_return_after_a_cut_over() {
+    let mut scene = Scene::new(
+        &format!(
+            "{HUNDRED} CREATE UNIQUE INDEX t_n ON t (n); CREATE TABLE c (t REFERENCES t ON UPDATE CASCADE);
+             INSERT INTO c SELECT id FROM t"
+        ),
+        "UPDATE t SET id = id + 5000; UPDATE t SET note = 'b'",
+    );
+    let before = contents(&scene.db);
+    crate::a_file_cuts_over::prepare(&mut scene);
+    scene.run();
+    assert_eq!(scene.rollback().kept, [""; 0]);
+    assert!(contents(&scene.db) == before);
+}
+
+#[test]
+fn after_a_cut_over_children_do_not_return_to_another_parent() {
+    for sql in [
+        "DELETE FROM t WHERE n <= 2",
+        "DELETE FROM t WHERE n <= 2; DELETE FROM child WHERE what = 'z'",
+    ] {
+        let mut scene = Scene::new(&format!("{HUNDRED} {CHILD}"), sql);
+        crate::a_file_cuts_over::prepare(&mut scene);
+        scene.run();
+        scene.write("INSERT INTO t VALUES (10, 0, 'new')");
+        scene.rollback();
+        assert_eq!(scene.read("SELECT what FROM child"), "y", "{sql}");
+    }
+}

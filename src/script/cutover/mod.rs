@@ -52,6 +52,7 @@ mod storage;
 mod survey;
 mod switch;
 mod undo;
+mod undo_order;
 mod unique;
 mod unused;
 mod verify;

@@ -248,9 +248,10 @@ impl Workshop<'_> {
                     }
                     self.has_table(at, *object)
                 }
-                Role::StandIn { .. } | Role::DropTable { .. } | Role::DropIndex { .. } | Role::Drop => {
-                    true
-                }
+                Role::StandIn { .. }
+                | Role::DropTable { .. }
+                | Role::DropIndex { .. }
+                | Role::Drop => true,
             };
             if runs {
                 slice.written[operation.step] += self

@@ -191,6 +191,7 @@ impl Undo {
                 });
             }
         }
+        super::undo_order::sort(conn, plan, &mut passes)?;
         let sql = format!(
             "SELECT position, data FROM {} WHERE kind = 'schema' AND id > ?1 ORDER BY id",
             ledger.table("undo")

@@ -85,8 +85,17 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
     let total = ChangeRow::rows_written(conn, id)?;
     let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
     let large = LargeIndexes::find(runner.job, indexes)?;
-    let mut replay =
-        Replay { id, restorer, replacements, is_atomic, obstacle: None, unchecked, large, waiting: Waiting::Nothing, retries: RETRIES };
+    let mut replay = Replay {
+        id,
+        restorer,
+        replacements,
+        is_atomic,
+        obstacle: None,
+        unchecked,
+        large,
+        waiting: Waiting::Nothing,
+        retries: RETRIES,
+    };
     runner.marks.clear();
     runner.job.pace.stage(Stage::Clearing, 0, total);
     runner.job.pace.wal.checkpointer().beside(|| {
