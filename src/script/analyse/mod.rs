@@ -7,6 +7,7 @@ pub(crate) mod constants;
 pub(crate) mod counts;
 pub(crate) mod explain;
 mod hidden;
+pub(crate) mod joined;
 pub(crate) mod nested_json;
 pub(crate) mod order;
 pub(crate) mod queries;
@@ -169,18 +170,20 @@ pub(crate) fn is_random(sql: &str) -> bool {
 
 /// What a statement reads, also through views.
 pub(crate) fn reads(scratch: &mut Connection, sql: &str) -> Result<Reads, Refusal> {
-    let (sender, read) = mpsc::channel();
+    let ((sender, read), (accessors, through)) = (mpsc::channel(), mpsc::channel());
     scratch.authorizer(Some(move |context: AuthContext<'_>| {
         if let AuthAction::Read { table_name, column_name } = context.action {
             let _ = sender.send((table_name.to_owned(), column_name.to_owned()));
         }
+        let _ = context.accessor.map(|name| accessors.send(name.to_owned()));
         Authorization::Allow
     }))?;
     let compiled = scratch.prepare(sql).map(drop);
     scratch.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
     compiled?;
     let mut reads = Reads::new();
-    for (table, column) in read.try_iter().collect::<BTreeSet<_>>() {
+    let joined = joined::Joined::of(scratch, sql, &through.try_iter().collect())?;
+    for (table, column) in read.try_iter().chain(joined.reads).collect::<BTreeSet<_>>() {
         // Without a column, the table is named as the statement spells it.
         let table = db::relation(scratch, &table)?.map_or(table, |[_, name, _]| name);
         reads.entry(table).or_default().extend(Some(column).filter(|name| !name.is_empty()));

@@ -68,10 +68,10 @@ pub(super) fn compared(keys: &[Key], is_forward: bool) -> (String, String) {
     let sides = keys
         .iter()
         .map(|key| if is_forward { (&key.to, &key.from, key) } else { (&key.from, &key.to, key) });
-    let values =
-        list(sides.clone().zip(1..).map(|((_, other, key), n)| {
-            format!("{other} COLLATE {} AS _dotfill_v{n}", key.collation)
-        }));
+    let values = list(sides.clone().zip(1..).map(|((_, other, key), n)| {
+        // DISTINCT would merge 5 and 5.0, which a text column tells apart.
+        format!("{other} COLLATE {} AS _dotfill_v{n}, typeof({other})", key.collation)
+    }));
     let on = all(sides.zip(1..).map(|((own, _, key), n)| {
         format!(
             "{own} COLLATE {} {} _dotfill_v{n}",
@@ -172,20 +172,8 @@ impl Flow {
             }
             self.nodes.push(node);
         }
-        // SQLite assigns an id in place of a NULL.
-        let id = shape.rowid().filter(|at| self.facet.contains(at)).map(|at| &part.values[at]);
-        if let Some((id, source)) =
-            id.filter(|id| !part.is_not_null(id)).and_then(|id| id.rooted()).zip(part.root())
-        {
-            let filter = [&part.filter[..], &[format!("({} IS NULL)", id.sql)]].concat();
-            self.nodes.push(Node {
-                source,
-                anchor: Anchor::Everywhere,
-                keys: Vec::new(),
-                filter,
-                reach: Reach::Veto,
-            });
-        }
+        let id = shape.rowid().filter(|at| self.facet.contains(at));
+        self.nodes.extend(id.and_then(|at| part.veto_of_id(&part.values[at])));
     }
 
     pub fn is_whole(&self) -> bool {

@@ -299,14 +299,17 @@ impl Tracer<'_> {
     /// The rows of a table that a query names.
     pub(super) fn read_named(&mut self, name: &str) -> Result<Relation, Opaque> {
         let (object, shape) = self.table(name)?;
-        if !self.statement.firing.is_empty() && self.statement.will_write.contains(&object) {
-            return Err(Opaque("a trigger reads a table that the statement writes"));
-        }
+        self.check_query(object)?;
         if matches!(self.objects[object].kind, Kind::Search(_)) {
             return Err(Opaque("it reads a search index"));
         }
         self.statement.has_query = true;
-        Ok(self.read(object, &shape))
+        let mut relation = self.read(object, &shape);
+        for part in &mut relation.parts {
+            let veto = shape.rowid().and_then(|at| part.veto_of_id(&part.values[at]));
+            veto.map(|node| part.add(&self.sources, node)).transpose()?;
+        }
+        Ok(relation)
     }
 
     /// The rows of an object, which the statement needs from now on.
@@ -334,16 +337,7 @@ impl Tracer<'_> {
         if binding.values[column].is_random {
             self.unread.clear();
         }
-        let is_being_set = |(object, columns): &(usize, Vec<usize>)| {
-            binding.object == Some(*object) && columns.contains(&column)
-        };
-        if self.correlated > 0
-            && !binding.is_closed
-            && self.statement.setting.iter().any(is_being_set)
-        {
-            return Err(Opaque("it reads what it writes for other rows"));
-        }
-        Ok(())
+        self.statement.order.note_read(binding, column)
     }
 
     pub(super) fn foreign_keys(&mut self) -> Result<Vec<ForeignKey>, Opaque> {

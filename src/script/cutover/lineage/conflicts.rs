@@ -204,12 +204,26 @@ impl<'a> Tracer<'a> {
             colliding.iter().map(|part| Part { values: key(part), ..(**part).clone() }).collect();
         let columns: Vec<usize> =
             (0..grouped.first().map_or(0, |part| part.values.len())).collect();
-        group(&self.sources, &mut grouped, &columns, false)?;
+        // The rows may reach those with their key already, for another reason. That links them all the same.
+        let root_alone = |part: &Part| Part {
+            nodes: part.nodes[..usize::from(part.root().is_some())].to_vec(),
+            values: part.values.iter().map(|one| one.moved(|at| (at == 0).then_some(0))).collect(),
+            ..part.clone()
+        };
+        let mut roots: Vec<Part> = grouped.iter().map(root_alone).collect();
         let mut grows = false;
+        for all in [&mut roots, &mut grouped] {
+            let before: Vec<usize> = all.iter().map(|part| part.nodes.len()).collect();
+            group(&self.sources, all, &columns, false)?;
+            grows |= all.iter().zip(before).flat_map(|(part, before)| &part.nodes[before..]).any(
+                |node| {
+                    node.anchor != Anchor::Everywhere
+                        || !node.keys.is_empty()
+                        || node.filter.is_empty()
+                },
+            );
+        }
         for (part, grouped) in colliding.into_iter().zip(grouped) {
-            grows |= grouped.nodes[part.nodes.len()..].iter().any(|node| {
-                node.anchor != Anchor::Everywhere || !node.keys.is_empty() || node.filter.is_empty()
-            });
             part.nodes = grouped.nodes;
         }
         Ok(grows)

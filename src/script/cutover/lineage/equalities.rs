@@ -102,7 +102,7 @@ impl<'a> Join<'a> {
         for (right, item) in self.items.iter().enumerate().filter(holds) {
             for name in &item.using {
                 let value = |one: &Binding| Some(one.values[one.position(name)?].clone());
-                let left = scope.bindings[..right].iter().find_map(value);
+                let left = scope.bindings[self.first..right].iter().find_map(value);
                 pairs.extend(left.zip(value(&scope.bindings[right])).map(|(l, r)| (l, r, false)));
             }
         }

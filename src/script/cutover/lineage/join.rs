@@ -8,7 +8,7 @@ use sqlite3_parser::ast::{
 use super::Tracer;
 use super::equalities::row_value;
 use super::part::{Link, Opaque, Part, Reach};
-use super::scope::{Binding, Found, Scope, operands, unquoted};
+use super::scope::{Binding, Found, Relative, Scope, operands, unquoted};
 use super::select::{Relation, window_terms};
 use super::value::{Collation, Value};
 
@@ -21,6 +21,8 @@ pub(super) struct Item<'a> {
     pub on: Vec<&'a Expr<'a>>,
     pub using: Vec<String>,
     arguments: &'a [Expr<'a>],
+    /// The columns that `*` leaves out.
+    hidden: &'static [&'static str],
     /// Its query, if that refers to an outer one.
     correlated: Option<&'a Select<'a>>,
 }
@@ -34,6 +36,7 @@ impl Item<'_> {
             on: Vec::new(),
             using: Vec::new(),
             arguments: &[],
+            hidden: &[],
             correlated: None,
         }
     }
@@ -65,7 +68,8 @@ impl Item<'_> {
             values: (0..names.len() + usize::from(*has_rowid)).map(value).collect(),
             merged: self.using.clone(),
             object: *object,
-            is_closed: false,
+            relative: Relative::Other,
+            hidden: self.hidden,
         }
     }
 }
@@ -86,6 +90,16 @@ pub(super) fn conjuncts<'a>(expr: Option<&'a Expr<'a>>) -> Vec<&'a Expr<'a>> {
 pub(super) struct Join<'a> {
     pub items: Vec<Item<'a>>,
     pub conditions: Vec<&'a Expr<'a>>,
+    /// The aliases of its result columns, which hide the columns of outer queries from the conditions.
+    pub aliases: Vec<String>,
+    /// The number of the first item of its `FROM`. The table of an `UPDATE` comes before that.
+    pub first: usize,
+}
+
+impl<'a> Join<'a> {
+    pub fn new(items: Vec<Item<'a>>, condition: Option<&'a Expr<'a>>) -> Self {
+        Self { items, conditions: conjuncts(condition), aliases: Vec::new(), first: 0 }
+    }
 }
 
 impl<'a> Tracer<'a> {
@@ -129,8 +143,9 @@ impl<'a> Tracer<'a> {
                     let earlier: Vec<&String> =
                         items.iter().flat_map(|one| &one.relation.names).collect();
                     item.using.clone_from(&item.relation.names);
-                    item.using
-                        .retain(|name| earlier.iter().any(|one| one.eq_ignore_ascii_case(name)));
+                    item.using.retain(|name| {
+                        !name.is_empty() && earlier.iter().any(|one| one.eq_ignore_ascii_case(name))
+                    });
                 }
                 None => {}
             }
@@ -164,10 +179,16 @@ impl<'a> Tracer<'a> {
                     return Err(Opaque("it calls a table-valued function"));
                 }
                 let names = ["key", "value", "type", "atom", "id", "parent", "fullkey", "path"];
-                let part = Part { values: vec![Value::default(); names.len()], ..Part::default() };
+                let part =
+                    Part { values: vec![Value::default(); names.len() + 1], ..Part::default() };
                 let relation = Relation::new(names.map(str::to_owned).to_vec(), vec![part]);
-                let item = Item::new(alias(named, name.name.0), relation);
-                Ok(Item { arguments: arguments.unwrap_or_default(), ..item })
+                let item =
+                    Item::new(alias(named, name.name.0), Relation { has_rowid: true, ..relation });
+                Ok(Item {
+                    arguments: arguments.unwrap_or_default(),
+                    hidden: &["json", "root"],
+                    ..item
+                })
             }
             SelectTable::Sub(..) => Err(Opaque("it has a join in parentheses")),
         }
@@ -183,14 +204,20 @@ impl<'a> Tracer<'a> {
         outer: Option<&'s Scope<'s>>,
     ) -> Result<Scope<'s>, Opaque> {
         let bindings = join.items.iter().map(|item| item.bound(None, Some)).collect();
-        let mut scope = Scope { bindings, aliases: Vec::new(), outer };
+        let aliases = join.aliases.iter().map(|name| (name.clone(), Value::default())).collect();
+        let (mut scope, mut groups) = (Scope { bindings, aliases, outer }, Vec::new());
         if let Some(at) = driver {
-            scope.bindings[at] =
-                Binding { is_closed: true, ..join.items[at].bound(Some(part), Some) };
+            let is_inner = self.statement.order.is_setting();
+            let relative = if is_inner { Relative::Other } else { Relative::Own };
+            scope.bindings[at] = Binding { relative, ..join.items[at].bound(Some(part), Some) };
             part.is_exact &= join.items.len() == 1;
             for condition in join.conditions_of(at) {
                 match scope.value(condition).rooted().filter(|lineage| lineage.is_safe) {
-                    Some(lineage) if part.root().is_some() => part.filter.push(lineage.sql.clone()),
+                    Some(lineage) if part.root().is_some() => {
+                        // The row of a group may have the values of another witness, which fails the condition.
+                        part.is_exact &= part.nodes.len() == 1;
+                        part.filter.push(lineage.sql.clone());
+                    }
                     _ => part.is_exact = false,
                 }
             }
@@ -218,21 +245,32 @@ impl<'a> Tracer<'a> {
                 if item.is_outer {
                     binding.values = binding.values.into_iter().map(Value::or_missing).collect();
                 }
-                scope.bindings[at] = Binding { is_closed: links[0].1.is_group(), ..binding };
+                if links[0].1.is_group() && outer.is_some_and(Scope::has_own_row) {
+                    if places[0] == 0 {
+                        binding.relative = Relative::Own;
+                    } else {
+                        groups.push(at);
+                    }
+                }
+                scope.bindings[at] = binding;
             }
         }
-        for item in &join.items {
+        for (at, item) in join.items.iter().enumerate() {
+            let joined = &scope.bindings[join.first.min(at)..=at];
             for (name, binding) in
-                item.using.iter().flat_map(|name| scope.bindings.iter().map(move |one| (name, one)))
+                item.using.iter().flat_map(|name| joined.iter().map(move |one| (name, one)))
             {
-                if binding.position(name).is_some_and(|at| binding.values[at].is_random) {
-                    self.unread.clear();
-                }
+                binding.position(name).map(|at| self.note_read(binding, at)).transpose()?;
             }
             item.arguments.iter().try_for_each(|one| self.visit(one, &scope, part, false))?;
             item.on.iter().try_for_each(|one| self.visit(one, &scope, part, true))?;
         }
         join.conditions.iter().try_for_each(|one| self.visit(one, &scope, part, true))?;
+        // Not earlier: the conditions that find a group must not read what is being set.
+        for at in groups {
+            scope.bindings[at].relative = Relative::Group;
+        }
+        scope.aliases.clear();
         Ok(scope)
     }
 

@@ -11,6 +11,7 @@ mod equalities;
 mod foreign_keys;
 mod join;
 mod numbering;
+mod order;
 mod part;
 mod reactions;
 mod recursion;
@@ -180,7 +181,6 @@ pub(crate) fn trace(
         used: BTreeSet::new(),
         defined: Vec::new(),
         depth: 0,
-        correlated: 0,
         unresolved: 0,
     };
     let mut trials = Vec::new();
@@ -238,11 +238,9 @@ struct Tracer<'a> {
     statement: statement::Current,
     /// What the rows need that are being traced.
     used: BTreeSet<Use>,
-    /// The common table expressions in scope.
-    defined: Vec<&'a CommonTableExpr<'a>>,
+    /// The common table expressions in scope, for each `WITH`.
+    defined: Vec<&'a [CommonTableExpr<'a>]>,
     depth: usize,
-    /// How many subqueries that run for each row enclose the expression.
-    correlated: usize,
     /// How many names were found in no scope.
     unresolved: usize,
 }

@@ -190,6 +190,18 @@ impl Part {
             || value.rooted().is_some_and(|lineage| is_filtered(&lineage.sql))
     }
 
+    /// The node of the witnesses that give NULL for the rowid `id`, if there may be any. `SQLite` assigns an id for those.
+    pub fn veto_of_id(&self, id: &Value) -> Option<Node> {
+        let id = id.rooted().filter(|_| !self.is_not_null(id))?;
+        Some(Node {
+            source: self.root()?,
+            anchor: Anchor::Everywhere,
+            keys: Vec::new(),
+            filter: [&self.filter[..], &[format!("({} IS NULL)", id.sql)]].concat(),
+            reach: Reach::Veto,
+        })
+    }
+
     /// Makes this part depend on the rows of `other` that `link` reaches. Returns where the nodes of `other` are now.
     pub fn graft(
         &mut self,

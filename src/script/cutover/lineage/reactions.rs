@@ -188,22 +188,22 @@ impl<'a> Tracer<'a> {
             }
             self.used.extend(raises("raise").then(|| Use::Trigger(trigger.name.clone())));
             let relation = fired(shape, rows);
-            let join = Join {
-                items: vec![Item::new(String::new(), relation.clone())],
-                conditions: Vec::new(),
-            };
+            let join = Join::new(vec![Item::new(String::new(), relation.clone())], None);
             self.statement.firing.push(trigger.name.clone());
             for (row, mut part) in rows.iter_mut().zip(relation.parts) {
                 let scope = self.join(&join, Some(0), &mut part, None)?;
-                trigger
-                    .when
-                    .into_iter()
-                    .try_for_each(|when| self.visit(when, &scope, &mut part, true))?;
-                for command in trigger.commands {
-                    if let TriggerCmd::Select(select) = command {
-                        self.look_up(select, &scope, &mut part)?;
-                    }
-                }
+                self.with_only(0, |this| {
+                    trigger
+                        .when
+                        .map(|when| this.visit(when, &scope, &mut part, true))
+                        .transpose()?;
+                    trigger.commands.iter().try_for_each(|command| match command {
+                        TriggerCmd::Select(select) => {
+                            this.look_up(select, &scope, &mut part).map(drop)
+                        }
+                        _ => Ok(()),
+                    })
+                })?;
                 row.nodes = part.nodes;
             }
             self.statement.firing.pop();
@@ -219,17 +219,17 @@ impl<'a> Tracer<'a> {
         event: &Event,
         rows: &[Part],
     ) -> Result<(), Opaque> {
+        self.statement.order.firing.push((object, !matches!(event, Event::Insert)));
         self.run_actions(object, shape, event, rows)?;
         let relation = fired(shape, rows);
         for trigger in self.triggers(object, shape, event)? {
             for command in trigger.commands {
-                let defined = std::mem::take(&mut self.defined);
                 self.within(trigger.name.clone(), |this| {
                     this.command(command, &relation, trigger.is_before.then_some(object))
                 })?;
-                self.defined = defined;
             }
         }
+        self.statement.order.firing.pop();
         Ok(())
     }
 
@@ -242,7 +242,7 @@ impl<'a> Tracer<'a> {
         let used = self.used.clone();
         self.used.extend((!name.is_empty()).then(|| Use::Trigger(name.clone())));
         self.statement.firing.push(name);
-        self.nested(None, work)?;
+        self.with_only(0, |this| this.nested(None, work))?;
         self.statement.firing.pop();
         self.used = used;
         Ok(())
@@ -261,11 +261,13 @@ impl<'a> Tracer<'a> {
             TriggerCmd::Delete { tbl_name, .. } => (tbl_name, None),
             TriggerCmd::Select(_) => return Ok(()),
         };
+        let conflict = self.statement.order.inherited(conflict)?;
         let target = self.target(name, Some(fired), conflict)?;
         if before == Some(target.object) {
             return Err(Opaque("a BEFORE trigger writes its own table"));
         }
-        match command {
+        let outer = std::mem::replace(&mut self.statement.order.conflict, conflict);
+        let traced = match command {
             TriggerCmd::Insert { col_names, select, upsert, .. } => {
                 self.insert(&target, col_names.as_ref(), select, *upsert)
             }
@@ -274,6 +276,8 @@ impl<'a> Tracer<'a> {
             }
             TriggerCmd::Delete { where_clause, .. } => self.delete(&target, where_clause.as_ref()),
             TriggerCmd::Select(_) => Ok(()),
-        }
+        };
+        self.statement.order.conflict = outer;
+        traced
     }
 }

@@ -5,7 +5,7 @@ use sqlite3_parser::ast::{
 };
 
 use super::Tracer;
-use super::join::{Item, Join, conjuncts};
+use super::join::{Item, Join};
 use super::part::{Opaque, Part, group};
 use super::scope::unquoted;
 use super::select::{Relation, arms, renamed};
@@ -82,7 +82,7 @@ impl<'a> Tracer<'a> {
         };
         let mut row = Part { values: (0..names.len()).map(marker).collect(), ..Part::default() };
         let items = vec![Item::new(alias, Relation::new(names.to_vec(), vec![row.clone()]))];
-        let join = Join { items, conditions: conjuncts(*where_clause) };
+        let join = Join::new(items, *where_clause);
         let mut scope = self.join(&join, Some(0), &mut row, None)?;
         let (_, values) = self.outputs(step, &[], &mut scope, &mut row)?;
         if !row.nodes.is_empty() || values.len() != names.len() {

@@ -40,8 +40,19 @@ pub(super) struct Binding {
     /// The columns that `USING` has merged into earlier ones.
     pub merged: Vec<String>,
     pub object: Option<usize>,
-    /// Whether its rows are the statement's own, or their whole group.
-    pub is_closed: bool,
+    pub relative: Relative,
+    /// Further names of its last value, which `*` leaves out.
+    pub hidden: &'static [&'static str],
+}
+
+/// How the rows of a table relate to the row that a statement writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Relative {
+    #[default]
+    Other,
+    /// They are all rows that share some values with it.
+    Group,
+    Own,
 }
 
 impl Binding {
@@ -54,7 +65,8 @@ impl Binding {
             Some(table) if self.alias.is_empty() => self.position(&format!("{table}.{name}")),
             Some(table) if !table.eq_ignore_ascii_case(&self.alias) => None,
             _ => self.position(name).or_else(|| {
-                let is_rowid = ROWID.iter().any(|rowid| rowid.eq_ignore_ascii_case(name));
+                let is_rowid =
+                    ROWID.iter().chain(self.hidden).any(|one| one.eq_ignore_ascii_case(name));
                 (is_rowid && self.values.len() > self.names.len()).then_some(self.names.len())
             }),
         }
@@ -104,6 +116,12 @@ impl Scope<'_> {
             .map(|(binding, at)| Found::Column(binding, at))
             .or_else(|| alias().map(|(_, value)| Found::Alias(value)))
             .or_else(|| self.outer?.find(table, name))
+    }
+
+    /// Whether it is inside a query of the row that a statement writes.
+    pub fn has_own_row(&self) -> bool {
+        self.bindings.iter().any(|one| one.relative == Relative::Own)
+            || self.outer.is_some_and(Scope::has_own_row)
     }
 
     /// Whether an aggregate of `arguments` is sure to combine the rows of this query. It combines those of an outer query
@@ -211,6 +229,13 @@ fn composed(expr: &Expr<'_>, operands: &[Value]) -> Option<Lineage> {
         .iter()
         .map(|operand| operand.lineage.as_ref().filter(|one| !one.may_be_missing))
         .collect::<Option<_>>()?;
+    // A column that holds TRUE is compared as a number.
+    if let Expr::Binary(_, Operator::Is | Operator::IsNot, right) = expr
+        && ["true", "false"].contains(&operands[1].sql.as_str())
+        && !matches!(right, Expr::Id(id) if id.0.eq_ignore_ascii_case(&operands[1].sql))
+    {
+        return None;
+    }
     let node = operands.iter().find_map(|operand| operand.node);
     let operation = operation(expr, &operands)?;
     let is_sound = operands.iter().all(|operand| {

@@ -6,11 +6,12 @@ use sqlite3_parser::ast::{
 };
 
 use super::alike::merged_values;
-use super::join::{Join, conjuncts};
+use super::join::Join;
 use super::part::{Anchor, Opaque, Part, group};
 use super::scope::{Scope, operands, unquoted};
-use super::value::Value;
+use super::value::{Class, Lineage, Value};
 use super::{Tracer, Use};
+use crate::db::Sql;
 
 /// How deep views, subqueries and triggers may be nested.
 const DEPTH_MAX: usize = 12;
@@ -51,7 +52,7 @@ fn partition<'a>(over: &'a Over<'a>, defined: &'a [WindowDef<'a>]) -> &'a [Expr<
         Over::Window(Window { base: Some(name), .. }) | Over::Name(name) => unquoted(name.0),
         Over::Window(window) => return window.partition_by.unwrap_or_default(),
     };
-    let found = defined.iter().find(|one| unquoted(one.name.0).eq_ignore_ascii_case(&name));
+    let found = defined.iter().rfind(|one| unquoted(one.name.0).eq_ignore_ascii_case(&name));
     found.and_then(|one| one.window.partition_by).unwrap_or_default()
 }
 
@@ -72,12 +73,53 @@ fn common<'v>(values: impl Iterator<Item = &'v Value>) -> Value {
     Value { collation: collation.unwrap_or_default(), ..Value::default() }
 }
 
+/// Makes `values` those of one column of a compound query. The affinity of one arm may convert the numbers of another.
+fn unite(values: &mut [&mut Value]) {
+    let collation = common(values.iter().map(|one| &**one)).collation;
+    let class = |value: &Value| value.lineage.as_ref().map(|one| one.class);
+    let may_convert = |class: &Option<Class>| !matches!(class, Some(Class::Null | Class::Text));
+    let classes: Vec<_> = values.iter().map(|one| class(one)).filter(may_convert).collect();
+    let is_mixed = classes.iter().any(|one| *one != classes[0]);
+    for value in values {
+        let is_kept = !is_mixed || !may_convert(&class(value));
+        let lineage = value.lineage.take().filter(|_| is_kept);
+        value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
+        value.collation = collation.clone();
+    }
+}
+
+/// The name of a result column without an alias; empty if it has only its text.
+fn column_name(expr: &Expr<'_>) -> String {
+    match expr {
+        Expr::Id(id) => unquoted(id.0),
+        Expr::Name(name) | Expr::Qualified(_, name) | Expr::DoublyQualified(.., name) => {
+            unquoted(name.0)
+        }
+        Expr::Parenthesized(inner) if inner.len() == 1 => column_name(&inner[0]),
+        Expr::Collate(inner, _) => column_name(inner),
+        _ => String::new(),
+    }
+}
+
+/// The aliases of the result columns of an arm.
+fn aliases(columns: &[ResultColumn<'_>]) -> Vec<String> {
+    let alias = |column: &ResultColumn<'_>| match column {
+        ResultColumn::Expr(_, Some(As::As(name) | As::Elided(name))) => Some(unquoted(name.0)),
+        _ => None,
+    };
+    columns.iter().filter_map(alias).collect()
+}
+
 /// The argument of `min(x)` or `max(x)`.
 fn extreme<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
     let Expr::FunctionCall { name, args: Some([argument]), filter_over: None, .. } = expr else {
         return None;
     };
-    ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(name.0)).then_some(argument)
+    is_min_or_max(name.0).then_some(argument)
+}
+
+fn is_min_or_max(name: &str) -> bool {
+    ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(&unquoted(name)))
 }
 
 /// The calls of a query that combine rows.
@@ -109,7 +151,7 @@ impl<'a> Tracer<'a> {
             return Err(Opaque("it is recursive, or nested too deeply"));
         }
         let defined = self.defined.len();
-        self.defined.extend(with.iter().flat_map(|with| with.ctes.iter()));
+        self.defined.extend(with.map(|with| with.ctes));
         self.depth += 1;
         let done = self.spend().and_then(|()| work(self));
         self.depth -= 1;
@@ -120,27 +162,36 @@ impl<'a> Tracer<'a> {
     /// The rows of a table, a view or a common table expression.
     pub(super) fn named(&mut self, name: &QualifiedName<'_>) -> Result<Relation, Opaque> {
         let (is_bare, name) = (name.db_name.is_none(), unquoted(name.name.0));
-        let is_named = |one: &&&CommonTableExpr<'_>| {
+        let is_named = |one: &&CommonTableExpr<'_>| {
             is_bare && unquoted(one.tbl_name.0).eq_ignore_ascii_case(&name)
         };
-        let (select, columns) = if let Some(&defined) = self.defined.iter().rev().find(is_named) {
-            if let Some(relation) = self.recursion(defined)? {
-                return Ok(relation);
-            }
-            (defined.select, defined.columns)
-        } else if let Some(sql) = self.definition("view", &name)? {
-            let Stmt::CreateView { select, columns, .. } = self.parse(&sql)? else {
-                return Err(Opaque("a view is not understood"));
-            };
-            self.used.insert(Use::View(name.to_ascii_lowercase()));
-            let defined = std::mem::take(&mut self.defined);
-            let relation = self.relation(select);
-            self.defined = defined;
-            return Ok(renamed(relation?, *columns));
-        } else {
-            return self.read_named(&name);
+        let mut withs = self.defined.iter().copied().enumerate().rev();
+        if let Some((at, table)) =
+            withs.find_map(|(at, all)| Some((at, all.iter().find(is_named)?)))
+        {
+            return self.with_only(at + 1, |this| match this.recursion(table)? {
+                Some(relation) => Ok(relation),
+                None => Ok(renamed(this.relation(table.select)?, table.columns)),
+            });
+        }
+        let Some(sql) = self.definition("view", &name)? else { return self.read_named(&name) };
+        let Stmt::CreateView { select, .. } = self.parse(&sql)? else {
+            return Err(Opaque("a view is not understood"));
         };
-        Ok(renamed(self.relation(select)?, columns))
+        self.used.insert(Use::View(name.to_ascii_lowercase()));
+        let relation = self.with_only(0, |this| this.relation(select))?;
+        let sql = "SELECT name FROM pragma_table_info(?1)";
+        let names = self.scratch.all("read a view", sql, [&name], |row| row.get(0));
+        let names = Some(self.checked(names)?).filter(|all| all.len() == relation.names.len());
+        Ok(Relation { names: names.ok_or(Opaque("a view is not understood"))?, ..relation })
+    }
+
+    /// Does `work` with only so many of the outermost `WITH` clauses in scope, as where its text was written.
+    pub(super) fn with_only<T>(&mut self, withs: usize, work: impl FnOnce(&mut Self) -> T) -> T {
+        let hidden = self.defined.split_off(withs);
+        let done = work(self);
+        self.defined.extend(hidden);
+        done
     }
 
     /// The rows of a query that refers to no outer one.
@@ -157,12 +208,8 @@ impl<'a> Tracer<'a> {
             let operators = || select.body.compounds.iter().flat_map(|all| all.iter());
             if operators().next().is_some() {
                 for at in 0..relation.names.len() {
-                    let column = common(relation.parts.iter().filter_map(|one| one.values.get(at)));
-                    for value in relation.parts.iter_mut().filter_map(|one| one.values.get_mut(at))
-                    {
-                        value.collation = column.collation.clone();
-                        value.lineage.iter_mut().for_each(|one| one.is_pure = false);
-                    }
+                    let parts = relation.parts.iter_mut();
+                    unite(&mut parts.filter_map(|one| one.values.get_mut(at)).collect::<Vec<_>>());
                 }
             }
             if operators().any(|one| one.operator != CompoundOperator::UnionAll) {
@@ -205,10 +252,13 @@ impl<'a> Tracer<'a> {
     fn combining(&self, expr: &'a Expr<'a>, found: &mut Combining<'a>) {
         if let Some((.., Some(tail @ FunctionTail { over_clause: Some(over), .. }))) = call(expr) {
             found.windows.push(over);
-            window_terms(tail).into_iter().for_each(|one| self.combining(one, found));
+            for one in window_terms(tail) {
+                self.combining(one, found);
+            }
         }
         found.has_aggregate |= self.is_aggregate_call(expr);
-        found.extremes += usize::from(extreme(expr).is_some());
+        let is_extreme = call(expr).is_some_and(|(name, ..)| is_min_or_max(name));
+        found.extremes += usize::from(is_extreme && self.is_aggregate_call(expr));
         for one in operands(expr) {
             self.combining(one, found);
         }
@@ -225,7 +275,7 @@ impl<'a> Tracer<'a> {
             let (names, values) = self.look_up_arm(arm, order, None, &mut part)?;
             return Ok(Relation::new(names, vec![Part { values, ..part }]));
         };
-        let join = Join { items: self.items(Some(from))?, conditions: conjuncts(*where_clause) };
+        let join = Join::new(self.items(Some(from))?, *where_clause);
         // Any table of an inner join can drive it. The largest reaches the fewest rows from each of its own.
         let mut drivers: Vec<usize> =
             (0..join.items.len()).filter(|at| join.items[*at].can_drive()).collect();
@@ -279,9 +329,12 @@ impl<'a> Tracer<'a> {
             let mut part = before.clone();
             let mut scope = self.join(join, Some(driver), &mut part, None)?;
             let (names, mut values) = self.outputs(arm, order, &mut scope, &mut part)?;
-            for term in groups.iter().flat_map(|terms| terms.iter()) {
+            for (at, term) in groups.iter().flat_map(|terms| terms.iter()).enumerate() {
+                // In a PARTITION BY, a number is a constant.
                 let numbered = match term {
-                    Expr::Literal(Literal::Numeric(number)) if group_by.is_some() => {
+                    Expr::Literal(Literal::Numeric(number))
+                        if at < group_by.map_or(0, <[_]>::len) =>
+                    {
                         number.parse::<usize>().ok()
                     }
                     _ => None,
@@ -357,19 +410,14 @@ impl<'a> Tracer<'a> {
             let mut value = self.evaluate(expr, scope, part)?;
             if let Some(argument) = extreme(expr).filter(|_| has_one_extreme) {
                 let lineage = scope.value(argument).lineage;
-                value.lineage = lineage.map(|one| super::value::Lineage { is_pure: false, ..one });
+                value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
             }
-            names.push(match (alias, expr) {
-                (Some(As::As(name) | As::Elided(name)), _) => {
+            names.push(match alias {
+                Some(As::As(name) | As::Elided(name)) => {
                     aliases.push((unquoted(name.0), value.clone()));
                     unquoted(name.0)
                 }
-                (None, Expr::Id(id)) => unquoted(id.0),
-                (
-                    None,
-                    Expr::Name(name) | Expr::Qualified(_, name) | Expr::DoublyQualified(.., name),
-                ) => unquoted(name.0),
-                (None, _) => String::new(),
+                None => column_name(expr),
             });
             values.push(value);
         }
@@ -424,10 +472,7 @@ impl<'a> Tracer<'a> {
         self.nested(select.with.as_ref(), |this| {
             let mut values = Vec::new();
             for arm in arms(select) {
-                this.correlated += 1;
-                let found = this.look_up_arm(arm, &order_terms(select), Some(scope), part);
-                this.correlated -= 1;
-                values = found?.1;
+                values = this.look_up_arm(arm, &order_terms(select), Some(scope), part)?.1;
             }
             for term in select
                 .limit
@@ -464,11 +509,9 @@ impl<'a> Tracer<'a> {
                 }
                 Ok(((1..=values.len()).map(|n| format!("column{n}")).collect(), values))
             }
-            OneSelect::Select { from, where_clause, group_by, .. } => {
-                let join = Join {
-                    items: self.items(from.as_ref())?,
-                    conditions: conjuncts(*where_clause),
-                };
+            OneSelect::Select { columns, from, where_clause, group_by, .. } => {
+                let join = Join::new(self.items(from.as_ref())?, *where_clause);
+                let join = Join { aliases: aliases(columns), ..join };
                 let mut scope = self.join(&join, None, part, outer)?;
                 let (names, mut values) = self.outputs(arm, order, &mut scope, part)?;
                 if self.combining_of(arm, order).has_aggregate && group_by.is_none() {

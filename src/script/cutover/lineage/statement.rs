@@ -6,6 +6,7 @@ use std::sync::mpsc;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::catalog::Kind;
+use super::order::Order;
 use super::part::{Opaque, Part};
 use super::scope::ROWID;
 use super::search::Command;
@@ -19,6 +20,7 @@ use crate::job::error::Result;
 use crate::migration::script::Action;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::joined::Joined;
 use crate::script::analyse::rehearse::{Step, cut};
 use crate::script::analyse::settings;
 
@@ -39,8 +41,7 @@ pub(super) struct Current {
     pub firing: Vec<String>,
     /// The triggers that run in its place, if it writes a view.
     pub instead: Vec<String>,
-    /// The table and the columns that an `UPDATE` is setting.
-    pub setting: Option<(usize, Vec<usize>)>,
+    pub order: Order,
     /// The table whose new ids it has tried to read.
     pub ids_of: Option<usize>,
     pub foreign_keys: Option<Vec<ForeignKey>>,
@@ -172,7 +173,7 @@ impl Tracer<'_> {
             };
             self.failure.take().map_or(Ok(()), Err)?;
             self.objects[..before.len()].clone_from_slice(&before);
-            (self.defined, self.depth, self.correlated) = (Vec::new(), 0, 0);
+            (self.defined, self.depth) = (Vec::new(), 0);
             let ids_of = self.statement.ids_of;
             if !ids_of.is_some_and(|object| self.fix_ids(object) || self.keep_ids(object).is_some())
             {
@@ -327,6 +328,9 @@ impl Tracer<'_> {
                 if is_write { &mut accesses.writes } else { &mut accesses.reads }.insert(table);
             }
         }
+        let joined = Joined::of(&self.scratch, &sql, &accesses.through)?;
+        accesses.reads.extend(joined.reads.into_iter().map(|(table, _)| table));
+        accesses.through.extend(joined.through);
         Ok(accesses)
     }
 }

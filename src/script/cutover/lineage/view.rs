@@ -3,7 +3,7 @@
 use sqlite3_parser::ast::{Expr, InsertBody, QualifiedName, Set, Stmt, TriggerCmd, TriggerEvent};
 
 use super::Tracer;
-use super::join::{Item, Join, conjuncts};
+use super::join::{Item, Join};
 use super::part::{Opaque, Part};
 use super::scope::unquoted;
 use super::select::Relation;
@@ -72,8 +72,7 @@ impl<'a> Tracer<'a> {
         condition: Option<&'a Expr<'a>>,
     ) -> Result<Vec<Part>, Opaque> {
         let alias = unquoted(name.alias.as_ref().unwrap_or(&name.name).0);
-        let join =
-            Join { items: vec![Item::new(alias, view.clone())], conditions: conjuncts(condition) };
+        let join = Join::new(vec![Item::new(alias, view.clone())], condition);
         let mut rows = view.parts.clone();
         for row in &mut rows {
             let scope = self.join(&join, Some(0), row, None)?;
@@ -135,7 +134,7 @@ impl<'a> Tracer<'a> {
             self.statement.instead.push(name.clone());
             self.within(name, |this| {
                 let items = vec![Item::new(String::new(), rows.clone())];
-                let join = Join { items, conditions: conjuncts(when_clause.as_ref()) };
+                let join = Join::new(items, when_clause.as_ref());
                 let mut rows = rows.clone();
                 for row in &mut rows.parts {
                     this.join(&join, Some(0), row, None)?;

@@ -5,7 +5,7 @@ use sqlite3_parser::ast::{
 };
 
 use super::catalog::{Kind, Shape};
-use super::join::{Item, Join, conjuncts};
+use super::join::{Item, Join};
 use super::part::{Opaque, Part};
 use super::reactions::Event;
 use super::schema::default_of;
@@ -55,6 +55,9 @@ impl<'a> Tracer<'a> {
         let statement = self.parse(&self.statement.sql)?;
         if self.write_view(statement)? {
             return Ok(());
+        }
+        if let Stmt::Insert { or_conflict, .. } | Stmt::Update { or_conflict, .. } = statement {
+            self.statement.order.conflict = *or_conflict;
         }
         match statement {
             Stmt::Insert { with, or_conflict, tbl_name, columns, body, .. } => {
@@ -121,7 +124,7 @@ impl<'a> Tracer<'a> {
             vec![Item::new(target.alias.clone(), self.read(target.object, &target.shape))];
         items.extend(self.items(from)?);
         items.extend(target.fired.map(|fired| Item::new(String::new(), fired.clone())));
-        Ok(Join { items, conditions: conjuncts(condition) })
+        Ok(Join { first: 1, ..Join::new(items, condition) })
     }
 
     /// Notes whether a condition names one row by a unique key.
@@ -146,7 +149,7 @@ impl<'a> Tracer<'a> {
         let before = &join.items[0].relation.parts;
         let mut deleted = before.clone();
         for part in &mut deleted {
-            let scope = self.join(&join, Some(0), part, None)?;
+            let scope = self.choose((target, false), &join, part)?;
             self.note_pinpoint(target, &join, &scope);
         }
         // Rows that the file has inserted must still be computed: they may violate a constraint, or raise a counter.
@@ -203,24 +206,31 @@ impl<'a> Tracer<'a> {
         }
         let columns: Vec<usize> = assigned.iter().map(|(column, _)| *column).collect();
         let join = self.target_join(target, from, condition)?;
-        let outer = self.statement.setting.replace((target.object, columns.clone()));
         let (mut updated, mut conditions) = (Vec::new(), Vec::new());
         for before in &join.items[0].relation.parts {
             let mut part = before.clone();
-            let scope = self.join(&join, Some(0), &mut part, None)?;
+            let scope = self.choose((target, true), &join, &mut part)?;
             self.note_pinpoint(target, &join, &scope);
             let mut new = before.values[..shape.columns.len()].to_vec();
-            for (column, expr) in &assigned {
-                new[*column] = Value::default();
-                let Some(expr) = expr else { continue };
-                new[*column] = self.evaluate(expr, &scope, &mut part)?;
-                if matches!(expr, Expr::FunctionCall { .. } | Expr::Case { .. }) {
-                    let branches = self.branches(expr, &scope, &mut part)?;
-                    new[*column] = new[*column].clone().one_of(branches.into_iter());
+            let mut compute = |this: &mut Self, part: &mut Part| {
+                for (column, expr) in &assigned {
+                    new[*column] = Value::default();
+                    let Some(expr) = expr else { continue };
+                    new[*column] = this.evaluate(expr, &scope, part)?;
+                    if matches!(expr, Expr::FunctionCall { .. } | Expr::Case { .. }) {
+                        let branches = this.branches(expr, &scope, part)?;
+                        new[*column] = new[*column].clone().one_of(branches.into_iter());
+                    }
                 }
-            }
-            for set in sets.iter().filter(|set| set.col_names.len() > 1) {
-                self.visit(&set.expr, &scope, &mut part, false)?;
+                let mut rows = sets.iter().filter(|set| set.col_names.len() > 1);
+                rows.try_for_each(|set| this.visit(&set.expr, &scope, part, false))
+            };
+            if from.is_some() {
+                compute(self, &mut part)?;
+            } else if self.setting((target, &columns), (before, &mut part), compute)? {
+                for at in &columns {
+                    new[*at] = Value::default();
+                }
             }
             let is_sure = join.items.len() == 1 && !target.resolves_conflicts();
             conditions.push(match condition.map(|condition| scope.value(condition)) {
@@ -231,7 +241,6 @@ impl<'a> Tracer<'a> {
             part.values = [&before.values[..shape.columns.len()], &new].concat();
             updated.push(part);
         }
-        self.statement.setting = outer;
         let mut before = join.items[0].relation.parts.clone();
         if target.resolves_conflicts() {
             self.resolve_updates(target, &assigned, &mut before, &mut updated)?;
@@ -249,6 +258,7 @@ impl<'a> Tracer<'a> {
         mut updated: Vec<Part>,
     ) -> Result<(), Opaque> {
         let width = shape.columns.len();
+        self.check_update(object, shape, &columns)?;
         if self.is_direct() {
             self.objects[object]
                 .updated
@@ -310,10 +320,7 @@ impl<'a> Tracer<'a> {
         .ok_or(Opaque("it sends a command to a search index"))?;
         let mut parts = Vec::new();
         if let Some(fired) = target.fired {
-            let join = Join {
-                items: vec![Item::new(String::new(), fired.clone())],
-                conditions: Vec::new(),
-            };
+            let join = Join::new(vec![Item::new(String::new(), fired.clone())], None);
             for mut part in fired.parts.iter().cloned() {
                 let scope = self.join(&join, Some(0), &mut part, None)?;
                 let values = self.look_up(select, &scope, &mut part)?;
@@ -397,6 +404,8 @@ impl<'a> Tracer<'a> {
         upsert: Option<&'a Upsert<'a>>,
     ) -> Result<(), Opaque> {
         let (object, shape, width) = (target.object, &target.shape, target.shape.columns.len());
+        let resolves = target.resolves_conflicts() || upsert.is_some();
+        self.check_insert(object, resolves)?;
         let omitted = (0..width).filter(|at| !columns.contains(at));
         let is_random = |at: &usize| {
             shape.columns[*at].default.as_ref().is_some_and(|sql| self.is_volatile(sql, true))
@@ -425,7 +434,6 @@ impl<'a> Tracer<'a> {
             self.note_assigning(object, shape, target.fired.is_none());
         }
         self.guard(object, shape, &Event::Insert, &mut added)?;
-        let resolves = target.resolves_conflicts() || upsert.is_some();
         for part in &mut added {
             for (at, column) in shape.columns.iter().enumerate() {
                 let value = &part.values[width + at];
