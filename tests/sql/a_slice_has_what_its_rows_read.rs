@@ -1,6 +1,7 @@
 //! Statements whose rows depend on more than they seem to. Each must end as in one go, although its slices are small and the
 //! application writes before the switch.
 
+use crate::a_file_cuts_over::prepare;
 use crate::scene::Scene;
 
 /// In `t`, each row has the one before it as `up`, and three share a `g`. The ids of `u` are not those of `t`.
@@ -205,4 +206,111 @@ fn a_row_of_a_group_or_a_conflict_has_all_of_its_causes() {
             "INSERT INTO u VALUES (2000, NULL, '')",
         ],
     ]);
+}
+
+#[test]
+fn no_result_has_the_id_that_a_slice_assigns() {
+    let new = |columns: &str, more: &str| {
+        format!(
+            "CREATE TABLE r (id INTEGER PRIMARY KEY, s TEXT {columns}); INSERT INTO r (s) SELECT s FROM t ORDER BY id; {more}"
+        )
+    };
+    let (roles, member) = (
+        "CREATE TABLE role (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT)",
+        "INSERT INTO role (name) VALUES ('member'); UPDATE t SET n = (SELECT id FROM role WHERE name = 'member')",
+    );
+    let touch = "UPDATE t SET s = s WHERE id = 110";
+    assert_as_in_one_go(&[
+        ["", &new(", code AS ('R' || id)", "UPDATE t SET n = (SELECT code FROM r WHERE r.s = t.s)"), touch],
+        ["", &new("", "UPDATE r SET id = 0 WHERE s = 's1'"), touch],
+        ["", &new("", "INSERT OR IGNORE INTO r SELECT id - 1000, word FROM u"), "UPDATE u SET word = '' WHERE k = 50"],
+        ["", &new("CHECK (id < 100)", "").replace("INSERT", "INSERT OR IGNORE"), touch],
+        [
+            "",
+            "CREATE TABLE r (id INTEGER PRIMARY KEY, g INT UNIQUE, tag);
+             INSERT INTO r (g) SELECT g FROM t WHERE true ORDER BY id ON CONFLICT (g) DO UPDATE SET tag = id",
+            touch,
+        ],
+        [
+            "DELETE FROM u WHERE k > 100",
+            "CREATE TABLE r (id INTEGER PRIMARY KEY, s TEXT); INSERT INTO r SELECT u.id, s FROM t LEFT JOIN u ON k = t.id ORDER BY t.id",
+            touch,
+        ],
+                [
+            &format!("{roles}; INSERT INTO role (name) SELECT s FROM t; DELETE FROM role WHERE id > 110"),
+            "INSERT INTO role (name) SELECT s FROM t WHERE n",
+            "UPDATE t SET n = 1 WHERE id = 5",
+        ],
+        [
+            roles,
+ &format!("DELETE FROM role; {member}"), "INSERT INTO role (name) VALUES ('new')"],
+    ]);
+}
+
+#[test]
+fn a_default_that_replaces_a_key_needs_its_parent() {
+    let child = |column: &str| {
+        format!(
+            "CREATE TABLE c (id INTEGER PRIMARY KEY, t INT {column}, other INT); INSERT INTO c SELECT id, id, NULL FROM t"
+        )
+    };
+    assert_as_in_one_go(&[[
+        &child("NOT NULL DEFAULT 7 REFERENCES t ON DELETE CASCADE"),
+        "UPDATE OR REPLACE c SET t = other WHERE id > 50; DELETE FROM t WHERE n",
+        "UPDATE t SET n = 1 WHERE id = 7",
+    ]]);
+    let schema = format!("{SCHEMA} {}", child("DEFAULT 7 REFERENCES t ON DELETE SET DEFAULT"));
+    let mut scene = Scene::new(&schema, "DELETE FROM t WHERE id / 10 = 5");
+    prepare(&mut scene);
+    scene.write("DELETE FROM c WHERE t = 7; DELETE FROM t WHERE id = 7");
+    scene.fails(&["FOREIGN KEY"]);
+}
+
+#[test]
+fn an_index_orders_rows_by_columns_that_no_statement_names() {
+    let tags =
+        "CREATE TABLE tag (t INT, place INT, name TEXT); CREATE INDEX tag_place ON tag (t, place);
+        INSERT INTO tag SELECT t.id, -u.k, word FROM t, u WHERE k < 20";
+    let kinds = "CREATE TABLE kind (id INTEGER PRIMARY KEY, code TEXT UNIQUE, note); INSERT INTO kind VALUES (1, 'z', 0), (2, 'a', 0)";
+    assert_as_in_one_go(&[
+        [tags, "UPDATE t SET s = (SELECT group_concat(name) FROM tag WHERE tag.t = t.id)", TOUCH],
+        [kinds, "UPDATE t SET n = (SELECT id FROM kind LIMIT 1)", TOUCH],
+    ]);
+}
+
+#[test]
+fn a_small_table_that_copies_refer_to_is_numbered_once() {
+    let schema = format!(
+        "{SCHEMA} CREATE TABLE role (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT NOT NULL)"
+    );
+    let sql = "INSERT INTO role (name) VALUES ('member'); UPDATE t SET n = (SELECT id FROM role WHERE name = 'member')";
+    let mut scene = Scene::new(&schema, sql);
+    prepare(&mut scene);
+    scene.write("INSERT OR IGNORE INTO role (name) VALUES (NULL)");
+    scene.run();
+    assert_eq!(scene.read("SELECT count(*) FROM t JOIN role ON role.id = n"), "120");
+}
+
+#[test]
+fn duplicates_fail_an_insert_although_no_copy_keeps_them() {
+    let sql = "CREATE TEMP TABLE m (s TEXT PRIMARY KEY, id INT); INSERT INTO m SELECT s, id FROM t;
+        UPDATE t SET n = (SELECT id FROM m WHERE m.id = t.id)";
+    let mut scene = Scene::new(&format!("{SCHEMA} UPDATE t SET s = 's1' WHERE id = 120"), sql);
+    scene.options.tuning.batch_rows_max = 16;
+    scene.fails(&["UNIQUE"]);
+}
+
+#[test]
+fn what_a_statement_reads_unseen_is_not_empty_in_the_switch() {
+    let counter = "CREATE TABLE r (id INTEGER PRIMARY KEY AUTOINCREMENT, s TEXT);
+        INSERT INTO sqlite_sequence SELECT 'r', max(id) FROM u; INSERT INTO r (s) SELECT s FROM t";
+    let search = "CREATE VIRTUAL TABLE f USING fts4(content='t', s); UPDATE t SET s = 'new'; INSERT INTO f (f) VALUES ('rebuild')";
+    for (sql, query, wanted) in [
+        (counter, "SELECT min(id) FROM r", "1121"),
+        (search, "SELECT count(*) FROM f WHERE f MATCH 'new'", "120"),
+    ] {
+        let scene = Scene::new(SCHEMA, &format!("{sql}; ALTER TABLE t DROP COLUMN up"));
+        scene.run();
+        assert_eq!(scene.read(query), wanted, "{sql}");
+    }
 }

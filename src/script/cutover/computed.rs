@@ -38,6 +38,14 @@ impl Plan {
         matches!(&operation.role, Role::Rows(rows) if self.is_internal(rows) && !self.computed.is_disjoint(&rows.reads))
     }
 
+    /// Whether an operation sets an `AUTOINCREMENT` counter by a query, whose rows a slice may lack.
+    fn computes_counter(&self, operation: &Operation) -> bool {
+        let is_counters =
+            |at: &usize| self.objects[*at].name.eq_ignore_ascii_case("sqlite_sequence");
+        matches!(&operation.role, Role::Rows(rows) if rows.writes.iter().any(is_counters)
+            && (!rows.reads.is_subset(&rows.writes) || lineage::mentions(&operation.sql, &["select"])))
+    }
+
     /// Marks further objects as computed. Returns whether it has found any.
     pub(super) fn spread(&mut self, &Input { steps, waits, .. }: &Input<'_>) -> bool {
         let needed: BTreeSet<&Use> =
@@ -47,8 +55,8 @@ impl Plan {
             match &operation.role {
                 Role::Rows(rows) if !self.is_internal(rows) => {
                     // Slices repeat what the switch does to small tables, so that must give the same values.
-                    let differs =
-                        self.volatile.contains(&at) && needed.contains(&Use::Operation(at));
+                    let differs = (self.volatile.contains(&at) || rows.ids_vary)
+                        && needed.contains(&Use::Operation(at));
                     let is_costly = rows.size > self.small
                         || steps[operation.step].calls_functions
                         || self.small == 0 && rows.obstacle.is_none();
@@ -92,7 +100,14 @@ impl Plan {
                 Role::Define { object, .. } | Role::DropTable { object } => rows.reads.contains(object),
                 _ => false,
             };
-            let why = if self.is_late(operation) {
+            let takes_ids = |later: usize| {
+                let one = &self.operations[later];
+                matches!(&one.role, Role::Rows(other) if other.counters.iter().any(|counter| counter.assigns))
+                    && (self.is_late(operation) || self.is_computed(one) || needed.contains(&Use::Operation(later)))
+            };
+            let why = if self.computes_counter(operation) && (at + 1..self.operations.len()).any(takes_ids) {
+                Some("it computes a counter from which a later statement takes ids".to_owned())
+            } else if self.is_late(operation) {
                 let is_overtaken = self.operations[at + 1..].iter().any(|later| !self.is_late(later) && changes(later));
                 is_overtaken.then(|| "it reads a table that later statements change, and writes one of SQLite's own".to_owned())
             } else {
@@ -118,7 +133,8 @@ impl Plan {
             && !self.operations.iter().any(drops_much)
     }
 
-    /// The statements that insert rows of which no result needs any. They still run: one may be there to fail.
+    /// The statements that insert rows of which no result needs any, or whose duplicates no copy would show. They run with
+    /// all rows: one may be there to fail.
     pub(super) fn assertions(&self) -> impl Iterator<Item = &Rows> {
         self.operations.iter().enumerate().filter_map(|(at, operation)| {
             let Role::Rows(rows) = &operation.role else { return None };
@@ -128,7 +144,13 @@ impl Plan {
                 .any(|copy| self.objects[copy.object].uses.contains(&Use::Operation(at)));
             let inserts = Tokens::new(&operation.sql)
                 .is_ok_and(|tokens| tokens.find(tokens.all(), "insert replace").is_some());
-            (self.is_computed(operation) && !is_needed && inserts).then_some(rows)
+            let is_kept = |object: &usize| {
+                let writes = |later: &Operation| matches!(&later.role, Role::Rows(other) if other.writes.contains(object));
+                self.copies.iter().any(|copy| copy.object == *object)
+                    && !self.operations[at + 1..].iter().any(writes)
+            };
+            let is_checked = is_needed && (!rows.may_collide || rows.writes.iter().all(is_kept));
+            (self.is_computed(operation) && !is_checked && inserts).then_some(rows)
         })
     }
 }

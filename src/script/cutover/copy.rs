@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::flow::Selection;
-use super::lineage::Anchor;
+use super::lineage::{Anchor, Use};
 use super::plan::Copy;
 use super::rows::{self, Rows};
 use super::run::Cutover;
@@ -141,16 +141,18 @@ impl Workshop<'_> {
         self.readers.read(|conn| Ok(position.key(conn, table)?.to_string()))
     }
 
-    /// Whether a slice may fail for a row that it only looks up, and whose own look-ups it therefore lacks.
+    /// Whether a slice may fail for a row that it only looks up, and whose own look-ups it therefore lacks; or for an id that
+    /// only all rows together can assign.
     pub fn may_fail_falsely(&self, copy: &Copy) -> bool {
         let is_root =
             |source: usize| copy.flow.roots().any(|root| copy.flow.nodes[root].source == source);
         let is_written = |source: usize| {
             self.plan.objects.iter().any(|one| one.source == Some(source) && !one.uses.is_empty())
         };
+        let gives_null = |used: &Use| matches!(used, Use::Operation(at) if !self.plan.operations[*at].nullable_ids().is_empty());
         copy.flow.nodes.iter().any(|node| {
             node.anchor != Anchor::Root && (is_root(node.source) || is_written(node.source))
-        })
+        }) || self.plan.objects[copy.object].uses.iter().any(gives_null)
     }
 
     /// Looks for the first source row with which computing `copies` fails as the whole has.

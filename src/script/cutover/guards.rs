@@ -85,7 +85,7 @@ impl Cutover<'_, '_, '_> {
         if let Some(operation) = plan.operations.iter().find(is_first).filter(|_| has_company) {
             let at = place(self.shop.migration, &self.shop.steps[operation.step].statement);
             self.runner.job.monitor.warn(&format!(
-                "{at}: no result needs the rows of this statement, so it has run shortly before the switch; if it is a check, \
+                "{at}: no copy keeps the rows of this statement, so it has run shortly before the switch; if it is a check, \
                  it does not see the application's last writes"
             ));
         }

@@ -74,6 +74,7 @@ impl Plan {
             self.copies.push(Copy {
                 object,
                 name: one.name.clone(),
+                former_name: one.former_name.clone(),
                 shape,
                 kind,
                 columns,

@@ -28,6 +28,8 @@ pub(crate) struct Copy {
     pub(super) object: usize,
     /// Its name after the file.
     pub name: String,
+    /// Its name before the file, if it exists then.
+    pub(super) former_name: Option<String>,
     pub(super) shape: Shape,
     pub(super) kind: Layout,
     /// The numbers of the columns that are stored, those of the key first.

@@ -3,8 +3,10 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::flow::Ids;
+use super::numbers::counter;
 use super::plan::{Copy, Layout};
 use super::rows::{self, Change, Rows};
+use super::sequence::highest_id;
 use super::undo::Fingerprints;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
@@ -234,6 +236,21 @@ impl<'p> Shadow<'p> {
         Ok(Applied::Stored(key.to_vec()))
     }
 
+    /// The id for a row without a `key`, if the table's `AUTOINCREMENT` counter has passed all ids of the copy.
+    fn counted_id(&self, conn: &Connection, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
+        let is_missing = key == db::encoded(&[db::Datum::Null]);
+        let Some(table) = self.copy.former_name.as_ref().filter(|_| is_missing) else {
+            return Ok(None);
+        };
+        let counted = counter(conn, table)?;
+        let is_ahead =
+            counted > 0 && counted > highest_id(conn, &self.name, &self.copy.shape.table)?;
+        Ok(counted
+            .checked_add(1)
+            .filter(|_| is_ahead)
+            .map(|id| db::encoded(&[db::Datum::Integer(id)])))
+    }
+
     fn insert<'c>(&self, conn: &Connection, row: &'c [u8]) -> Result<Applied<'c>, DbError> {
         let (key, rest) = rows::split(row, self.key);
         let mut other = Rows::default();
@@ -253,8 +270,11 @@ impl<'p> Shadow<'p> {
             self.insert(conn, &moved)?;
             return self.update(conn, other, row);
         }
+        let counted = self.counted_id(conn, key)?.map(|id| [&id, rest].concat());
         let mut insert = conn.prepare_cached(&self.insert_into(&self.name)).doing(WHAT)?;
-        rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+        rows::bind(&mut insert, counted.as_deref().unwrap_or(row))
+            .and_then(|()| insert.raw_execute())
+            .doing(WHAT)?;
         let has_rowid = self.copy.shape.rowid().is_some();
         let key = if has_rowid {
             db::encoded(&[db::Datum::Integer(conn.last_insert_rowid())])

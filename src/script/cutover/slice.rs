@@ -89,6 +89,8 @@ pub(super) struct Slice {
     pub given: HashSet<i64>,
     /// What [`Workshop::inherited_entries`] has found in the application's tables.
     pub inherited: Vec<u128>,
+    /// Whether it has only some of the rows.
+    is_part: bool,
 }
 
 /// A statement's failure.
@@ -143,6 +145,7 @@ impl Workshop<'_> {
             written: vec![0; self.steps.len()],
             given: HashSet::new(),
             inherited: Vec::new(),
+            is_part: matches!(input, Input::Part(..)),
         };
         let _ = db::absent::has_compared();
         match input {
@@ -254,9 +257,10 @@ impl Workshop<'_> {
                 | Role::Drop => true,
             };
             if runs {
-                slice.written[operation.step] += self
-                    .execute(conn, operation)
-                    .map_err(|error| self.failure(operation.step, error))?;
+                let refused = if slice.is_part { operation.nullable_ids() } else { &[] };
+                slice.written[operation.step] +=
+                    without_new_ids(conn, refused, || self.execute(conn, operation))
+                        .map_err(|error| self.failure(operation.step, error))?;
             }
         }
         Ok(Some(operations.get(last).map_or(0, |operation| operation.step)))
@@ -309,6 +313,27 @@ impl Workshop<'_> {
         };
         RunError::Statement { at: place(self.migration, &self.steps[step].statement), problem }
     }
+}
+
+/// Does `work`, which fails if `SQLite` is to assign an id in one of `tables`: a slice would choose another one than all rows do.
+fn without_new_ids<T>(
+    conn: &Connection,
+    tables: &[(String, String)],
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    for (n, (table, rowid)) in tables.iter().enumerate() {
+        let sql = format!(
+            "CREATE TEMP TRIGGER _dotfill_id{n} BEFORE INSERT ON main.{} WHEN NEW.{rowid} = -1
+             BEGIN SELECT RAISE(ABORT, 'its id is NULL, so it depends on all other rows'); END",
+            ident(table)
+        );
+        conn.execute_batch(&sql).doing(WHAT)?;
+    }
+    let done = work()?;
+    for n in 0..tables.len() {
+        conn.execute_batch(&format!("DROP TRIGGER temp._dotfill_id{n}")).doing(WHAT)?;
+    }
+    Ok(done)
 }
 
 /// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.

@@ -1,11 +1,12 @@
 //! The columns that slices need not load: those that nothing names, of a table that the file only reads.
 //!
 //! Counting the children of a row then reads an index, and not each child. The choice goes by the words of the SQL alone,
-//! and loads all columns wherever a statement can read one without naming it.
+//! and loads all columns wherever a statement can read one without naming it. That includes the order of an index, which
+//! decides the result of `group_concat` or `LIMIT 1` without `ORDER BY`.
 
 use std::collections::BTreeSet;
 
-use super::lineage::{Operation, Role, Shape, Source, Use};
+use super::lineage::{Operation, Role, SHARED_ROWS_MAX, Shape, Source, Use};
 use super::plan::Plan;
 use crate::db::{Affinity, KeyKind};
 use crate::migration::script::tokens::Tokens;
@@ -18,6 +19,7 @@ pub(super) fn columns(plan: &Plan) -> Vec<BTreeSet<usize>> {
         let writes =
             |role: &Role| matches!(role, Role::Rows(rows) if rows.writes.contains(&object));
         let is_only_read = !plan.computed.contains(&object)
+            && source.rows > SHARED_ROWS_MAX
             && !plan.objects[object].is_altered
             && !plan.operations.iter().any(|one| writes(&one.role));
         Some(
@@ -46,6 +48,8 @@ struct Names {
     aliases: BTreeSet<(String, String)>,
     /// The tables to which foreign keys refer.
     parents: BTreeSet<String>,
+    /// The words of each index that is not unique.
+    indexes: Vec<BTreeSet<String>>,
 }
 
 impl Names {
@@ -74,7 +78,13 @@ impl Names {
                         .filter(|item| tokens.find(item.clone(), "references").is_some());
                     keys.try_for_each(|item| names.add(&tokens, item))?;
                 }
-                "index" if !tokens.is(1, "unique") => {}
+                "index" if !tokens.is(1, "unique") => {
+                    let terms = tokens.find(tokens.all(), "(")?..tokens.all().end;
+                    let mut words: BTreeSet<_> =
+                        terms.map(|at| tokens.name(at).to_ascii_lowercase()).collect();
+                    words.insert(one.table.to_ascii_lowercase());
+                    names.indexes.push(words);
+                }
                 "view" if !uses.contains(&Use::View(name.clone())) => {}
                 "trigger" if !uses.contains(&Use::Trigger(name)) => {}
                 _ => names.add(&tokens, tokens.all())?,
@@ -139,6 +149,19 @@ impl Names {
                 || self.has(&table.name, &column.name);
             has_filler && !is_needed
         };
-        (0..table.columns.len()).filter(is_unused).collect()
+        let name = |at: usize| table.columns[at].name.to_ascii_lowercase();
+        let own =
+            self.indexes.iter().filter(|words| words.contains(&table.name.to_ascii_lowercase()));
+        let columns = |words: &BTreeSet<String>| {
+            (0..table.columns.len()).filter(|at| words.contains(&name(*at))).collect::<Vec<_>>()
+        };
+        let mut unused: BTreeSet<usize> = (0..table.columns.len()).filter(is_unused).collect();
+        for index in own.map(columns).chain(shape.plain_unique_keys()) {
+            // Any index has the rowid, so a query that wants only the first row may take any.
+            if self.words.contains("limit") || !index.iter().all(is_unused) {
+                unused.retain(|at| !index.contains(at));
+            }
+        }
+        unused
     }
 }

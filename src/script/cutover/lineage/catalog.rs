@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
+use super::assigned::is_from_assigned;
 use super::numbering::Assigning;
 use super::part::{Key, Opaque, Part};
 use super::scope::Binding;
@@ -330,7 +331,8 @@ impl Tracer<'_> {
 
     /// Refuses to trace the use of a value that depends on the order of all rows.
     pub(super) fn note_read(&mut self, binding: &Binding, column: usize) -> Result<(), Opaque> {
-        if binding.values[column].is_assigned {
+        let shape = binding.object.and_then(|at| self.objects[at].shape.as_ref());
+        if is_from_assigned(shape, &binding.values, column) {
             self.statement.ids_of = binding.object;
             return Err(Opaque("it reads ids that SQLite assigns in this file"));
         }

@@ -78,7 +78,7 @@ impl<'a> Tracer<'a> {
             let column = &shape.columns[*at];
             let mut sets = assigned.iter().filter(|(set, _)| set == at);
             let is_text = column.affinity == Affinity::Text;
-            let may_get_default = column.is_not_null && column.default.is_some() && is_set(*at);
+            let may_get_default = column.takes_default() && is_set(*at);
             !column.is_generated
                 && !may_get_default
                 && sets.all(|(_, expr)| {
@@ -190,6 +190,18 @@ impl<'a> Tracer<'a> {
                 .extend(names.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
         }
         Ok(())
+    }
+
+    /// Whether rows of `parts` may have the same unique key although no slice has them together.
+    pub(super) fn may_collide(&self, shape: &Shape, parts: &[Part]) -> bool {
+        const COMPARED_MAX: usize = 16;
+        let reaches_more = |key: &Vec<(usize, String)>| {
+            let mut linked = parts.to_vec();
+            self.link_equal(&mut linked, &|part| key_of(key, &part.values)).is_err()
+                || linked.iter().zip(parts).any(|(after, before)| after.nodes != before.nodes)
+        };
+        let mut keys = shape.unique_keys.iter();
+        keys.any(|key| parts.len() > COMPARED_MAX || key.as_ref().is_none_or(reaches_more))
     }
 
     /// Makes rows depend on those with the same `key`. Returns whether that links a row to others.

@@ -365,6 +365,18 @@ impl Tracer<'_> {
         if matches!(event, Event::Delete) && child.action(event) == Action::Cascade {
             return self.remove_rows(child.object, &child.shape, &before, written, false);
         }
+        let keys = self.references(child.object, &child.shape, true)?;
+        let shares = |key: &&Reference| key.own.iter().any(|at| child.other.contains(at));
+        let needs_parent = match child.action(event) {
+            Action::Cascade => keys.iter().filter(shares).count() > 1,
+            _ => child.other.iter().any(|at| {
+                let default = child.shape.columns[*at].default.as_ref();
+                default.is_some_and(|sql| !sql.eq_ignore_ascii_case("null"))
+            }),
+        };
+        if needs_parent {
+            return Err(Opaque("a foreign key action gives rows another parent"));
+        }
         for part in &mut written {
             part.values.extend_from_within(..);
             // The action keeps the key valid, so an unknown new value needs no parent of its own.

@@ -5,7 +5,9 @@
 //! all rows that it can read, which is always right and only costs more.
 
 mod alike;
+mod assigned;
 mod catalog;
+mod columns;
 mod conflicts;
 mod equalities;
 mod foreign_keys;
@@ -39,6 +41,7 @@ use self::part::Opaque;
 pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
 pub(crate) use self::scope::SAFE_TEXT;
 pub(crate) use self::search::Search;
+pub(crate) use self::statement::mentions;
 use crate::db::{DbError, Sql};
 use crate::function::Remembered;
 use crate::job::error::Result;
@@ -68,6 +71,13 @@ pub(crate) struct Operation {
     pub step: usize,
     pub sql: String,
     pub role: Role,
+}
+
+impl Operation {
+    /// See [`Rows::nullable_ids`].
+    pub fn nullable_ids(&self) -> &[(String, String)] {
+        if let Role::Rows(rows) = &self.role { &rows.nullable_ids } else { &[] }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -111,6 +121,12 @@ pub(crate) struct Rows {
     pub size: u64,
     /// The tables with `AUTOINCREMENT` into which it inserts.
     pub counters: Vec<Counter>,
+    /// Whether the ids that it assigns may differ from one connection to another: by its query plan, or by a counter.
+    pub ids_vary: bool,
+    /// The tables, each with its rowid as SQL, for which it gives ids that may be NULL. `SQLite` would assign those.
+    pub nullable_ids: Vec<(String, String)>,
+    /// Whether rows that no slice has together may violate a unique key.
+    pub may_collide: bool,
     /// Why it depends on all rows that it can read, if it does.
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.
@@ -127,6 +143,8 @@ pub(crate) struct Counter {
     pub name: String,
     /// The source whose every rowid it inserts, if it does.
     pub source: Option<usize>,
+    /// Whether it may take ids from the counter.
+    pub assigns: bool,
 }
 
 /// What a file does to rows.

@@ -5,6 +5,7 @@
 use rusqlite::config::DbConfig;
 use sqlite3_parser::ast::{Expr, Stmt, TriggerCmd, TriggerEvent, TriggerTime};
 
+use super::assigned::is_from_assigned;
 use super::catalog::{Kind, Shape};
 use super::foreign_keys::Reference;
 use super::join::{Item, Join};
@@ -48,6 +49,8 @@ fn fired(shape: &Shape, rows: &[Part]) -> Relation {
         // A trigger's row has the collations of its columns, but only its rowid has an affinity.
         let value = |((_, first), (_, at)): (&(&str, usize), &(&str, usize))| {
             let mut value = part.values[first + at].clone();
+            let row = &part.values[*first..first + shape.columns.len()];
+            value.is_assigned = is_from_assigned(Some(shape), row, *at);
             value.lineage.iter_mut().for_each(|one| one.is_pure &= shape.rowid() == Some(*at));
             value
         };

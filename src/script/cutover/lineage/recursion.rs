@@ -5,10 +5,11 @@ use sqlite3_parser::ast::{
 };
 
 use super::Tracer;
+use super::columns::renamed;
 use super::join::{Item, Join};
 use super::part::{Opaque, Part, group};
 use super::scope::unquoted;
-use super::select::{Relation, arms, renamed};
+use super::select::{Relation, arms};
 use super::value::{Class, Collation, Lineage, Value};
 
 /// The name by which `arm` reads `table`, if it reads nothing else.

@@ -22,7 +22,7 @@ use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::joined::Joined;
 use crate::script::analyse::rehearse::{Step, cut};
-use crate::script::analyse::settings;
+use crate::script::analyse::{self, settings};
 
 const WHAT: &str = "rehearse a statement";
 
@@ -90,7 +90,7 @@ fn without_temporary(sql: &str) -> String {
     tokens.replaced(edits)
 }
 
-fn mentions(sql: &str, words: &[&str]) -> bool {
+pub(crate) fn mentions(sql: &str, words: &[&str]) -> bool {
     let is_word = |name: String| words.iter().any(|word| word.eq_ignore_ascii_case(&name));
     Tokens::new(sql).is_ok_and(|tokens| tokens.all().any(|at| is_word(tokens.name(at))))
 }
@@ -289,7 +289,7 @@ impl Tracer<'_> {
             if object.name.eq_ignore_ascii_case(&target)
                 && !matches!(cut(&self.statement.sql).body, Body::Update { .. } | Body::Delete(_))
             {
-                self.note_counter(at, None)?;
+                self.note_counter(at, None, true)?;
             }
         }
         (self.statement.rows.reads, self.statement.rows.writes) = (reads.clone(), writes.clone());
@@ -331,6 +331,34 @@ impl Tracer<'_> {
         let joined = Joined::of(&self.scratch, &sql, &accesses.through)?;
         accesses.reads.extend(joined.reads.into_iter().map(|(table, _)| table));
         accesses.through.extend(joined.through);
+        self.add_contents(&sql, &mut accesses)?;
         Ok(accesses)
+    }
+
+    /// Adds the tables that virtual ones read for a statement, such as the content of a search index. The authorizer does
+    /// not report those. Only a plain `INSERT` of rows needs none of them.
+    fn add_contents(&mut self, sql: &str, accesses: &mut Accesses) -> Result<(), DbError> {
+        let reads_content =
+            mentions(sql, &["rebuild", "integrity-check", "replace", "update", "delete"]);
+        let written = accesses.writes.iter().filter(|_| reads_content);
+        let mut waiting: Vec<String> = accesses.reads.iter().chain(written).cloned().collect();
+        while let Some(name) = waiting.pop() {
+            let definition = db::definition(&self.scratch, "table", &name)?.unwrap_or_default();
+            let Ok(tokens) = Tokens::new(&definition) else { continue };
+            let Some(using) =
+                tokens.find(tokens.all(), "using").filter(|_| tokens.is(1, "virtual"))
+            else {
+                continue;
+            };
+            let is_index = tokens.is_any(using + 1, "fts3 fts4 fts5");
+            let may_be_table = |at: &usize| !is_index || tokens.skip(at - 2, "content =") == *at;
+            for at in (using + 2..tokens.all().end).filter(may_be_table) {
+                // A word that names no table or view does not compile.
+                let all = format!("SELECT * FROM {}", ident(&tokens.name(at)));
+                let read = analyse::reads(&mut self.scratch, &all).unwrap_or_default();
+                waiting.extend(read.into_keys().filter(|one| accesses.reads.insert(one.clone())));
+            }
+        }
+        Ok(())
     }
 }

@@ -140,6 +140,11 @@ pub(crate) struct Column {
 }
 
 impl Column {
+    /// Whether `REPLACE` stores its default in place of a NULL.
+    pub fn takes_default(&self) -> bool {
+        self.is_not_null && self.default.is_some()
+    }
+
     pub fn rowid(name: &str) -> Self {
         Self {
             name: name.to_owned(),

@@ -4,6 +4,7 @@ use sqlite3_parser::ast::{
     DistinctNames, Expr, FromClause, InsertBody, Operator, ResolveType, Select, Set, Stmt, Upsert,
 };
 
+use super::Tracer;
 use super::catalog::{Kind, Shape};
 use super::join::{Item, Join};
 use super::part::{Opaque, Part};
@@ -12,9 +13,8 @@ use super::schema::default_of;
 use super::scope::{Scope, either, unquoted};
 use super::select::Relation;
 use super::value::Value;
-use super::{Counter, Tracer};
+use crate::db::KeyKind;
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, KeyKind};
 use crate::migration::script::clauses::{Body, Clauses, RowByRow};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::cut;
@@ -153,8 +153,10 @@ impl<'a> Tracer<'a> {
             self.note_pinpoint(target, &join, &scope);
         }
         // Rows that the file has inserted must still be computed: they may violate a constraint, or raise a counter.
-        let deletes_all =
-            condition.is_none() && target.fired.is_none() && !self.objects[target.object].is_filled;
+        // Later ids depend on the counter, and so on what the application inserts.
+        let has_counter = self.has_counter(target.object);
+        let is_needed = self.checked(has_counter)? || self.objects[target.object].is_filled;
+        let deletes_all = condition.is_none() && target.fired.is_none() && !is_needed;
         self.remove_rows(target.object, &target.shape, before, deleted, deletes_all)
     }
 
@@ -232,6 +234,11 @@ impl<'a> Tracer<'a> {
                     new[*at] = Value::default();
                 }
             }
+            for &at in columns.iter().filter(|_| target.resolves_conflicts()) {
+                if shape.columns[at].takes_default() {
+                    new[at] = Value::default();
+                }
+            }
             let is_sure = join.items.len() == 1 && !target.resolves_conflicts();
             conditions.push(match condition.map(|condition| scope.value(condition)) {
                 None if is_sure => Chosen::All,
@@ -259,6 +266,9 @@ impl<'a> Tracer<'a> {
     ) -> Result<(), Opaque> {
         let width = shape.columns.len();
         self.check_update(object, shape, &columns)?;
+        if before.iter().any(|part| columns.iter().any(|at| part.values[*at].is_assigned)) {
+            return Err(Opaque("it sets ids that SQLite assigns in this file"));
+        }
         if self.is_direct() {
             self.objects[object]
                 .updated
@@ -415,6 +425,7 @@ impl<'a> Tracer<'a> {
         self.used.extend(self.objects[object].uses.iter().cloned());
         let mut parts = self.objects[object].parts.clone();
         let is_constant = parts.iter().chain(&added).all(|part| part.nodes.is_empty());
+        let assigns = self.note_ids(object, shape, columns, &added)?;
         for part in &mut added {
             let given = |at: usize| {
                 columns.iter().position(|column| *column == at).map(|n| part.values[n].clone())
@@ -437,11 +448,7 @@ impl<'a> Tracer<'a> {
         for part in &mut added {
             for (at, column) in shape.columns.iter().enumerate() {
                 let value = &part.values[width + at];
-                // REPLACE stores the default in place of a NULL that the column refuses.
-                let is_replaced = resolves
-                    && column.is_not_null
-                    && column.default.is_some()
-                    && !part.is_not_null(value);
+                let is_replaced = resolves && column.takes_default() && !part.is_not_null(value);
                 let stored =
                     if is_replaced { Value::default() } else { value.clone() }.stored_in(column);
                 let is_random = random.contains(&at);
@@ -450,15 +457,18 @@ impl<'a> Tracer<'a> {
             }
             parts.push(Part { values: part.values[width..].to_vec(), ..part.clone() });
         }
+        let older = parts.len() - added.len();
         if resolves {
-            let older = parts.len() - added.len();
+            self.check_assigned(target, (&parts, older), upsert)?;
             self.resolve_conflicts(target, (&mut parts, older), columns, upsert)?;
             for (added, part) in added.iter_mut().rev().zip(parts.iter().rev()) {
                 added.nodes.clone_from(&part.nodes);
             }
+        } else if added.iter().any(|part| !part.nodes.is_empty()) {
+            self.statement.rows.may_collide |= self.may_collide(shape, &parts);
         }
         let copied = self.copied_source(shape, &added);
-        let noted = self.note_counter(object, copied);
+        let noted = self.note_counter(object, copied, assigns);
         self.checked(noted)?;
         self.store(object, shape, parts);
         self.objects[object].is_filled = matches!(self.objects[object].kind, Kind::Table);
@@ -475,21 +485,6 @@ impl<'a> Tracer<'a> {
         let table = &self.sources[root].table;
         let is_rowid = table.key_kind != KeyKind::WithoutRowid && table.scan.terms[0].sql == id.sql;
         (is_rowid && part.is_exact && part.filter.is_empty()).then_some(root)
-    }
-
-    pub(super) fn note_counter(
-        &mut self,
-        object: usize,
-        source: Option<usize>,
-    ) -> Result<(), DbError> {
-        let name = self.objects[object].name.clone();
-        let sql = db::definition(&self.scratch, "table", &name)?.unwrap_or_default();
-        if Tokens::new(&sql)
-            .is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement")))
-        {
-            self.statement.rows.counters.push(Counter { object, name, source });
-        }
-        Ok(())
     }
 }
 
