@@ -38,11 +38,14 @@ impl Plan {
         matches!(&operation.role, Role::Rows(rows) if self.is_internal(rows) && !self.computed.is_disjoint(&rows.reads))
     }
 
-    /// Whether an operation sets an `AUTOINCREMENT` counter by a query, whose rows a slice may lack.
+    /// Whether a statement writes the `AUTOINCREMENT` counters itself.
+    pub(super) fn sets_counter(&self, rows: &Rows) -> bool {
+        rows.writes.iter().any(|at| self.objects[*at].name.eq_ignore_ascii_case("sqlite_sequence"))
+    }
+
+    /// Whether an operation sets a counter by a query, whose rows a slice may lack.
     fn computes_counter(&self, operation: &Operation) -> bool {
-        let is_counters =
-            |at: &usize| self.objects[*at].name.eq_ignore_ascii_case("sqlite_sequence");
-        matches!(&operation.role, Role::Rows(rows) if rows.writes.iter().any(is_counters)
+        matches!(&operation.role, Role::Rows(rows) if self.sets_counter(rows)
             && (!rows.reads.is_subset(&rows.writes) || lineage::mentions(&operation.sql, &["select"])))
     }
 

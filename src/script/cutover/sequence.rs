@@ -22,12 +22,7 @@ impl Workshop<'_> {
             .flat_map(|rows| &rows.counters)
             .any(|one| one.object == copy.object && one.source.is_none());
         // Slices do not run every statement that sets a counter.
-        let sets_counter =
-            |at: &usize| plan.objects[*at].name.eq_ignore_ascii_case("sqlite_sequence");
-        if !counts
-            || statements()
-                .any(|rows| plan.is_internal(rows) && rows.writes.iter().any(sets_counter))
-        {
+        if !counts || statements().any(|rows| plan.is_internal(rows) && plan.sets_counter(rows)) {
             return Ok(None);
         }
         let highest = highest_id(slice, &ident(&copy.name), &copy.shape.table)?;

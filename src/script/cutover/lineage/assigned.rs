@@ -1,10 +1,11 @@
 //! The ids that `SQLite` assigns. Each depends on all rows before it, so the one that a slice finds must not be used.
 
-use sqlite3_parser::ast::{Expr, Upsert, UpsertDo};
+use sqlite3_parser::ast::{Upsert, UpsertDo};
 
 use super::catalog::{Kind, Shape};
+use super::columns::column_name;
 use super::part::{Opaque, Part};
-use super::scope::{operands, unquoted};
+use super::scope::operands;
 use super::statement::mentions;
 use super::value::Value;
 use super::write::Target;
@@ -28,13 +29,8 @@ fn names_in(upsert: Option<&Upsert<'_>>) -> Vec<String> {
         }
     }
     while let Some(expr) = waiting.pop() {
-        match expr {
-            Expr::Id(id) => names.push(unquoted(id.0)),
-            Expr::Name(name) | Expr::Qualified(_, name) | Expr::DoublyQualified(.., name) => {
-                names.push(unquoted(name.0));
-            }
-            _ => waiting.extend(operands(expr)),
-        }
+        names.extend(Some(column_name(expr)).filter(|name| !name.is_empty()));
+        waiting.extend(operands(expr));
     }
     names
 }
@@ -84,12 +80,8 @@ impl Tracer<'_> {
         let is_table = matches!(self.objects[object].kind, Kind::Table);
         for part in added {
             let Some(id) = place.map(|at| &part.values[at]).filter(|id| !id.is_null()) else {
-                // No trigger tells when the application raises a counter.
-                let has_counter = self.has_counter(object);
-                let is_counted =
-                    self.checked(has_counter)? && self.objects[object].source.is_some();
-                self.statement.rows.ids_vary |= is_counted
-                    || shape.table.key_kind == KeyKind::Integer && !part.nodes.is_empty();
+                self.statement.rows.ids_vary |=
+                    shape.table.key_kind == KeyKind::Integer && !part.nodes.is_empty();
                 assigns = true;
                 continue;
             };
@@ -101,6 +93,11 @@ impl Tracer<'_> {
             if is_table && may_be_null && !nullable.contains(&table) {
                 nullable.push(table);
             }
+        }
+        // No trigger tells when the application raises a counter.
+        if assigns && self.objects[object].source.is_some() {
+            let has_counter = self.has_counter(object);
+            self.statement.rows.ids_vary |= self.checked(has_counter)?;
         }
         Ok(assigns)
     }

@@ -13,7 +13,7 @@ use super::catalog::Shape;
 use super::join::Join;
 use super::part::{Opaque, Part};
 use super::scope::{Binding, Found, ROWID, Relative, Scope};
-use super::write::Target;
+use super::write::{Target, resolves};
 
 const READS_OTHER_ROWS: Opaque = Opaque("it reads what it writes for other rows");
 
@@ -54,9 +54,7 @@ impl Order {
     /// The conflict clause by which to trace a trigger's statement with the clause `own`. A foreign key action does not pass
     /// the outer one on, so the result must allow for both.
     pub fn inherited(&self, own: Option<ResolveType>) -> Result<Option<ResolveType>, Opaque> {
-        let resolves =
-            |one: &ResolveType| matches!(one, ResolveType::Ignore | ResolveType::Replace);
-        match (self.conflict.filter(resolves), own.filter(resolves)) {
+        match (self.conflict.filter(|one| resolves(*one)), own.filter(|one| resolves(*one))) {
             (Some(outer), Some(own)) if outer != own => {
                 Err(Opaque("its conflict clause overrides that of a trigger"))
             }

@@ -214,9 +214,10 @@ impl<'a> Tracer<'a> {
                 self.combining(one, found);
             }
         }
-        found.has_aggregate |= self.is_aggregate_call(expr);
-        let is_extreme = call(expr).is_some_and(|(name, ..)| is_min_or_max(name));
-        found.extremes += usize::from(is_extreme && self.is_aggregate_call(expr));
+        if self.is_aggregate_call(expr) {
+            found.has_aggregate = true;
+            found.extremes += usize::from(call(expr).is_some_and(|(name, ..)| is_min_or_max(name)));
+        }
         for one in operands(expr) {
             self.combining(one, found);
         }

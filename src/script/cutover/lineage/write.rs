@@ -32,11 +32,13 @@ pub(super) struct Target<'t> {
 impl Target<'_> {
     /// Whether a row that violates a constraint is left out or replaces others.
     pub fn resolves_conflicts(&self) -> bool {
-        match self.conflict {
-            None => self.shape.table.resolves_conflicts,
-            Some(resolve) => matches!(resolve, ResolveType::Ignore | ResolveType::Replace),
-        }
+        self.conflict.map_or(self.shape.table.resolves_conflicts, resolves)
     }
+}
+
+/// Whether a conflict clause lets its statement continue.
+pub(super) fn resolves(clause: ResolveType) -> bool {
+    matches!(clause, ResolveType::Ignore | ResolveType::Replace)
 }
 
 impl<'a> Tracer<'a> {
@@ -153,10 +155,13 @@ impl<'a> Tracer<'a> {
             self.note_pinpoint(target, &join, &scope);
         }
         // Rows that the file has inserted must still be computed: they may violate a constraint, or raise a counter.
-        // Later ids depend on the counter, and so on what the application inserts.
-        let has_counter = self.has_counter(target.object);
-        let is_needed = self.checked(has_counter)? || self.objects[target.object].is_filled;
-        let deletes_all = condition.is_none() && target.fired.is_none() && !is_needed;
+        let mut deletes_all =
+            condition.is_none() && target.fired.is_none() && !self.objects[target.object].is_filled;
+        if deletes_all {
+            // Later ids depend on the counter, and so on what the application inserts.
+            let has_counter = self.has_counter(target.object);
+            deletes_all = !self.checked(has_counter)?;
+        }
         self.remove_rows(target.object, &target.shape, before, deleted, deletes_all)
     }
 
