@@ -17,6 +17,7 @@ mod extension;
 pub(crate) mod feed;
 mod file;
 pub(crate) mod foreign_keys;
+pub(crate) mod full_text;
 pub(crate) mod index;
 mod inserts;
 pub(crate) mod keys;

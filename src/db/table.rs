@@ -351,11 +351,15 @@ pub fn relation(conn: &Connection, name: &str) -> Result<Option<[String; 3]>, Db
     let sql = "SELECT type, name, sql, EXISTS (SELECT 1 FROM sqlite_schema \
                WHERE type = 'table' AND NOT coalesce(rootpage, 0)) FROM sqlite_schema \
                WHERE name = ?1 COLLATE NOCASE AND type IN ('table', 'view')";
-    let found = conn.first(what, sql, [name], |row| row.try_into())?;
+    let found: Option<(String, String, String, bool)> =
+        conn.first(what, sql, [name], |row| row.try_into())?;
     let Some((mut kind, name, create, any_virtual)) = found else { return Ok(None) };
     // This pragma compiles every view.
     if any_virtual {
         kind = conn.value(what, "SELECT type FROM pragma_table_list(?1)", [&name])?;
+    }
+    if kind == "shadow" && super::full_text::is_namesake(conn, &name)? {
+        "table".clone_into(&mut kind);
     }
     Ok(Some([kind, name, create]))
 }

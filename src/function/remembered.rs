@@ -142,7 +142,7 @@ fn restore_column_names(conn: &Connection, sql: &str) -> Result<(), DbError> {
         return Ok(());
     }
     let select = "SELECT t.schema, t.name, c.name FROM pragma_table_list AS t, pragma_table_info(t.name, t.schema) AS c \
-                  WHERE t.type = 'table' AND instr(c.name, ?)";
+                  WHERE t.type IN ('table', 'shadow') AND instr(c.name, ?)";
     let rename = || {
         let columns: Vec<(String, String, String)> = conn
             .prepare(select)?

@@ -15,6 +15,7 @@ mod a_replicated_table_gets_change_records;
 mod a_rollback_keeps_later_writes;
 mod a_rollback_loses_nothing;
 mod a_search_index_is_cheap_to_write;
+mod a_search_index_leaves_its_namesakes;
 mod a_session_of_the_application_survives;
 mod a_slice_has_what_its_rows_read;
 mod a_table_is_rebuilt_online;

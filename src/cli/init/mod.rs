@@ -102,11 +102,16 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
 
 /// What somebody may mean by a table: also what will be refused, with the reason.
 fn tables(conn: &Connection) -> Result<Vec<String>, Failure> {
-    let sql = "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type != 'shadow' \
+    let sql = "SELECT name FROM pragma_table_list WHERE schema = 'main' \
                AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' AND name NOT LIKE '\\_dotfill\\_%' ESCAPE '\\' \
                AND name NOT LIKE '%crsql\\_%' ESCAPE '\\' AND name NOT LIKE '\\_\\_corro\\_%' ESCAPE '\\' \
                ORDER BY name COLLATE NOCASE";
-    Ok(conn.all("list the tables", sql, [], |row| row.get(0))?)
+    let mut tables = Vec::new();
+    for name in conn.all("list the tables", sql, [], |row| row.get::<_, String>(0))? {
+        let relation = crate::db::relation(conn, &name)?;
+        tables.extend(relation.is_none_or(|[kind, ..]| kind != "shadow").then_some(name));
+    }
+    Ok(tables)
 }
 
 /// The table that `TABLE` or `TABLE.COLUMN` means, as the schema spells it, and the column. A name may have

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::flow::Flow;
 use super::inherit::Inheritance;
-use super::lineage::{Kind, Operation, Role, Shape, Sizes, Use};
+use super::lineage::{Kind, Operation, Role, Shape, Sizes, Use, mentions};
 use super::plan::{Copy, Layout, Plan, Prebuilt};
 use super::storage::{Index, Storage};
 use crate::db::quote::ident;
@@ -47,12 +47,11 @@ impl Plan {
                     .filter_map(|used| if let Use::Operation(at) = used { Some(*at) } else { None })
             };
             let last = operations().next_back().map_or(0, |at| self.operations[at].step);
-            if let Layout::Table(storage) = &kind {
-                self.obstacle = self
-                    .obstacle
-                    .take()
-                    .or_else(|| why_no_copy(scratch, storage, &shape).map(|why| (last, why)));
-            }
+            let why = match &kind {
+                Layout::Table(storage) => why_no_copy(scratch, storage, &shape),
+                Layout::Search(_) => self.why_no_search_copy(scratch, &one.name)?,
+            };
+            self.obstacle = self.obstacle.take().or(why.map(|why| (last, why)));
             let is_shared = operations().any(|at| shared.contains(&at));
             let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
             let opaque = operations().find_map(|at| match &self.operations[at] {
@@ -84,6 +83,23 @@ impl Plan {
             });
         }
         Ok(())
+    }
+
+    /// Why an FTS5 table cannot get the b-trees of a copy: an index on an inner table would lack their rows, and a statement
+    /// of the switch would find that table empty.
+    fn why_no_search_copy(&self, scratch: &Connection, name: &str) -> Result<Option<String>> {
+        for (_, inner) in db::full_text::fts5_tables(scratch, name)? {
+            if schema::Object::of_table(scratch, &inner)?.len() > 1 {
+                return Ok(Some(format!("the inner table {} has an index", ident(&inner))));
+            }
+            let names = |one: &Operation| {
+                matches!(one.role, Role::Rows(_)) && mentions(&one.sql, &[&inner])
+            };
+            if self.operations.iter().any(names) {
+                return Ok(Some(format!("the file uses the inner table {}", ident(&inner))));
+            }
+        }
+        Ok(None)
     }
 
     pub(super) fn add_prebuilt(

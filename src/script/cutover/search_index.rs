@@ -18,7 +18,8 @@ use super::search_levels::{self, BUILT_LEVEL};
 use super::shadow::Shadow;
 use super::slice::{Limit, Workshop};
 use super::state::Stage;
-use super::storage::{SEARCH_TABLES, swapped};
+use super::storage::swapped;
+use crate::db::full_text::{FTS5_TABLES, fts5_tables};
 use crate::db::{self, DbError, Doing, Splitter, Sql, Table};
 use crate::job::btree::schema::{self, Object};
 use crate::job::cancellable::run_cancellable;
@@ -55,7 +56,7 @@ impl Cutover<'_, '_, '_> {
             let build =
                 |progress: &ReadProgress<'_>| shop.build_search(shadow, search, &limit, progress);
             let private = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), build)?;
-            for inner in SEARCH_TABLES {
+            for inner in FTS5_TABLES {
                 self.load_inner(&private, shadow, inner)?;
             }
             self.paced(|conn| Ok(assemble(conn, shadow, search)?))?;
@@ -207,13 +208,10 @@ fn assemble(conn: &Connection, shadow: &Shadow<'_>, search: &Search) -> Result<(
     conn.execute_batch(&format!("{create}; {merges} SAVEPOINT flush; RELEASE flush"))
         .doing(WHAT)?;
     let (mut rows, mut drops) = (Vec::new(), Vec::new());
-    for (inner, loaded) in
-        SEARCH_TABLES.map(|inner| (format!("{name}_{inner}"), loaded(shadow, inner)))
-    {
-        if db::has_table(conn, &inner)? {
-            rows.extend(swapped(conn, &inner, &loaded)?);
-            drops.push(format!("DROP TABLE {loaded};"));
-        }
+    for (inner, own) in fts5_tables(conn, name)? {
+        let loaded = loaded(shadow, inner);
+        rows.extend(swapped(conn, &own, &loaded)?);
+        drops.push(format!("DROP TABLE {loaded};"));
     }
     schema::write(conn, &rows)?;
     conn.execute_batch(&drops.concat()).doing(WHAT)

@@ -12,9 +12,6 @@ use crate::migration::script::tokens::Tokens;
 
 const WHAT: &str = "exchange a table with its copy";
 
-/// The inner tables of FTS5 that have its index and its content. Its options are in another.
-pub(super) const SEARCH_TABLES: [&str; 4] = ["data", "idx", "docsize", "content"];
-
 /// An index of a table, as a twin needs it.
 #[derive(Clone, Debug)]
 pub(super) struct Index {
@@ -278,12 +275,9 @@ pub(super) fn retire(
 
 /// Moves the rows of an FTS5 table that is about to be dropped to twins whose names begin with `twin`.
 pub(super) fn retire_search(conn: &Connection, name: &str, twin: &str) -> Result<(), DbError> {
-    let sql = db::definition(conn, "table", name)?.unwrap_or_default();
-    let is_fts5 = Tokens::new(&sql)
-        .is_ok_and(|tokens| tokens.all().any(|at| tokens.skip(at, "using fts5") > at));
     let mut pairs = Vec::new();
-    for inner in SEARCH_TABLES.into_iter().filter(|_| is_fts5) {
-        let (own, twin) = (format!("{name}_{inner}"), format!("{twin}{inner}"));
+    for (inner, own) in db::full_text::fts5_tables(conn, name)? {
+        let twin = format!("{twin}{inner}");
         let Some(sql) = db::definition(conn, "table", &own)? else { continue };
         let Ok(tokens) = Tokens::new(&sql) else { continue };
         conn.execute_batch(&format!("CREATE TABLE {twin} {}", tokens.text(3..tokens.all().end)))

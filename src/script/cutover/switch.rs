@@ -23,9 +23,7 @@ use super::site::Site;
 use super::slice::Workshop;
 use super::state::Stage;
 use super::state::Undo;
-use super::storage::{
-    Heir, Index, SEARCH_TABLES, drop_search_copy, retire, retire_search, swapped,
-};
+use super::storage::{Heir, Index, drop_search_copy, retire, retire_search, swapped};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -337,12 +335,8 @@ impl Switch<'_> {
                 }
                 Layout::Search(_) => {
                     search_levels::raise(conn, &shadow.name, CAUGHT_UP_LEVEL)?;
-                    for inner in SEARCH_TABLES {
-                        let (own, ours) =
-                            (format!("{name}_{inner}"), format!("{}_{inner}", shadow.name));
-                        if Object::named(conn, &own)?.is_some() {
-                            rows.extend(swapped(conn, &own, &ours)?);
-                        }
+                    for (inner, own) in db::full_text::fts5_tables(conn, name)? {
+                        rows.extend(swapped(conn, &own, &format!("{}_{inner}", shadow.name))?);
                     }
                 }
             }

@@ -164,7 +164,7 @@ fn journal_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
     );
     own.extend(["_dotfill_scripts", "_dotfill_changes"].map(str::to_owned));
     let applications = names(
-        "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' AND name NOT GLOB 'sqlite_*' \
+        "SELECT name FROM pragma_table_list WHERE schema = 'main' AND type IN ('table', 'shadow') AND name NOT GLOB 'sqlite_*' \
          AND name NOT GLOB '_dotfill_*' AND name NOT GLOB '__corro_*' AND name NOT GLOB '*crsql_*'",
     )?;
     for (number, name) in own.iter().chain(&applications).enumerate() {

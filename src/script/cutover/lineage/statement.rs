@@ -351,7 +351,11 @@ impl Tracer<'_> {
                 continue;
             };
             let is_index = tokens.is_any(using + 1, "fts3 fts4 fts5");
-            let may_be_table = |at: &usize| !is_index || tokens.skip(at - 2, "content =") == *at;
+            // FTS5 accepts any beginning of an option's name.
+            let is_content =
+                |at: usize| "content".starts_with(&tokens.name(at).to_ascii_lowercase());
+            let may_be_table =
+                |at: &usize| !is_index || tokens.is(at - 1, "=") && is_content(at - 2);
             for at in (using + 2..tokens.all().end).filter(may_be_table) {
                 // A word that names no table or view does not compile.
                 let all = format!("SELECT * FROM {}", ident(&tokens.name(at)));
