@@ -15,6 +15,7 @@ use super::storage::{Index, Storage};
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
 use crate::job::error::Result;
+use crate::migration::script::Temporary;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
@@ -265,7 +266,7 @@ impl Plan {
     }
 
     /// A hash of all that the copies depend on. If it changes, they begin again.
-    pub(super) fn digest(&self) -> String {
+    pub(super) fn digest(&self, steps: &[Step], equipment: &Equipment) -> String {
         let operations = self.operations.iter().map(|operation| operation.sql.clone());
         let definitions =
             self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));
@@ -275,8 +276,43 @@ impl Plan {
             .chain(definitions.map(|one| one.sql.clone()))
             .chain([shape])
             .chain(kept)
+            .chain(self.settings(steps, equipment))
             .collect();
         blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()
+    }
+
+    /// What decides the meaning of the operations apart from their text. A default adds nothing, so a digest that was stored
+    /// without settings still fits a file that has none.
+    fn settings(&self, steps: &[Step], equipment: &Equipment) -> Vec<String> {
+        let definitions = self.definitions.iter().map(|one| &one.sql);
+        let mut texts = definitions.chain(self.operations.iter().map(|one| &one.sql));
+        let has_keys = texts.any(|sql| lineage::mentions(sql, &["references"]));
+        let has_triggers = self.definitions.iter().any(|one| one.kind == "trigger")
+            || self.operations.iter().any(|one| matches!(one.role, Role::Create(Use::Trigger(_))));
+        let mut all = Vec::new();
+        for (at, operation) in self.operations.iter().enumerate() {
+            let statement = &steps[operation.step].statement;
+            let (is_rows, is_definition) = (
+                matches!(operation.role, Role::Rows(_)),
+                matches!(operation.role, Role::Define { .. }),
+            );
+            let switches = [
+                (
+                    "no foreign keys",
+                    has_keys && (is_rows || is_definition) && !statement.foreign_keys,
+                ),
+                ("deferred keys", has_keys && is_rows && statement.settings.defers_foreign_keys),
+                ("no triggers", has_triggers && is_rows && equipment.skips_triggers),
+                ("legacy alter table", is_definition && statement.legacy_alter_table),
+                ("temporary", statement.temporary == Temporary::Target),
+            ];
+            let switches = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name);
+            let pragmas =
+                statement.settings.pragmas.iter().filter(|(_, value, default)| value != default);
+            let names: BTreeSet<&str> = switches.chain(pragmas.map(|(name, ..)| *name)).collect();
+            all.extend(names.into_iter().map(|name| format!("{at} {name}")));
+        }
+        all
     }
 
     fn uses_view(&self, name: &str) -> bool {

@@ -108,7 +108,7 @@ fn run_stages(
     let state = State {
         version: VERSION,
         is_part: around.is_some(),
-        digest: plan.digest(),
+        digest: plan.digest(steps, &equipment),
         sizes: survey.sizes.clone(),
         small: plan.small,
         waits: survey.waits,
