@@ -227,3 +227,16 @@ fn a_prepared_index_makes_no_write_of_the_application_fail() {
         assert!(contents(&scene.db).contains_key("'i'"));
     }
 }
+
+#[test]
+fn a_unique_index_may_have_constant_terms() {
+    for terms in ["(0)", "(1)", "x, (7)", "-1, x", "2 + 2"] {
+        let mut scene = family(&format!("CREATE UNIQUE INDEX one ON child ({terms}) WHERE x = 1"));
+        scene.options.sql.atomic = true;
+        scene.write("UPDATE child SET x = 1 WHERE id IN (4, 5)");
+        scene.fails(&["UNIQUE constraint failed", "row (5)"]);
+        scene.write("UPDATE child SET x = 2 WHERE id = 4");
+        scene.run();
+        assert!(contents(&scene.db)["'one'"][0].starts_with("'CREATEUNIQUEINDEX"), "{terms}");
+    }
+}

@@ -43,8 +43,10 @@ impl Unique<'_> {
             all(self.terms().map(|term| format!("{term} IS NOT NULL"))),
         );
         let (table, ours, condition) = (ident(&self.stored_in), &self.ours, self.condition());
+        // A term that is an integer would be read as the number of a column.
+        let numbers = list((1..=self.index.terms.len()).map(|n| n.to_string()));
         let sql = format!(
-            "SELECT {terms} FROM {table} INDEXED BY {ours} WHERE {condition} GROUP BY {terms} HAVING count(*) > 1 AND {known} LIMIT {FOUND_MAX}"
+            "SELECT {terms} FROM {table} INDEXED BY {ours} WHERE {condition} GROUP BY {numbers} HAVING count(*) > 1 AND {known} LIMIT {FOUND_MAX}"
         );
         let mut found = Rows::default();
         found.read(conn, &sql, []).map(|()| found)
