@@ -353,10 +353,18 @@ impl Ledger {
         if table.key_kind != KeyKind::Rowid {
             return Ok(false);
         }
-        let has_key = table.column(&table.key[0].name).is_some();
+        self.were_rowids_renumbered(conn, table.column(&table.key[0].name).is_some())
+    }
+
+    /// The same of any table with a hidden rowid that has an index, or that has none.
+    pub fn were_rowids_renumbered(
+        &self,
+        conn: &Connection,
+        has_index: bool,
+    ) -> Result<bool, DbError> {
         witness::was_renumbered(
             conn,
-            &self.table(if has_key { "indexed_rowids" } else { "rowids" }),
+            &self.table(if has_index { "indexed_rowids" } else { "rowids" }),
         )
     }
 

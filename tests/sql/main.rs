@@ -7,6 +7,7 @@ mod common;
 
 mod a_copy_takes_indexes_over;
 mod a_cut_over_checks_and_counts;
+mod a_cut_over_is_rolled_back;
 mod a_failure_keeps_the_work;
 mod a_file_cuts_over;
 mod a_file_is_followed;

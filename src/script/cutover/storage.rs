@@ -257,10 +257,21 @@ pub(super) fn retire(
     heirs: &[Heir],
 ) -> Result<bool, DbError> {
     let shape = Shape::read(conn, table)?;
-    let storage = Storage::read(conn, &shape)?;
+    let mut storage = Storage::read(conn, &shape)?;
     if !storage.has_twin(&shape) {
         return Ok(false);
     }
+    // A rollback finds the former rows by their rowids, and `VACUUM` renumbers those of a table without an index. All
+    // others may pass to the copy, so the twin gets an empty one.
+    let column = shape.table.stored_columns().next();
+    storage.indexes.extend(column.filter(|_| shape.table.key_kind == KeyKind::Rowid).map(
+        |column| Index {
+            name: String::new(),
+            is_unique: false,
+            terms: vec![(format!("{} COLLATE BINARY", ident(&column.name)), false)],
+            condition: Some("0".to_owned()),
+        },
+    ));
     conn.execute_batch(&storage.placeholder(twin, true)).doing(WHAT)?;
     let (mut own, mut others) = (Object::of_table(conn, table)?, storage.described(conn, twin)?);
     for (one, other) in own.iter_mut().zip(&mut others) {

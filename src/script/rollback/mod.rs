@@ -66,7 +66,7 @@ pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<Str
             )));
         }
     }
-    Ok(None)
+    super::cutover::why_final(conn, ledger)
 }
 
 /// Refuses a rollback that is impossible, or that would falsify the results of a later file.
@@ -125,8 +125,14 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
                 .iter()
                 .any(|change| change.counters.change_records_written > 0),
         )?;
-        let done =
-            runner.retry_on_schema_change(|runner| replay::undo_all(runner, &mut cleared.removed));
+        let mut is_retry = false;
+        let done = runner.retry_on_schema_change(|runner| {
+            // The change of the schema may have been a `VACUUM`.
+            if std::mem::replace(&mut is_retry, true) {
+                check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
+            }
+            replay::undo_all(runner, &mut cleared.removed)
+        });
         if let Err(error @ RunError::Blocked { .. }) = &done {
             runner.transact(|conn, ledger| {
                 ledger.is_blocked = Phase::of(conn, id)? == Some(Phase::RollingBack);

@@ -27,6 +27,10 @@ impl Defaults {
         Self(columns.iter().map(|name| default(name).unwrap_or(Datum::Null)).collect())
     }
 
+    pub fn values(&self) -> &[Datum] {
+        &self.0
+    }
+
     /// Whether the encoded values `row` are the defaults.
     pub fn are_in(&self, row: &[u8]) -> bool {
         values(row).eq(self.0.iter().map(Datum::as_ref))
@@ -97,7 +101,7 @@ impl Block {
     }
 
     /// The columns outside `shape` that only the application changes. Triggers also fire for the file and its rollback.
-    fn other_columns(
+    pub fn other_columns(
         &self,
         conn: &Connection,
         table: &Table,

@@ -6,10 +6,10 @@
 
 use rusqlite::Connection;
 
-use super::plan::{Copy, Plan};
-use super::state::Pass;
 use crate::db::{DbError, Sql};
 use crate::script::analyse::Verb;
+use crate::script::cutover::plan::{Copy, Plan};
+use crate::script::cutover::state::Pass;
 
 const WHAT: &str = "order the undo log";
 

@@ -1,0 +1,118 @@
+//! Records what a copy stores in each row, so that a rollback can tell the rows that the application has written since.
+
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, params_from_iter};
+
+use super::WHAT;
+use crate::db::{self, DbError, Doing, Inserts, KeyKind, Sql, Table};
+use crate::script::analyse::query::guards;
+use crate::script::cutover::plan::{Copy, Layout, Plan};
+use crate::script::cutover::rows::{self, Rows};
+use crate::script::undo::block::fingerprint;
+
+/// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
+/// that the file may have updated.
+#[derive(Clone, Debug)]
+pub(in crate::script::cutover) struct Fingerprints {
+    pub name: String,
+    key: usize,
+    is_at: String,
+    inserts: Inserts,
+    /// The columns of each fingerprint, by their place in a row of the copy.
+    whole: Vec<usize>,
+    written: Vec<usize>,
+    pub(super) updated: Vec<String>,
+    pub(super) changes_rows: bool,
+}
+
+impl Fingerprints {
+    /// `None` if a rollback leaves the table as it is: only triggers have written it, or it goes as a whole.
+    pub fn of(plan: &Plan, copy: &Copy, name: String) -> Option<Self> {
+        let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
+        let is_written =
+            object.source.is_none() || object.changes_rows || !object.updated.is_empty();
+        if matches!(copy.kind, Layout::Search(_)) || !is_written {
+            return None;
+        }
+        let stored: Vec<String> =
+            table.stored_columns().map(|column| column.name.clone()).collect();
+        // Where rows do not keep their keys, another row may have taken the key of one.
+        let is_in_place = copy.flow.keeps_keys;
+        let is_updated = |name: &String| {
+            object.source.is_some()
+                && (!is_in_place || object.updated.contains(&name.to_ascii_lowercase()))
+        };
+        let updated: Vec<String> = stored.iter().filter(|name| is_updated(name)).cloned().collect();
+        let place = |name: &String| {
+            copy.columns.iter().position(|at| copy.shape.columns[*at].name == *name)
+        };
+        let written = guards(table, &updated).iter().chain(&updated).filter_map(place).collect();
+        Some(Self {
+            inserts: rows::inserts(
+                &format!("INSERT OR REPLACE INTO {name}"),
+                table.scan.terms.len() + 2,
+            ),
+            name,
+            key: table.scan.terms.len(),
+            is_at: table.scan.over('k').is_at(),
+            whole: stored.iter().filter_map(place).collect(),
+            written,
+            updated,
+            changes_rows: object.changes_rows || !is_in_place || object.source.is_none(),
+        })
+    }
+
+    pub fn create(&self, conn: &Connection, table: &Table) -> Result<(), DbError> {
+        let sql = if table.key_kind == KeyKind::WithoutRowid {
+            let (keys, order) = (table.scan_declarations('k'), table.scan.over('k').order());
+            format!(
+                "CREATE TABLE {} ({keys}, whole, written, PRIMARY KEY ({order})) WITHOUT ROWID",
+                self.name
+            )
+        } else {
+            format!("CREATE TABLE {} (k1 INTEGER PRIMARY KEY, whole, written)", self.name)
+        };
+        conn.execute_batch(&sql).doing(WHAT)
+    }
+
+    pub fn record<'r>(
+        &self,
+        conn: &Connection,
+        rows: impl Iterator<Item = &'r [u8]>,
+    ) -> Result<(), DbError> {
+        let (mut records, mut cells) = (Rows::default(), Vec::new());
+        let (mut record, mut bytes) = (Vec::new(), Vec::new());
+        for row in rows {
+            cells.clear();
+            cells.extend(rows::cells(row).map(|(_, bytes)| bytes));
+            rows::split(row, self.key).0.clone_into(&mut record);
+            for (columns, is_kept) in
+                [(&self.whole, true), (&self.written, !self.updated.is_empty())]
+            {
+                bytes.clear();
+                for at in columns {
+                    bytes.extend_from_slice(cells[*at]);
+                }
+                let value =
+                    if is_kept { ValueRef::Integer(number(&bytes)) } else { ValueRef::Null };
+                db::encode(value, &mut record);
+            }
+            records.push(&record);
+        }
+        self.inserts.run(conn, records.len(), records.values()).doing(WHAT)
+    }
+
+    pub fn forget(&self, conn: &Connection, key: &[u8]) -> Result<(), DbError> {
+        let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at);
+        conn.run(WHAT, &sql, params_from_iter(rows::position(key).0)).map(drop)
+    }
+}
+
+pub(super) fn number(encoded: &[u8]) -> i64 {
+    fingerprint(encoded).into_iter().rev().fold(0, |number, byte| number << 8 | i64::from(byte))
+}
+
+pub(super) fn of_number(number: i64) -> [u8; 5] {
+    let [low @ .., _, _, _] = number.to_le_bytes();
+    low
+}

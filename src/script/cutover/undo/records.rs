@@ -1,0 +1,133 @@
+//! Turns the difference between the former rows of a table and the fingerprints of its copy into undo records.
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::emptied::Emptied;
+use super::fingerprints::{number, of_number};
+use crate::db::quote::{all, ident, list};
+use crate::db::{self, DbError, Position, Range, Splitter, Table};
+use crate::script::analyse::Verb;
+use crate::script::cutover::rows::{self, Rows};
+use crate::script::cutover::state::Pass;
+use crate::script::key::Key;
+use crate::script::undo::block::Block;
+use crate::script::undo::emptied::Defaults;
+
+/// The rows that one record of the undo log covers at most.
+const BLOCK_ROWS: u64 = 1000;
+
+impl Pass {
+    /// The block for the next rows after `after`, and where they end; `None` after the last.
+    pub(super) fn next_block(
+        &self,
+        conn: &Connection,
+        after: Option<Position>,
+    ) -> Result<Option<(Block, Position)>, DbError> {
+        let read = |name: &String| Table::read_to_index(conn, name);
+        let (prints, table) = (read(&self.fingerprints)?, read(&self.shape.table)?);
+        let former = self.former.as_ref().map(read).transpose()?;
+        let walked = former.as_ref().filter(|_| self.shape.verb != Verb::Insert).unwrap_or(&prints);
+        let Some(range) = Splitter::new(walked, BLOCK_ROWS, after).weighing(1).next_range(conn)?
+        else {
+            return Ok(None);
+        };
+        let mut block = Block { shapes: vec![self.shape.clone()], ..Block::default() };
+        let updated = former.as_ref().filter(|_| self.shape.verb == Verb::Update);
+        let emptied =
+            updated.map(|former| Emptied::new(conn, &block, &table, former)).transpose()?.flatten();
+        block.shapes.extend(emptied.iter().map(Emptied::shape));
+        let others = emptied.iter().flat_map(Emptied::origins).cloned().map(Some);
+        let origins: Vec<Option<String>> = self.origins.iter().cloned().chain(others).collect();
+        let defaults =
+            Defaults::of(&table, &[&self.shape.guards[..], &self.shape.columns].concat());
+        let defaults = db::encoded(defaults.values());
+        for row in self.read(conn, &prints, (former.as_ref(), &origins), &range)?.iter() {
+            let (key, rest) = rows::split(row, walked.scan.terms.len());
+            let (numbers, values) = rows::split(rest, 2);
+            let numbers: Vec<i64> =
+                rows::cells(numbers).map(|(value, _)| value.as_i64().unwrap_or(0)).collect();
+            let (whole, written) = (numbers[0], numbers[1]);
+            let (values, others) = rows::split(values, self.origins.len());
+            let old = self.with_defaults(values, &defaults);
+            let (key, own) =
+                (Key::at(&rows::position(key)), rows::split(&old, self.shape.guards.len()).1);
+            let (shape, fingerprint) = match (self.shape.verb, &emptied) {
+                (Verb::Insert, _) => (0, of_number(whole)),
+                (Verb::Delete, _) => (0, [0; 5]),
+                (Verb::Update, _) if number(&old) == written => continue,
+                (Verb::Update, None) => (0, of_number(written)),
+                (Verb::Update, Some(emptied)) => emptied
+                    .fingerprint(conn, &key, (&old, others), (whole, written))?
+                    .map_or((0, of_number(written)), |fingerprint| (1, fingerprint)),
+            };
+            block.push(
+                shape,
+                (key, None),
+                if self.shape.verb == Verb::Insert { &[] } else { own },
+                fingerprint,
+            );
+        }
+        Ok(Some((block, range.through)))
+    }
+
+    /// The former `values` of a row, in which each column that the file has added has its default.
+    fn with_defaults(&self, values: &[u8], defaults: &[u8]) -> Vec<u8> {
+        let cells = rows::cells(values).zip(rows::cells(defaults)).zip(&self.origins);
+        cells
+            .flat_map(
+                |(((_, own), (_, default)), origin)| if origin.is_some() { own } else { default },
+            )
+            .copied()
+            .collect()
+    }
+
+    /// The key, the two fingerprints and the former values of each row of the pass in a range.
+    fn read(
+        &self,
+        conn: &Connection,
+        prints: &Table,
+        (former, origins): (Option<&Table>, &[Option<String>]),
+        range: &Range,
+    ) -> Result<Rows, DbError> {
+        let same = |former: &Table| {
+            let pairs = prints.scan.terms.iter().zip(&former.scan.terms);
+            all(pairs.map(|(new, old)| format!("new.{} = old.{}{}", new.sql, old.sql, old.collate)))
+        };
+        let sql = match (self.shape.verb, former) {
+            (Verb::Insert, _) | (_, None) => {
+                let (key, name) = (prints.scan.qualified("new"), prints.sql());
+                let is_new = former.map_or("1".to_owned(), |former| {
+                    format!(
+                        "NOT EXISTS (SELECT 1 FROM {} AS old WHERE {})",
+                        former.sql(),
+                        same(former)
+                    )
+                });
+                format!(
+                    "SELECT {}, whole, written FROM {name} AS new WHERE {} AND {is_new}",
+                    key.columns(),
+                    key.within(range)
+                )
+            }
+            (verb, Some(former)) => {
+                let (key, exists) = (
+                    former.scan.qualified("old"),
+                    if verb == Verb::Delete { "IS NULL" } else { "NOT NULL" },
+                );
+                let values = list(origins.iter().map(|name| {
+                    name.as_ref().map_or("NULL".to_owned(), |name| format!("old.{}", ident(name)))
+                }));
+                format!(
+                    "SELECT {}, new.whole, new.written, {values} FROM {} AS old LEFT JOIN {} AS new ON {} WHERE {} AND new.whole {exists}",
+                    key.columns(),
+                    former.sql(),
+                    prints.sql(),
+                    same(former),
+                    key.within(range)
+                )
+            }
+        };
+        let mut rows = Rows::default();
+        rows.read(conn, &sql, params_from_iter(range.parameters())).map(|()| rows)
+    }
+}
