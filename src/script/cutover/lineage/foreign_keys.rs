@@ -4,10 +4,10 @@
 
 use super::Tracer;
 use super::catalog::Shape;
+use super::change::Chosen;
 use super::part::{Link, Opaque, Part, Reach};
 use super::reactions::Event;
 use super::value::Value;
-use super::write::Chosen;
 use crate::db::DbError;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::Ddl;

@@ -1,15 +1,16 @@
-//! Traces a `SELECT`: as a table of its own, or as a subquery of one row.
+//! Traces a `SELECT` as a table of its own.
 
 use sqlite3_parser::ast::{
-    As, CommonTableExpr, CompoundOperator, Distinctness, Expr, FunctionTail, Literal, OneSelect,
-    Over, QualifiedName, ResultColumn, Select, Stmt, Window, WindowDef, With,
+    As, CommonTableExpr, CompoundOperator, Distinctness, Expr, Literal, OneSelect, QualifiedName,
+    ResultColumn, Select, Stmt, With,
 };
 
 use super::alike::merged_values;
-use super::columns::{aliases, column_name, common, renamed, unite};
+use super::columns::{column_name, renamed, unite};
+use super::combining::{extreme, partition, terms};
 use super::join::Join;
 use super::part::{Anchor, Opaque, Part, group};
-use super::scope::{Scope, operands, unquoted};
+use super::scope::{Scope, unquoted};
 use super::value::{Lineage, Value};
 use super::{Tracer, Use};
 use crate::db::Sql;
@@ -33,67 +34,12 @@ impl Relation {
     }
 }
 
-/// The expressions of a call's `FILTER` and `OVER`.
-pub(super) fn window_terms<'a>(tail: &'a FunctionTail<'a>) -> Vec<&'a Expr<'a>> {
-    let window = match tail.over_clause {
-        Some(Over::Window(window)) => terms(window),
-        _ => Vec::new(),
-    };
-    tail.filter_clause.into_iter().chain(window).collect()
-}
-
-fn terms<'a>(window: &'a Window<'a>) -> Vec<&'a Expr<'a>> {
-    let order = window.order_by.unwrap_or_default().iter().map(|term| &term.expr);
-    window.partition_by.unwrap_or_default().iter().chain(order).collect()
-}
-
-/// The `PARTITION BY` of a window.
-fn partition<'a>(over: &'a Over<'a>, defined: &'a [WindowDef<'a>]) -> &'a [Expr<'a>] {
-    let name = match over {
-        Over::Window(Window { base: Some(name), .. }) | Over::Name(name) => unquoted(name.0),
-        Over::Window(window) => return window.partition_by.unwrap_or_default(),
-    };
-    let found = defined.iter().rfind(|one| unquoted(one.name.0).eq_ignore_ascii_case(&name));
-    found.and_then(|one| one.window.partition_by).unwrap_or_default()
-}
-
-/// The name of a call, its number of arguments, and its `FILTER` and `OVER`.
-fn call<'e, 'a>(expr: &'e Expr<'a>) -> Option<(&'a str, usize, Option<&'e FunctionTail<'a>>)> {
-    match expr {
-        Expr::FunctionCall { name, args, filter_over, .. } => {
-            Some((name.0, args.map_or(0, <[_]>::len), filter_over.as_ref()))
-        }
-        Expr::FunctionCallStar { name, filter_over } => Some((name.0, 0, filter_over.as_ref())),
-        _ => None,
-    }
-}
-
-/// The argument of `min(x)` or `max(x)`.
-fn extreme<'a>(expr: &'a Expr<'a>) -> Option<&'a Expr<'a>> {
-    let Expr::FunctionCall { name, args: Some([argument]), filter_over: None, .. } = expr else {
-        return None;
-    };
-    is_min_or_max(name.0).then_some(argument)
-}
-
-fn is_min_or_max(name: &str) -> bool {
-    ["min", "max"].iter().any(|one| one.eq_ignore_ascii_case(&unquoted(name)))
-}
-
-/// The calls of a query that combine rows.
-#[derive(Default)]
-struct Combining<'a> {
-    has_aggregate: bool,
-    extremes: usize,
-    windows: Vec<&'a Over<'a>>,
-}
-
 pub(super) fn arms<'a>(select: &'a Select<'a>) -> impl Iterator<Item = &'a OneSelect<'a>> {
     let later = select.body.compounds.iter().flat_map(|all| all.iter()).map(|one| &one.select);
     std::iter::once(&select.body.select).chain(later)
 }
 
-fn order_terms<'a>(select: &'a Select<'a>) -> Vec<&'a Expr<'a>> {
+pub(super) fn order_terms<'a>(select: &'a Select<'a>) -> Vec<&'a Expr<'a>> {
     let terms = select.order_by.filter(|_| select.body.compounds.is_none());
     terms.unwrap_or_default().iter().map(|term| &term.expr).collect()
 }
@@ -197,30 +143,6 @@ impl<'a> Tracer<'a> {
         let value =
             |at| first.map(|part| Value::without_lineage(&part.values[at])).unwrap_or_default();
         Part::of_all(&self.sources, &relation.parts, (0..relation.names.len()).map(value).collect())
-    }
-
-    /// Whether `expr` calls an aggregate function, and not over a window.
-    pub(super) fn is_aggregate_call(&self, expr: &Expr<'_>) -> bool {
-        call(expr).is_some_and(|(name, count, tail)| {
-            tail.is_none_or(|tail| tail.over_clause.is_none())
-                && self.is_aggregate(&unquoted(name), count)
-        })
-    }
-
-    fn combining(&self, expr: &'a Expr<'a>, found: &mut Combining<'a>) {
-        if let Some((.., Some(tail @ FunctionTail { over_clause: Some(over), .. }))) = call(expr) {
-            found.windows.push(over);
-            for one in window_terms(tail) {
-                self.combining(one, found);
-            }
-        }
-        if self.is_aggregate_call(expr) {
-            found.has_aggregate = true;
-            found.extremes += usize::from(call(expr).is_some_and(|(name, ..)| is_min_or_max(name)));
-        }
-        for one in operands(expr) {
-            self.combining(one, found);
-        }
     }
 
     /// The rows of one arm of a query.
@@ -331,21 +253,6 @@ impl<'a> Tracer<'a> {
         Ok(relation)
     }
 
-    fn combining_of(&self, arm: &'a OneSelect<'a>, order: &[&'a Expr<'a>]) -> Combining<'a> {
-        let mut found = Combining::default();
-        if let OneSelect::Select { columns, having, .. } = arm {
-            let columns = columns.iter().filter_map(|column| match column {
-                ResultColumn::Expr(expr, _) => Some(expr),
-                _ => None,
-            });
-            columns
-                .chain(*having)
-                .chain(order.iter().copied())
-                .for_each(|one| self.combining(one, &mut found));
-        }
-        found
-    }
-
     /// The names and values of an arm's result columns. `part` depends on the subqueries of all its later clauses.
     pub(super) fn outputs(
         &mut self,
@@ -419,65 +326,5 @@ impl<'a> Tracer<'a> {
             }
         }
         Ok(())
-    }
-
-    /// Makes `part` depend on all rows that a subquery can read for one of its rows. Returns the values of its rows.
-    pub(super) fn look_up(
-        &mut self,
-        select: &'a Select<'a>,
-        scope: &Scope<'_>,
-        part: &mut Part,
-    ) -> Result<Vec<Value>, Opaque> {
-        self.nested(select.with.as_ref(), |this| {
-            let mut values = Vec::new();
-            for arm in arms(select) {
-                values = this.look_up_arm(arm, &order_terms(select), Some(scope), part)?.1;
-            }
-            for term in select
-                .limit
-                .iter()
-                .flat_map(|limit| std::iter::once(&limit.expr).chain(&limit.offset))
-            {
-                this.visit(term, scope, part, false)?;
-            }
-            if select.body.compounds.is_some() {
-                values.fill(Value::default());
-            }
-            Ok(values)
-        })
-    }
-
-    fn look_up_arm(
-        &mut self,
-        arm: &'a OneSelect<'a>,
-        order: &[&'a Expr<'a>],
-        outer: Option<&Scope<'_>>,
-        part: &mut Part,
-    ) -> Result<(Vec<String>, Vec<Value>), Opaque> {
-        match arm {
-            OneSelect::Values(rows) => {
-                let (scope, mut values) = (Scope { outer, ..Scope::default() }, Vec::new());
-                for row in rows {
-                    let before = std::mem::take(&mut values);
-                    for (at, one) in row.iter().enumerate() {
-                        let value = self.evaluate(one, &scope, part)?;
-                        let merged =
-                            before.get(at).map(|other| common([other, &value].into_iter()));
-                        values.push(merged.unwrap_or(value));
-                    }
-                }
-                Ok(((1..=values.len()).map(|n| format!("column{n}")).collect(), values))
-            }
-            OneSelect::Select { columns, from, where_clause, group_by, .. } => {
-                let join = Join::new(self.items(from.as_ref())?, *where_clause);
-                let join = Join { aliases: aliases(columns), ..join };
-                let mut scope = self.join(&join, None, part, outer)?;
-                let (names, mut values) = self.outputs(arm, order, &mut scope, part)?;
-                if self.combining_of(arm, order).has_aggregate && group_by.is_none() {
-                    values = values.into_iter().map(Value::or_missing).collect();
-                }
-                Ok((names, values))
-            }
-        }
     }
 }
