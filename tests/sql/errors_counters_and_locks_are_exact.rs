@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use dotfill::engine;
-use dotfill::monitor::{Monitor, Progress};
+use dotfill::engine::{self, LookOptions};
+use dotfill::monitor::{Monitor, Progress, Quiet};
 
 use crate::scene::{HUNDRED, Scene, connect};
 
@@ -72,6 +72,35 @@ fn an_insert_fails_although_its_table_is_emptied() {
         scene.options.sql.atomic = true;
         scene.fails(&["CHECK constraint failed"]);
         assert_eq!(scene.read("SELECT DISTINCT note FROM t WHERE note NOT NULL"), "a", "{sql}");
+    }
+}
+
+#[test]
+fn verify_counts_no_row_that_its_own_statement_wrote_again() {
+    let (integer, text) = ("(k INTEGER PRIMARY KEY, v)", "(k TEXT PRIMARY KEY, v) WITHOUT ROWID");
+    let nocase = text.replace("TEXT", "TEXT COLLATE NOCASE");
+    let letters = "REPLACE INTO r SELECT iif(n < 90, 'k', 'K'), n FROM t";
+    for (table, sql) in [
+        (integer, "INSERT OR REPLACE INTO r SELECT n, n FROM t"),
+        (integer, "INSERT OR REPLACE INTO r SELECT n % 30, n FROM t"),
+        (
+            integer,
+            "INSERT INTO r SELECT n % 30, n FROM t WHERE 1 ON CONFLICT DO UPDATE SET v = excluded.v",
+        ),
+        (text, letters),
+        (&nocase, letters),
+    ] {
+        let schema = format!("{HUNDRED} CREATE TABLE r {table}; INSERT INTO r VALUES (1, 0)");
+        let scene = Scene::new(&schema, sql);
+        let changed = || {
+            let found =
+                engine::verify(&scene.db, &scene.migration(), &LookOptions::default(), &Quiet);
+            found.expect(sql).rows_dirty
+        };
+        scene.run();
+        assert_eq!(changed(), 0, "{table}: {sql}");
+        scene.write("UPDATE r SET v = -1 WHERE k = 2 OR k = 'k'");
+        assert_eq!(changed(), 1, "{table}: {sql}");
     }
 }
 

@@ -5,6 +5,8 @@
 //! gone and any row may have changed: `verify` then checks that the record is whole, and counts the rows that no longer
 //! hold what was written.
 
+mod changed;
+
 use std::collections::HashMap;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +15,7 @@ use rayon::prelude::*;
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
+use self::changed::{Changed, Compared};
 use super::write::Writer;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Doing};
@@ -277,36 +280,43 @@ pub(crate) fn verify_record(
         Ok((checked, Some((ledger, last))))
     })?;
     let Some((ledger, last)) = log else { return Ok(checked) };
-    let check = |tables: &mut Tables, record: i64| {
+    let check_cancel = || {
         if options.cancel.load(Ordering::Relaxed) {
             return Err(RunError::Interrupted { doing: "verifying" });
         }
-        readers.read(|conn| {
-            let Some(block) = block_of(ledger.record(conn, record)?) else {
-                return Ok((0, 0, Some(record)));
-            };
-            Ok((block.entries.len() as u64, differing(conn, &block, tables)?.len() as u64, None))
-        })
+        Ok(())
     };
-    let add = |a: (u64, u64, Option<i64>), b: (u64, u64, Option<i64>)| {
-        Ok((a.0 + b.0, a.1 + b.1, a.2.or(b.2)))
+    let compare = |tables: &mut Tables, record: i64| {
+        check_cancel()?;
+        readers.read(|conn| Ok(Compared::read(conn, &ledger, record, tables)?))
     };
-    let found = match rayon::ThreadPoolBuilder::new()
-        .num_threads(crate::job::readers(db, options.threads))
-        .build()
-    {
-        Ok(pool) => pool.install(|| {
-            (1..=last)
-                .into_par_iter()
-                .map_init(Tables::default, check)
-                .try_reduce(Default::default, add)
-        }),
-        Err(_) => (1..=last)
-            .try_fold((0, 0, None), |sum, record| add(sum, check(&mut Tables::default(), record)?)),
-    };
-    let damaged;
-    (checked.rows, checked.rows_changed, damaged) = found?;
-    checked.damage =
-        damaged.map(|record| format!("block {record} of its undo log is missing or damaged"));
+    let threads = crate::job::readers(db, options.threads);
+    let records: Result<Vec<Compared>> =
+        match rayon::ThreadPoolBuilder::new().num_threads(threads).build() {
+            Ok(pool) => pool.install(|| {
+                (1..=last).into_par_iter().map_init(Tables::default, compare).collect()
+            }),
+            Err(_) => (1..=last).map(|record| compare(&mut Tables::default(), record)).collect(),
+        };
+    let records = records?;
+    checked.rows = records.iter().map(|one| one.entries).sum();
+    checked.damage = records
+        .iter()
+        .find(|one| one.position.is_none())
+        .map(|one| format!("block {} of its undo log is missing or damaged", one.record));
+    for statement in records.chunk_by(|a, b| a.position == b.position) {
+        let differing = statement.iter().map(|one| one.differing).sum();
+        if !statement.iter().any(|one| one.may_repeat_keys) {
+            checked.rows_changed += differing;
+            continue;
+        }
+        for mut changed in Changed::shares(differing) {
+            for one in statement.iter().skip_while(|one| one.differing == 0) {
+                check_cancel()?;
+                readers.read(|conn| Ok(changed.add(conn, &ledger, one.record)?))?;
+            }
+            checked.rows_changed += changed.count();
+        }
+    }
     Ok(checked)
 }
