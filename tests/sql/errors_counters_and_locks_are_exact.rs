@@ -59,6 +59,28 @@ fn a_counter_includes_the_rows_that_were_left_out() {
 }
 
 #[test]
+fn a_counter_between_two_inserts_has_counted_only_the_first() {
+    let schema = format!(
+        "{HUNDRED} CREATE TABLE a (id INTEGER PRIMARY KEY AUTOINCREMENT, k); CREATE TABLE seen (seq)"
+    );
+    let insert = "INSERT INTO a (k) SELECT n FROM t";
+    let found = "SELECT seq FROM sqlite_sequence UNION ALL SELECT max(id) FROM a UNION ALL SELECT seq FROM seen";
+    for (between, wanted) in [
+        ("UPDATE sqlite_sequence SET seq = seq + 1000", "1200,1200"),
+        ("INSERT INTO seen SELECT seq FROM sqlite_sequence", "200,200,100"),
+    ] {
+        let mut scene = Scene::new(&schema, &format!("{insert}; {between}; {insert}"));
+        scene.options.sql.atomic = true;
+        scene.run();
+        assert_eq!(scene.read(found), wanted, "{between}");
+    }
+    let sql = format!("{insert}; UPDATE sqlite_sequence SET seq = 1000 WHERE name = 'a'; {insert}");
+    let mut scene = Scene::new(&schema, &sql);
+    scene.switches_after("UPDATE t SET note = 'b' WHERE n = 1");
+    assert_eq!(scene.read(found), "1100,1100");
+}
+
+#[test]
 fn an_insert_fails_although_its_table_is_emptied() {
     let check = "INSERT INTO guard SELECT n FROM t; DELETE FROM guard";
     for sql in [

@@ -40,13 +40,43 @@ impl Plan {
 
     /// Whether a statement writes the `AUTOINCREMENT` counters itself.
     pub(super) fn sets_counter(&self, rows: &Rows) -> bool {
-        rows.writes.iter().any(|at| self.objects[*at].name.eq_ignore_ascii_case("sqlite_sequence"))
+        rows.writes.iter().any(|at| self.holds_counters(*at))
+    }
+
+    fn holds_counters(&self, object: usize) -> bool {
+        self.objects[object].name.eq_ignore_ascii_case("sqlite_sequence")
     }
 
     /// Whether an operation sets a counter by a query, whose rows a slice may lack.
     fn computes_counter(&self, operation: &Operation) -> bool {
         matches!(&operation.role, Role::Rows(rows) if self.sets_counter(rows)
             && (!rows.reads.is_subset(&rows.writes) || lineage::mentions(&operation.sql, &["select"])))
+    }
+
+    /// Whether operation number `at` reads the counters between two inserts into the same copy. The switch knows only the
+    /// highest id of both, and counts that at the first one.
+    fn reads_counter_early(&self, at: usize, rows: &Rows) -> bool {
+        let counted = |operations: &[Operation]| -> BTreeSet<usize> {
+            let computed = operations.iter().filter(|one| self.is_computed(one));
+            let counters = computed.flat_map(|one| match &one.role {
+                Role::Rows(rows) => &rows.counters[..],
+                _ => &[],
+            });
+            counters.map(|counter| counter.object).collect()
+        };
+        let only_overwrites = || {
+            self.is_internal(rows)
+                && Tokens::new(&self.operations[at].sql).is_ok_and(|tokens| {
+                    let is_read = |at: usize| {
+                        tokens.name(at).eq_ignore_ascii_case("seq")
+                            && !tokens.is(at.wrapping_sub(1), "set")
+                    };
+                    !tokens.all().any(|at| tokens.is(at, "select") || is_read(at))
+                })
+        };
+        rows.reads.union(&rows.writes).any(|object| self.holds_counters(*object))
+            && !only_overwrites()
+            && !counted(&self.operations[..at]).is_disjoint(&counted(&self.operations[at + 1..]))
     }
 
     /// Marks further objects as computed. Returns whether it has found any.
@@ -110,6 +140,8 @@ impl Plan {
             };
             let why = if self.computes_counter(operation) && (at + 1..self.operations.len()).any(takes_ids) {
                 Some("it computes a counter from which a later statement takes ids".to_owned())
+            } else if self.reads_counter_early(at, rows) {
+                Some("it reads a counter between two statements that raise it".to_owned())
             } else if self.is_late(operation) {
                 let is_overtaken = self.operations[at + 1..].iter().any(|later| !self.is_late(later) && changes(later));
                 is_overtaken.then(|| "it reads a table that later statements change, and writes one of SQLite's own".to_owned())
