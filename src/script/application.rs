@@ -81,7 +81,7 @@ pub(super) fn check(
 }
 
 /// The steps that would store a subquery's JSON as a string: by a view or a trigger, whose text stays as it is, or because the
-/// application's version is not known.
+/// application's version is not known. Where the application's `SQLite` may do the same, that is only a warning.
 fn quoted_json<'d>(
     application: &Application<'_>,
     schema: impl Iterator<Item = &'d Definition>,
@@ -90,7 +90,8 @@ fn quoted_json<'d>(
     if !nested_json::differs_in(application.assumed_version()) {
         return Vec::new();
     }
-    let is_affected = |sql: &str| nested_json::with_json_calls(sql).is_some();
+    let differs = |sql: &str| nested_json::with_json_calls(sql).is_some();
+    let is_affected = |sql: &str| differs(sql) || nested_json::has_unnested(sql);
     let affected: Vec<&Definition> = schema.filter(|one| is_affected(&one.sql)).collect();
     let uses = |step: &Step, one: &Definition| {
         let is_named = |tokens: Tokens<'_>| tokens.all().any(|at| one.is("view", &tokens.name(at)));
@@ -98,14 +99,24 @@ fn quoted_json<'d>(
         fired.any(|name| one.is("trigger", name)) || Tokens::new(&step.sql).is_ok_and(is_named)
     };
     let mismatch = |(at, step): (usize, &Step)| {
-        let used = affected.iter().find(|one| uses(step, one)).map(|one| one.title());
-        let title = used.or_else(|| is_affected(&step.sql).then(|| "this statement".to_owned()))?;
+        let used = affected.iter().filter(|one| uses(step, one));
+        let used = used.map(|one| (one.title(), differs(&one.sql)));
+        let own = is_affected(&step.sql).then(|| ("this statement".to_owned(), differs(&step.sql)));
+        let (title, is_sure) = used.chain(own).min_by_key(|(_, is_sure)| !is_sure)?;
         let problem = format!(
             "{title} passes JSON from a subquery to a JSON function, which dotfill's SQLite {} stores as a quoted string",
             SqliteVersion::own()
         );
         let remedy = "write json((SELECT ..)) there, which every version nests";
-        Some((at, application.mismatch(&problem, "it nests that value instead", remedy)))
+        if is_sure {
+            return Some((
+                at,
+                application.mismatch(&problem, "it nests that value instead", remedy),
+            ));
+        }
+        let Mismatch { problem, .. } =
+            application.mismatch(&problem, "it may nest that value instead", remedy);
+        Some((at, Mismatch { problem, remedy: remedy.to_owned(), is_refused: false }))
     };
     let writing =
         steps.iter().enumerate().filter(|(_, step)| step.statement.action == Action::Rows);

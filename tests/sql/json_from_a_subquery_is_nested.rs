@@ -34,6 +34,11 @@ fn a_statement_stores_what_the_applications_sqlite_would() {
             "json_object((SELECT json_extract('[\"a\"]', '$[0]')), (SELECT json_array(1) || ''))",
             r#"{"a":"[1]"}"#,
         ),
+        ("json_array((SELECT json_array(1) WHERE 0 UNION ALL SELECT json_array(2)))", "[[2]]"),
+        ("json_array((SELECT json_array(1) AS j UNION ALL SELECT NULL LIMIT 1))", "[[1]]"),
+        ("json_array((SELECT json_array(1) WHERE 0 UNION ALL SELECT '[2]'))", r#"["[2]"]"#),
+        ("json_array((SELECT t.note UNION ALL VALUES (json_array(1))))", r#"["a"]"#),
+        ("json_array((VALUES (json_array(1))))", "[[1]]"),
         ("json_array('1' IN (SELECT json(1)), EXISTS (SELECT json(1)))", "[1,1]"),
     ];
     let values = cases.map(|(value, _)| value).join(" || ' ' || ");
@@ -67,4 +72,26 @@ fn an_unknown_version_gets_a_warning() {
     let scene = Scene::new(HUNDRED, &format!("UPDATE t SET note = {NESTING}"));
     let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
     assert!(plan.expect("a plan").warnings.iter().any(|one| one.message.contains("quoted string")));
+}
+
+#[test]
+fn a_subquery_that_only_some_query_plans_nest_gets_a_warning() {
+    for query in [
+        "SELECT json_array(1) UNION SELECT json_array(2)",
+        "SELECT json_array(2) UNION ALL SELECT json_array(1) ORDER BY 1",
+        "SELECT json_array(n) FROM t GROUP BY 1",
+        "VALUES (json_array(1)), (json_array(2))",
+    ] {
+        for (value, warns) in [(format!("({query})"), true), (format!("json(({query}))"), false)] {
+            let scene =
+                for_old_application("", &format!("UPDATE t SET note = json_array({value})"));
+            let plan = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+            let warnings = plan.expect(query).warnings;
+            assert_eq!(
+                warnings.iter().any(|one| one.message.contains("quoted string")),
+                warns,
+                "{value}"
+            );
+        }
+    }
 }

@@ -13,6 +13,8 @@ const RETURN_JSON: &str = "json json_array json_array_insert json_group_array js
 const PASS_ON: &str = "coalesce ifnull if iif nullif";
 /// Words before a parenthesis that only groups.
 const BEFORE_GROUP: &str = "( , then else distinct";
+/// Words that end the result columns of a `SELECT`, or the rows of `VALUES`.
+const AFTER_RESULTS: &str = "from where group having window order limit union except intersect";
 
 type Edits = Vec<(Range<usize>, String)>;
 
@@ -24,21 +26,39 @@ pub(crate) fn differs_in(version: SqliteVersion) -> bool {
 
 /// `sql` with `json()` around each such subquery, so that every version nests its value. `None` if it has none.
 pub(crate) fn with_json_calls(sql: &str) -> Option<String> {
-    let (tokens, mut edits) = (Tokens::new(sql).ok()?, Edits::new());
-    for value in tokens.all().flat_map(|at| values_of(&tokens, at)) {
-        for open in subqueries(&tokens, value.clone()) {
-            let Some(result) = result_of(&tokens, open) else { continue };
-            let subquery = open..tokens.close(open) + 1;
-            if is_json(&tokens, &result) {
-                wrap(&tokens, &subquery, "json", &mut edits);
-            } else if subquery == value && may_be_json(&tokens, &result) {
-                // This does inside of the subquery what the function would do to its value.
-                wrap(&tokens, &result, "json_quote", &mut edits);
-                wrap(&tokens, &subquery, "json", &mut edits);
+    let tokens = Tokens::new(sql).ok()?;
+    let (edits, _) = nest(&tokens);
+    (!edits.is_empty()).then(|| tokens.replaced(edits))
+}
+
+/// Whether `sql` has a subquery with JSON that [`with_json_calls`] must leave as it is written.
+pub(crate) fn has_unnested(sql: &str) -> bool {
+    Tokens::new(sql).is_ok_and(|tokens| nest(&tokens).1)
+}
+
+/// The edits that nest the JSON of subqueries, and whether they leave any out.
+fn nest(tokens: &Tokens<'_>) -> (Edits, bool) {
+    let (mut edits, mut leaves_out) = (Edits::new(), false);
+    for value in tokens.all().flat_map(|at| values_of(tokens, at)) {
+        for open in subqueries(tokens, value.clone()) {
+            let (subquery, results) = (open..tokens.close(open) + 1, results_of(tokens, open));
+            let others: Vec<&Span> = results.iter().filter(|one| !is_json(tokens, one)).collect();
+            let can_quote = subquery == value
+                && others.iter().all(|one| is_unnamed(tokens, one))
+                && results.iter().any(|one| may_be_json(tokens, one));
+            let has_json = others.len() < results.len();
+            if (has_json && others.is_empty() || can_quote) && !depends_on_plan(tokens, open) {
+                for result in others {
+                    // This does inside of the subquery what the function would do to its value.
+                    wrap(tokens, result, "json_quote", &mut edits);
+                }
+                wrap(tokens, &subquery, "json", &mut edits);
+            } else {
+                leaves_out |= has_json;
             }
         }
     }
-    (!edits.is_empty()).then(|| tokens.replaced(edits))
+    (edits, leaves_out)
 }
 
 fn wrap(tokens: &Tokens<'_>, span: &Span, function: &str, edits: &mut Edits) {
@@ -76,16 +96,34 @@ fn subqueries(tokens: &Tokens<'_>, value: Span) -> Vec<usize> {
     found
 }
 
-/// The result column of the subquery at `open`, unless it is compound or refers to that column by its number.
-fn result_of(tokens: &Tokens<'_>, open: usize) -> Option<Span> {
+/// The result column of each `SELECT`, and of each row of `VALUES`, in the subquery at `open`.
+fn results_of(tokens: &Tokens<'_>, open: usize) -> Vec<Span> {
+    let (inside, mut results) = (tokens.inside(open), Vec::new());
+    for at in tokens.outer(inside.clone()) {
+        let end = |start| tokens.find(start..inside.end, AFTER_RESULTS).unwrap_or(inside.end);
+        if tokens.is(at, "select") {
+            let start = tokens.skip(tokens.skip(at + 1, "distinct"), "all");
+            results.push(start..end(start));
+        } else if tokens.is(at, "values") {
+            results
+                .extend(tokens.items(at + 1..end(at)).iter().map(|row| tokens.inside(row.start)));
+        }
+    }
+    results.retain(|result| !result.is_empty());
+    results
+}
+
+/// Whether the subquery at `open` compares or collects its results. They then keep their subtype only with some versions and
+/// query plans.
+fn depends_on_plan(tokens: &Tokens<'_>, open: usize) -> bool {
     let inside = tokens.inside(open);
-    let select = tokens.find(inside.clone(), "select")?;
-    let start = tokens.skip(tokens.skip(select + 1, "distinct"), "all");
-    let end = tokens.find(start..inside.end, "from where group having window order limit");
-    let is_numbered = |at| tokens.is(at, "by") && tokens.is(at + 1, "1");
-    let is_simple = tokens.find(inside.clone(), "union except intersect").is_none()
-        && !tokens.outer(inside.clone()).any(is_numbered);
-    Some(start..end.unwrap_or(inside.end)).filter(|result| is_simple && !result.is_empty())
+    let has = |word| tokens.find(inside.clone(), word).is_some();
+    let collects = |at| {
+        tokens.is_any(at, "union except intersect") && !tokens.is(at + 1, "all")
+            || tokens.is(at, "by") && tokens.is(at + 1, "1")
+            || tokens.is(at, "values") && tokens.is(tokens.close(at + 1) + 1, ",")
+    };
+    tokens.outer(inside.clone()).any(collects) || has("union") && has("order")
 }
 
 /// Whether `result` is one call that returns JSON, with or without an alias.
@@ -101,10 +139,18 @@ fn is_json(tokens: &Tokens<'_>, result: &Span) -> bool {
         && tokens.skip(end, "as") + 1 >= result.end
 }
 
-/// Whether `result` has no alias, and may be JSON for some rows.
+/// Whether `result` is sure to be an expression without an alias.
+fn is_unnamed(tokens: &Tokens<'_>, result: &Span) -> bool {
+    let last = result.end - 1;
+    let is_operand = result.len() == 1 || tokens.is_any(last - 1, "-> ->> . || + - /");
+    tokens.is_any(last, ") end") || is_operand && !tokens.is(last, "*")
+}
+
+/// Whether `result` may be JSON for some rows.
 fn may_be_json(tokens: &Tokens<'_>, result: &Span) -> bool {
     let is_call = |at| tokens.is_any(at, RETURN_JSON) || tokens.is(at, "json_extract");
     let last = result.end - 1;
-    (tokens.is_any(last, ") end") || tokens.is(last - 1, "->"))
-        && result.clone().any(|at| tokens.is(at, "->") || is_call(at) && tokens.is(at + 1, "("))
+    is_json(tokens, result)
+        || (tokens.is_any(last, ") end") || tokens.is(last - 1, "->"))
+            && result.clone().any(|at| tokens.is(at, "->") || is_call(at) && tokens.is(at + 1, "("))
 }
