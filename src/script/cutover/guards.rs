@@ -71,8 +71,8 @@ impl Plan {
 }
 
 impl Cutover<'_, '_, '_> {
-    /// Runs the statements whose rows no copy needs once more, if the application may have written since they ran. One of
-    /// them may be there to fail. `is_resumed` if an earlier run has run them.
+    /// Runs the statements whose failure no copy would show once more, if the application may have written since they ran.
+    /// One of them may be there to fail. `is_resumed` if an earlier run has run them.
     pub fn assert_again(&mut self, is_resumed: bool) -> Result<()> {
         let plan = self.shop.plan;
         let Some(first) = plan.assertions().next() else { return Ok(()) };
@@ -85,8 +85,8 @@ impl Cutover<'_, '_, '_> {
         if let Some(operation) = plan.operations.iter().find(is_first).filter(|_| has_company) {
             let at = place(self.shop.migration, &self.shop.steps[operation.step].statement);
             self.runner.job.monitor.warn(&format!(
-                "{at}: no copy keeps the rows of this statement, so it has run shortly before the switch; if it is a check, \
-                 it does not see the application's last writes"
+                "{at}: the copies cannot show whether this statement fails, so it has run with all rows shortly before the \
+                 switch; if it is a check, it does not see the application's last writes"
             ));
         }
         Ok(())
