@@ -2,6 +2,8 @@
 //!
 //! Closing a file without a name frees all of its blocks at once. A file system that discards freed blocks then keeps
 //! the disk busy, for half a second in the case of 2 GiB, and the application's syncs wait behind that.
+//!
+//! A thread that holds a write lock closes the file at once: the application would wait for every step and every pause.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -9,13 +11,15 @@ use std::ops::Deref;
 use std::path::Path;
 use std::time::Instant;
 
+use super::vfs::holds_write_lock;
+
 /// What one step frees, and what closing may free.
 const STEP_BYTES: u64 = 4 << 20;
 const AT_ONCE_BYTES: u64 = 16 << 20;
 
 /// Shrinks a file of `bytes` until closing it delays nobody, or `truncate` fails. Others get half of the time.
 pub(super) fn shrink(mut bytes: u64, mut truncate: impl FnMut(u64) -> bool) {
-    while bytes > AT_ONCE_BYTES {
+    while bytes > AT_ONCE_BYTES && !holds_write_lock() {
         let began = Instant::now();
         bytes = (bytes - 1) / STEP_BYTES * STEP_BYTES;
         if !truncate(bytes) {
@@ -77,6 +81,32 @@ mod tests {
         assert_eq!(steps_in_mib(16 << 20, true), [0; 0]);
         assert_eq!(steps_in_mib(30 << 20, true), [28, 24, 20, 16]);
         assert_eq!(steps_in_mib(30 << 20, false), [28]);
+    }
+
+    #[test]
+    fn nothing_is_shrunk_under_the_write_lock() {
+        for mode in ["WAL", "DELETE"] {
+            let folder = tempfile::tempdir().expect("a folder");
+            let path = folder.path().join("t.db");
+            let schema = format!("PRAGMA journal_mode = {mode}; CREATE TABLE t (x)");
+            rusqlite::Connection::open(&path)
+                .and_then(|conn| conn.execute_batch(&schema))
+                .expect(mode);
+            let conn = crate::db::open(&path, crate::db::Access::Write).expect(mode);
+            for (sql, steps) in [
+                ("BEGIN; SELECT * FROM t", 1),
+                ("INSERT INTO t VALUES (1)", 0),
+                ("COMMIT", 1),
+                ("BEGIN IMMEDIATE", 0),
+                ("ROLLBACK", 1),
+                ("BEGIN EXCLUSIVE", 0),
+            ] {
+                conn.execute_batch(sql).expect(sql);
+                assert_eq!(steps_in_mib(20 << 20, true).len(), steps, "{mode}: {sql}");
+            }
+            drop(conn);
+            assert_eq!(steps_in_mib(20 << 20, true), [16], "{mode}");
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@
 mod ahead;
 mod checkpoint_lock;
 mod gather;
+mod write_lock;
 
 use std::cell::{Cell, RefCell};
 use std::ffi::{CStr, c_char, c_int, c_void};
@@ -31,6 +32,8 @@ use self::ahead::Ahead;
 use self::checkpoint_lock::Keeping;
 pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
 use self::gather::{Gather, WRITE_BYTES_MAX};
+use self::write_lock::WriteLock;
+pub(super) use self::write_lock::holds_write_lock;
 use super::{temporary, written};
 
 const NAME: &CStr = c"dotfill";
@@ -73,6 +76,7 @@ struct Buffers {
     db_ahead: RefCell<Ahead>,
     wal_ahead: RefCell<Ahead>,
     checkpoint_lock: Cell<Keeping>,
+    write_lock: WriteLock,
 }
 
 impl Buffers {
@@ -180,29 +184,43 @@ unsafe extern "C" fn lock_index(db: *mut sqlite3_file, at: c_int, n: c_int, flag
         }
         methods(db).buffers.forget_reads();
         let keeping = &methods(db).buffers.checkpoint_lock;
-        checkpoint_lock::pass_on(keeping, (at, n, flags), &|at, n, flags| {
+        let code = checkpoint_lock::pass_on(keeping, (at, n, flags), &|at, n, flags| {
             real!(xShmLock(db, at, n, flags))
-        })
+        });
+        if at == WRITE_LOCK && code == ffi::SQLITE_OK {
+            methods(db).buffers.write_lock.set(flags & ffi::SQLITE_SHM_LOCK != 0);
+        }
+        code
     }
 }
 
-/// Defines methods of the database file that drop what was read ahead, and then call the real method.
-macro_rules! forgetting {
-    ($($name:ident = $method:ident($($argument:ident: $type:ty),*);)*) => {$(
-        unsafe extern "C" fn $name(db: *mut sqlite3_file, $($argument: $type),*) -> c_int {
-            // SAFETY: see `methods`; the other arguments are passed on.
-            unsafe {
-                methods(db).buffers.forget_reads();
-                real!($method(db, $($argument),*))
-            }
+unsafe extern "C" fn lock_db(db: *mut sqlite3_file, level: c_int) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe {
+        methods(db).buffers.forget_reads();
+        let code = real!(xLock(db, level));
+        if level >= ffi::SQLITE_LOCK_RESERVED && code == ffi::SQLITE_OK {
+            methods(db).buffers.write_lock.set(true);
         }
-    )*};
+        code
+    }
 }
 
-forgetting! {
-    lock_db = xLock(level: c_int);
-    unlock_db = xUnlock(level: c_int);
-    truncate_db = xTruncate(bytes: i64);
+unsafe extern "C" fn unlock_db(db: *mut sqlite3_file, level: c_int) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe {
+        methods(db).buffers.forget_reads();
+        methods(db).buffers.write_lock.set(false);
+        real!(xUnlock(db, level))
+    }
+}
+
+unsafe extern "C" fn truncate_db(db: *mut sqlite3_file, bytes: i64) -> c_int {
+    // SAFETY: see `methods`.
+    unsafe {
+        methods(db).buffers.forget_reads();
+        real!(xTruncate(db, bytes))
+    }
 }
 
 unsafe extern "C" fn write_db(
