@@ -58,31 +58,39 @@ pub(crate) fn with_foreign_key_hint(message: &str) -> String {
 
 /// An empty database with the application's schema.
 pub(crate) fn copy_schema(conn: &Connection, equipment: &Equipment) -> Result<Connection, DbError> {
+    let scratch = Connection::open_in_memory().doing("copy the schema")?;
+    copy_schema_to(conn, &scratch, equipment).map(|()| scratch)
+}
+
+/// Gives the new database `scratch` the application's schema.
+pub(crate) fn copy_schema_to(
+    conn: &Connection,
+    scratch: &Connection,
+    equipment: &Equipment,
+) -> Result<(), DbError> {
     let what = "copy the schema";
-    let scratch = Connection::open_in_memory().doing(what)?;
-    crsqlite::register(&scratch)?;
-    equipment.equip(&scratch)?;
+    crsqlite::register(scratch)?;
+    equipment.equip(scratch)?;
     let sql = "SELECT name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
                ORDER BY type <> 'table', rootpage <> 0, type = 'trigger', rowid";
     for (name, sql) in conn.all(what, sql, [], |row| <(String, String)>::try_from(row))? {
         // A virtual table makes its own inner tables, or needs a module that only the application has. A statement
         // that uses what is missing here is refused.
         if is_application_trigger(&name)
-            && let Err(error) = db::absent::imitate(&scratch, &sql)
+            && let Err(error) = db::absent::imitate(scratch, &sql)
         {
-            super::explain::note_missing_module(&scratch, &name, &error).doing(what)?;
-            super::explain::imitate_tokenizer(&scratch, &sql);
+            super::explain::note_missing_module(scratch, &name, &error).doing(what)?;
+            super::explain::imitate_tokenizer(scratch, &sql);
         }
     }
     if db::has_table(conn, "sqlite_sequence")? {
         let counted = "CREATE TABLE _dotfill_counted (n INTEGER PRIMARY KEY AUTOINCREMENT)";
         scratch.execute_batch(counted).doing(what)?;
     }
-    copy_statistics(conn, &scratch)?;
+    copy_statistics(conn, scratch)?;
     // A misspelt name in double quotes must not pass for a text.
     scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(what)?;
-    quoted_text::accept_for_views(&scratch)?;
-    Ok(scratch)
+    quoted_text::accept_for_views(scratch)
 }
 
 /// Gives `scratch` the statistics by which `SQLite` chooses its plans on `conn`.

@@ -180,6 +180,21 @@ impl Flow {
         self.facet.is_empty()
     }
 
+    /// Whether `conn` has a row because of which the result can only be computed whole.
+    pub fn is_vetoed(&self, conn: &Connection, sources: &[Source]) -> Result<bool, DbError> {
+        for node in self.nodes.iter().filter(|node| node.reach == Reach::Veto) {
+            let (table, filter) = (sources[node.source].table.sql(), filter(node, ""));
+            if conn.has(
+                "look for rows",
+                &format!("SELECT 1 FROM main.{table} WHERE {filter}"),
+                [],
+            )? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// The same with all witnesses in place of one, which only an index finds quickly.
     pub fn with_all_witnesses(&self) -> Self {
         let mut flow = self.clone();

@@ -9,6 +9,7 @@
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`computed`], [`layout`], [`flow`] | decide which tables are copied, and how each is cut into slices |
 //! | [`slice`], [`slice_load`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
+//! | [`cross_check`], [`sample`] | compare slices with the file in one go, on some of the rows |
 //! | [`numbers`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
@@ -27,6 +28,7 @@ mod catch_up;
 mod computed;
 mod copy;
 mod counters;
+mod cross_check;
 mod dangling;
 mod end;
 mod finish;
@@ -41,6 +43,7 @@ mod orphans;
 mod plan;
 mod rows;
 mod run;
+mod sample;
 mod search_index;
 mod search_levels;
 mod sequence;

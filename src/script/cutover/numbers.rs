@@ -15,7 +15,7 @@ use rusqlite::config::DbConfig;
 
 use super::copy::Failure;
 use super::lineage::{Numbering, Use};
-use super::plan::Plan;
+use super::plan::{Copy, Plan};
 use super::run::Cutover;
 use super::slice::{Input, Limit, Workshop};
 use crate::db::quote::{ident, list};
@@ -41,8 +41,9 @@ type Name = (usize, [u8; 16]);
 type Named = (Name, i64);
 
 /// The table `(numbering, row, id)`. The empty `row` has the highest id; it is written last, when all others exist.
+#[derive(Default)]
 pub(super) struct Numbers {
-    /// `None` if the file keeps no ids.
+    /// `None` if the file keeps no ids, or keeps them only in memory.
     pub table: Option<String>,
     known: Mutex<Known>,
 }
@@ -83,7 +84,8 @@ impl Numbers {
         numbering: usize,
         row: &[u8],
     ) -> Result<Option<i64>, DbError> {
-        let sql = format!("SELECT id FROM {} WHERE numbering = ?1 AND row = ?2", self.name());
+        let Some(table) = &self.table else { return Ok(None) };
+        let sql = format!("SELECT id FROM {table} WHERE numbering = ?1 AND row = ?2");
         conn.first(WHAT, &sql, (numbering, row), |row| row.get(0))
     }
 
@@ -222,6 +224,31 @@ impl Workshop<'_> {
         Ok(true)
     }
 
+    /// The copies whose ids numbering number `n` keeps.
+    fn numbered(&self, n: usize) -> Vec<&Copy> {
+        self.plan
+            .copies
+            .iter()
+            .filter(|copy| copy.object == self.plan.numberings[n].object)
+            .collect()
+    }
+
+    /// Keeps in memory the ids that `SQLite` assigns to the rows of a sample.
+    pub fn remember_ids(&self, limit: &Limit) -> Result<()> {
+        for (n, numbering) in self.plan.numberings.iter().enumerate() {
+            let slice = self.compute(Input::All(&self.numbered(n), false), false, limit)?.conn;
+            let sql = format!("SELECT row, id FROM {FOUND}");
+            let ids: Vec<Named> =
+                slice.all(WHAT, &sql, [], |row| Ok(((n, row.get(0)?), row.get(1)?)))?;
+            let highest =
+                ids.iter().map(|(_, id)| *id).fold(counter(&slice, &numbering.table)?, i64::max);
+            let mut known = self.numbers.known.lock();
+            known.highest.push(highest);
+            known.fresh.extend(ids);
+        }
+        Ok(())
+    }
+
     fn renumber(
         &self,
         slice: &Connection,
@@ -290,8 +317,7 @@ impl Cutover<'_, '_, '_> {
     /// A private database in which the file has run on all rows, up to the first reader of numbering number `n`.
     fn compute_ids(&mut self, n: usize) -> Result<Connection> {
         let (shop, limit) = (self.shop, Limit::default());
-        let is_numbered = |copy: &&super::plan::Copy| copy.object == shop.plan.numberings[n].object;
-        let copies: Vec<_> = shop.plan.copies.iter().filter(is_numbered).collect();
+        let copies = shop.numbered(n);
         let compute =
             |_: &ReadProgress<'_>| match shop.compute(Input::All(&copies, false), false, &limit) {
                 Err(RunError::Statement { at, problem }) => {

@@ -58,7 +58,7 @@ impl Rows {
         cells(&self.bytes).map(|(value, _)| value)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
         (0..self.len()).map(|at| self.get(at))
     }
 }

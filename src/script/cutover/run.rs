@@ -7,11 +7,12 @@ use std::time::Duration;
 use rusqlite::{Connection, params_from_iter};
 
 use super::copy::Failure;
+use super::cross_check::Verdict;
 use super::flow::{Selection, is_indexed};
 use super::lineage::{Anchor, SHARED_ROWS_MAX};
 use super::plan::Copy;
 use super::site::Site;
-use super::slice::Workshop;
+use super::slice::{Origin, Workshop};
 use super::state::{Progress, Stage, State, VERSION, prefix};
 use super::survey::{self, Survey, with_wal, without_wal};
 use crate::db::quote::ident;
@@ -81,19 +82,15 @@ fn run_stages(
         around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
     let site = Site::new(plan, prefix(runner.ledger.n), is_undoable, inherits);
     let shop = Workshop {
-        plan,
-        steps,
-        numbers: &site.numbers,
-        migration: runner.job.migration,
-        db: runner.job.db.clone(),
-        encoding: runner.job.conn().setting("encoding")?,
-        equipment: &equipment,
-        functions: &survey.functions,
+        origin: Origin::File(runner.job.db.clone()),
         readers: Arc::clone(&runner.job.pace.readers),
-        cancel: Arc::clone(&options.cancel),
-        loads_all: false,
         checks_indexes: inherits,
-        is_disinherited: Arc::default(),
+        ..survey.workshop(
+            runner.job.conn(),
+            (runner.job.migration, steps),
+            (&equipment, &site.numbers),
+            options,
+        )?
     };
     let token = runner.job.session.token();
     let mut cutover = Cutover {
@@ -126,6 +123,11 @@ fn run_stages(
         cutover.load_indexes()?;
         cutover.index_references()?;
         cutover.verify_all()?;
+        if let Some(Verdict::Undecided(why)) = &survey.verdict {
+            cutover.runner.job.monitor.note(&format!(
+                "the file was not cross-checked on a sample of the rows, because {why}"
+            ));
+        }
         cutover.assert_again(is_resumed)?;
         cutover.finish(around)
     });

@@ -37,7 +37,7 @@ pub(super) struct Workshop<'w> {
     pub steps: &'w [Step],
     pub numbers: &'w Numbers,
     pub migration: &'w Migration,
-    pub db: PathBuf,
+    pub origin: Origin,
     pub encoding: String,
     pub equipment: &'w Equipment,
     pub functions: &'w Remembered,
@@ -49,6 +49,15 @@ pub(super) struct Workshop<'w> {
     pub checks_indexes: bool,
     /// Set by [`Workshop::disinherit`].
     pub is_disinherited: Arc<AtomicBool>,
+}
+
+/// Where slices take their rows from.
+#[derive(Clone)]
+pub(super) enum Origin {
+    /// The application's database.
+    File(PathBuf),
+    /// The URI of a [`super::sample::Sample`].
+    Sample(String),
 }
 
 /// What ends a slice early, apart from a signal.
@@ -109,7 +118,8 @@ impl Workshop<'_> {
     /// [`RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: Input<'_>, only_schema: bool, limit: &Limit) -> Result<Slice> {
         let (mut slice, uses) = self.prepare(input, only_schema, limit)?;
-        if let Some(step) = self.run(&mut slice, &uses, input.searches())? {
+        let last = self.run(&mut slice, &uses, input.searches())?;
+        if let (Some(step), Origin::File(_)) = (last, &self.origin) {
             // Deferred foreign keys are checked now.
             let committed = slice.conn.execute_batch("COMMIT").doing(WHAT);
             committed.map_err(|error| self.failure(step, error.into()))?;

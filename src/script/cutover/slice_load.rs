@@ -9,7 +9,7 @@ use super::flow::{Ids, Selection, VALUES};
 use super::lineage::{Reach, Use};
 use super::plan::{Copy, Definition};
 use super::rows::{self, Rows};
-use super::slice::{Input, Slice, WHAT, Workshop};
+use super::slice::{Input, Origin, Slice, WHAT, Workshop};
 use super::unused::filler;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
@@ -20,7 +20,10 @@ use crate::migration::script::tokens::Tokens;
 impl Workshop<'_> {
     /// Copies the source rows, from one snapshot of the application's database.
     pub fn load(&self, slice: &mut Slice, input: Input<'_>, searches: bool) -> Result<()> {
-        db::attach_to_read(&mut slice.conn, &self.db, "live")?;
+        match &self.origin {
+            Origin::File(path) => db::attach_to_read(&mut slice.conn, path, "live")?,
+            Origin::Sample(uri) => _ = slice.conn.run(WHAT, "ATTACH ?1 AS live", [uri])?,
+        }
         let (conn, sources) = (&slice.conn, &self.plan.sources);
         conn.execute_batch(
             "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
@@ -94,9 +97,12 @@ impl Workshop<'_> {
         }
         slice.inherited = self.inherited_entries(conn, input, false)?;
         copy_bookkeeping(conn, searches)?;
-        Ok(conn
-            .execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
-            .doing(WHAT)?)
+        conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
+            .doing(WHAT)?;
+        if let Origin::Sample(_) = self.origin {
+            super::sample::defer_keys(conn)?;
+        }
+        Ok(())
     }
 
     /// Creates the indexes, views and triggers that the statements need.
@@ -163,7 +169,7 @@ fn fill_values(conn: &Connection, copy: &Copy, values: &Rows) -> rusqlite::Resul
 }
 
 /// Copies the counters of `AUTOINCREMENT`, and with `has_statistics` those by which `SQLite` orders its loops.
-fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
+pub(super) fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
     let has = |schema: &str, name: &str| {
         conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
     };

@@ -3,18 +3,25 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use rusqlite::Connection;
 
+use super::cross_check::Verdict;
 use super::lineage::{Role, Sizes};
+use super::numbers::Numbers;
 use super::plan::{Input, Plan, SMALL_ROWS_MAX};
+use super::slice::{Origin, Workshop};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, size, used_bytes};
 use crate::function::{AskOptions, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::readers::Readers;
+use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
+use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
 
 /// The room for the WAL that copies need, unless they are smaller.
@@ -53,6 +60,8 @@ pub(crate) struct Survey {
     /// Whether the copies were to take over indexes when it was made.
     inherits: bool,
     pub(super) functions: Remembered,
+    /// The result of the cross-check, if this run has made one.
+    pub(super) verdict: Option<Verdict>,
     basis: Option<Basis>,
     disk_bytes: Cell<Option<u64>>,
 }
@@ -72,7 +81,7 @@ impl Survey {
     /// Returns the `earlier` survey of this run if nothing has changed that it depends on.
     pub fn new(
         (live, schema): (&Connection, Option<&Connection>),
-        ledger: &Ledger,
+        (migration, ledger): (&Migration, &Ledger),
         steps: &[Step],
         options: &RunOptions,
         earlier: Option<Self>,
@@ -98,13 +107,46 @@ impl Survey {
             earlier.basis == basis
                 && earlier.sizes.iter().all(|(name, rows)| is_current(name, *rows))
         };
-        match earlier.filter(holds) {
-            Some(earlier) => Ok(earlier),
-            None => Ok(Self {
+        let mut survey = match earlier.filter(holds) {
+            Some(earlier) => earlier,
+            None => Self {
                 basis,
                 ..Self::with((live, schema), ledger, steps, options, (small, sizes))?
-            }),
+            },
+        };
+        let equipment = ledger.equipment(options);
+        let is_new =
+            begun.is_none_or(|state| state.digest != survey.plan.digest(steps, &equipment));
+        if is_new && schema.is_none() {
+            survey.cross_check(live, (migration, steps), &equipment, options)?;
         }
+        Ok(survey)
+    }
+
+    /// What computes its slices from `live`.
+    pub(super) fn workshop<'w>(
+        &'w self,
+        live: &Connection,
+        (migration, steps): (&'w Migration, &'w [Step]),
+        (equipment, numbers): (&'w Equipment, &'w Numbers),
+        options: &RunOptions,
+    ) -> Result<Workshop<'w>, DbError> {
+        let path = Path::new(live.path().unwrap_or_default());
+        Ok(Workshop {
+            plan: &self.plan,
+            steps,
+            numbers,
+            migration,
+            origin: Origin::File(path.to_owned()),
+            encoding: live.setting("encoding")?,
+            equipment,
+            functions: &self.functions,
+            readers: Arc::new(Readers::new(path)),
+            cancel: Arc::clone(&options.cancel),
+            loads_all: false,
+            checks_indexes: false,
+            is_disinherited: Arc::default(),
+        })
     }
 
     /// Plans `steps` so that every statement runs in slices, where a failing row can be named or skipped.
@@ -143,6 +185,7 @@ impl Survey {
             waits,
             inherits,
             functions,
+            verdict: None,
             basis: None,
             disk_bytes: Cell::new(None),
         })

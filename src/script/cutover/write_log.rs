@@ -178,18 +178,8 @@ pub(super) fn dirty(
     if concerned.peek().is_none() {
         return Ok(Dirty::Values(values));
     }
-    for node in copy.flow.nodes.iter().filter(|node| node.reach == Reach::Veto) {
-        if conn.has(
-            WHAT,
-            &format!(
-                "SELECT 1 FROM main.{} WHERE {}",
-                sources[node.source].table.sql(),
-                filter(node, "")
-            ),
-            [],
-        )? {
-            return Ok(Dirty::All);
-        }
+    if copy.flow.is_vetoed(conn, sources)? {
+        return Ok(Dirty::All);
     }
     for (at, node, (log, last)) in concerned {
         if copy.flow.is_whole()

@@ -1,0 +1,283 @@
+//! Checks the analysis of a file, without relying on it, before anything is written.
+//!
+//! On a [`Sample`], the file runs in one go. Each copy is then computed from the same rows as the cut-over would compute
+//! it: whole, and in slices. If that gives other rows, the file has no online way. [`super::verify`] later checks that the
+//! stored copies equal their slices.
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::flow::{Dependents, Selection};
+use super::numbers::Numbers;
+use super::plan::{Copy, Layout};
+use super::rows::{self, Rows};
+use super::sample::Sample;
+use super::shadow::Shadow;
+use super::slice::{Input, Limit, Origin, Workshop};
+use super::survey::Survey;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, KeyKind, Range, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::Step;
+use crate::script::connection::Equipment;
+
+const WHAT: &str = "compare slices with the whole file";
+
+/// The first rows of each table in a sample, and the time for it. The second is tried if the first decides nothing: a
+/// look-up without an index takes quadratic time.
+const SAMPLES: [(u64, Duration); 2] =
+    [(1000, Duration::from_secs(1)), (150, Duration::from_secs(2))];
+/// Into how many slices a copy is cut. Neighbours are apart, so a slice lacks most rows that it does not load on purpose.
+const SLICES: u64 = 4;
+/// How often a difference must show. Random values and the clock may agree by chance.
+const ATTEMPTS: usize = 5;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Agrees,
+    /// The number of a copy that has other rows.
+    Differs(usize),
+    /// A clause that follows "because".
+    Undecided(String),
+}
+
+/// What is compared of one copy.
+struct Subject<'p> {
+    shadow: Shadow<'p>,
+    /// The values of the facet in the sample's root rows; `None` if the copy is only computed whole.
+    roots: Option<Rows>,
+    /// The places of the columns whose values the file does not determine.
+    open: BTreeSet<usize>,
+}
+
+impl Survey {
+    /// Gives the plan an obstacle if its copies differ from the file in one go. Does nothing the second time.
+    pub(super) fn cross_check(
+        &mut self,
+        live: &Connection,
+        file: (&Migration, &[Step]),
+        equipment: &Equipment,
+        options: &RunOptions,
+    ) -> Result<(), DbError> {
+        // Without a WAL the caller's snapshot blocks writers. The run asks again, outside of one.
+        let would_block = !live.is_autocommit() && live.setting::<String>("journal_mode")? != "wal";
+        if self.verdict.is_some() || self.plan.obstacle.is_some() || would_block {
+            return Ok(());
+        }
+        let verdict =
+            judge(&self.workshop(live, file, (equipment, &Numbers::default()), options)?, live);
+        if let Verdict::Differs(at) = verdict {
+            let copy = &self.plan.copies[at];
+            let why = format!(
+                "on a sample of the rows, a copy of table {} differs from what the file leaves in one go",
+                ident(&copy.name)
+            );
+            self.plan.obstacle = Some((self.plan.last_step(copy), why));
+        }
+        self.verdict = Some(verdict);
+        Ok(())
+    }
+}
+
+fn judge(shop: &Workshop<'_>, live: &Connection) -> Verdict {
+    if shop.plan.copies.is_empty() {
+        return Verdict::Agrees;
+    }
+    if shop.steps.iter().any(|step| step.calls_functions) {
+        return Verdict::Undecided("it calls your functions".to_owned());
+    }
+    match on_sample(shop, live, SAMPLES[0]) {
+        Verdict::Undecided(_) => on_sample(shop, live, SAMPLES[1]),
+        verdict => verdict,
+    }
+}
+
+fn on_sample(shop: &Workshop<'_>, live: &Connection, (rows, time): (u64, Duration)) -> Verdict {
+    let limit = Limit { deadline: Some(Instant::now() + time), ..Limit::default() };
+    let verdict = Sample::take(shop, live, rows, &limit).and_then(|sample| {
+        let (origin, numbers) = (Origin::Sample(sample.uri.clone()), &Numbers::default());
+        compare(&Workshop { origin, numbers, ..shop.clone() }, &sample, &limit)
+    });
+    verdict.unwrap_or_else(|error| {
+        Verdict::Undecided(match error {
+            _ if limit.is_over() => format!("that takes more than {} s", time.as_secs()),
+            RunError::Db(DbError::Sql { source, .. }) => {
+                format!("it fails there: {}", db::expr::plain(&source))
+            }
+            RunError::Statement { problem, .. } => format!("it fails there: {problem}"),
+            other => other.to_string(),
+        })
+    })
+}
+
+fn compare(shop: &Workshop<'_>, sample: &Sample, limit: &Limit) -> Result<Verdict> {
+    let subjects = shop.plan.copies.iter().map(|copy| Subject::new(shop, copy, &sample.conn));
+    let mut subjects = subjects.collect::<Result<Vec<_>, _>>()?;
+    let in_one_go = |subjects: &[Subject<'_>]| {
+        sample.after(shop.steps, |conn| {
+            Ok(subjects.iter().map(|one| one.result(conn)).collect::<Result<Vec<_>, _>>()?)
+        })
+    };
+    let mut expected = in_one_go(&subjects)?;
+    shop.remember_ids(limit)?;
+    for at in 0..subjects.len() {
+        let mut attempts = 1;
+        while !subjects[at].agrees(shop, &expected[at], limit)? {
+            if attempts == ATTEMPTS {
+                return Ok(Verdict::Differs(at));
+            }
+            let again = in_one_go(&subjects)?;
+            if !subjects[at].leave_open(&expected[at], &again[at]) {
+                return Ok(Verdict::Undecided(
+                    "its rows differ from one run to the next".to_owned(),
+                ));
+            }
+            (expected, attempts) = (again, attempts + 1);
+        }
+    }
+    Ok(Verdict::Agrees)
+}
+
+impl<'p> Subject<'p> {
+    fn new(shop: &Workshop<'_>, copy: &'p Copy, sample: &Connection) -> Result<Self, DbError> {
+        let (flow, sources, shape) = (&copy.flow, &shop.plan.sources, &copy.shape);
+        let mut roots = (!flow.is_whole() && !flow.is_vetoed(sample, sources)?).then(Rows::default);
+        for root in flow.roots() {
+            let all = format!("main.{}", sources[flow.nodes[root].source].table.sql());
+            if let (Some(values), Dependents::Values(sql)) =
+                (&mut roots, flow.dependents(sources, root, &all))
+            {
+                // An expression can fail for a row that the statement itself would pass over.
+                values
+                    .read(sample, &sql, [])
+                    .or_else(|error| if error.is_row_error() { Ok(()) } else { Err(error) })?;
+            }
+        }
+        // A plain copy keeps the hidden rowids of its source, and a search index of it follows those.
+        let hides = |one: &Copy| {
+            matches!(one.kind, Layout::Table(_)) && one.shape.table.key_kind == KeyKind::Rowid
+        };
+        let has_hidden_rowid = match copy.kind {
+            Layout::Table(_) => hides(copy),
+            Layout::Search(_) => shop.plan.copies.iter().any(hides),
+        };
+        let is_open = |at: usize| {
+            let mut values =
+                shop.plan.objects[copy.object].parts.iter().map(|part| &part.values[at]);
+            let is_rowid = shape.rowid() == Some(at);
+            is_rowid && has_hidden_rowid
+                || values.any(|value| value.is_random || is_rowid && value.is_assigned)
+        };
+        let open = (0..copy.columns.len()).filter(|place| is_open(copy.columns[*place])).collect();
+        Ok(Self { shadow: Shadow::new(copy, String::new(), None), roots, open })
+    }
+
+    /// Whether it is a search index that stores no rows, so that only its entries can be compared.
+    fn is_bare_index(&self) -> bool {
+        matches!(&self.shadow.copy.kind, Layout::Search(search) if !search.has_content)
+    }
+
+    fn rows(&self, conn: &Connection) -> Result<Rows, DbError> {
+        self.shadow.read_range(conn, &self.shadow.in_slice(), &Range::beyond(None))
+    }
+
+    /// What the file has left in one go.
+    fn result(&self, conn: &Connection) -> Result<Rows, DbError> {
+        if self.is_bare_index() {
+            self.entries(conn, &self.shadow.in_slice())
+        } else {
+            self.rows(conn)
+        }
+    }
+
+    fn agrees(&self, shop: &Workshop<'_>, expected: &Rows, limit: &Limit) -> Result<bool> {
+        let (shadow, copy, table) = (&self.shadow, self.shadow.copy, self.shadow.in_slice());
+        let whole = shop.compute(Input::All(&[copy], false), false, limit)?.conn;
+        let all = self.rows(&whole)?;
+        let is_right = match &copy.kind {
+            Layout::Search(search) if self.is_bare_index() => {
+                let index = "_dotfill_index";
+                whole.execute_batch(&search.index(index)).doing(WHAT)?;
+                Shadow::new(copy, index.to_owned(), None).append(&whole, all.iter())?;
+                self.entries(&whole, index)? == *expected
+            }
+            _ => self.determined(&all) == self.determined(expected),
+        };
+        let Some(roots) = self.roots.as_ref().filter(|_| is_right) else { return Ok(is_right) };
+        if !copy.flow.keeps_keys && copy.flow.facet != copy.shape.key() {
+            let index =
+                format!("CREATE INDEX _dotfill_facet ON {table} ({})", shadow.facet().join(", "));
+            whole.execute_batch(&index).doing(WHAT)?;
+        }
+        let facets = all.iter().map(|row| shadow.facet_of(row));
+        let facets: BTreeSet<Vec<u8>> = facets.chain(roots.iter().map(<[u8]>::to_vec)).collect();
+        for n in 0..SLICES {
+            let values: Rows = facets
+                .iter()
+                .map(Vec::as_slice)
+                .filter(|value| xxh3_64(value) % SLICES == n)
+                .collect();
+            if values.is_empty() {
+                continue;
+            }
+            let slice =
+                match shop.compute(Input::Part(copy, Selection::Values, &values), false, limit) {
+                    // The cut-over then computes all rows together, or fails as well.
+                    Err(RunError::Statement { .. }) => continue,
+                    slice => slice?.conn,
+                };
+            let [own, theirs] =
+                [&slice, &whole].map(|conn| shadow.read_matching(conn, &table, &values));
+            if self.determined(&own?) != self.determined(&theirs?) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// The values that the file determines in each of `rows`, sorted.
+    fn determined(&self, rows: &Rows) -> Vec<Vec<u8>> {
+        let values = |row| {
+            let cells = rows::cells(row).enumerate().filter(|(at, _)| !self.open.contains(at));
+            cells.flat_map(|(_, (_, bytes))| bytes).copied().collect()
+        };
+        let mut all: Vec<Vec<u8>> = rows.iter().map(values).collect();
+        all.sort_unstable();
+        all
+    }
+
+    /// Stops comparing the columns in which two runs in one go differ. Returns false if more than columns differ.
+    fn leave_open(&mut self, first: &Rows, second: &Rows) -> bool {
+        if self.is_bare_index() || first.len() != second.len() {
+            return first == second;
+        }
+        for (first, second) in first.iter().zip(second.iter()) {
+            let cells = rows::cells(first).zip(rows::cells(second)).enumerate();
+            self.open.extend(cells.filter(|(_, (one, other))| one.1 != other.1).map(|(at, _)| at));
+        }
+        true
+    }
+
+    /// The entries of the FTS5 table `index`, which is a quoted name.
+    fn entries(&self, conn: &Connection, index: &str) -> Result<Rows, DbError> {
+        let (name, mut rows) = ("_dotfill_entries", Rows::default());
+        let create = format!("CREATE VIRTUAL TABLE {name} USING fts5vocab({index}, instance)");
+        conn.execute_batch(&create).doing(WHAT)?;
+        let rowid = if self.open.contains(&0) { "0" } else { "doc" };
+        rows.read(
+            conn,
+            &format!("SELECT term, {rowid}, col, offset FROM {name} ORDER BY 1, 2, 3, 4"),
+            [],
+        )?;
+        conn.execute_batch(&format!("DROP TABLE {name}")).doing(WHAT)?;
+        Ok(rows)
+    }
+}
+
+#[cfg(test)]
+mod tests;
