@@ -24,6 +24,7 @@ mod a_table_is_rebuilt_online;
 mod an_index_is_built_online;
 mod bad_files_are_refused;
 mod bytes_written_are_counted_and_limited;
+mod catching_up_keeps_ids_apart;
 mod errors_counters_and_locks_are_exact;
 mod every_command_takes_a_sql_file;
 mod every_option_works_or_is_refused;

@@ -3,6 +3,7 @@
 //! A round removes its images from the log only after it has stored all that they affect, and storing a slice twice does
 //! no harm. So a kill at any moment only repeats work.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use rusqlite::Connection;
@@ -11,12 +12,14 @@ use super::copy::Failure;
 use super::flow::{Ids, Selection, is_indexed};
 use super::last_round::LAST_IMAGES;
 use super::lineage::SHARED_ROWS_MAX;
+use super::numbers::counter;
 use super::plan::Copy;
 use super::rows::{self, Change, Rows};
 use super::run::Cutover;
 use super::shadow::{Applied, Shadow};
 use super::site::Site;
-use super::slice::{Input, Limit, Workshop};
+use super::slice::{Input, Limit, Slice, Workshop};
+use super::spent_ids::Spent;
 use super::state::prefix;
 use super::unique::FOUND_MAX;
 use super::write_log::{self, Dirty, WriteLog};
@@ -29,6 +32,9 @@ use crate::job::error::{Result, RunError};
 /// The images of one log in a round, and the values of a facet in a slice.
 const ROUND_IMAGES: u64 = 4096;
 pub(super) const SLICE_VALUES: usize = 512;
+/// How far a slice follows the look-ups of the rows that it looks up, and how many values it may then have.
+const CLOSURE_LEVELS: usize = 64;
+const CLOSURE_VALUES: usize = 16_384;
 /// The transactions after which a search index merges the segments that they have added.
 const SEGMENTS_BEFORE_MERGE: u32 = 8;
 /// By how much the holds of a round may exceed their target while it does not gain on the application.
@@ -43,8 +49,8 @@ pub(super) struct Round {
     pub was_whole: bool,
 }
 
-/// The first images of each log that has any, and what they affect in each copy.
-type Affected<'s, 'p> = (Vec<(&'s WriteLog<'p>, i64)>, Vec<Dirty>);
+/// The first images of each log that has any, the ids that were spent, and what those affect in each copy.
+type Affected<'s, 'p> = (Vec<(&'s WriteLog<'p>, i64)>, Vec<Spent>, Vec<Dirty>);
 
 impl<'p> Site<'p> {
     pub fn backlog(&self, conn: &Connection) -> Result<u64> {
@@ -66,6 +72,8 @@ impl<'p> Site<'p> {
             .iter()
             .map(|shadow| write_log::dirty(conn, &shop.plan.sources, shadow.copy, &logs));
         let mut dirty = dirty.collect::<Result<Vec<_>, _>>()?;
+        let spent = self.spent(conn)?;
+        self.add_spent(conn, &spent, &mut dirty)?;
         // Copies that can only be computed whole may share random values, so they are always computed together.
         if self
             .shadows
@@ -79,7 +87,7 @@ impl<'p> Site<'p> {
                 .filter(|(shadow, _)| shadow.copy.flow.is_whole())
                 .for_each(|(_, one)| *one = Dirty::All);
         }
-        Ok((logs, dirty))
+        Ok((logs, spent, dirty))
     }
 
     /// Applies one change to a copy, and notes what may be a duplicate now.
@@ -142,7 +150,24 @@ impl Computed {
         values: &Rows,
     ) -> Result<Vec<Change>> {
         let old = shadow.read_matching(conn, &shadow.name, values)?;
-        Ok(rows::difference(&old, &self.rows, shadow.key, shadow.copy.flow.ids == Ids::Assigned))
+        // No new row may keep or take an id that the application has spent.
+        let spent = shadow.counted.map(|table| counter(conn, table)).transpose()?.unwrap_or(0);
+        let key = |row| rows::split(row, shadow.key).0;
+        let given: BTreeSet<&[u8]> = self.rows.iter().filter(|_| spent > 0).map(key).collect();
+        let is_spent = |row: &[u8]| {
+            db::decode(row)
+                .and_then(|(id, _)| id.as_i64().ok())
+                .is_some_and(|id| (1..=spent).contains(&id))
+        };
+        let (gone, old): (Vec<_>, Vec<_>) =
+            old.iter().partition(|row| is_spent(row) && !given.contains(key(row)));
+        let rest = rows::difference(
+            &old.into_iter().collect(),
+            &self.rows,
+            shadow.key,
+            shadow.copy.flow.ids == Ids::Assigned,
+        );
+        Ok(gone.into_iter().map(|row| Change::Delete(key(row).to_vec())).chain(rest).collect())
     }
 }
 
@@ -176,7 +201,10 @@ impl Workshop<'_> {
             let input = Input::Part(copy, Selection::Values, &values);
             let slice = match self.compute(input, false, limit) {
                 Err(RunError::Statement { .. }) if self.may_fail_falsely(copy) && !skips => {
-                    return Ok(None);
+                    let Some(slice) = self.compute_closed(copy, &values, limit)? else {
+                        return Ok(None);
+                    };
+                    slice
                 }
                 Err(RunError::Statement { .. }) if values.len() > 1 => {
                     waiting.extend([
@@ -204,7 +232,7 @@ impl Workshop<'_> {
             };
             let null = db::encoded(&[Datum::Null]);
             for row in shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?.iter() {
-                let is_given = |id| copy.flow.ids == Ids::Given || slice.given.contains(&id);
+                let is_given = |id| copy.flow.ids != Ids::Assigned && !slice.assigned.contains(&id);
                 match db::decode(row) {
                     Some((rusqlite::types::ValueRef::Integer(id), rest)) if !is_given(id) => {
                         computed.rows.push(&[&null, rest].concat());
@@ -214,6 +242,31 @@ impl Workshop<'_> {
             }
         }
         Ok(Some(computed))
+    }
+
+    /// Computes a slice in which the rows that `values` look up have their own look-ups too, and so on. `None` if those
+    /// are too many, or if it still fails.
+    fn compute_closed(&self, copy: &Copy, values: &Rows, limit: &Limit) -> Result<Option<Slice>> {
+        let mut all: BTreeSet<Vec<u8>> = values.iter().map(<[u8]>::to_vec).collect();
+        let mut newest = values.clone();
+        for level in 0..CLOSURE_LEVELS {
+            let loaded =
+                self.prepare(Input::Part(copy, Selection::Values, &newest), false, limit)?.0;
+            let found = copy.flow.root_values(&loaded.conn, &self.plan.sources)?;
+            newest = found.iter().filter(|value| all.insert(value.to_vec())).collect();
+            if all.len() > CLOSURE_VALUES || newest.is_empty() && level == 0 {
+                break;
+            }
+            if newest.is_empty() {
+                let all = all.iter().map(Vec::as_slice).collect();
+                return match self.compute(Input::Part(copy, Selection::Values, &all), false, limit)
+                {
+                    Err(RunError::Statement { .. }) => Ok(None),
+                    slice => slice.map(Some),
+                };
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -231,7 +284,7 @@ impl Cutover<'_, '_, '_> {
         // The verification may have given out ids, which the switch should not have to store.
         self.save_ids()?;
         let mut round = Round { backlog: site.backlog(self.runner.job.conn())?, was_whole: false };
-        if round.backlog == 0 {
+        if round.backlog == 0 && site.spent(self.runner.job.conn())?.is_empty() {
             return Ok(round);
         }
         self.build_helpers()?;
@@ -240,7 +293,7 @@ impl Cutover<'_, '_, '_> {
             .iter()
             .any(|shadow| shadow.copy.flow.is_whole() && !shadow.copy.flow.nodes.is_empty());
         let images = if has_whole { round.backlog } else { ROUND_IMAGES };
-        let (logs, dirty) =
+        let (logs, spent, dirty) =
             shop.read_within(&Limit::default(), |conn| site.affected(conn, shop, images))?;
         let mut whole = Vec::new();
         for (at, dirty) in dirty.iter().enumerate() {
@@ -252,6 +305,7 @@ impl Cutover<'_, '_, '_> {
             round.was_whole = true;
             self.copy_whole(&whole, false)?;
         }
+        self.note_spent(&spent)?;
         for log in logs {
             let is_probed =
                 site.uniques.iter().any(|unique| unique.stored_in == log.0.source.table.name);

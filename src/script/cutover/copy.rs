@@ -393,7 +393,8 @@ impl Cutover<'_, '_, '_> {
         if is_first {
             let rows = table.count_rows(&slice.conn)?;
             self.advance(at, |progress| {
-                *progress = Progress { rows_total: rows, lost_id, ..Progress::default() }
+                let spent_id = progress.spent_id;
+                *progress = Progress { rows_total: rows, lost_id, spent_id, ..Progress::default() };
             })?;
             let (done, total) = self.state().rows();
             self.runner.job.pace.stage(monitor::Stage::Filling, done, total);

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::flow::{Dependents, Selection};
+use super::flow::Selection;
 use super::numbers::Numbers;
 use super::plan::{Copy, Layout};
 use super::rows::{self, Rows};
@@ -146,18 +146,8 @@ fn compare(shop: &Workshop<'_>, sample: &Sample, limit: &Limit) -> Result<Verdic
 impl<'p> Subject<'p> {
     fn new(shop: &Workshop<'_>, copy: &'p Copy, sample: &Connection) -> Result<Self, DbError> {
         let (flow, sources, shape) = (&copy.flow, &shop.plan.sources, &copy.shape);
-        let mut roots = (!flow.is_whole() && !flow.is_vetoed(sample, sources)?).then(Rows::default);
-        for root in flow.roots() {
-            let all = format!("main.{}", sources[flow.nodes[root].source].table.sql());
-            if let (Some(values), Dependents::Values(sql)) =
-                (&mut roots, flow.dependents(sources, root, &all))
-            {
-                // An expression can fail for a row that the statement itself would pass over.
-                values
-                    .read(sample, &sql, [])
-                    .or_else(|error| if error.is_row_error() { Ok(()) } else { Err(error) })?;
-            }
-        }
+        let is_cut = !flow.is_whole() && !flow.is_vetoed(sample, sources)?;
+        let roots = is_cut.then(|| flow.root_values(sample, sources)).transpose()?;
         // A plain copy keeps the hidden rowids of its source, and a search index of it follows those.
         let hides = |one: &Copy| {
             matches!(one.kind, Layout::Table(_)) && one.shape.table.key_kind == KeyKind::Rowid

@@ -8,6 +8,7 @@ use rusqlite::Connection;
 use super::lineage::{
     Anchor, Key, Kind, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Sizes, Source,
 };
+use super::rows::Rows;
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql, Table};
 
@@ -23,8 +24,8 @@ pub(super) enum Ids {
     Given,
     /// `SQLite` does.
     Assigned,
-    /// Rows of this source keep theirs, and `SQLite` numbers the others.
-    Mixed(usize),
+    /// The rows of one source keep theirs, and `SQLite` numbers the others.
+    Mixed,
 }
 
 /// Which root rows a slice has.
@@ -244,6 +245,22 @@ impl Flow {
         Some(format!("{rows} AND {}", filter(node, "+")))
     }
 
+    /// The values of the facet in all rows that `conn` has of the roots' tables, up to one for which an expression fails:
+    /// the statement itself may pass over that row.
+    pub fn root_values(&self, conn: &Connection, sources: &[Source]) -> Result<Rows, DbError> {
+        let mut values = Rows::default();
+        for root in self.roots() {
+            let all = format!("main.{}", sources[self.nodes[root].source].table.sql());
+            if let Dependents::Values(sql) = self.dependents(sources, root, &all)
+                && let Err(error) = values.read(conn, &sql, [])
+                && !error.is_row_error()
+            {
+                return Err(error);
+            }
+        }
+        Ok(values)
+    }
+
     /// What depends on `rows`, which are rows of node number `at`, or old and new images of them.
     pub fn dependents(&self, sources: &[Source], at: usize, rows: &str) -> Dependents {
         let node = &self.nodes[at];
@@ -302,7 +319,7 @@ fn ids(sources: &[Source], parts: &[Part], shape: &Shape) -> Option<Ids> {
     match given[..] {
         _ if given.len() == parts.len() => Some(Ids::Given),
         [] => Some(Ids::Assigned),
-        [part] if keeps_keys(sources, part, shape) => part.root().map(Ids::Mixed),
+        [part] if keeps_keys(sources, part, shape) => Some(Ids::Mixed),
         _ => None,
     }
 }

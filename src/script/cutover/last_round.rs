@@ -61,7 +61,7 @@ impl Site<'_> {
         skips: bool,
         limit: &Limit,
     ) -> Result<bool> {
-        let (logs, dirty) =
+        let (logs, _, dirty) =
             shop.read_within(limit, |reader| self.affected(reader, shop, LAST_IMAGES))?;
         let is_light = |(shadow, dirty): (&Shadow<'_>, &Dirty)| match dirty {
             Dirty::Values(values) => values.len() <= SLICE_VALUES,
@@ -105,11 +105,9 @@ impl Site<'_> {
         }
         for at in 0..self.shadows.len() {
             let newest = newest_blobs(conn, shop, self.shadows[at].copy)?;
-            if !newest.is_empty()
-                && !self.replace(conn, shop, (at, &newest), skips, &Limit::default())?
-                && !skips
-            {
-                return Ok(false);
+            // No round could do more for these rows: the log does not have them.
+            if !newest.is_empty() {
+                self.replace(conn, shop, (at, &newest), skips, &Limit::default())?;
             }
         }
         self.retry_collisions(conn, shop, skips)?;

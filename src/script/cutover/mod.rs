@@ -10,7 +10,7 @@
 //! | [`plan`], [`computed`], [`layout`], [`flow`] | decide which tables are copied, and how each is cut into slices |
 //! | [`slice`], [`slice_load`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
 //! | [`cross_check`], [`sample`] | compare slices with the file in one go, on some of the rows |
-//! | [`numbers`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
+//! | [`numbers`], [`new_ids`], [`spent_ids`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
@@ -38,6 +38,7 @@ mod inherit;
 mod last_round;
 mod layout;
 mod lineage;
+mod new_ids;
 mod numbers;
 mod orphans;
 mod plan;
@@ -51,6 +52,7 @@ mod shadow;
 mod site;
 mod slice;
 mod slice_load;
+mod spent_ids;
 mod storage;
 mod survey;
 mod switch;

@@ -10,6 +10,7 @@ use super::copy::Failure;
 use super::cross_check::Verdict;
 use super::flow::{Selection, is_indexed};
 use super::lineage::{Anchor, SHARED_ROWS_MAX};
+use super::numbers::counter;
 use super::plan::Copy;
 use super::site::Site;
 use super::slice::{Origin, Workshop};
@@ -118,6 +119,7 @@ fn run_stages(
     let outcome = cutover.begin(state, survey).and_then(|()| {
         cutover.count_rows_of_copies();
         let is_resumed = cutover.state().has_asserted;
+        cutover.note_spent(&[])?;
         cutover.keep_ids()?;
         cutover.copy_all()?;
         cutover.load_indexes()?;
@@ -250,7 +252,8 @@ impl Cutover<'_, '_, '_> {
                     || loaded.saturating_mul(rows_total / roots) <= 8 * count(source)?;
             }
         }
-        Ok(Progress { by_ranges, rows_total, ..Progress::default() })
+        let spent_id = plan.counted_table(copy).map(|table| counter(conn, table)).transpose()?;
+        Ok(Progress { by_ranges, rows_total, spent_id, ..Progress::default() })
     }
 
     /// How many rows the sample of a copy's root table has, and how many of each other source its slice would load.

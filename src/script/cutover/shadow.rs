@@ -28,6 +28,8 @@ pub(super) struct Shadow<'p> {
     pub fingerprints: Option<Fingerprints>,
     /// The table with the rowid and the facet of each row, for a search index: that only finds rows by their rowids.
     pub finder: Option<String>,
+    /// See [`super::plan::Plan::counted_table`].
+    pub counted: Option<&'p String>,
 }
 
 impl<'p> Shadow<'p> {
@@ -40,7 +42,16 @@ impl<'p> Shadow<'p> {
         // The transaction is rolled back after a failure, so the statement needs no journal of its own.
         let append = format!("INSERT OR FAIL INTO {name} ({})", columns.join(", "));
         let appends = rows::inserts(&append, columns.len());
-        Self { copy, name, key: copy.shape.key().len(), columns, appends, fingerprints, finder }
+        Self {
+            copy,
+            name,
+            key: copy.shape.key().len(),
+            columns,
+            appends,
+            fingerprints,
+            finder,
+            counted: None,
+        }
     }
 
     /// The statement that inserts one of its rows into `table`.
@@ -262,7 +273,7 @@ impl<'p> Shadow<'p> {
         );
         other.read(conn, &select, params_from_iter(rows::position(key).0))?;
         if let Some(other) = other.iter().next() {
-            if !matches!(self.copy.flow.ids, Ids::Mixed(_)) {
+            if self.copy.flow.ids != Ids::Mixed {
                 return Ok(Applied::Collides(row));
             }
             // The application has given out an id that one of the file's own rows had. That row gets another.

@@ -8,6 +8,7 @@ use super::numbers::Numbers;
 use super::plan::{Copy, Layout, Plan};
 use super::shadow::Shadow;
 use super::slice::Workshop;
+use super::spent_ids::SpentIds;
 use super::undo::Fingerprints;
 use super::unique::{Suspects, Unique};
 use super::write_log::WriteLog;
@@ -26,6 +27,7 @@ pub(super) struct Site<'p> {
     pub uniques: Vec<Unique<'p>>,
     pub suspects: Suspects,
     pub row_counts: RowCounts,
+    pub spent_ids: SpentIds,
     /// Whether copies take over the indexes that they leave unchanged.
     pub inherits: bool,
 }
@@ -35,7 +37,9 @@ impl<'p> Site<'p> {
         let shadow = |(at, copy): (usize, &'p Copy)| {
             let fingerprints =
                 is_undoable.then(|| Fingerprints::of(plan, copy, format!("{prefix}wrote{at}")));
-            Shadow::new(copy, format!("{prefix}copy{at}"), fingerprints.flatten())
+            let mut shadow = Shadow::new(copy, format!("{prefix}copy{at}"), fingerprints.flatten());
+            shadow.counted = plan.counted_table(copy);
+            shadow
         };
         let shadows: Vec<Shadow<'p>> = plan.copies.iter().enumerate().map(shadow).collect();
         let log = |(at, columns)| {
@@ -86,6 +90,7 @@ impl<'p> Site<'p> {
             uniques,
             suspects,
             row_counts: RowCounts::default(),
+            spent_ids: SpentIds::default(),
             inherits,
         }
     }

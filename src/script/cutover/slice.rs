@@ -11,8 +11,9 @@ use std::time::Instant;
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::flow::Selection;
+use super::flow::{Ids, Selection};
 use super::lineage::{Operation, Role, Use};
+use super::new_ids;
 use super::numbers::Numbers;
 use super::plan::{Copy, Plan};
 use super::rows::Rows;
@@ -94,8 +95,9 @@ pub(super) struct Slice {
     pub conn: Connection,
     /// For each step, the rows that it has written.
     pub written: Vec<u64>,
-    /// The rowids that rows had before, if others get new ones.
-    pub given: HashSet<i64>,
+    /// The object of which only some rows keep their rowids, and the ids that `SQLite` has assigned there.
+    mixed: Option<usize>,
+    pub assigned: HashSet<i64>,
     /// What [`Workshop::inherited_entries`] has found in the application's tables.
     pub inherited: Vec<u128>,
     /// Whether it has only some of the rows.
@@ -153,7 +155,11 @@ impl Workshop<'_> {
         let mut slice = Slice {
             conn,
             written: vec![0; self.steps.len()],
-            given: HashSet::new(),
+            mixed: match input {
+                Input::Part(copy, ..) if copy.flow.ids == Ids::Mixed => Some(copy.object),
+                _ => None,
+            },
+            assigned: HashSet::new(),
             inherited: Vec::new(),
             is_part: matches!(input, Input::Part(..)),
         };
@@ -268,8 +274,10 @@ impl Workshop<'_> {
             };
             if runs {
                 let refused = if slice.is_part { operation.nullable_ids() } else { &[] };
+                let noted = slice.mixed.and_then(|object| operation.inserts_into(object));
+                let execute = || new_ids::refusing(conn, refused, || self.execute(conn, operation));
                 slice.written[operation.step] +=
-                    without_new_ids(conn, refused, || self.execute(conn, operation))
+                    new_ids::noting(conn, noted, &mut slice.assigned, execute)
                         .map_err(|error| self.failure(operation.step, error))?;
             }
         }
@@ -323,27 +331,6 @@ impl Workshop<'_> {
         };
         RunError::Statement { at: place(self.migration, &self.steps[step].statement), problem }
     }
-}
-
-/// Does `work`, which fails if `SQLite` is to assign an id in one of `tables`: a slice would choose another one than all rows do.
-fn without_new_ids<T>(
-    conn: &Connection,
-    tables: &[(String, String)],
-    work: impl FnOnce() -> Result<T>,
-) -> Result<T> {
-    for (n, (table, rowid)) in tables.iter().enumerate() {
-        let sql = format!(
-            "CREATE TEMP TRIGGER _dotfill_id{n} BEFORE INSERT ON main.{} WHEN NEW.{rowid} = -1
-             BEGIN SELECT RAISE(ABORT, 'its id is NULL, so it depends on all other rows'); END",
-            ident(table)
-        );
-        conn.execute_batch(&sql).doing(WHAT)?;
-    }
-    let done = work()?;
-    for n in 0..tables.len() {
-        conn.execute_batch(&format!("DROP TRIGGER temp._dotfill_id{n}")).doing(WHAT)?;
-    }
-    Ok(done)
 }
 
 /// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params_from_iter};
 
-use super::flow::{Ids, Selection, VALUES};
+use super::flow::{Selection, VALUES};
 use super::lineage::{Reach, Use};
 use super::plan::{Copy, Definition};
 use super::rows::{self, Rows};
@@ -86,15 +86,6 @@ impl Workshop<'_> {
             }
         };
         loaded.doing(WHAT).map_err(|error| self.failure(0, error.into()))?;
-        if let Input::Part(
-            Copy { flow: super::flow::Flow { ids: Ids::Mixed(source), .. }, .. },
-            ..,
-        ) = input
-        {
-            let table = &sources[*source].table;
-            let sql = format!("SELECT {} FROM main.{}", table.scan.columns(), table.sql());
-            slice.given = conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect();
-        }
         slice.inherited = self.inherited_entries(conn, input, false)?;
         copy_bookkeeping(conn, searches)?;
         conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")

@@ -110,6 +110,9 @@ pub(crate) struct Progress {
     /// The highest id that `AUTOINCREMENT` has counted for a row which the copy does not have.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_id: Option<i64>,
+    /// The table's `AUTOINCREMENT` counter when it was last read. The ids of the file's new rows are higher.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spent_id: Option<i64>,
 }
 
 impl State {

@@ -78,6 +78,8 @@ impl Tracer<'_> {
         let Some(rowid) = shape.rowid() else { return Ok(false) };
         let (place, mut assigns) = (columns.iter().position(|at| *at == rowid), false);
         let is_table = matches!(self.objects[object].kind, Kind::Table);
+        let name = self.objects[object].name.clone();
+        self.statement.rows.inserted.insert((object, name, shape.column_sql(rowid)));
         for part in added {
             let Some(id) = place.map(|at| &part.values[at]).filter(|id| !id.is_null()) else {
                 self.statement.rows.ids_vary |=

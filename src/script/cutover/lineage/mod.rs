@@ -78,6 +78,13 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
+    /// The name of `object` and its rowid as SQL, if it inserts there.
+    pub fn inserts_into(&self, object: usize) -> Option<(&str, &str)> {
+        let Role::Rows(rows) = &self.role else { return None };
+        let (_, name, rowid) = rows.inserted.iter().find(|(other, ..)| *other == object)?;
+        Some((name, rowid))
+    }
+
     /// See [`Rows::nullable_ids`].
     pub fn nullable_ids(&self) -> &[(String, String)] {
         if let Role::Rows(rows) = &self.role { &rows.nullable_ids } else { &[] }
@@ -129,6 +136,8 @@ pub(crate) struct Rows {
     pub ids_vary: bool,
     /// The tables, each with its rowid as SQL, for which it gives ids that may be NULL. `SQLite` would assign those.
     pub nullable_ids: Vec<(String, String)>,
+    /// The objects with rowids into which it inserts, each with its name and its rowid as SQL.
+    pub inserted: BTreeSet<(usize, String, String)>,
     /// Whether rows that no slice has together may violate a unique key.
     pub may_collide: bool,
     /// Why it depends on all rows that it can read, if it does.
