@@ -95,3 +95,103 @@ fn each_rollback_judges_a_row_with_an_emptied_cell_again() {
         assert_restored(&scene, &before);
     }
 }
+
+const REVERSE: &str = "UPDATE u SET pos = pos + 200; UPDATE u SET pos = 321 - pos";
+
+#[test]
+fn exchanged_unique_values_are_restored() {
+    let rows = "$N INSERT INTO u (id, pos) SELECT i, i FROM n";
+    for (table, sql) in [
+        ("(id INTEGER PRIMARY KEY, pos INT UNIQUE)", REVERSE),
+        (
+            "(id INT PRIMARY KEY, list INT DEFAULT 1, pos INT CHECK (pos BETWEEN 1 AND 400), UNIQUE (list, pos)) STRICT, WITHOUT ROWID",
+            "UPDATE u SET pos = pos + 200; UPDATE u SET pos = (pos - 200) * 7 % 121",
+        ),
+        (
+            "(id INTEGER PRIMARY KEY, pos TEXT); CREATE UNIQUE INDEX u_pos ON u (lower(pos)) WHERE id > 2;
+             CREATE TABLE sums (n); INSERT INTO sums VALUES (0);
+             CREATE TRIGGER sums AFTER UPDATE ON u BEGIN UPDATE sums SET n = n + NEW.id * (NEW.pos - OLD.pos); END",
+            REVERSE,
+        ),
+        (
+            "(id INTEGER PRIMARY KEY, pos INT UNIQUE, up INT DEFAULT 1 REFERENCES u (pos) ON UPDATE CASCADE);
+             CREATE TABLE c (pos REFERENCES u (pos) ON UPDATE CASCADE);
+             CREATE TRIGGER c AFTER INSERT ON u BEGIN INSERT INTO c VALUES (NEW.pos); END",
+            REVERSE,
+        ),
+        ("(id INTEGER PRIMARY KEY, pos INT UNIQUE)", "UPDATE u SET id = id + 200; UPDATE u SET id = 321 - id"),
+    ] {
+        let (scene, before) = switched(&format!("CREATE TABLE u {table}; {rows}"), sql);
+        assert_restored(&scene, &before);
+    }
+}
+
+#[test]
+fn a_cycle_that_cannot_be_restored_gets_no_placeholder() {
+    let schema = "CREATE TABLE u (id INTEGER PRIMARY KEY, pos INT UNIQUE); $N INSERT INTO u SELECT i, i FROM n";
+    let (scene, before) = switched(schema, REVERSE);
+    scene.write(
+        "CREATE TRIGGER x AFTER UPDATE ON u WHEN NEW.id = 1 AND NEW.pos = 1 BEGIN SELECT RAISE(ABORT, 'no'); END;
+         CREATE TRIGGER y AFTER UPDATE ON u WHEN NEW.id = 2 BEGIN SELECT RAISE(ROLLBACK, 'no'); END",
+    );
+    assert_eq!(scene.rollback().kept.len(), 4);
+    assert_eq!(
+        scene.read("SELECT id || ':' || pos FROM u WHERE id <> pos ORDER BY id"),
+        "1:120,2:119,119:2,120:1"
+    );
+    scene.write("DROP TRIGGER x; DROP TRIGGER y");
+    assert_restored(&scene, &before);
+}
+
+#[test]
+fn no_child_is_restored_without_its_parent() {
+    let delete =
+        "INSERT INTO p VALUES (500, 'more'); DELETE FROM p WHERE id = 7; UPDATE c SET what = what";
+    let renumber = "UPDATE p SET id = id + 1000";
+    let reuse = ("INSERT INTO p VALUES (7, 'new')", "DELETE FROM p WHERE name = 'new'");
+    for (name, key, sql, (write, revert)) in [
+        ("", "id", delete, reuse),
+        ("UNIQUE", "id", delete, reuse),
+        ("", "id", renumber, reuse),
+        ("UNIQUE", "id", renumber, reuse),
+        (
+            "UNIQUE",
+            "id",
+            delete,
+            ("INSERT INTO p VALUES (600, 'p7')", "DELETE FROM p WHERE id = 600"),
+        ),
+        (
+            "UNIQUE",
+            "id",
+            renumber,
+            ("INSERT INTO c VALUES (1007, 'p7', 0)", "DELETE FROM c WHERE what = 0"),
+        ),
+        (
+            "UNIQUE",
+            "name",
+            "UPDATE p SET name = upper(name)",
+            ("INSERT INTO p VALUES (600, 'p7')", "DELETE FROM p WHERE id = 600"),
+        ),
+        (
+            "",
+            "id",
+            "DELETE FROM p WHERE id = 7; INSERT INTO p VALUES (7, 'other')",
+            ("UPDATE p SET name = 'new' WHERE id = 7", "UPDATE p SET name = 'other' WHERE id = 7"),
+        ),
+    ] {
+        let schema = format!(
+            "CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT {name});
+             CREATE TABLE c (p REFERENCES p ({key}) ON DELETE CASCADE ON UPDATE CASCADE, of_name, what);
+             $N INSERT INTO p SELECT i, 'p' || i FROM n; INSERT INTO c SELECT {key}, name, 1 FROM p"
+        );
+        let (scene, before) = switched(&schema, &format!("PRAGMA foreign_keys = ON; {sql}"));
+        scene.write(write);
+        assert!(!scene.rollback().kept.is_empty(), "{sql}; {write}");
+        let strays = format!(
+            "SELECT count(*) FROM c LEFT JOIN p ON c.p = p.{key} WHERE lower(name) IS NOT of_name OR id = 600"
+        );
+        assert_eq!(scene.read(&strays), "0", "{name}: {sql}; {write}");
+        scene.write(revert);
+        assert_restored(&scene, &before);
+    }
+}

@@ -67,6 +67,7 @@ use super::ledger::cutover as state;
 pub(crate) use end::{discard, forget, tidy};
 pub(crate) use run::{Outcome, run};
 pub(crate) use state::{Stage, State};
+pub(super) use storage::Index;
 pub(crate) use survey::Survey;
 pub(crate) use undo::complete_log;
 pub(super) use undo::why_final;

@@ -6,32 +6,35 @@
 //! The log of a cut-over is ordered by table, not by statement, so an entry may wait for one that is undone later: an inserted
 //! parent for the update of its child. Such entries are kept, and tried again before the schema changes and at the end.
 
+mod entries;
+
 use std::collections::{BTreeSet, HashSet};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::guard;
 use super::replaced::replacements;
-use super::restore::{ROLLBACK, Restored, Restorer, Stay};
-use crate::db::crdt::crsqlite::CrTable;
+use super::restore::{Cycles, ROLLBACK, Restorer};
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::{Result, RunError};
-use crate::job::monitor::Stage;
+use crate::job::monitor::{Monitor, Stage};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::script::conflicts::left::LeftRow;
 use crate::script::connection::set_foreign_keys;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::replicated::Route;
 use crate::script::runner::Runner;
-use crate::script::undo::block::{Block, Entry};
+use crate::script::undo::block::Block;
 use crate::script::undo::kept::KEPT;
 use crate::script::undo::schema_undo::{Applied, Inverse};
 
 /// How often entries that wait for others are tried again, while that helps.
 const RETRIES: u32 = 16;
+
+/// The rows that one transaction takes off the list before such a retry.
+const FORGET_ROWS: u64 = 2000;
 
 /// Above this many rows, the user is warned of a rollback in one transaction.
 const ROWS_UNNOTICED: u64 = 20_000;
@@ -69,6 +72,8 @@ struct Replay<'r> {
     unchecked: BTreeSet<String>,
     large: LargeIndexes,
     waiting: Waiting,
+    /// Whether an update was kept because other rows were in its way.
+    may_have_cycles: bool,
     /// How often the kept records may still be tried again.
     retries: u32,
 }
@@ -94,6 +99,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         unchecked,
         large,
         waiting: Waiting::Nothing,
+        may_have_cycles: false,
         retries: RETRIES,
     };
     runner.marks.clear();
@@ -133,7 +139,7 @@ fn begin(conn: &Connection, ledger: &mut Ledger, id: &str) -> Result<()> {
     (ledger.follows, ledger.is_blocked) = (false, false);
     ledger.drop_pins(conn)?;
     ledger.stop_tracking(conn)?;
-    Restorer::forget_stays(conn, ledger)?;
+    Restorer::forget_stays(conn, ledger, u64::MAX)?;
     Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?)
 }
 
@@ -145,6 +151,30 @@ fn reinstate_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
         runner.job.pace.after_transaction(done, 0);
     }
     Ok(())
+}
+
+fn forget_stays_in_batches(runner: &mut Runner<'_, '_>) -> Result<()> {
+    loop {
+        runner.job.turn()?;
+        let done = runner
+            .transact(|conn, ledger| Ok(Restorer::forget_stays(conn, ledger, FORGET_ROWS)?))?;
+        if runner.job.pace.after_transaction(done, 0) < FORGET_ROWS {
+            return Ok(());
+        }
+    }
+}
+
+/// Warns once of a cycle whose transaction the application may notice.
+fn cycle_warning(monitor: &dyn Monitor) -> impl FnMut(u64) {
+    let mut has_warned = false;
+    move |rows| {
+        if rows > ROWS_UNNOTICED && !std::mem::replace(&mut has_warned, true) {
+            monitor.warn(&format!(
+                "the file has exchanged the unique values of {rows} rows in a cycle, so they are rolled back in one \
+                 transaction; the application cannot write meanwhile"
+            ));
+        }
+    }
 }
 
 /// The last record that is not kept.
@@ -185,14 +215,58 @@ impl Replay<'_> {
         Ok(is_due)
     }
 
+    /// The kept updates, if they are to be searched for cycles before the `next` record. Only a cut-over merges the
+    /// statements that have exchanged values.
+    fn cycles(
+        &mut self,
+        conn: &Connection,
+        ledger: &Ledger,
+        next: Option<&Record>,
+    ) -> Result<Option<Cycles>, DbError> {
+        let is_due = next.is_none_or(|record| !record.is_rows)
+            && ledger.cutover.is_some()
+            && self.retries > 0
+            && self.obstacle.is_none()
+            && std::mem::take(&mut self.may_have_cycles);
+        is_due.then(|| Cycles::read(conn, ledger)).transpose()
+    }
+
+    fn restore_cycles(&mut self, runner: &mut Runner<'_, '_>, mut cycles: Cycles) -> Result<()> {
+        let mut warn = cycle_warning(runner.job.monitor);
+        while !cycles.is_finished() {
+            runner.job.turn()?;
+            let time = runner.job.pace.budget().time;
+            match runner.transact(|conn, ledger| {
+                Ok(cycles.restore((conn, ledger), &mut self.restorer, time, &mut warn)?)
+            }) {
+                Err(RunError::TakenBack { .. }) => cycles.abandon_path(),
+                done => runner.job.pace.after_transaction(done?, 0),
+            }
+        }
+        self.note_cycles(&cycles);
+        Ok(())
+    }
+
+    fn note_cycles(&mut self, cycles: &Cycles) {
+        if cycles.restored > 0 {
+            self.waiting = Waiting::MayBeFree;
+        }
+    }
+
     fn undo_in_batches(&mut self, runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
         reinstate_in_batches(runner)?;
         let mut position = None;
         loop {
             let next = last_record(runner.job.conn(), &runner.ledger)?;
+            if matches!(runner.route, Route::Local)
+                && let Some(cycles) =
+                    self.cycles(runner.job.conn(), &runner.ledger, next.as_ref())?
+            {
+                self.restore_cycles(runner, cycles)?;
+            }
             if self.begin_retry(runner.job.conn(), next.as_ref())? {
                 runner.route(false)?;
-                runner.transact(|conn, ledger| Ok(Restorer::forget_stays(conn, ledger)?))?;
+                forget_stays_in_batches(runner)?;
                 reinstate_in_batches(runner)?;
                 continue;
             }
@@ -229,8 +303,12 @@ impl Replay<'_> {
             let mut restored = 0;
             loop {
                 let next = last_record(conn, ledger)?;
+                if let Some(mut cycles) = self.cycles(conn, ledger, next.as_ref())? {
+                    cycles.restore((conn, ledger), &mut self.restorer, limit.time, &mut |_| {})?;
+                    self.note_cycles(&cycles);
+                }
                 if self.begin_retry(conn, next.as_ref())? {
-                    Restorer::forget_stays(conn, ledger)?;
+                    Restorer::forget_stays(conn, ledger, u64::MAX)?;
                     while ledger.reinstate_one(conn)? {}
                     continue;
                 }
@@ -299,6 +377,7 @@ impl Replay<'_> {
                 return Err(self.blocked(&format!("{missing} was dropped or renamed")));
             }
         }
+        self.restorer.find_lost_parents(conn, ledger)?;
         Ok(block)
     }
 
@@ -341,161 +420,5 @@ impl Replay<'_> {
             }
         }
         Ok(self.restorer.read_schema_again(conn)?)
-    }
-
-    fn undo_block(
-        &mut self,
-        runner: &mut Runner<'_, '_>,
-        (record, block): (&Record, &Block),
-        restored: &mut u64,
-    ) -> Result<()> {
-        let (mut undone, mut suspects, mut refusal) = (record.undone, u64::MAX, None::<String>);
-        let is_replicated = |table: &str| CrTable::exists(runner.job.conn(), table).unwrap_or(true);
-        runner.route(block.shapes.iter().any(|shape| is_replicated(&shape.table)))?;
-        let records =
-            block.shapes.iter().map(|shape| shape.columns.len() as u64).max().unwrap_or(1);
-        loop {
-            let limit = Limit {
-                rows: runner
-                    .job
-                    .turn()?
-                    .min(suspects)
-                    .min(runner.route.rows_max(runner.job, records)),
-                time: runner.job.pace.budget().time,
-                may_wait: suspects >= block.entries.len() as u64,
-            };
-            let (ledger, mut tried, obstacle) = (&runner.ledger, 0, self.obstacle.clone());
-            let done = runner.route.transact(runner.job, ledger, |conn| {
-                let rest = &block.entries[..block.entries.len().saturating_sub(undone)];
-                let Some((message, entry)) = refusal.take().zip(rest.last()) else {
-                    return Ok(self.undo_entries(
-                        conn,
-                        ledger,
-                        (record, block, undone),
-                        limit,
-                        &mut tried,
-                    )?);
-                };
-                let stay = self.restorer.judge_error(&block.shapes[entry.shape], message);
-                self.leave(conn, ledger, block, entry, stay)?;
-                let enforces = self.enforces_foreign_keys(ledger, record, block);
-                ledger.keep(
-                    conn,
-                    ("rows", enforces),
-                    &block.part([entry].into_iter()).encode(true)?,
-                )?;
-                tried = 1;
-                Ok(save(conn, ledger, record, undone + 1, block.entries.len()).map(|()| 0)?)
-            });
-            if !matches!(done, Ok(Some(_))) {
-                self.obstacle = obstacle;
-            }
-            match done {
-                // A deferred constraint, or a trigger that rolls back, does not name its row.
-                Err(RunError::TakenBack { message }) if tried <= 1 => refusal = Some(message),
-                Err(RunError::TakenBack { .. }) => suspects = tried as u64 / 2,
-                done => {
-                    let Some(done) = done? else { continue };
-                    *restored += runner.job.pace.after_batch(done, tried as u64, 0);
-                    runner.job.pace.passed(tried as u64);
-                    (undone, suspects) = (undone + tried, suspects.saturating_mul(2));
-                    if undone >= block.entries.len() {
-                        return Ok(());
-                    }
-                }
-            }
-        }
-    }
-
-    /// Foreign keys would keep out the orphans that were there. They are needed where their actions undo a cascade.
-    fn enforces_foreign_keys(&self, ledger: &Ledger, record: &Record, block: &Block) -> bool {
-        record.foreign_keys
-            && (record.position == KEPT
-                || ledger.had_parents.contains(&record.position)
-                || block.used_shapes().any(|shape| self.restorer.changes_parent_key(shape)))
-    }
-
-    /// Undoes the entries of a block before the last `undone`, from the end, and saves the checkpoint. Counts them in
-    /// `tried`, and returns how many were restored.
-    fn undo_entries(
-        &mut self,
-        conn: &Connection,
-        ledger: &Ledger,
-        (record, block, undone): (&Record, &Block, usize),
-        limit: Limit,
-        tried: &mut usize,
-    ) -> Result<u64, DbError> {
-        let enforces = self.enforces_foreign_keys(ledger, record, block);
-        set_foreign_keys(conn, enforces)?;
-        if record.foreign_keys && !enforces {
-            let restoring =
-                block.used_shapes().filter(|shape| self.restorer.writes_reference(shape));
-            self.unchecked.extend(restoring.map(|shape| shape.table.clone()));
-        }
-        let is_guarded = guard::install(conn, block)?;
-        let (began, mut waiting, mut kept) = (Instant::now(), Vec::new(), Vec::new());
-        let mut attempt = |at: usize, waiting: &mut Vec<_>| {
-            match self.restorer.restore(conn, ledger, block, &block.entries[at])? {
-                Restored::Yes => {}
-                Restored::NotYet(stay) => waiting.push((at, stay)),
-                Restored::No(stay) => {
-                    kept.push(at);
-                    self.leave(conn, ledger, block, &block.entries[at], stay)?;
-                }
-            }
-            Ok::<_, DbError>(())
-        };
-        for at in (0..block.entries.len().saturating_sub(undone)).rev() {
-            let is_enough =
-                *tried as u64 >= limit.rows || *tried > 0 && began.elapsed() > limit.time;
-            if is_enough && (waiting.is_empty() || !limit.may_wait) {
-                break;
-            }
-            *tried += 1;
-            attempt(at, &mut waiting)?;
-        }
-        for _ in 0..RETRIES {
-            let before = std::mem::take(&mut waiting);
-            before.iter().rev().try_for_each(|(at, _)| attempt(*at, &mut waiting))?;
-            if waiting.len() == before.len() {
-                break;
-            }
-        }
-        self.waiting = match self.waiting {
-            Waiting::Nothing if !waiting.is_empty() => Waiting::Kept,
-            Waiting::Kept if *tried > kept.len() + waiting.len() => Waiting::MayBeFree,
-            unchanged => unchanged,
-        };
-        for (at, stay) in waiting {
-            kept.push(at);
-            self.leave(conn, ledger, block, &block.entries[at], stay)?;
-        }
-        if is_guarded {
-            guard::uninstall(conn)?;
-        }
-        kept.sort_unstable();
-        if !kept.is_empty() {
-            let part = block.part(kept.iter().map(|at| &block.entries[*at]));
-            ledger.keep(conn, ("rows", enforces), &part.encode(true)?)?;
-        }
-        save(conn, ledger, record, undone + *tried, block.entries.len())?;
-        Ok((*tried - kept.len()) as u64)
-    }
-
-    fn leave(
-        &mut self,
-        conn: &Connection,
-        ledger: &Ledger,
-        block: &Block,
-        entry: &Entry,
-        stay: Stay,
-    ) -> Result<(), DbError> {
-        let is_obstacle = matches!(stay, Stay::Obstacle(_));
-        let row = self.restorer.leave(conn, ledger, block, entry, stay)?;
-        if is_obstacle && self.obstacle.is_none() {
-            self.obstacle =
-                Some(format!("table {}, row ({}): {}", ident(&row.table), row.key, row.reason));
-        }
-        Ok(())
     }
 }

@@ -1,15 +1,23 @@
 //! Undoes one entry of a block, unless the application has written its row since, and lists the entries that stay.
 
+mod cycles;
+mod holders;
+mod parents;
 mod row;
+
+use std::collections::HashSet;
 
 use rusqlite::Connection;
 
+pub(super) use self::cycles::Cycles;
+use self::holders::Holders;
+use self::parents::Parent;
 use self::row::Row;
 use super::copies::Copies;
 use super::guard::DEPENDED_ON;
 use crate::db::expr::row_error;
 use crate::db::foreign_keys::ForeignKey;
-use crate::db::quote::{ident, list};
+use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, Position, Sql};
 use crate::script::analyse::Verb;
 use crate::script::conflicts::left::{LeftRow, shown};
@@ -27,6 +35,7 @@ const DOUBTFUL_KEYS: i64 = -3;
 const NEW_ROWIDS: i64 = -4;
 
 const WHAT: &str = "restore a row";
+const LOST_PARENT: &str = "the row that it refers to was not restored";
 
 /// Why an entry is not undone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +65,9 @@ pub(super) struct Restorer {
     tables: Tables,
     foreign_keys: Vec<ForeignKey>,
     copies: Copies,
+    holders: Holders,
+    /// The parents that the pending records will not restore; `None` until those are read.
+    lost_parents: Option<HashSet<Parent>>,
     /// Whether the list may have notes; `None` until that is looked up.
     has_notes: Option<bool>,
 }
@@ -67,22 +79,26 @@ impl Restorer {
             tables: Tables::default(),
             foreign_keys,
             copies: Copies::default(),
+            holders: Holders::default(),
+            lost_parents: None,
             has_notes: None,
         })
     }
 
     pub fn read_schema_again(&mut self, conn: &Connection) -> Result<(), DbError> {
         (self.tables, self.foreign_keys) = (Tables::default(), ForeignKey::all(conn)?);
+        (self.holders, self.lost_parents) = (Holders::default(), None);
         Ok(())
     }
 
-    /// Removes the entries that stay from the list, before they are tried again.
-    pub fn forget_stays(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+    /// Removes up to `rows` entries that stay from the list, before they are tried again. Returns how many.
+    pub fn forget_stays(conn: &Connection, ledger: &Ledger, rows: u64) -> Result<u64, DbError> {
         let sql = format!(
-            "DELETE FROM {} WHERE position BETWEEN {DOUBTFUL_KEYS} AND {ROLLBACK}",
+            "DELETE FROM {0} WHERE (position, table_name, key) IN (SELECT position, table_name, key FROM {0} \
+             WHERE position BETWEEN {DOUBTFUL_KEYS} AND {ROLLBACK} LIMIT ?1)",
             ledger.table("left")
         );
-        conn.run(WHAT, &sql, []).map(drop)
+        conn.run(WHAT, &sql, [i64::try_from(rows).unwrap_or(i64::MAX)])
     }
 
     /// Has the notes about rows follow a table that the rollback has renamed.
@@ -162,9 +178,7 @@ impl Restorer {
         let mut key = entry.key.clone();
         if self.has_notes(conn, ledger)? {
             if shape.verb != Verb::Insert && self.has_lost_parent(conn, ledger, shape, old)? {
-                return Ok(Restored::No(Stay::Overtaken(
-                    "the row that it refers to was not restored".to_owned(),
-                )));
+                return Ok(Restored::No(Stay::Overtaken(LOST_PARENT.to_owned())));
             }
             let noted = |position| note(conn, ledger, position, &about_row(shape, &entry.key));
             if shape.verb != Verb::Delete {
@@ -175,6 +189,9 @@ impl Restorer {
                     .and_then(|rowid| rowid.parse().ok())
                     .map_or(key, Key::Integer);
             }
+        }
+        if self.awaits_parent(conn, (shape, old), &key)? {
+            return Ok(Restored::NotYet(Stay::Overtaken(LOST_PARENT.to_owned())));
         }
         match self.write(conn, ledger, (shape, old), entry, &key) {
             Err(error) if error.is_row_error() && !conn.is_autocommit() => {
@@ -282,7 +299,17 @@ impl Restorer {
         let lost = referring.filter_map(|key| {
             Some(key.lost(&shape.old_values(old, key.columns.iter().map(|(_, parent)| parent))?))
         });
-        for parent in lost.collect::<Vec<_>>() {
+        let mut lost: Vec<Parent> = lost.collect();
+        // The rows of a table that refers to itself may wait for each other's keys, and are then restored together.
+        let is_own = |key: &ForeignKey| {
+            key.child == shape.table && key.parent.eq_ignore_ascii_case(&shape.table)
+        };
+        let moves_keys = self.changes_parent_key(shape) && !self.foreign_keys.iter().any(is_own);
+        if let Some(table) = table.as_deref().filter(|_| moves_keys) {
+            let row = Row { conn, table, shape, old, foreign_keys: &self.foreign_keys };
+            lost.extend(row.former_parents(&entry.key, false)?);
+        }
+        for parent in lost {
             self.add_note(conn, ledger, LOST_PARENTS, parent, String::new())?;
         }
         let mut row = LeftRow {
@@ -358,6 +385,14 @@ fn note(
 }
 
 impl ForeignKey {
+    /// The condition that the row `c` refers to the row `p`.
+    fn refers(&self) -> String {
+        all(self
+            .columns
+            .iter()
+            .map(|(child, parent)| format!("p.{} = c.{}", ident(parent), ident(child))))
+    }
+
     /// How the list names the parent that has these values.
     fn lost(&self, values: &Position) -> (String, String) {
         let columns = list(self.columns.iter().map(|(_, parent)| ident(parent)));

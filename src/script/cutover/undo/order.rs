@@ -25,19 +25,20 @@ pub(super) fn sort(conn: &Connection, plan: &Plan, passes: &mut Vec<Pass>) -> Re
             let Some(parent) = plan.copies.iter().find(is_parent) else { continue };
             let is_own = parent.object == child.object;
             let unique = "SELECT 1 FROM pragma_index_list(?1, 'main') WHERE \"unique\"";
-            if parent.flow.keeps_keys && !plan.objects[parent.object].is_filled {
-                parents_first.extend((!is_own).then_some((&parent.name, &child.name)));
-            } else if (!is_own || parent.flow.keeps_keys)
-                && conn.has(WHAT, unique, [&parent.name])?
-            {
+            let keeps_rows = parent.flow.keeps_keys && !plan.objects[parent.object].is_filled;
+            if keeps_rows || !conn.has(WHAT, unique, [&parent.name])? {
+                parents_first.extend((!is_own).then_some((&parent.name, &child.name, keeps_rows)));
+            } else if !is_own || parent.flow.keeps_keys {
                 updates_first.push((&child.name, column, &parent.name));
             }
         }
     }
     // The children of a parent that is not restored must stay as they are. Each round settles one level of references.
     for _ in &plan.copies {
-        for (parent, child) in &parents_first {
-            replay_before(passes, child, |pass| pass.shape.table == **parent);
+        for (parent, child, keeps_rows) in &parents_first {
+            replay_before(passes, child, |Pass { shape, .. }| {
+                shape.table == **parent && (*keeps_rows || shape.verb == Verb::Delete)
+            });
         }
     }
     // A new parent goes only after the references to it, and until then it may hold the unique value of a former one.

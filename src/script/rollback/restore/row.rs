@@ -5,7 +5,7 @@ use rusqlite::{Connection, params_from_iter};
 use super::{Restored, Stay, WHAT};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::keys::parameters;
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::key::{Key, bind, values};
@@ -78,6 +78,46 @@ impl Row<'_> {
         Ok((self.execute(&sql, key, self.old)?, is_taken))
     }
 
+    /// The values that some columns have in the row at `key`.
+    pub fn cells(&self, key: &Key, columns: &[String]) -> Result<Option<Vec<u8>>, DbError> {
+        let shape = Shape {
+            table: String::new(),
+            verb: Verb::Insert,
+            columns: Vec::new(),
+            guards: columns.to_vec(),
+        };
+        Row { shape: &shape, ..*self }.read(key)
+    }
+
+    /// Whether the row of an entry is as the file has left it.
+    pub fn is_unchanged(&self, entry: &Entry) -> Result<bool, DbError> {
+        Ok(self.read(&entry.key)?.as_deref().map(fingerprint) == Some(entry.fingerprint))
+    }
+
+    /// Whether the row of an update has its old values.
+    pub fn is_restored(&self, entry: &Entry) -> Result<bool, DbError> {
+        Ok(!self.would_change(&entry.key, &self.shape.columns)?)
+    }
+
+    /// Whether undoing the entry gives one of these columns another value in the row at `key`.
+    pub fn would_change(&self, key: &Key, columns: &[String]) -> Result<bool, DbError> {
+        let own: Vec<String> =
+            columns.iter().filter(|name| self.shape.has_column(name)).cloned().collect();
+        let Some(old) = self.shape.old_values(self.old, own.iter()).filter(|_| !own.is_empty())
+        else {
+            return Ok(false);
+        };
+        Ok(self.shape.verb == Verb::Delete || self.cells(key, &own)? != Some(db::encoded(&old.0)))
+    }
+
+    /// Gives the row at `key` its old values, whatever it holds.
+    pub fn write_old(&self, key: &Key) -> Result<Restored, DbError> {
+        let numbered = self.shape.columns.iter().zip(self.table.scan.terms.len() + 1..);
+        let sets = list(numbered.map(|(name, i)| format!("{} = ?{i}", ident(name))));
+        let sql = format!("{} SET {sets} WHERE {}", self.table.update(), self.table.scan.is_at());
+        self.execute(&sql, Some(key), self.old)
+    }
+
     /// Gives an updated row, which is at `key`, its old values. `defaults` are those of the shape's columns.
     pub fn undo_update(
         &self,
@@ -87,11 +127,7 @@ impl Row<'_> {
     ) -> Result<Restored, DbError> {
         let now = self.read(key)?;
         if now.as_deref().map(fingerprint) == Some(entry.fingerprint) {
-            let numbered = self.shape.columns.iter().zip(self.table.scan.terms.len() + 1..);
-            let sets = list(numbered.map(|(name, i)| format!("{} = ?{i}", ident(name))));
-            let sql =
-                format!("{} SET {sets} WHERE {}", self.table.update(), self.table.scan.is_at());
-            return self.execute(&sql, Some(key), self.old);
+            return self.write_old(key);
         }
         // A foreign key action of the rollback may have restored it.
         let before = entry.former_key.as_ref().map_or(Ok(now.clone()), |key| self.read(key))?;
@@ -118,7 +154,8 @@ impl Row<'_> {
     ) -> Result<Restored, DbError> {
         let Some(now) = self.read(key)? else { return Ok(Restored::Yes) };
         if fingerprint(&now) != entry.fingerprint
-            || !added.is_empty() && self.has_value(key, added, defaults)?
+            || !added.is_empty()
+                && self.cells(key, added)?.is_some_and(|row| !defaults.are_in(&row))
         {
             return Ok(overtaken(CHANGED));
         }
@@ -139,32 +176,13 @@ impl Row<'_> {
         self.execute(&sql, Some(key), &[])
     }
 
-    /// Whether one of `columns` holds anything but its default in the row at `key`.
-    fn has_value(
-        &self,
-        key: &Key,
-        columns: &[String],
-        defaults: &Defaults,
-    ) -> Result<bool, DbError> {
-        let shape = Shape {
-            table: String::new(),
-            verb: Verb::Insert,
-            columns: Vec::new(),
-            guards: columns.to_vec(),
-        };
-        Ok(Row { shape: &shape, ..*self }.read(key)?.is_some_and(|row| !defaults.are_in(&row)))
-    }
-
     /// A table that has another row which refers to the row at `key`.
     fn child(&self, key: &Key) -> Result<Option<&str>, DbError> {
         let terms = &self.table.scan.terms;
         for foreign_key in
             self.foreign_keys.iter().filter(|key| key.parent.eq_ignore_ascii_case(&self.table.name))
         {
-            let refers = all(foreign_key
-                .columns
-                .iter()
-                .map(|(child, parent)| format!("p.{} = c.{}", ident(parent), ident(child))));
+            let refers = foreign_key.refers();
             let is_at = |row: &str| {
                 db::keys::given(
                     terms.iter().map(|term| format!("{row}.{}{}", term.sql, term.collate)),
