@@ -196,7 +196,9 @@ impl Pending<'_> {
                     reference.refers()
                 );
                 let mut add = |key: Key, count: i64| {
-                    rows.get_mut(&key).into_iter().for_each(|one| one.children += count)
+                    if let Some(one) = rows.get_mut(&key) {
+                        one.children += count;
+                    }
                 };
                 db::each_row(self.conn, (WHAT, &join), [], &mut |row| {
                     add(Key::in_row(row, 0..width), 1);
@@ -215,7 +217,9 @@ impl Pending<'_> {
                             let found = self
                                 .conn
                                 .first(WHAT, &sql, key, |row| Ok(Key::in_row(row, 0..width)))?;
-                            found.into_iter().for_each(|key| add(key, -1));
+                            if let Some(key) = found {
+                                add(key, -1);
+                            }
                         }
                         Ok(())
                     },
