@@ -1,7 +1,7 @@
 //! What may change between `--prepare` and the switch: the file, the options, the schema, and rows that were skipped.
 
 use crate::a_file_cuts_over::prepare;
-use crate::scene::{HUNDRED, Scene, contents};
+use crate::scene::{HUNDRED, Scene, connect, contents};
 
 #[test]
 fn other_settings_give_other_copies() {
@@ -29,4 +29,91 @@ fn other_settings_give_other_copies() {
     scene.options.sql.foreign_keys = Some(false);
     scene.run();
     assert_eq!(scene.read("SELECT count(up) FROM k"), "49");
+}
+
+const INSERT_ALL: &str =
+    "CREATE TABLE w (id INTEGER PRIMARY KEY, note); INSERT INTO w SELECT id, note FROM t";
+
+#[test]
+fn an_index_does_not_follow_a_rotated_table() {
+    let rotate = format!("ALTER TABLE t RENAME TO old; {HUNDRED} UPDATE t SET n = -n");
+    Scene::new(HUNDRED, "CREATE INDEX i ON t (n)").switches_after(&rotate);
+
+    let child = "CREATE TABLE child (id INTEGER PRIMARY KEY, up REFERENCES t);
+        INSERT INTO child (id) SELECT NULL FROM t, t AS other LIMIT 2500;";
+    let mut scene = Scene::new(&format!("{HUNDRED} {child}"), "DROP TABLE t");
+    scene.options.tuning.batch_rows_max = 1000;
+    prepare(&mut scene);
+    scene.write(&format!(
+        "CREATE TABLE moved AS SELECT * FROM child; ALTER TABLE child RENAME TO old; {child}
+         UPDATE child SET up = 10 WHERE id = 1"
+    ));
+    scene.fails(&["refer to \"t\""]);
+    scene.write("UPDATE child SET up = NULL");
+    scene.run();
+    assert!(!contents(&scene.db).contains_key("'t'"));
+}
+
+#[test]
+fn a_column_that_is_added_again_stays_empty() {
+    let again = "ALTER TABLE t DROP note; ALTER TABLE t ADD note TEXT";
+    let keyed = "CREATE TABLE t (id, n INTEGER, note TEXT, PRIMARY KEY (id DESC)) WITHOUT ROWID";
+    for (schema, writes) in [
+        (HUNDRED.to_owned(), again.to_owned()),
+        (HUNDRED.to_owned(), format!("{again}; UPDATE t SET note = 'b' WHERE id = 10")),
+        (
+            format!("{HUNDRED} ALTER TABLE t ADD x DEFAULT 7"),
+            format!("ALTER TABLE t DROP x; {again}; ALTER TABLE t ADD x DEFAULT 7"),
+        ),
+        (
+            format!("{HUNDRED} ALTER TABLE t RENAME TO u; {keyed}; INSERT INTO t SELECT * FROM u"),
+            again.to_owned(),
+        ),
+    ] {
+        Scene::new(&schema, "UPDATE t SET n = -n").switches_after(&writes);
+    }
+}
+
+#[test]
+fn a_trigger_that_is_created_again_hides_no_write() {
+    for action in ["IGNORE", "FAIL, 'no'"] {
+        let trigger =
+            format!("CREATE TRIGGER up AFTER UPDATE ON t BEGIN SELECT RAISE({action}); END");
+        let mut scene = Scene::new(&format!("{HUNDRED} {trigger}"), INSERT_ALL);
+        prepare(&mut scene);
+        scene.write(&format!("DROP TRIGGER up; {trigger}"));
+        let written = connect(&scene.db).execute_batch("UPDATE t SET note = 'b' WHERE id = 30");
+        assert_eq!(written.is_ok(), action == "IGNORE");
+        scene.run();
+        assert_eq!(scene.read("SELECT note FROM w WHERE id = 30"), "b");
+    }
+}
+
+#[test]
+fn a_table_that_is_rebuilt_with_all_triggers_is_copied_again() {
+    let mut scene = Scene::new(HUNDRED, INSERT_ALL);
+    prepare(&mut scene);
+    let triggers = "SELECT group_concat(sql, ';') FROM sqlite_schema WHERE type = 'trigger'";
+    let triggers: String = connect(&scene.db).query_row(triggers, [], |row| row.get(0)).unwrap();
+    scene.write(&format!("DROP TABLE t; {HUNDRED} UPDATE t SET note = 'b'; {triggers}"));
+    scene.run();
+    assert_eq!(scene.read("SELECT DISTINCT note FROM w"), "b");
+}
+
+#[test]
+fn harmless_changes_of_the_schema_keep_the_copies() {
+    let trigger = "CREATE TRIGGER up AFTER DELETE ON t BEGIN SELECT 1; END";
+    let schema = format!(
+        "PRAGMA auto_vacuum = FULL; VACUUM; CREATE TABLE first (x); {HUNDRED} ALTER TABLE t ADD spare; {trigger}"
+    );
+    let mut scene = Scene::new(&schema, "UPDATE t SET n = random(); CREATE TABLE w (x)");
+    prepare(&mut scene);
+    let copy = scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*copy0'");
+    let values = scene.read(&format!("SELECT n FROM {copy} WHERE id > 10"));
+    scene.write(&format!(
+        "CREATE TABLE IF NOT EXISTS t (x); CREATE TABLE other (x, y); ALTER TABLE other DROP y; DROP TABLE first;
+         ANALYZE; DROP TRIGGER up; {trigger}; UPDATE t SET note = NULL WHERE id = 10"
+    ));
+    scene.run();
+    assert_eq!(scene.read("SELECT n FROM t WHERE id > 10"), values);
 }

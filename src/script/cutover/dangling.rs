@@ -110,6 +110,9 @@ impl Cutover<'_, '_, '_> {
             }
         }
         for (index, writers) in wanted {
+            if super::drift::has_moved(self.runner.job.conn(), &index)? {
+                btree::drop_index(self.runner.job, &index.name)?;
+            }
             if db::definition(self.runner.job.conn(), "index", &index.name)?.is_none() {
                 btree::build(self.runner.job, &[index], writers)?;
             }

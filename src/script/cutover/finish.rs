@@ -95,7 +95,10 @@ impl Cutover<'_, '_, '_> {
             seconds = this.rehearse_switch()?;
             Ok(seconds.is_some())
         })?;
-        self.update(|state| (state.stage, state.switch_seconds) = (Stage::Prepared, seconds))?;
+        let filled = self.site.filled(self.runner.job.conn())?;
+        self.update(|state| {
+            (state.stage, state.switch_seconds, state.filled) = (Stage::Prepared, seconds, filled)
+        })?;
         if self.runner.job.options.follow {
             self.runner.job.monitor.note("prepared: catching up until `dotfill run` switches");
             self.runner.job.pace.stage(monitor::Stage::Following, 0, 0);

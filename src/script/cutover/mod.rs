@@ -18,6 +18,7 @@
 //! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
 //! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
+//! | [`drift`] | notices changes of the schema that leave its text as it was |
 //! | [`orphans`] | names the row that violates a deferred foreign key |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
@@ -30,6 +31,7 @@ mod copy;
 mod counters;
 mod cross_check;
 mod dangling;
+mod drift;
 mod end;
 mod finish;
 mod flow;

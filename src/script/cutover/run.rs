@@ -168,7 +168,8 @@ impl Cutover<'_, '_, '_> {
             let is_same = begun.is_open()
                 && begun.digest == state.digest
                 && begun.is_undoable >= state.is_undoable;
-            if is_same && site.is_intact(self.runner.job.conn())? {
+            let conn = self.runner.job.conn();
+            if is_same && site.is_intact(conn)? && !site.has_drifted(conn, &begun.filled)? {
                 let stored = ChangeRow::of(self.runner.job.conn(), id)?;
                 let changes = self.counters(&state).into_iter();
                 self.changes = changes
@@ -200,6 +201,7 @@ impl Cutover<'_, '_, '_> {
             .map(|copy| self.survey_copy(copy))
             .collect::<Result<_>>()?;
         state.disk_bytes = Some(survey.disk_bytes(self.runner.job.conn())?);
+        state.filled = site.filled(self.runner.job.conn())?;
         let (mut changes, steps) = (self.counters(&state), self.shop.steps);
         let migration = self.shop.migration;
         self.runner.job.turn()?;
@@ -221,6 +223,7 @@ impl Cutover<'_, '_, '_> {
                 change.n = state::next_change_number(conn)?;
                 change.insert(conn)?;
             }
+            state.filled.version = conn.setting("schema_version")?;
             ledger.cutover = Some(state);
             Ok(())
         })?;
@@ -288,6 +291,8 @@ impl Cutover<'_, '_, '_> {
     pub fn update(&mut self, change: impl FnOnce(&mut State)) -> Result<()> {
         let mut state = self.state().clone();
         change(&mut state);
+        // Since `begin`, only this run has changed the schema that its session accepts.
+        state.filled.version = self.runner.job.session.schema_version();
         if state != *self.state() {
             let done = self.runner.transact(|_, ledger| {
                 ledger.cutover = Some(state);

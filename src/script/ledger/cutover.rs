@@ -85,6 +85,8 @@ pub(crate) struct State {
     pub inherits: bool,
     /// Whether the application has lately written faster than the copies catch up.
     pub is_falling_behind: bool,
+    #[serde(default)]
+    pub filled: Filled,
     /// The disk that the copies need, about.
     pub disk_bytes: Option<u64>,
     /// The fencing token of the last run, if that only prepares: another run may ask it to stop.
@@ -95,6 +97,15 @@ pub(crate) struct State {
     pub switched_at: Option<String>,
     /// What a rollback after the switch needs.
     pub undo: Option<Undo>,
+}
+
+/// What shows that the application has dropped a column and added it again, which empties it without triggers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Filled {
+    /// The last version of the schema at which no column was emptied.
+    pub version: i64,
+    /// For each tracked table, the last column in which a value other than its default was seen.
+    pub columns: BTreeMap<String, String>,
 }
 
 /// How far one copy is.
