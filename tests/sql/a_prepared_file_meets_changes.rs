@@ -117,3 +117,29 @@ fn harmless_changes_of_the_schema_keep_the_copies() {
     scene.run();
     assert_eq!(scene.read("SELECT n FROM t WHERE id > 10"), values);
 }
+
+#[test]
+fn only_rows_that_still_fail_stay_listed() {
+    for (key, options) in [("INTEGER", ""), ("INT NOT NULL", ""), ("INT", "WITHOUT ROWID")] {
+        let schema = format!(
+            "{HUNDRED} CREATE TABLE u (id {key} PRIMARY KEY, j TEXT, k) {options};
+             INSERT INTO u SELECT id, iif(n <= 5, 'bad', '[1]'), NULL FROM t"
+        );
+        let mut scene = Scene::new(&schema, "UPDATE u SET k = j ->> 0");
+        scene.options.sql.skip_errors = true;
+        prepare(&mut scene);
+        scene.write(
+            "UPDATE u SET j = '[2]' WHERE id = 10; DELETE FROM u WHERE id = 20; UPDATE u SET id = 31 WHERE id = 30;
+             UPDATE u SET j = 'worse' WHERE id = 40",
+        );
+        let (report, mut left) = (scene.run(), Vec::new());
+        dotfill::engine::rows_left(&scene.db, "m", &mut |row| {
+            left.push(row.key);
+            true
+        })
+        .unwrap();
+        left.sort();
+        assert_eq!((left.join(","), report.rows_skipped), ("31,40,50".to_owned(), 3), "{key}");
+        assert_eq!(scene.read("SELECT id FROM u WHERE k IS NULL ORDER BY id"), "31,40,50");
+    }
+}

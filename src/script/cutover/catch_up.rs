@@ -20,6 +20,7 @@ use super::shadow::{Applied, Shadow};
 use super::site::Site;
 use super::slice::{Input, Limit, Slice, Workshop};
 use super::spent_ids::Spent;
+use super::skipped::Skipped;
 use super::state::prefix;
 use super::unique::FOUND_MAX;
 use super::write_log::{self, Dirty, WriteLog};
@@ -139,7 +140,7 @@ impl<'p> Site<'p> {
 #[derive(Default)]
 pub(super) struct Computed {
     rows: Rows,
-    pub skipped: Vec<Failure>,
+    pub skipped: Vec<Skipped>,
 }
 
 impl Computed {
@@ -225,7 +226,7 @@ impl Workshop<'_> {
                     if !skips || !copy.flow.keeps_keys {
                         return Err(failure.into());
                     }
-                    computed.skipped.push(failure);
+                    computed.skipped.push(Skipped { key: values.get(0).to_vec(), failure });
                     self.compute(input, true, limit)?
                 }
                 slice => slice?,
@@ -339,9 +340,11 @@ impl Cutover<'_, '_, '_> {
             self.check_skipped(&computed.skipped)?;
             let changes = computed.changes(self.runner.job.conn(), shadow, &values)?;
             self.store(at, &changes, false)?;
-            if !computed.skipped.is_empty() {
+            let skipped = &self.site.skipped;
+            if !computed.skipped.is_empty() || skipped.has(self.runner.job.conn(), at, &values)? {
                 self.transact_copy(at, |conn, ledger, tally| {
-                    Ok(computed.skipped.iter().try_for_each(|one| tally.skip(conn, ledger, one))?)
+                    skipped.remove(conn, at, Some(&values))?;
+                    Ok(skipped.add((conn, ledger), at, tally.heading, &computed.skipped)?)
                 })?;
             }
             // Other copies may have rows that wait for their keys, or that have moved.

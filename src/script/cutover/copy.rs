@@ -8,6 +8,7 @@ use super::plan::Copy;
 use super::rows::{self, Rows};
 use super::run::Cutover;
 use super::shadow::Shadow;
+use super::skipped::Skipped;
 use super::slice::{Input, Limit, Slice, Workshop};
 use super::state::{Progress, Stage};
 use crate::db::{Position, Range, Splitter, Table};
@@ -42,7 +43,7 @@ pub(super) struct Piece {
     /// The source rows that it covers, and the position of the last.
     pub passed: u64,
     pub through: Option<Position>,
-    pub skipped: Vec<Failure>,
+    pub skipped: Vec<Skipped>,
     /// See [`Progress::lost_id`].
     pub lost_id: Option<i64>,
     /// The row after these, if it has failed.
@@ -80,11 +81,13 @@ impl Workshop<'_> {
                     let key =
                         rows.first().map(|row| self.shown(table, &row.through)).transpose()?;
                     let failure = Failure { at, table: table.name.clone(), key, message: problem };
-                    if !skips || failure.key.is_none() {
+                    let Some(row) = rows.first().filter(|_| skips) else {
                         piece.failure = Some(failure);
                         break;
-                    }
-                    piece.skipped.push(failure);
+                    };
+                    piece
+                        .skipped
+                        .push(Skipped { key: crate::db::encoded(&row.through.0), failure });
                     self.compute(input, true, limit)?
                 }
                 slice => slice?,
@@ -301,6 +304,7 @@ impl Cutover<'_, '_, '_> {
         let (shadow, total, mut first, mut credited) =
             (&self.site.shadows[at], piece.rows.len(), 0, 0);
         let Some(through) = &piece.through else { return Ok(()) };
+        let skipped = &self.site.skipped;
         self.save_ids()?;
         loop {
             let end =
@@ -330,10 +334,7 @@ impl Cutover<'_, '_, '_> {
                     .map(|rows| up_to_end(*rows) - share(*rows, first))
                     .collect();
                 if is_last {
-                    piece
-                        .skipped
-                        .iter()
-                        .try_for_each(|failure| tally.skip(conn, ledger, failure))?;
+                    skipped.add((conn, ledger), at, tally.heading, &piece.skipped)?;
                 }
                 Ok(())
             })?;
@@ -415,7 +416,9 @@ impl Cutover<'_, '_, '_> {
                 self.read_back(shadow, &range, &new)?;
             }
             if is_first {
-                let done = self.transact_copy(at, |_, _, tally| {
+                let skipped = &self.site.skipped;
+                let done = self.transact_copy(at, |conn, _, tally| {
+                    skipped.remove(conn, at, None)?;
                     tally.progress.rows_done += new.len() as u64;
                     tally.total_written = next.is_none().then(|| slice.written.clone());
                     Ok(())

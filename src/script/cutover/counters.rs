@@ -4,12 +4,12 @@ use std::sync::OnceLock;
 
 use rusqlite::Connection;
 
-use super::copy::Failure;
 use super::lineage::{Role, Rows, Use};
 use super::plan::Plan;
 use super::rows::Change;
 use super::run::Cutover;
 use super::shadow::Applied;
+use super::skipped::Heading;
 use super::state::{Progress, State};
 use crate::db::{DbError, Sql};
 use crate::job::error::Result;
@@ -18,7 +18,6 @@ use crate::job::state::{self, ChangeRow};
 use crate::migration::script::clauses::{Body, Filter};
 use crate::script::analyse::rebuild::REBUILD;
 use crate::script::analyse::rehearse::Step;
-use crate::script::conflicts::left::LeftRow;
 use crate::script::ledger::Ledger;
 
 /// What a transaction has done for one copy.
@@ -27,40 +26,7 @@ pub(super) struct Tally {
     /// For each step, the rows that it has written since the last transaction; or in all.
     pub written: Vec<u64>,
     pub total_written: Option<Vec<u64>>,
-    /// The position and the line of the statement under which skipped rows are listed.
-    listed_under: (usize, usize),
-    skipped: u64,
-}
-
-impl Tally {
-    pub fn skip(
-        &mut self,
-        conn: &Connection,
-        ledger: &Ledger,
-        failure: &Failure,
-    ) -> Result<(), DbError> {
-        let line = failure
-            .at
-            .rsplit(':')
-            .next()
-            .and_then(|line| line.parse().ok())
-            .unwrap_or(self.listed_under.1);
-        let (table, key) = (failure.table.clone(), failure.key.clone().unwrap_or_default());
-        let listed = format!(
-            "SELECT 1 FROM {} WHERE (position, table_name, key) = (?1, ?2, ?3)",
-            ledger.table("left")
-        );
-        self.skipped += u64::from(!conn.has(
-            "list a skipped row",
-            &listed,
-            (self.listed_under.0, &table, &key),
-        )?);
-        ledger.leave(
-            conn,
-            self.listed_under.0,
-            &LeftRow { line, table, key, reason: failure.message.clone(), matches: None },
-        )
-    }
+    pub heading: Heading,
 }
 
 impl Cutover<'_, '_, '_> {
@@ -106,30 +72,24 @@ impl Cutover<'_, '_, '_> {
         let (steps, mut changes) = (self.shop.steps, self.changes.clone());
         let last = &steps[self.shop.plan.last_step(&self.shop.plan.copies[at])];
         let progress = self.state().copies[at].clone();
-        // Ranges are only appended, which `RowCounts` does not count.
-        let is_appending = progress.by_ranges && !progress.is_copied;
+        let counters =
+            changes.iter().find(|(_, one)| one.position == last.position).map(|(_, one)| one.n);
         let mut tally = Tally {
             progress,
             written: Vec::new(),
             total_written: None,
-            listed_under: (last.position, last.statement.line),
-            skipped: 0,
+            heading: Heading { position: last.position, line: last.statement.line, counters },
         };
         let done = self.runner.transact(|conn, ledger| {
             body(conn, ledger, &mut tally)?;
             tally.progress.rows_total = tally.progress.rows_total.max(tally.progress.rows_done);
             for (_, change) in changes.iter_mut().filter(|(copy, _)| *copy == at) {
-                let stored = if is_appending {
-                    change.counters.rows_written
-                } else {
-                    stored_rows(conn, change)?
-                };
+                read_stored(conn, change)?;
                 let (step, counters) = (change.position - steps[0].position, &mut change.counters);
-                counters.rows_written = stored + tally.written.get(step).copied().unwrap_or(0);
+                counters.rows_written += tally.written.get(step).copied().unwrap_or(0);
                 counters.rows_written =
                     tally.total_written.as_ref().map_or(counters.rows_written, |all| all[step]);
-                counters.rows_skipped +=
-                    if change.position == last.position { tally.skipped } else { 0 };
+
                 (counters.rows_passed, change.rows_total) =
                     (tally.progress.rows_done, tally.progress.rows_total);
                 change.save(conn)?;
@@ -151,11 +111,12 @@ impl Cutover<'_, '_, '_> {
         self.changes = changes;
     }
 
-    /// Records what each step has `written` when copy number `at` was computed whole once more.
+    /// Records what each step has `written` when copy number `at` was computed whole once more, which skips no row.
     pub fn recount(&mut self, at: usize, written: &[u64]) -> Result<()> {
-        let done = self.transact_copy(at, |_, _, tally| {
+        let skipped = &self.site.skipped;
+        let done = self.transact_copy(at, |conn, _, tally| {
             tally.total_written = Some(written.to_vec());
-            Ok(())
+            Ok(skipped.remove(conn, at, None)?)
         })?;
         self.runner.job.pace.after_transaction(done, 0);
         Ok(())
@@ -226,10 +187,15 @@ fn writes_every_row(plan: &Plan, steps: &[Step], object: usize, position: usize)
         && from_here.all(|later| later.is_some_and(|one| matches!(one.body, Body::Update { .. })))
 }
 
-/// The rows that a statement has written, with those that [`RowCounts`] has added since `change` was read.
-fn stored_rows(conn: &Connection, change: &ChangeRow) -> Result<u64, DbError> {
-    let sql = "SELECT rows_written FROM _dotfill_changes WHERE n = ?1";
-    conn.value("read the checkpoint", sql, [change.n])
+/// Reads the rows that a statement has written and skipped, which the last round counts only in the database.
+fn read_stored(conn: &Connection, change: &mut ChangeRow) -> Result<(), DbError> {
+    let sql = "SELECT rows_written, rows_skipped FROM _dotfill_changes WHERE n = ?1";
+    if let Some(stored) =
+        conn.first("read the checkpoint", sql, [change.n], |row| row.try_into())?
+    {
+        (change.counters.rows_written, change.counters.rows_skipped) = stored;
+    }
+    Ok(())
 }
 
 /// Marks the counters as complete, inside the switch.
@@ -239,7 +205,7 @@ pub(super) fn complete(
 ) -> Result<(), DbError> {
     for (_, change) in changes {
         (change.filled, change.phase) = (true, state::Phase::Following);
-        change.counters.rows_written = stored_rows(conn, change)?;
+        read_stored(conn, change)?;
         change.save(conn)?;
     }
     Ok(())

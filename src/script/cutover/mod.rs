@@ -16,7 +16,7 @@
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
-//! | [`mod@run`], [`site`], [`counters`], [`finish`] | join the stages, and keep their state |
+//! | [`mod@run`], [`site`], [`counters`], [`skipped`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`drift`] | notices changes of the schema that leave its text as it was |
 //! | [`orphans`] | names the row that violates a deferred foreign key |
@@ -52,6 +52,7 @@ mod search_levels;
 mod sequence;
 mod shadow;
 mod site;
+mod skipped;
 mod slice;
 mod slice_load;
 mod spent_ids;

@@ -13,8 +13,9 @@ use super::lineage::{Anchor, SHARED_ROWS_MAX};
 use super::numbers::counter;
 use super::plan::Copy;
 use super::site::Site;
+use super::skipped::Skipped;
 use super::slice::{Origin, Workshop};
-use super::state::{Progress, Stage, State, VERSION, prefix};
+use super::state::{Progress, Stage, State, VERSION};
 use super::survey::{self, Survey, with_wal, without_wal};
 use crate::db::quote::ident;
 use crate::db::{self, Doing, Splitter, Sql};
@@ -81,7 +82,7 @@ fn run_stages(
     runner.route(false)?;
     let is_undoable =
         around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
-    let site = Site::new(plan, prefix(runner.ledger.n), is_undoable, inherits);
+    let site = Site::new(plan, &runner.ledger, is_undoable, inherits);
     let shop = Workshop {
         origin: Origin::File(runner.job.db.clone()),
         readers: Arc::clone(&runner.job.pace.readers),
@@ -360,9 +361,12 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Refuses to skip a row if the file would then remove the only copy of its values.
-    pub fn check_skipped(&self, skipped: &[Failure]) -> Result<()> {
+    pub fn check_skipped(&self, skipped: &[Skipped]) -> Result<()> {
         let plan = self.shop.plan;
-        let Some(Failure { at, table, key, message }) = skipped.first() else { return Ok(()) };
+        let Some(Failure { at, table, key, message }) = skipped.first().map(|one| &one.failure)
+        else {
+            return Ok(());
+        };
         let moves_rows = plan.copies.len() > 1
             && plan.objects.iter().any(|object| object.changes_rows && object.source.is_some());
         if !moves_rows && !plan.drops_data(self.shop.steps) {

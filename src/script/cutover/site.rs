@@ -7,6 +7,7 @@ use super::inherit::Inherited;
 use super::numbers::Numbers;
 use super::plan::{Copy, Layout, Plan};
 use super::shadow::Shadow;
+use super::skipped::SkippedRows;
 use super::slice::Workshop;
 use super::spent_ids::SpentIds;
 use super::undo::Fingerprints;
@@ -16,6 +17,7 @@ use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
 use crate::job::error::RunError;
 use crate::script::analyse::rehearse::place;
+use crate::script::ledger::Ledger;
 
 /// What a cut-over has in the database.
 pub(super) struct Site<'p> {
@@ -28,12 +30,14 @@ pub(super) struct Site<'p> {
     pub suspects: Suspects,
     pub row_counts: RowCounts,
     pub spent_ids: SpentIds,
+    pub skipped: SkippedRows,
     /// Whether copies take over the indexes that they leave unchanged.
     pub inherits: bool,
 }
 
 impl<'p> Site<'p> {
-    pub fn new(plan: &'p Plan, prefix: String, is_undoable: bool, inherits: bool) -> Self {
+    pub fn new(plan: &'p Plan, ledger: &Ledger, is_undoable: bool, inherits: bool) -> Self {
+        let prefix = super::state::prefix(ledger.n);
         let shadow = |(at, copy): (usize, &'p Copy)| {
             let fingerprints =
                 is_undoable.then(|| Fingerprints::of(plan, copy, format!("{prefix}wrote{at}")));
@@ -82,6 +86,7 @@ impl<'p> Site<'p> {
         let (logs, suspects) =
             (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
         Self {
+            skipped: SkippedRows::new(&prefix, ledger),
             prefix,
             shadows,
             logs,

@@ -13,6 +13,7 @@
 //! | `helper_<hash>` | an index by which slices find their rows |
 //! | `copy<i>keys` | for an FTS5 copy whose rowids are assigned, the values by which its rows are found |
 //! | `ids` | assigned ids that later statements read: see `cutover/numbers.rs` |
+//! | `skipped` | for each skipped row its key, and its entry in the list of rows that were left alone |
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //! | `old<k>` | after the switch, the former rows of a table |
