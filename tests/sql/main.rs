@@ -29,6 +29,7 @@ mod errors_counters_and_locks_are_exact;
 mod every_command_takes_a_sql_file;
 mod every_option_works_or_is_refused;
 mod files_run_as_in_sqlite;
+mod invalid_utf16_is_never_changed;
 mod json_from_a_subquery_is_nested;
 mod long_files_and_folders;
 mod no_write_is_lost;

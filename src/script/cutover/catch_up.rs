@@ -66,6 +66,7 @@ impl<'p> Site<'p> {
     ) -> Result<Affected<'_, 'p>> {
         let mut logs = Vec::new();
         for log in &self.logs {
+            shop.check_keys(conn, log, true)?;
             logs.extend(log.last_of_first(conn, limit)?.map(|last| (log, last)));
         }
         let dirty = self

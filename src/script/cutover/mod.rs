@@ -19,6 +19,7 @@
 //! | [`mod@run`], [`site`], [`counters`], [`skipped`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`drift`] | notices changes of the schema that leave its text as it was |
+//! | [`utf16`] | refuses texts that a copy would change |
 //! | [`orphans`] | names the row that violates a deferred foreign key |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
@@ -62,6 +63,7 @@ mod switch;
 mod undo;
 mod unique;
 mod unused;
+mod utf16;
 mod verify;
 mod write_log;
 

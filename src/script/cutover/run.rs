@@ -194,6 +194,9 @@ impl Cutover<'_, '_, '_> {
             }
             super::end::discard(self.runner)?;
         }
+        site.logs
+            .iter()
+            .try_for_each(|log| self.shop.check_keys(self.runner.job.conn(), log, false))?;
         state.copies = self
             .shop
             .plan

@@ -83,7 +83,14 @@ pub(super) enum Input<'i> {
     All(&'i [&'i Copy], bool),
 }
 
-impl Input<'_> {
+impl<'i> Input<'i> {
+    fn copies(&self) -> &[&'i Copy] {
+        match self {
+            Self::Part(copy, ..) => std::slice::from_ref(copy),
+            Self::All(copies, _) => copies,
+        }
+    }
+
     /// Whether statements may look up other rows.
     fn searches(self) -> bool {
         !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1)
@@ -125,6 +132,7 @@ impl Workshop<'_> {
             // Deferred foreign keys are checked now.
             let committed = slice.conn.execute_batch("COMMIT").doing(WHAT);
             committed.map_err(|error| self.failure(step, error.into()))?;
+            input.copies().iter().try_for_each(|copy| self.check_texts(&slice.conn, copy))?;
         }
         if slice.inherited != self.inherited_entries(&slice.conn, input, true)? {
             return Err(self.disinherit());
@@ -179,11 +187,7 @@ impl Workshop<'_> {
         input: Input<'_>,
         is_after: bool,
     ) -> Result<Vec<u128>, DbError> {
-        let copies = match &input {
-            _ if !self.checks_indexes => &[],
-            Input::Part(copy, ..) => std::slice::from_ref(copy),
-            Input::All(copies, _) => *copies,
-        };
+        let copies = if self.checks_indexes { input.copies() } else { &[] };
         copies.iter().map(|copy| copy.inheritance.hash(slice, is_after)).collect()
     }
 

@@ -7,6 +7,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::rows::{self, Rows};
 use super::storage::Index;
+use super::utf16;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Sql, Table};
 
@@ -32,16 +33,23 @@ impl Unique<'_> {
         self.index.terms.iter().map(|(sql, _)| sql)
     }
 
+    /// What identifies an entry: the terms, and in a UTF-16 database the bytes of each that UTF-8 cannot hold.
+    fn values(&self, conn: &Connection) -> Result<String, DbError> {
+        let bytes = |term: &String| {
+            format!("iif({}, hex(CAST({term} AS BLOB)), NULL)", utf16::is_invalid([term.clone()]))
+        };
+        let is_utf16 = utf16::is_used(conn)?;
+        Ok(list(self.terms().cloned().chain(self.terms().filter(|_| is_utf16).map(bytes))))
+    }
+
     fn condition(&self) -> String {
         format!("({}\n)", self.index.condition.as_deref().unwrap_or("1"))
     }
 
     /// Some values that several rows have.
     pub fn search(&self, conn: &Connection) -> Result<Rows, DbError> {
-        let (terms, known) = (
-            list(self.terms().cloned()),
-            all(self.terms().map(|term| format!("{term} IS NOT NULL"))),
-        );
+        let (terms, known) =
+            (self.values(conn)?, all(self.terms().map(|term| format!("{term} IS NOT NULL"))));
         let (table, ours, condition) = (ident(&self.stored_in), &self.ours, self.condition());
         // A term that is an integer would be read as the number of a column.
         let numbers = list((1..=self.index.terms.len()).map(|n| n.to_string()));
@@ -54,7 +62,7 @@ impl Unique<'_> {
 
     /// The values of the row at `key`, if another row has them too.
     pub fn probe(&self, conn: &Connection, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
-        let (terms, table) = (list(self.terms().cloned()), ident(&self.stored_in));
+        let (terms, table) = (self.values(conn)?, ident(&self.stored_in));
         let sql = format!(
             "SELECT {terms} FROM {table} WHERE {} AND {}",
             self.table.scan.is_at(),
@@ -75,7 +83,14 @@ impl Unique<'_> {
         conn: &Connection,
         values: &[u8],
     ) -> Result<Option<[Position; 2]>, DbError> {
-        let same = all(self.terms().zip(1..).map(|(term, n)| format!("{term} = ?{n}")));
+        let (values, count) = (rows::position(values).0, self.index.terms.len());
+        let same = all(self.terms().zip(1..).map(|(term, n)| {
+            if values.len() > count {
+                format!("{term} = coalesce(CAST(unhex(?{}) AS TEXT), ?{n})", count + n)
+            } else {
+                format!("{term} = ?{n}")
+            }
+        }));
         let key = |column: &db::KeyColumn| {
             if self.table.column(&column.name).is_some() {
                 ident(&column.name)
@@ -86,9 +101,8 @@ impl Unique<'_> {
         let (keys, table) = (list(self.table.key.iter().map(key)), ident(&self.stored_in));
         let sql =
             format!("SELECT {keys} FROM {table} WHERE {same} AND {} LIMIT 2", self.condition());
-        let found = conn.all(WHAT, &sql, params_from_iter(rows::position(values).0), |row| {
-            db::cells(row).map(Position)
-        })?;
+        let found =
+            conn.all(WHAT, &sql, params_from_iter(values), |row| db::cells(row).map(Position))?;
         Ok(found.try_into().ok())
     }
 

@@ -11,6 +11,7 @@ use super::flow::{Dependents, compared, filter};
 use super::lineage::{Anchor, Key, Node, Reach, Source};
 use super::plan::Copy;
 use super::rows::Rows;
+use super::utf16;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Sql};
@@ -198,9 +199,11 @@ pub(super) fn dirty(
             Dependents::All(sql) => conn.has(WHAT, &sql, [last]),
             Dependents::Values(sql) => {
                 queries += 1;
-                values
-                    .read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last])
-                    .map(|()| values.len() >= DIRTY_MAX)
+                // A value that has changed on its way here would select no row.
+                values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last]).and_then(|()| {
+                    Ok(values.len() >= DIRTY_MAX
+                        || utf16::returns_invalid(conn, (&sql, copy.flow.facet.len()), *last)?)
+                })
             }
         };
         // An expression can fail for a row that the statement itself would pass over.
