@@ -140,6 +140,7 @@ fn only_rows_that_still_fail_stay_listed() {
         .unwrap();
         left.sort();
         assert_eq!((left.join(","), report.rows_skipped), ("31,40,50".to_owned(), 3), "{key}");
+        assert_eq!(report.script.unwrap().statements[0].rows_written, 96);
         assert_eq!(scene.read("SELECT id FROM u WHERE k IS NULL ORDER BY id"), "31,40,50");
     }
 }

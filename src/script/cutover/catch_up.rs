@@ -341,10 +341,11 @@ impl Cutover<'_, '_, '_> {
             self.check_skipped(&computed.skipped)?;
             let changes = computed.changes(self.runner.job.conn(), shadow, &values)?;
             self.store(at, &changes, false)?;
-            let skipped = &self.site.skipped;
+            let (site, skipped) = (self.site, &self.site.skipped);
             if !computed.skipped.is_empty() || skipped.has(self.runner.job.conn(), at, &values)? {
                 self.transact_copy(at, |conn, ledger, tally| {
-                    skipped.remove(conn, at, Some(&values))?;
+                    site.unskip(conn, at, Some(&values))?;
+                    site.count_skipped(conn, at, computed.skipped.len().try_into().unwrap_or(0))?;
                     Ok(skipped.add((conn, ledger), at, tally.heading, &computed.skipped)?)
                 })?;
             }

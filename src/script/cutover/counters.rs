@@ -9,6 +9,7 @@ use super::plan::Plan;
 use super::rows::Change;
 use super::run::Cutover;
 use super::shadow::Applied;
+use super::site::Site;
 use super::skipped::Heading;
 use super::state::{Progress, State};
 use crate::db::{DbError, Sql};
@@ -116,7 +117,8 @@ impl Cutover<'_, '_, '_> {
         let skipped = &self.site.skipped;
         let done = self.transact_copy(at, |conn, _, tally| {
             tally.total_written = Some(written.to_vec());
-            Ok(skipped.remove(conn, at, None)?)
+            skipped.remove(conn, at, None)?;
+            Ok(())
         })?;
         self.runner.job.pace.after_transaction(done, 0);
         Ok(())
@@ -150,10 +152,33 @@ impl RowCounts {
             (Change::Delete(_), _) => -1,
             _ => return Ok(()),
         };
+        self.add(conn, at, rows)
+    }
+
+    fn add(&self, conn: &Connection, at: usize, rows: i64) -> Result<(), DbError> {
         let sql =
             "UPDATE _dotfill_changes SET rows_written = max(rows_written + ?2, 0) WHERE n = ?1";
         let mut counters = self.0.get().into_iter().flatten().filter(|(copy, _)| *copy == at);
         counters.try_for_each(|(_, n)| conn.run("count a row", sql, (n, rows)).map(drop))
+    }
+}
+
+impl Site<'_> {
+    /// Takes the rows with `keys`, or else all rows, of copy number `at` off the list of skipped rows.
+    pub fn unskip(
+        &self,
+        conn: &Connection,
+        at: usize,
+        keys: Option<&super::rows::Rows>,
+    ) -> Result<(), DbError> {
+        let rows = self.skipped.remove(conn, at, keys)?;
+        self.count_skipped(conn, at, -rows)
+    }
+
+    /// Corrects [`RowCounts`] for so many more skipped rows. Those of a table that is updated stay in its copy, unwritten.
+    pub fn count_skipped(&self, conn: &Connection, at: usize, rows: i64) -> Result<(), DbError> {
+        let stays = rows != 0 && self.shadows[at].copy.former_name.is_some();
+        if stays { self.row_counts.add(conn, at, -rows) } else { Ok(()) }
     }
 }
 

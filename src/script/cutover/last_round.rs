@@ -98,7 +98,7 @@ impl Site<'_> {
                     shadow.read_range(conn, &shadow.name, &all)?,
                     shadow.read_range(&slice.conn, &shadow.in_slice(), &all)?,
                 );
-                self.skipped.remove(conn, at, None)?;
+                self.unskip(conn, at, None)?;
                 rows::difference(&old, &new, shadow.key, false)
                     .iter()
                     .try_for_each(|change| self.apply(conn, at, change, true))?;
@@ -132,7 +132,7 @@ impl Site<'_> {
         else {
             return Ok(false);
         };
-        self.skipped.remove(conn, at, Some(values))?;
+        self.unskip(conn, at, Some(values))?;
         computed
             .changes(conn, shadow, values)?
             .iter()

@@ -80,8 +80,14 @@ impl SkippedRows {
     }
 
     /// Takes the rows with `keys`, or else all rows, of copy number `at` off the list, because they were computed again.
-    pub fn remove(&self, conn: &Connection, at: usize, keys: Option<&Rows>) -> Result<(), DbError> {
-        let Self { name, left } = self;
+    /// Returns how many there were.
+    pub fn remove(
+        &self,
+        conn: &Connection,
+        at: usize,
+        keys: Option<&Rows>,
+    ) -> Result<i64, DbError> {
+        let (Self { name, left }, mut rows) = (self, 0);
         for key in self.among(conn, at, keys)? {
             let sql = format!(
                 "DELETE FROM {name} WHERE copy = ?1 AND key = ?2 RETURNING position, table_name, shown, counters"
@@ -95,8 +101,9 @@ impl SkippedRows {
                     count(conn, counters, -1)?;
                 }
             }
+            rows += 1;
         }
-        Ok(())
+        Ok(rows)
     }
 
     fn among(
