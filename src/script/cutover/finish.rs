@@ -97,7 +97,7 @@ impl Cutover<'_, '_, '_> {
         })?;
         let filled = self.site.filled(self.runner.job.conn())?;
         self.update(|state| {
-            (state.stage, state.switch_seconds, state.filled) = (Stage::Prepared, seconds, filled)
+            (state.stage, state.switch_seconds, state.filled) = (Stage::Prepared, seconds, filled);
         })?;
         if self.runner.job.options.follow {
             self.runner.job.monitor.note("prepared: catching up until `dotfill run` switches");
