@@ -101,7 +101,7 @@ fn on_sample(shop: &Workshop<'_>, live: &Connection, (rows, time): (u64, Duratio
     let limit = Limit { deadline: Some(Instant::now() + time), ..Limit::default() };
     let verdict = Sample::take(shop, live, rows, &limit).and_then(|sample| {
         let (origin, numbers) = (Origin::Sample(sample.uri.clone()), &Numbers::default());
-        compare(&Workshop { origin, numbers, ..shop.clone() }, &sample, &limit)
+        compare(&Workshop { numbers, origin, ..shop.clone() }, &sample, &limit)
     });
     verdict.unwrap_or_else(|error| {
         Verdict::Undecided(match error {

@@ -73,7 +73,9 @@ impl Cutover<'_, '_, '_> {
     /// Stores that no row of the file has an id which is `spent`.
     pub fn note_spent(&mut self, spent: &[Spent]) -> Result<()> {
         self.update(|state| {
-            spent.iter().for_each(|&(at, _, now)| state.copies[at].spent_id = Some(now))
+            for &(at, _, now) in spent {
+                state.copies[at].spent_id = Some(now);
+            }
         })?;
         *self.site.spent_ids.lock() =
             self.state().copies.iter().map(|copy| copy.spent_id).collect();

@@ -22,18 +22,20 @@ const SCHEMA: &str = "
     INSERT INTO docs (rowid, name, body) SELECT 2 * id, id, word FROM u WHERE id <= 200;";
 
 fn verdict(sql: &str, damage: impl FnOnce(&mut Plan)) -> Verdict {
-    let folder = tempfile::tempdir().unwrap();
-    let conn = Connection::open(folder.path().join("app.db")).unwrap();
-    conn.execute_batch(SCHEMA).unwrap();
-    let migration = Migration::parse(sql, Path::new("m.sql")).unwrap();
+    let folder = tempfile::tempdir().expect("a folder");
+    let conn = Connection::open(folder.path().join("app.db")).expect("a database");
+    conn.execute_batch(SCHEMA).expect("the schema");
+    let migration = Migration::parse(sql, Path::new("m.sql")).expect("a file");
     let mut options = RunOptions::default();
     options.sql.atomic = true;
-    let (ledger, steps, choice) = judge(&conn, &mut None, &migration, &options).unwrap();
+    let (ledger, steps, choice) = judge(&conn, &mut None, &migration, &options).expect("a plan");
     let mut survey = choice.survey.expect(&choice.reason);
     damage(&mut survey.plan);
     survey.verdict = None;
-    survey.cross_check(&conn, (&migration, &steps), &ledger.equipment(&options), &options).unwrap();
-    let verdict = survey.verdict.unwrap();
+    survey
+        .cross_check(&conn, (&migration, &steps), &ledger.equipment(&options), &options)
+        .expect("a cross-check");
+    let verdict = survey.verdict.expect("a verdict");
     assert_eq!(survey.plan.obstacle.is_some(), matches!(verdict, Verdict::Differs(_)));
     verdict
 }
