@@ -27,8 +27,12 @@ fn names(conn: &Connection, condition: &str) -> Vec<String> {
 }
 
 fn in_tables(conn: &Connection) -> BTreeMap<String, u32> {
+    in_those(conn, "name NOT GLOB '_dotfill*'")
+}
+
+fn in_those(conn: &Connection, condition: &str) -> BTreeMap<String, u32> {
     let mut counts = BTreeMap::new();
-    for table in names(conn, "name NOT GLOB '_dotfill*'") {
+    for table in names(conn, condition) {
         let mut select = conn.prepare(&format!("SELECT * FROM \"{table}\"")).unwrap();
         let (columns, mut rows) = (select.column_count(), select.query([]).unwrap());
         while let Some(row) = rows.next().unwrap() {
@@ -40,9 +44,9 @@ fn in_tables(conn: &Connection) -> BTreeMap<String, u32> {
     counts
 }
 
-/// A block is a version byte, the length of a zstd frame, and that frame.
+/// A block is a version byte, the length of a zstd frame, and that frame. A cut-over keeps the former rows instead.
 fn in_undo_log(conn: &Connection) -> BTreeMap<String, u32> {
-    let mut counts = BTreeMap::new();
+    let mut counts = in_those(conn, "name GLOB '_dotfill_cut_*_old*'");
     for table in names(conn, "name GLOB '_dotfill_undo_*'") {
         let mut select =
             conn.prepare(&format!("SELECT data FROM {table} WHERE kind = 'rows'")).unwrap();

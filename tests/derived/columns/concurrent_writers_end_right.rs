@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use dotfill::engine::Outcome;
-use dotfill::monitor::Quiet;
+use dotfill::monitor::{Quiet, Recorder};
 use rusqlite::Connection;
 
 use crate::common::{Client, Replica, eventually, plain_db};
@@ -142,10 +142,11 @@ fn check_shipping(job: &Job, connect: &(dyn Fn() -> Writer + Sync)) {
     let mut options = job.options.clone();
     options.follow = true;
     options.cancel = Arc::default();
+    let heard = Recorder::default();
     let follower = Job { db: job.db.clone(), migration: job.migration.clone(), options };
     let (stop, writes) = (AtomicBool::new(false), &AtomicU64::new(0));
     let models: Vec<Model> = thread::scope(|scope| {
-        let follow = scope.spawn(|| try_run(&follower, &dir, &Quiet).unwrap());
+        let follow = scope.spawn(|| try_run(&follower, &dir, &heard).unwrap());
         // A failure below ends the follower too, for whom the scope waits.
         let cancel = Cancel(&follower.options.cancel);
         let threads: Vec<_> = (0..THREADS)
@@ -160,7 +161,9 @@ fn check_shipping(job: &Job, connect: &(dyn Fn() -> Writer + Sync)) {
             + (SELECT count(*) FROM _dotfill_reship_1)
             + (SELECT count(*) FROM _dotfill_migrations WHERE phase <> 'following')";
         eventually("all is drained and shipped", || {
-            conn.query_row(left, [], |row| row.get::<_, i64>(0)).unwrap_or(1) == 0
+            // The phase is stored before the first export has ended.
+            heard.notes().iter().any(|note| note.ends_with("following until stopped"))
+                && conn.query_row(left, [], |row| row.get::<_, i64>(0)).unwrap_or(1) == 0
         });
         drop(cancel);
         let report = follow.join().unwrap();
