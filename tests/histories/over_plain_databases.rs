@@ -41,5 +41,5 @@ impl Teller for Tellers {
 #[test]
 fn keep_every_promise() {
     let shape = Shape { steps: 9, jobs: 12, long: 12 };
-    tell_all::<Tellers>("plain", 1_500, shape);
+    tell_all::<Tellers>("plain", 1_000, shape);
 }

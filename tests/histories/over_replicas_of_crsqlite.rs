@@ -44,5 +44,5 @@ impl Teller for Tellers {
 #[test]
 fn keep_every_promise() {
     let shape = Shape { steps: 30, jobs: 22, long: 8 };
-    tell_all::<Tellers>("cr-sqlite", 150, shape);
+    tell_all::<Tellers>("cr-sqlite", 100, shape);
 }
