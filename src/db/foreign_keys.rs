@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 
+use super::quote::{all, ident};
 use super::{DbError, Sql};
 
 /// One column of a foreign key: child, parent, position, both columns and both actions.
@@ -39,6 +40,14 @@ impl Action {
 }
 
 impl ForeignKey {
+    /// The condition that the row `c` refers to the row `p`.
+    pub fn refers(&self) -> String {
+        all(self
+            .columns
+            .iter()
+            .map(|(child, parent)| format!("p.{} = c.{}", ident(parent), ident(child))))
+    }
+
     /// The foreign keys of all tables, but for those whose parent key cannot be told.
     pub fn all(conn: &Connection) -> Result<Vec<Self>, DbError> {
         let sql = "SELECT t.name, k.\"table\", k.seq, k.\"from\", coalesce(k.\"to\", \

@@ -60,6 +60,9 @@ pub(super) struct Ledger {
     pub current: Option<Current>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at: Option<usize>,
+    /// A parent whose rows a cut-over may have given each other's keys, if more statements have run since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_parent: Option<String>,
     #[serde(rename = "watches")]
     pub write_logs: Vec<WriteLog>,
     /// How it runs, and why.

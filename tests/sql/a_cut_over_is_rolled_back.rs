@@ -195,3 +195,86 @@ fn no_child_is_restored_without_its_parent() {
         assert_restored(&scene, &before);
     }
 }
+
+const SHIFT: &str = "PRAGMA foreign_keys = ON; UPDATE p SET id = id - 1";
+const ADD_CHILD: &str = "INSERT INTO c VALUES (50, 'new')";
+
+/// 120 parents, of which the last `children` have a child.
+fn family(columns: &str, children: u32) -> String {
+    format!(
+        "CREATE TABLE p (id INTEGER PRIMARY KEY, name TEXT {columns});
+         CREATE TABLE c (p REFERENCES p ON UPDATE CASCADE, what);
+         $N INSERT INTO p (id, name) SELECT i, 'p' || i FROM n;
+         INSERT INTO c SELECT id, name FROM p WHERE id > 120 - {children}"
+    )
+}
+
+#[track_caller]
+fn assert_refused(scene: &Scene) {
+    let before = contents(&scene.db);
+    let error = scene.try_rollback().expect_err("a refusal").to_string();
+    assert!(error.contains("keys that other rows had before"), "{error}");
+    assert!(contents(&scene.db) == before, "{error}");
+}
+
+#[test]
+fn overlapping_keys_are_restored_only_without_later_writes() {
+    let add = (ADD_CHILD, "DELETE FROM c WHERE what = 'new'");
+    let rename =
+        ("UPDATE p SET name = 'x' WHERE id = 50", "UPDATE p SET name = 'p51' WHERE id = 50");
+    let adopt = ("UPDATE c SET p = 9 WHERE what = 'p51'", "UPDATE c SET p = 50 WHERE what = 'p51'");
+    let by_hand = "PRAGMA foreign_keys = OFF; UPDATE p SET id = id - 1; UPDATE c SET p = p - 1";
+    for (columns, children, sql, (write, revert)) in [
+        ("", 120, SHIFT, add),
+        ("", 120, SHIFT, rename),
+        ("UNIQUE", 120, SHIFT, adopt),
+        ("", 0, SHIFT, add),
+        ("", 120, by_hand, add),
+        ("", 5, by_hand, add),
+    ] {
+        let (scene, before) = switched(&family(columns, children), sql);
+        scene.write(write);
+        assert_refused(&scene);
+        assert_refused(&scene);
+        scene.write(revert);
+        assert_restored(&scene, &before);
+        assert_eq!(
+            scene.read("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'"),
+            "0"
+        );
+    }
+}
+
+#[test]
+fn overlapping_keys_that_cannot_return_are_refused() {
+    let tree = family("UNIQUE, up REFERENCES p ON UPDATE CASCADE", 120)
+        + "; UPDATE p SET up = id / 2 WHERE id > 1";
+    assert_refused(&switched(&tree, SHIFT).0);
+}
+
+#[test]
+fn overlapping_keys_are_refused_after_more_statements() {
+    let (scene, _) = switched(&family("", 120), SHIFT);
+    scene.write(ADD_CHILD);
+    scene.edit(&format!("{SHIFT}; CREATE TABLE more (x)"));
+    scene.run();
+    assert_refused(&scene);
+}
+
+#[test]
+fn changed_keys_allow_other_writes() {
+    let apart = "PRAGMA foreign_keys = ON; UPDATE p SET id = id + 1000";
+    for (sql, write) in [
+        (apart, "INSERT INTO p VALUES (5000, 'new'); INSERT INTO c VALUES (5000, 'new')"),
+        (apart, "UPDATE p SET name = 'x' WHERE id = 1050; INSERT INTO c VALUES (1050, 'x')"),
+        (SHIFT, "INSERT INTO p VALUES (5000, 'new'); INSERT INTO c VALUES (5000, 'new')"),
+        (SHIFT, "UPDATE c SET what = 'x' WHERE p = 50"),
+    ] {
+        let (scene, _) = switched(&family("", 120), sql);
+        scene.write(write);
+        scene.rollback();
+        let right =
+            "SELECT count(*) >= 119 FROM c JOIN p ON p = id WHERE what = name AND name = 'p' || id";
+        assert_eq!(scene.read(right), "1", "{sql}; {write}");
+    }
+}

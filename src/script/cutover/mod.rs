@@ -75,5 +75,5 @@ pub(crate) use state::{Stage, State};
 pub(super) use storage::Index;
 pub(crate) use survey::Survey;
 pub(crate) use undo::complete_log;
-pub(super) use undo::why_final;
+pub(super) use undo::{Moved, complete_log_at_once, why_final};
 pub(crate) use write_log::backlog;

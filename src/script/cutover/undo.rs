@@ -6,12 +6,14 @@
 
 mod emptied;
 mod fingerprints;
+mod moved;
 mod order;
 mod records;
 
 use rusqlite::Connection;
 
 pub(super) use self::fingerprints::Fingerprints;
+pub(in crate::script) use self::moved::Moved;
 use super::site::Site;
 use super::slice::Workshop;
 use super::state::{Pass, Undo};
@@ -80,6 +82,7 @@ impl Undo {
                     fingerprints: prints.name.clone(),
                     former: former.clone(),
                     origins,
+                    sets_key: verb == Verb::Update && object.sets_key && !copy.flow.keeps_keys,
                 });
             }
         }
@@ -101,8 +104,10 @@ impl Undo {
             .filter(|_| has_former)
             .unwrap_or(0);
         let bytes = super::survey::without_wal(needed);
+        let references = moved::small_references(conn, &passes)?;
         Ok((!passes.is_empty()).then(|| Self {
             bytes,
+            references,
             passes,
             checkpoint: None,
             created: created.collect(),
@@ -123,49 +128,80 @@ impl Undo {
 /// cut-over has, whether or not it has switched.
 pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
     let id = runner.job.id();
-    while let Some(mut undo) = runner.ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
+    // The rollback of such a table needs the fingerprints, which go here.
+    let moved = Moved::all(runner.job.conn(), id, &runner.ledger)?.pop().map(|one| one.table);
+    while let Some(undo) = runner.ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
         runner.job.turn()?;
-        let (conn, mut data) = (runner.job.conn(), None);
+        let next = Next::read(runner.job.conn(), id, &runner.ledger, undo)?;
+        let done = runner.transact(|conn, ledger| {
+            ledger.moved_parent = ledger.moved_parent.take().or_else(|| moved.clone());
+            next.append(conn, id, ledger)
+        })?;
+        runner.job.pace.after_transaction(done, 0);
+    }
+    super::end::discard(runner)
+}
+
+/// Makes the undo log complete inside the caller's transaction.
+pub(in crate::script) fn complete_log_at_once(
+    conn: &Connection,
+    id: &str,
+    ledger: &mut Ledger,
+) -> Result<()> {
+    while let Some(undo) = ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
+        Next::read(conn, id, ledger, undo)?.append(conn, id, ledger)?;
+    }
+    Ok(())
+}
+
+/// The next record for the undo log, with its position, and what remains to do after it.
+struct Next {
+    record: Option<(usize, Vec<u8>)>,
+    undo: Undo,
+}
+
+impl Next {
+    fn read(conn: &Connection, id: &str, ledger: &Ledger, mut undo: Undo) -> Result<Self> {
+        let mut record = None;
         if let Some(pass) = undo.passes.first() {
-            check_usable(conn, id, &runner.ledger, pass)?;
+            check_usable(conn, id, ledger, pass)?;
             let after = undo.checkpoint.as_deref().and_then(Position::from_text);
             if let Some((block, through)) = pass.next_block(conn, after)? {
-                data = (!block.entries.is_empty())
+                record = (!block.entries.is_empty())
                     .then(|| block.encode(true).map(|data| (pass.position, data)))
                     .transpose()?;
                 undo.checkpoint = Some(through.to_text());
                 // A `VACUUM` may have run since the first check.
-                check_usable(conn, id, &runner.ledger, pass)?;
+                check_usable(conn, id, ledger, pass)?;
             } else {
                 (undo.passes, undo.checkpoint) = (undo.passes[1..].to_vec(), None);
             }
         }
-        let done =
-            runner.transact(|conn, ledger| {
-                data.iter().try_for_each(|(position, data)| {
-                    ledger.append(conn, (*position, false), "rows", data).map(drop)
-                })?;
-                for (position, inverse) in undo.created.iter().filter(|_| undo.passes.is_empty()) {
-                    ledger.append(
-                        conn,
-                        (*position, false),
-                        "schema",
-                        &serde_json::to_vec(inverse).unwrap_or_default(),
-                    )?;
-                }
-                ledger.verified = ledger.last_record(conn)?;
-                if undo.passes.is_empty() && Phase::of(conn, id)? == Some(Phase::Following) {
-                    Proof { digest: ledger.summarise_log(conn)?.0, ..Proof::read(conn, id)? }
-                        .save(conn, id, Phase::Following)?;
-                }
-                ledger.cutover.iter_mut().for_each(|state| {
-                    state.undo = Some(undo.clone()).filter(|undo| !undo.passes.is_empty());
-                });
-                Ok(())
-            })?;
-        runner.job.pace.after_transaction(done, 0);
+        Ok(Self { record, undo })
     }
-    super::end::discard(runner)
+
+    fn append(&self, conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
+        let undo = &self.undo;
+        if let Some((position, data)) = &self.record {
+            ledger.append(conn, (*position, false), "rows", data)?;
+        }
+        for (position, inverse) in undo.created.iter().filter(|_| undo.passes.is_empty()) {
+            let data = serde_json::to_vec(inverse).unwrap_or_default();
+            ledger.append(conn, (*position, false), "schema", &data)?;
+        }
+        ledger.verified = ledger.last_record(conn)?;
+        if undo.passes.is_empty() && Phase::of(conn, id)? == Some(Phase::Following) {
+            Proof { digest: ledger.summarise_log(conn)?.0, ..Proof::read(conn, id)? }.save(
+                conn,
+                id,
+                Phase::Following,
+            )?;
+        }
+        if let Some(state) = &mut ledger.cutover {
+            state.undo = Some(undo.clone()).filter(|undo| !undo.passes.is_empty());
+        }
+        Ok(())
+    }
 }
 
 /// Why the switch of a file can no longer be rolled back, if its former rows are the cause.
@@ -173,6 +209,12 @@ pub(in crate::script) fn why_final(
     conn: &Connection,
     ledger: &Ledger,
 ) -> Result<Option<String>, DbError> {
+    if let Some(table) = &ledger.moved_parent {
+        return Ok(Some(format!(
+            "rows of {} may have keys that other rows had before, and the file has run more statements since",
+            ident(table)
+        )));
+    }
     let undo = ledger.cutover.iter().filter_map(|state| state.undo.as_ref());
     undo.flat_map(|undo| &undo.passes)
         .find_map(|pass| why_lost(conn, ledger, pass).transpose())

@@ -174,6 +174,9 @@ pub(crate) struct Undo {
     pub checkpoint: Option<String>,
     /// The indexes and triggers that the file has created. They go first, or they would refuse or see the old rows.
     pub created: Vec<(usize, Inverse)>,
+    /// For each foreign key of a small table to a table whose key the file has set, a fingerprint of its values.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub references: BTreeMap<String, i64>,
 }
 
 /// The rows of one table that were deleted, updated or inserted.
@@ -186,4 +189,7 @@ pub(crate) struct Pass {
     pub former: Option<String>,
     /// For each guard and column of the shape, its name there; `None` for a column that the file has added.
     pub origins: Vec<Option<String>>,
+    /// Whether these are the updated rows of a table whose key the file has set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sets_key: bool,
 }

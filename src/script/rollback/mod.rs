@@ -3,6 +3,7 @@
 mod copies;
 mod dependents;
 mod guard;
+mod moved;
 mod replaced;
 mod replay;
 mod restore;
@@ -11,6 +12,7 @@ use rusqlite::Connection;
 
 use self::restore::ROLLBACK;
 use super::analyse::Verb;
+use super::cutover::Moved;
 use super::ledger::Ledger;
 use super::runner::Runner;
 use super::undo::block::{Block, Shape, Tables};
@@ -115,16 +117,18 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     crate::script::history::check_roll_back(job)?;
     if let Some(ledger) = ledger {
         let mut runner = Runner::new(job, ledger)?;
-        if runner.ledger.cutover.is_some() {
+        let is_replicated = ChangeRow::of(runner.job.conn(), id)?
+            .iter()
+            .any(|change| change.counters.change_records_written > 0);
+        // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
+        if runner.ledger.cutover.is_some()
+            && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
+        {
             runner.retry_on_schema_change(crate::script::cutover::complete_log)?;
             check(runner.job.conn(), id, phase, Some(&runner.ledger))?;
         }
         // Refused before the first write if it cannot be replicated.
-        runner.route(
-            ChangeRow::of(runner.job.conn(), id)?
-                .iter()
-                .any(|change| change.counters.change_records_written > 0),
-        )?;
+        runner.route(is_replicated)?;
         let mut is_retry = false;
         let done = runner.retry_on_schema_change(|runner| {
             // The change of the schema may have been a `VACUUM`.
@@ -140,6 +144,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
             })?;
         }
         done?;
+        super::cutover::discard(&mut runner)?;
         list_left(runner.job.conn(), &runner.ledger, cleared)?;
     }
     let detail = [format!("{} rows restored", cleared.removed)]

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
+use super::moved;
 use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
 use crate::db::quote::{ident, shown};
@@ -23,6 +24,7 @@ use crate::job::monitor::{Monitor, Stage};
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::script::conflicts::left::LeftRow;
 use crate::script::connection::set_foreign_keys;
+use crate::script::cutover::Moved;
 use crate::script::ledger::{Ledger, Record};
 use crate::script::replicated::Route;
 use crate::script::runner::Runner;
@@ -64,6 +66,7 @@ struct Replay<'r> {
     restorer: Restorer,
     /// The records that drop a replacement ([`super::replaced`]).
     replacements: HashSet<i64>,
+    moved: Vec<Moved>,
     /// Whether the whole log is undone in one transaction.
     is_atomic: bool,
     /// The first obstacle that a row has met.
@@ -83,9 +86,11 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
     let (id, conn) = (runner.job.id(), runner.job.conn());
     let inverses = Inverse::all(conn, &runner.ledger)?;
     let replacements = replacements(&inverses);
-    let is_atomic = !replacements.is_empty()
-        && matches!(runner.route, Route::Local)
-        && !runner.ledger.has_kept(conn)?;
+    let moved = Moved::all(conn, id, &runner.ledger)?;
+    let is_atomic = !moved.is_empty()
+        || !replacements.is_empty()
+            && matches!(runner.route, Route::Local)
+            && !runner.ledger.has_kept(conn)?;
     let (restorer, unchecked) = (Restorer::new(conn)?, BTreeSet::new());
     let total = ChangeRow::rows_written(conn, id)?;
     let indexes = inverses.iter().filter_map(|(_, inverse)| inverse.dropped_index());
@@ -94,6 +99,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
         id,
         restorer,
         replacements,
+        moved,
         is_atomic,
         obstacle: None,
         unchecked,
@@ -291,14 +297,22 @@ impl Replay<'_> {
     /// Undoes the whole log in one transaction; returns the rows that were restored.
     fn undo_at_once(&mut self, runner: &mut Runner<'_, '_>, rows: u64) -> Result<u64> {
         if rows > ROWS_UNNOTICED {
+            let cause = if self.moved.is_empty() {
+                "replaced a table or a column"
+            } else {
+                "changed the keys of parent rows"
+            };
             runner.job.monitor.warn(&format!(
-                "the file has replaced a table or a column, so its {rows} rows are rolled back in one transaction; \
+                "the file has {cause}, so its {rows} rows are rolled back in one transaction; \
                  the application cannot write meanwhile"
             ));
         }
         runner.job.turn()?;
         let limit = Limit { rows: u64::MAX, time: Duration::MAX, may_wait: true };
         let done = runner.transact(|conn, ledger| {
+            if !self.moved.is_empty() {
+                moved::prepare(conn, self.id, ledger, &self.moved)?;
+            }
             begin(conn, ledger, self.id)?;
             let mut restored = 0;
             loop {
@@ -329,6 +343,7 @@ impl Replay<'_> {
                     return Err(self.blocked(&obstacle));
                 }
             }
+            moved::check_restored(conn, self.id, ledger, &self.moved)?;
             Ok(restored)
         });
         match done {

@@ -17,7 +17,7 @@ use super::copies::Copies;
 use super::guard::DEPENDED_ON;
 use crate::db::expr::row_error;
 use crate::db::foreign_keys::ForeignKey;
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{ident, list};
 use crate::db::{DbError, Position, Sql};
 use crate::script::analyse::Verb;
 use crate::script::conflicts::left::{LeftRow, shown};
@@ -252,8 +252,7 @@ impl Restorer {
         &mut self,
         conn: &Connection,
         ledger: &Ledger,
-        block: &Block,
-        entry: &Entry,
+        (block, entry): (&Block, &Entry),
         stay: Stay,
     ) -> Result<LeftRow, DbError> {
         let (shape, old) = (&block.shapes[entry.shape], &block.old[entry.old.clone()]);
@@ -385,14 +384,6 @@ fn note(
 }
 
 impl ForeignKey {
-    /// The condition that the row `c` refers to the row `p`.
-    fn refers(&self) -> String {
-        all(self
-            .columns
-            .iter()
-            .map(|(child, parent)| format!("p.{} = c.{}", ident(parent), ident(child))))
-    }
-
     /// How the list names the parent that has these values.
     fn lost(&self, values: &Position) -> (String, String) {
         let columns = list(self.columns.iter().map(|(_, parent)| ident(parent)));

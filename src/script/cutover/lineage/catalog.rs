@@ -97,6 +97,8 @@ pub(crate) struct Object {
     pub uses: BTreeSet<Use>,
     /// The columns that statements and foreign key actions set; not those that triggers set.
     pub updated: BTreeSet<String>,
+    /// Whether an update sets its key.
+    pub sets_key: bool,
     /// Whether statements or foreign key actions insert or delete its rows.
     pub changes_rows: bool,
     /// Whether the file may have inserted rows into it, if it is an ordinary table.
@@ -210,6 +212,7 @@ impl Object {
             parts: Vec::new(),
             uses: BTreeSet::new(),
             updated: BTreeSet::new(),
+            sets_key: false,
             changes_rows: false,
             is_filled: false,
             assigning: None,

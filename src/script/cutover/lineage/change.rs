@@ -177,6 +177,7 @@ impl<'a> Tracer<'a> {
         if before.iter().any(|part| columns.iter().any(|at| part.values[*at].is_assigned)) {
             return Err(Opaque("it sets ids that SQLite assigns in this file"));
         }
+        self.objects[object].sets_key |= shape.key().iter().any(|at| columns.contains(at));
         if self.is_direct() {
             self.objects[object]
                 .updated

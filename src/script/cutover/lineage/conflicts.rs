@@ -182,6 +182,7 @@ impl<'a> Tracer<'a> {
                 part.values[*at] = part.values[*at].without_lineage();
             }
         }
+        self.objects[target.object].sets_key |= shape.key().iter().any(|at| updated.contains(at));
         let names =
             if is_deleting { (0..shape.table.columns.len()).collect::<Vec<_>>() } else { updated };
         if self.is_direct() {

@@ -282,6 +282,14 @@ impl Tracer<'_> {
             object.parts = vec![Part { values, ..all.clone() }];
             object.uses.clone_from(&self.used);
             object.changes_rows = true;
+            if object.name.eq_ignore_ascii_case(&target)
+                && let Body::Update { sets, .. } = cut(&self.statement.sql).body
+            {
+                // A name that no column has is one of the rowid's.
+                let is_key =
+                    |name: &String| shape.position(name).is_none_or(|at| shape.key().contains(&at));
+                object.sets_key |= sets.iter().flat_map(|set| &set.columns).any(is_key);
+            }
             object.is_filled = matches!(object.kind, Kind::Table);
             object
                 .updated

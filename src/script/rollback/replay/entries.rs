@@ -168,7 +168,7 @@ impl Replay<'_> {
         stay: Stay,
     ) -> Result<(), DbError> {
         let is_obstacle = matches!(stay, Stay::Obstacle(_));
-        let row = self.restorer.leave(conn, ledger, block, entry, stay)?;
+        let row = self.restorer.leave(conn, ledger, (block, entry), stay)?;
         if is_obstacle && self.obstacle.is_none() {
             self.obstacle =
                 Some(format!("table {}, row ({}): {}", ident(&row.table), row.key, row.reason));
