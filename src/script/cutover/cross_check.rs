@@ -42,7 +42,9 @@ pub(super) enum Verdict {
     Agrees,
     /// The number of a copy that has other rows.
     Differs(usize),
-    /// A clause that follows "because".
+    /// The file calls the user's functions, whose answers for a sample would be paid for in vain.
+    NotTried,
+    /// Why it could not be told, as a sentence without its full stop.
     Undecided(String),
 }
 
@@ -89,7 +91,7 @@ fn judge(shop: &Workshop<'_>, live: &Connection) -> Verdict {
         return Verdict::Agrees;
     }
     if shop.steps.iter().any(|step| step.calls_functions) {
-        return Verdict::Undecided("it calls your functions".to_owned());
+        return Verdict::NotTried;
     }
     match on_sample(shop, live, SAMPLES[0]) {
         Verdict::Undecided(_) => on_sample(shop, live, SAMPLES[1]),
@@ -104,14 +106,20 @@ fn on_sample(shop: &Workshop<'_>, live: &Connection, (rows, time): (u64, Duratio
         compare(&Workshop { numbers, origin, ..shop.clone() }, &sample, &limit)
     });
     verdict.unwrap_or_else(|error| {
-        Verdict::Undecided(match error {
-            _ if limit.is_over() => format!("that takes more than {} s", time.as_secs()),
-            RunError::Db(DbError::Sql { source, .. }) => {
-                format!("it fails there: {}", db::expr::plain(&source))
+        let problem = match error {
+            _ if limit.is_over() => {
+                return Verdict::Undecided(format!(
+                    "a sample of the rows takes more than {} s",
+                    time.as_secs()
+                ));
             }
-            RunError::Statement { problem, .. } => format!("it fails there: {problem}"),
+            RunError::Db(DbError::Sql { source, .. }) => db::expr::plain(&source),
+            RunError::Statement { problem, .. } => problem,
             other => other.to_string(),
-        })
+        };
+        Verdict::Undecided(format!(
+            "the file fails on a sample, which may lack rows that it needs ({problem})"
+        ))
     })
 }
 
@@ -119,7 +127,7 @@ fn compare(shop: &Workshop<'_>, sample: &Sample, limit: &Limit) -> Result<Verdic
     let subjects = shop.plan.copies.iter().map(|copy| Subject::new(shop, copy, &sample.conn));
     let mut subjects = subjects.collect::<Result<Vec<_>, _>>()?;
     let in_one_go = |subjects: &[Subject<'_>]| {
-        sample.after(shop.steps, |conn| {
+        sample.after(shop, |conn| {
             Ok(subjects.iter().map(|one| one.result(conn)).collect::<Result<Vec<_>, _>>()?)
         })
     };
@@ -134,7 +142,7 @@ fn compare(shop: &Workshop<'_>, sample: &Sample, limit: &Limit) -> Result<Verdic
             let again = in_one_go(&subjects)?;
             if !subjects[at].leave_open(&expected[at], &again[at]) {
                 return Ok(Verdict::Undecided(
-                    "its rows differ from one run to the next".to_owned(),
+                    "the file's rows differ from one run to the next".to_owned(),
                 ));
             }
             (expected, attempts) = (again, attempts + 1);

@@ -127,8 +127,9 @@ fn run_stages(
         cutover.index_references()?;
         cutover.verify_all()?;
         if let Some(Verdict::Undecided(why)) = &survey.verdict {
-            cutover.runner.job.monitor.note(&format!(
-                "the file was not cross-checked on a sample of the rows, because {why}"
+            cutover.runner.job.monitor.warn(&format!(
+                "the copies are verified, but were not cross-checked against the file in one go: {why}; \
+                 make a backup if the file drops data, and see `dotfill guide cutover`"
             ));
         }
         cutover.assert_again(is_resumed)?;

@@ -1,6 +1,7 @@
 //! A small private database with the application's schema and some of its rows, on which the file runs as it is written.
 //!
-//! Nothing here relies on the analysis of the file. That only adds rows, so that more of them find their partners.
+//! Nothing here relies on the analysis of the file. That only adds rows, so that more of them find their partners, and
+//! excuses a failing check.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,7 +12,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params_from_iter};
 
 use super::flow::Selection;
-use super::lineage::{Anchor, Shape};
+use super::lineage::{Anchor, Role, Shape, Use};
+use super::plan::Plan;
 use super::slice::{Limit, Workshop};
 use super::slice_load::copy_bookkeeping;
 use crate::db::application::Definition;
@@ -21,7 +23,7 @@ use crate::db::{self, DbError, Doing, Range, Splitter, Sql};
 use crate::job::error::Result;
 use crate::migration::script::Action;
 use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::{Step, copy_schema_to, run_to_end};
+use crate::script::analyse::rehearse::{copy_schema_to, run_to_end};
 use crate::script::analyse::settings;
 
 const WHAT: &str = "run the file on a sample";
@@ -75,26 +77,42 @@ impl Sample {
         Ok(Self { conn, uri, _keeper: keeper })
     }
 
-    /// Runs `steps` in one go, lets `read` see the result, and rolls that back.
+    /// Runs the file in one go, lets `read` see the result, and rolls that back.
     pub fn after<T>(
         &self,
-        steps: &[Step],
+        shop: &Workshop<'_>,
         read: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<T> {
         let conn = &self.conn;
         db::fire_triggers(conn, true)?;
         conn.execute_batch("BEGIN").doing(WHAT)?;
         defer_keys(conn)?;
-        for step in steps {
+        for (at, step) in shop.steps.iter().enumerate() {
             if matches!(step.statement.action, Action::Rows | Action::Schema(_)) {
                 let sql = step.whole_sql();
-                settings::with(conn, &step.statement, || run_to_end(conn, &sql).doing(WHAT))?;
+                match settings::with(conn, &step.statement, || run_to_end(conn, &sql).doing(WHAT)) {
+                    // A check that the file makes is about all rows.
+                    Err(error)
+                        if error.is_row_error()
+                            && !conn.is_autocommit()
+                            && is_check(shop.plan, at) => {}
+                    done => done?,
+                }
             }
         }
         let result = read(conn)?;
         conn.execute_batch("ROLLBACK").doing(WHAT)?;
         Ok(result)
     }
+}
+
+/// Whether step number `at` writes rows that no copy needs.
+fn is_check(plan: &Plan, at: usize) -> bool {
+    let mut own = plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).peekable();
+    let is_needed = |at: usize| {
+        plan.copies.iter().any(|copy| plan.objects[copy.object].uses.contains(&Use::Operation(at)))
+    };
+    own.peek().is_some() && own.all(|(at, one)| matches!(one.role, Role::Rows(_)) && !is_needed(at))
 }
 
 /// Keeps foreign keys from failing in the open transaction: a sample may lack the parents of its rows.
@@ -158,7 +176,7 @@ fn add_partners(shop: &Workshop<'_>, conn: &Connection, firsts: &[(&Shape, Range
         for root in flow.roots() {
             let Some((_, range)) = first_of(flow.nodes[root].source) else { continue };
             for (at, node) in flow.nodes.iter().enumerate() {
-                if matches!(node.anchor, Anchor::Node(_))
+                if node.anchor != Anchor::Root
                     && sources[node.source].rows > count
                     && let Some((shape, _)) = first_of(node.source)
                     && let Some(rows) =

@@ -82,10 +82,20 @@ fn what_the_file_leaves_open_may_differ() {
 }
 
 #[test]
+fn a_sample_serves_a_file_that_needs_other_rows() {
+    for sql in [
+        "UPDATE t SET uid = (SELECT id FROM u WHERE word = 'w1050')",
+        "CREATE TEMP TABLE guard (n CHECK (n = 2100)); INSERT INTO guard SELECT count(*) FROM t; ALTER TABLE t DROP s",
+    ] {
+        assert_eq!(verdict(sql, |_| {}), Verdict::Agrees, "{sql}");
+    }
+}
+
+#[test]
 fn a_file_that_fails_on_the_sample_is_undecided() {
     let verdict = verdict("UPDATE t SET uid = nullif(uid, 2100)", |_| {});
     assert_eq!(
         verdict,
-        Verdict::Undecided("it fails there: NOT NULL constraint failed: t.uid".to_owned())
+        Verdict::Undecided("the file fails on a sample, which may lack rows that it needs (NOT NULL constraint failed: t.uid)".to_owned())
     );
 }
