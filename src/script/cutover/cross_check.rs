@@ -5,7 +5,7 @@
 //! stored copies equal their slices.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 use xxhash_rust::xxh3::xxh3_64;
@@ -34,8 +34,10 @@ const SAMPLES: [(u64, Duration); 2] =
     [(1000, Duration::from_secs(1)), (150, Duration::from_secs(2))];
 /// Into how many slices a copy is cut. Neighbours are apart, so a slice lacks most rows that it does not load on purpose.
 const SLICES: u64 = 4;
-/// How often a difference must show. Random values and the clock may agree by chance.
-const ATTEMPTS: usize = 5;
+/// How often a difference must show, and how often if the file may have random values. One row's toss of a coin passes for a
+/// difference in 39 % of the attempts at most.
+const ATTEMPTS: usize = 3;
+const RANDOM_ATTEMPTS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -100,10 +102,10 @@ fn judge(shop: &Workshop<'_>, live: &Connection) -> Verdict {
 }
 
 fn on_sample(shop: &Workshop<'_>, live: &Connection, (rows, time): (u64, Duration)) -> Verdict {
-    let limit = Limit { deadline: Some(Instant::now() + time), ..Limit::default() };
-    let verdict = Sample::take(shop, live, rows, &limit).and_then(|sample| {
+    let mut limit = Limit::strict(time);
+    let verdict = Sample::take(shop, live, rows, &limit).and_then(|mut sample| {
         let (origin, numbers) = (Origin::Sample(sample.uri.clone()), &Numbers::default());
-        compare(&Workshop { numbers, origin, ..shop.clone() }, &sample, &limit)
+        compare(&Workshop { numbers, origin, ..shop.clone() }, &mut sample, (&mut limit, time))
     });
     verdict.unwrap_or_else(|error| {
         let problem = match error {
@@ -123,29 +125,37 @@ fn on_sample(shop: &Workshop<'_>, live: &Connection, (rows, time): (u64, Duratio
     })
 }
 
-fn compare(shop: &Workshop<'_>, sample: &Sample, limit: &Limit) -> Result<Verdict> {
+/// Each attempt to confirm a difference gets `time` again, so that no difference is lost to the `limit`.
+fn compare(
+    shop: &Workshop<'_>,
+    sample: &mut Sample,
+    (limit, time): (&mut Limit, Duration),
+) -> Result<Verdict> {
     let subjects = shop.plan.copies.iter().map(|copy| Subject::new(shop, copy, &sample.conn));
     let mut subjects = subjects.collect::<Result<Vec<_>, _>>()?;
-    let in_one_go = |subjects: &[Subject<'_>]| {
+    let in_one_go = |sample: &Sample, subjects: &[Subject<'_>]| {
         sample.after(shop, |conn| {
             Ok(subjects.iter().map(|one| one.result(conn)).collect::<Result<Vec<_>, _>>()?)
         })
     };
-    let mut expected = in_one_go(&subjects)?;
+    let mut expected = in_one_go(sample, &subjects)?;
     shop.remember_ids(limit)?;
     for at in 0..subjects.len() {
-        let mut attempts = 1;
+        let mut left = if shop.plan.volatile.is_empty() { ATTEMPTS } else { RANDOM_ATTEMPTS };
         while !subjects[at].agrees(shop, &expected[at], limit)? {
-            if attempts == ATTEMPTS {
+            left -= 1;
+            if left == 0 {
                 return Ok(Verdict::Differs(at));
             }
-            let again = in_one_go(&subjects)?;
+            *limit = Limit::strict(time);
+            shop.limit(&mut sample.conn, limit)?;
+            let again = in_one_go(sample, &subjects)?;
             if !subjects[at].leave_open(&expected[at], &again[at]) {
                 return Ok(Verdict::Undecided(
                     "the file's rows differ from one run to the next".to_owned(),
                 ));
             }
-            (expected, attempts) = (again, attempts + 1);
+            expected = again;
         }
     }
     Ok(Verdict::Agrees)

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params_from_iter};
@@ -63,7 +63,7 @@ impl Sample {
             add_rows(&conn, shape, &rows, &first).doing(WHAT)?;
             firsts.push((shape, first));
         }
-        let search = Limit { deadline: Some(Instant::now() + SEARCH_TIME), ..limit.clone() };
+        let search = Limit::strict(SEARCH_TIME);
         shop.limit(&mut conn, &search)?;
         add_partners(shop, &conn, &firsts, count);
         add_parents(&conn, &keys, &firsts, count);

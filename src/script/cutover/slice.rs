@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -66,9 +66,16 @@ pub(super) enum Origin {
 pub(super) struct Limit {
     pub deadline: Option<Instant>,
     pub leave: Arc<AtomicBool>,
+    /// Whether it also ends short statements. One instruction of `SQLite` can take milliseconds.
+    pub is_strict: bool,
 }
 
 impl Limit {
+    /// Ends any statement after `time`.
+    pub fn strict(time: Duration) -> Self {
+        Self { deadline: Some(Instant::now() + time), is_strict: true, ..Self::default() }
+    }
+
     pub fn is_over(&self) -> bool {
         self.leave.load(Ordering::Relaxed) || self.deadline.is_some_and(|at| Instant::now() > at)
     }
@@ -225,7 +232,7 @@ impl Workshop<'_> {
     pub fn limit(&self, conn: &mut Connection, limit: &Limit) -> Result<(), DbError> {
         let (cancel, limit) = (Arc::clone(&self.cancel), limit.clone());
         conn.progress_handler(
-            20_000,
+            if limit.is_strict { 100 } else { 20_000 },
             Some(move || cancel.load(Ordering::Relaxed) || limit.is_over()),
         )
         .doing(WHAT)

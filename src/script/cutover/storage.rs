@@ -14,7 +14,7 @@ const WHAT: &str = "exchange a table with its copy";
 
 /// An index of a table, as a twin needs it.
 #[derive(Clone, Debug)]
-pub(in crate::script) struct Index {
+pub(crate) struct Index {
     pub name: String,
     pub is_unique: bool,
     /// Its terms with their collations, and whether each descends.

@@ -13,7 +13,7 @@ mod records;
 use rusqlite::Connection;
 
 pub(super) use self::fingerprints::Fingerprints;
-pub(in crate::script) use self::moved::Moved;
+pub(crate) use self::moved::Moved;
 use super::site::Site;
 use super::slice::Workshop;
 use super::state::{Pass, Undo};
@@ -143,11 +143,7 @@ pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
 }
 
 /// Makes the undo log complete inside the caller's transaction.
-pub(in crate::script) fn complete_log_at_once(
-    conn: &Connection,
-    id: &str,
-    ledger: &mut Ledger,
-) -> Result<()> {
+pub(crate) fn complete_log_at_once(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
     while let Some(undo) = ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
         Next::read(conn, id, ledger, undo)?.append(conn, id, ledger)?;
     }
@@ -205,10 +201,7 @@ impl Next {
 }
 
 /// Why the switch of a file can no longer be rolled back, if its former rows are the cause.
-pub(in crate::script) fn why_final(
-    conn: &Connection,
-    ledger: &Ledger,
-) -> Result<Option<String>, DbError> {
+pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
     if let Some(table) = &ledger.moved_parent {
         return Ok(Some(format!(
             "rows of {} may have keys that other rows had before, and the file has run more statements since",

@@ -21,7 +21,7 @@ use crate::script::cutover::state::{Pass, Undo};
 use crate::script::ledger::Ledger;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.
-pub(in crate::script) struct Moved {
+pub(crate) struct Moved {
     pub table: String,
     former: String,
     fingerprints: String,
