@@ -34,7 +34,7 @@ const SAMPLES: [(u64, Duration); 2] =
     [(1000, Duration::from_secs(1)), (150, Duration::from_secs(2))];
 /// Into how many slices a copy is cut. Neighbours are apart, so a slice lacks most rows that it does not load on purpose.
 const SLICES: u64 = 4;
-/// How often a difference must show, and how often if the file may have random values. One row's toss of a coin passes for a
+/// How often a difference must show, and how often if the file may have random values. A random value in one row looks like a
 /// difference in 39 % of the attempts at most.
 const ATTEMPTS: usize = 3;
 const RANDOM_ATTEMPTS: usize = 16;
@@ -235,7 +235,7 @@ impl<'p> Subject<'p> {
             }
             let slice =
                 match shop.compute(Input::Part(copy, Selection::Values, &values), false, limit) {
-                    // The cut-over then computes all rows together, or fails as well.
+                    // The cut-over stores nothing of such a slice. The wider one that it then tries is not checked here.
                     Err(RunError::Statement { .. }) => continue,
                     slice => slice?.conn,
                 };

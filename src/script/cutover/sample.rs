@@ -12,7 +12,7 @@ use rusqlite::config::DbConfig;
 use rusqlite::{Connection, params_from_iter};
 
 use super::flow::Selection;
-use super::lineage::{Anchor, Role, Shape, Use};
+use super::lineage::{Anchor, Role, Shape};
 use super::plan::Plan;
 use super::slice::{Limit, Workshop};
 use super::slice_load::copy_bookkeeping;
@@ -109,10 +109,8 @@ impl Sample {
 /// Whether step number `at` writes rows that no copy needs.
 fn is_check(plan: &Plan, at: usize) -> bool {
     let mut own = plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).peekable();
-    let is_needed = |at: usize| {
-        plan.copies.iter().any(|copy| plan.objects[copy.object].uses.contains(&Use::Operation(at)))
-    };
-    own.peek().is_some() && own.all(|(at, one)| matches!(one.role, Role::Rows(_)) && !is_needed(at))
+    own.peek().is_some()
+        && own.all(|(at, one)| matches!(one.role, Role::Rows(_)) && !plan.is_needed(at))
 }
 
 /// Keeps foreign keys from failing in the open transaction: a sample may lack the parents of its rows.
