@@ -16,12 +16,14 @@ pub(crate) enum Release {
     Second,
     /// 2026-12.2, the first with SQL files.
     Third,
+    /// 2026-12.3, the first with the cut-over.
+    Fourth,
     /// The release that this source builds.
     Current,
 }
 
 impl Release {
-    const ALL: [Self; 4] = [Self::First, Self::Second, Self::Third, Self::Current];
+    const ALL: [Self; 5] = [Self::First, Self::Second, Self::Third, Self::Fourth, Self::Current];
 
     /// The name in `CHANGELOG.md`: the month, and a number if the month has several releases.
     pub(crate) const fn name(self) -> &'static str {
@@ -29,7 +31,8 @@ impl Release {
             Self::First => "2026-11",
             Self::Second => "2026-12",
             Self::Third => "2026-12.2",
-            Self::Current => "2026-12.3",
+            Self::Fourth => "2026-12.3",
+            Self::Current => "2026-12.4",
         }
     }
 
@@ -39,6 +42,7 @@ impl Release {
             Self::First => Some("45f0268"),
             Self::Second => Some("ebacf3c"),
             Self::Third => Some("30d5802"),
+            Self::Fourth => Some("bcd8b598"),
             Self::Current => None,
         }
     }
