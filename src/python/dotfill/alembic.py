@@ -63,8 +63,8 @@ def online(context: Any, options: Mapping[str, Option]) -> Iterator[None]:
     database, driver = Database(pooled.dbapi_connection, options), pooled.driver_connection
     if not database.path or database.is_new(context.version_table):
         yield
-    elif driver.in_transaction and driver.total_changes:
-        log.warning("dotfill: the revisions run under the write lock, because the caller's transaction has written")
+    elif driver.in_transaction or context.connection.dispatch.begin:
+        log.warning("dotfill: the revisions run under the write lock, because the caller begins its own transactions")
         yield
     else:
         database.tidy()
