@@ -136,6 +136,8 @@ impl Names {
         let needs_key = table.key_kind != KeyKind::Rowid
             || self.parents.contains(&table.name.to_ascii_lowercase());
         let is_unused = |at: &usize| {
+            // A hidden rowid is always loaded.
+            let Some(declared) = table.columns.get(*at) else { return false };
             let column = &source.columns[*at];
             let takes_rowid = match column.affinity {
                 Affinity::Blob => !table.strict,
@@ -145,8 +147,8 @@ impl Names {
             };
             let has_filler =
                 !column.is_not_null || table.key_kind != KeyKind::WithoutRowid && takes_rowid;
-            let is_needed = needs_key && table.columns[*at].key_position > 0
-                || self.has(&table.name, &column.name);
+            let is_needed =
+                needs_key && declared.key_position > 0 || self.has(&table.name, &column.name);
             has_filler && !is_needed
         };
         let name = |at: usize| table.columns[at].name.to_ascii_lowercase();
