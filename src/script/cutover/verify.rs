@@ -221,6 +221,7 @@ impl Workshop<'_> {
         let (scan, mut rows) = (&self.root_table(copy).scan, Rows::default());
         let sql = format!("{query} AND {} ORDER BY {}", scan.within(range), scan.order());
         self.readers.read(|conn| {
+            self.equipment.equip(conn)?;
             match rows.read(conn, &sql, params_from_iter(range.parameters())) {
                 Err(error) if error.is_row_error() => Ok(None),
                 read => Ok(read.map(|()| Some(rows))?),
