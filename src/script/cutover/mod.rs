@@ -8,7 +8,7 @@
 //! |---|---|
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`computed`], [`layout`], [`flow`] | decide which tables are copied, and how each is cut into slices |
-//! | [`slice`], [`slice_load`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
+//! | [`slice`], [`slice_load`], [`slice_table`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
 //! | [`cross_check`], [`sample`] | compare slices with the file in one go, on some of the rows |
 //! | [`numbers`], [`new_ids`], [`spent_ids`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
@@ -56,6 +56,7 @@ mod site;
 mod skipped;
 mod slice;
 mod slice_load;
+mod slice_table;
 mod spent_ids;
 mod storage;
 mod survey;

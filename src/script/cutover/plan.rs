@@ -64,6 +64,12 @@ pub(super) struct Definition {
     pub sql: String,
 }
 
+impl Definition {
+    pub fn is_unique_index(&self) -> bool {
+        self.kind == "index" && self.sql.starts_with("CREATE UNIQUE")
+    }
+}
+
 /// Why a file cannot cut over: the number of the step, and the reason.
 pub(crate) type Obstacle = (usize, String);
 

@@ -17,6 +17,7 @@ use super::new_ids;
 use super::numbers::Numbers;
 use super::plan::{Copy, Plan};
 use super::rows::Rows;
+use super::slice_table::Loading;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::function::{FunctionError, Remembered};
@@ -99,7 +100,7 @@ impl<'i> Input<'i> {
     }
 
     /// Whether statements may look up other rows.
-    fn searches(self) -> bool {
+    pub fn searches(self) -> bool {
         !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1)
     }
 }
@@ -165,7 +166,22 @@ impl Workshop<'_> {
             uses.extend(self.plan.assertions().flat_map(|rows| &rows.uses));
         }
         uses.retain(|used| !only_schema || !matches!(used, Use::Operation(at) if matches!(self.plan.operations[*at].role, Role::Rows(_))));
-        let searches = input.searches();
+        let slice = match self.open_loaded(input, &uses, Loading::Direct, limit) {
+            Err(RunError::Db(error)) if error.is_refusal() => {
+                self.open_loaded(input, &uses, Loading::ThroughTwin, limit)
+            }
+            slice => slice,
+        };
+        Ok((slice?, uses))
+    }
+
+    fn open_loaded(
+        &self,
+        input: Input<'_>,
+        uses: &BTreeSet<&Use>,
+        loading: Loading,
+        limit: &Limit,
+    ) -> Result<Slice> {
         let conn = self.open(matches!(input, Input::All(..)), limit)?;
         let mut slice = Slice {
             conn,
@@ -180,11 +196,11 @@ impl Workshop<'_> {
         };
         let _ = db::absent::has_compared();
         match input {
-            Input::Part(..) => self.readers.read(|_| self.load(&mut slice, input, searches)),
-            Input::All(..) => self.load(&mut slice, input, searches),
+            Input::Part(..) => self.readers.read(|_| self.load(&mut slice, input, loading)),
+            Input::All(..) => self.load(&mut slice, input, loading),
         }?;
-        self.complete_schema(&slice.conn, &uses, searches)?;
-        Ok((slice, uses))
+        self.complete_schema(&slice.conn, uses, input.searches())?;
+        Ok(slice)
     }
 
     /// For each copy, a hash of what its inherited indexes must hold for the rows of a slice.

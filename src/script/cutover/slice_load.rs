@@ -1,15 +1,16 @@
 //! Gives a slice its source rows, and the indexes, views and triggers that its statements need.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use rusqlite::Connection;
 use rusqlite::config::DbConfig;
-use rusqlite::{Connection, params_from_iter};
 
 use super::flow::{Selection, VALUES};
 use super::lineage::{Reach, Use};
 use super::plan::{Copy, Definition};
 use super::rows::{self, Rows};
 use super::slice::{Input, Origin, Slice, WHAT, Workshop};
+use super::slice_table::{Loading, RowTally, SliceTable};
 use super::unused::filler;
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
@@ -19,73 +20,26 @@ use crate::migration::script::tokens::Tokens;
 
 impl Workshop<'_> {
     /// Copies the source rows, from one snapshot of the application's database.
-    pub fn load(&self, slice: &mut Slice, input: Input<'_>, searches: bool) -> Result<()> {
+    ///
+    /// # Errors
+    /// `SQLite`'s own if a table refuses one of its rows.
+    pub fn load(&self, slice: &mut Slice, input: Input<'_>, loading: Loading) -> Result<()> {
         match &self.origin {
             Origin::File(path) => db::attach_to_read(&mut slice.conn, path, "live")?,
             Origin::Sample(uri) => _ = slice.conn.run(WHAT, "ATTACH ?1 AS live", [uri])?,
         }
-        let (conn, sources) = (&slice.conn, &self.plan.sources);
+        let (conn, searches) = (&slice.conn, input.searches());
         conn.execute_batch(
             "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
         )
         .doing(WHAT)?;
-        let load = |source: usize, rows: &str, range: Option<&db::Range>| {
-            let is_unused = |at: usize| !self.loads_all && self.plan.unused[source].contains(&at);
-            let source = &sources[source];
-            let stored = (0..source.columns.len()).filter(|at| !source.columns[*at].is_generated);
-            let columns = list(stored.clone().map(|at| source.column_sql(at)));
-            let value = |at| {
-                if is_unused(at) { filler(source, at).to_owned() } else { source.column_sql(at) }
-            };
-            let sql = format!(
-                "INSERT OR IGNORE INTO main.{} ({columns}) SELECT {} FROM {rows}",
-                source.table.sql(),
-                list(stored.map(value))
-            );
-            let mut insert = conn.prepare(&sql)?;
-            let bounds =
-                range.into_iter().flat_map(db::Range::parameters).take(insert.parameter_count());
-            insert.execute(params_from_iter(bounds)).map(drop)
-        };
-        let loaded = match input {
-            Input::All(copies, has_assertions) => {
-                let asserted =
-                    self.plan.assertions().filter(|_| has_assertions).flat_map(|rows| &rows.writes);
-                let nodes = asserted
-                    .flat_map(|at| &self.plan.objects[*at].parts)
-                    .flat_map(|part| &part.nodes);
-                let all: BTreeSet<usize> = copies
-                    .iter()
-                    .flat_map(|copy| &copy.flow.nodes)
-                    .chain(nodes)
-                    .map(|node| node.source)
-                    .collect();
-                all.into_iter().try_for_each(|at| {
-                    load(at, &format!("live.{} NOT INDEXED", sources[at].table.sql()), None)
-                })
+        self.load_rows(conn, input, loading).map_err(|error| {
+            if error.is_refusal() && loading == Loading::Direct {
+                error.into()
+            } else {
+                self.failure(0, error.into())
             }
-            Input::Part(copy, selection, values) => {
-                fill_values(conn, copy, values).and_then(|()| {
-                    let range =
-                        if let Selection::Range(_, range) = selection { Some(range) } else { None };
-                    copy.flow.nodes.iter().enumerate().try_for_each(|(at, node)| {
-                        let Some(rows) = copy.flow.rows(sources, "live", at, selection) else {
-                            return Ok(());
-                        };
-                        load(
-                            node.source,
-                            &if node.reach == Reach::Any {
-                                format!("{rows} LIMIT 1")
-                            } else {
-                                rows
-                            },
-                            range,
-                        )
-                    })
-                })
-            }
-        };
-        loaded.doing(WHAT).map_err(|error| self.failure(0, error.into()))?;
+        })?;
         slice.inherited = self.inherited_entries(conn, input, false)?;
         copy_bookkeeping(conn, searches)?;
         conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
@@ -94,6 +48,61 @@ impl Workshop<'_> {
             super::sample::defer_keys(conn)?;
         }
         Ok(())
+    }
+
+    fn load_rows(
+        &self,
+        conn: &Connection,
+        input: Input<'_>,
+        loading: Loading,
+    ) -> Result<(), DbError> {
+        let mut range = None;
+        if let Input::Part(copy, selection, values) = input {
+            fill_values(conn, copy, values).doing(WHAT)?;
+            if let Selection::Range(_, bounds) = selection {
+                range = Some(bounds);
+            }
+        }
+        let tally = RowTally::register(conn)?;
+        for (number, selections) in self.selections(input) {
+            let source = &self.plan.sources[number];
+            let value = |at: usize| {
+                let is_unused = !self.loads_all && self.plan.unused[number].contains(&at);
+                if is_unused { filler(source, at).to_owned() } else { source.column_sql(at) }
+            };
+            let table = SliceTable::new(conn, self.plan, number, loading, &value)?;
+            selections.iter().try_for_each(|rows| table.load(conn, rows, range, &tally))?;
+            table.finish(conn)?;
+        }
+        Ok(())
+    }
+
+    /// For each source of `input`, the texts that follow `FROM` for its rows.
+    fn selections(&self, input: Input<'_>) -> BTreeMap<usize, Vec<String>> {
+        let (sources, mut all) = (&self.plan.sources, BTreeMap::<_, Vec<_>>::new());
+        match input {
+            Input::All(copies, has_assertions) => {
+                let asserted =
+                    self.plan.assertions().filter(|_| has_assertions).flat_map(|rows| &rows.writes);
+                let nodes = asserted
+                    .flat_map(|at| &self.plan.objects[*at].parts)
+                    .flat_map(|part| &part.nodes);
+                for node in copies.iter().flat_map(|copy| &copy.flow.nodes).chain(nodes) {
+                    let table = sources[node.source].table.sql();
+                    all.insert(node.source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
+                }
+            }
+            Input::Part(copy, selection, _) => {
+                for (at, node) in copy.flow.nodes.iter().enumerate() {
+                    let Some(rows) = copy.flow.rows(sources, "live", at, selection) else {
+                        continue;
+                    };
+                    let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
+                    all.entry(node.source).or_default().push(rows + limit);
+                }
+            }
+        }
+        all
     }
 
     /// Creates the indexes, views and triggers that the statements need.
@@ -108,7 +117,7 @@ impl Workshop<'_> {
             let is_needed = match one.kind.as_str() {
                 "view" => uses.contains(&Use::View(name)),
                 "trigger" => uses.contains(&Use::Trigger(name)),
-                "index" if one.sql.starts_with("CREATE UNIQUE") => true,
+                "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
                 // An index that needs a function or a collation of the application only makes a search faster.
                 "index" if searches && !self.is_on_unused_column(one) => {
                     if conn.execute_batch(&one.sql).is_ok() && db::absent::has_compared() {
