@@ -159,7 +159,9 @@ impl Flow {
                             from: format!("v{n}"),
                             to: lineage.sql.clone(),
                             collation: shape.key_collation(*at).to_owned(),
-                            is_null_equal: !shape.columns[*at].is_not_null,
+                            // A row with a NULL that the column refuses must be selected, so that it fails.
+                            is_null_equal: !(shape.columns[*at].is_not_null
+                                && part.is_not_null(&part.values[*at])),
                             is_safe: lineage.is_safe,
                         })
                     };
