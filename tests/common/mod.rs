@@ -30,3 +30,8 @@ pub use records::{ChangeRecord, Records, versions};
 pub use replica::{Client, Clock, Replica};
 pub use shell::sqlite_shell;
 pub use unprivileged::{unprivileged, without_read_override};
+
+/// Whether this is `tools/test --long`.
+pub fn is_long_run() -> bool {
+    std::env::var_os("DOTFILL_TEST_LONG").is_some()
+}

@@ -4,7 +4,7 @@
 use std::fs;
 
 use crate::cases::Case;
-use crate::scene::Scene;
+use crate::scene::{Scene, TRIES, points};
 use crate::shim::Fault;
 
 #[track_caller]
@@ -18,7 +18,7 @@ fn check(case: Case) {
     let want = scene.dump(&whole);
     let (mut killed, mut problems) = (0, Vec::new());
     for (first, action) in ["before", "after", "torn"].into_iter().enumerate() {
-        for at in case.points(count, first * 3) {
+        for at in points(count, first * 3) {
             let place = scene.copy("copy");
             let ended = scene.call(&place, Some(Fault { at, action }));
             killed += usize::from(ended.code.is_none());
@@ -34,7 +34,7 @@ fn check(case: Case) {
         }
     }
     assert!(problems.is_empty(), "{} problems: {}", problems.len(), problems.join("\n"));
-    assert!(killed > case.tries(), "premise: killed {killed} times");
+    assert!(killed > TRIES, "premise: killed {killed} times");
 }
 
 each_case!(check);

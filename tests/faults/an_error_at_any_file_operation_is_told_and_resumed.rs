@@ -5,7 +5,7 @@
 use std::fs;
 
 use crate::cases::Case;
-use crate::scene::Scene;
+use crate::scene::{Scene, TRIES, points};
 use crate::shim::{Ended, Fault};
 
 #[track_caller]
@@ -18,7 +18,7 @@ fn check(case: Case) {
     let want = scene.dump(&whole);
     let (mut failed, mut problems) = (0, Vec::new());
     for (first, action) in ["eio", "eio-on", "enospc", "enospc-on"].into_iter().enumerate() {
-        for at in case.points(count, first * 2) {
+        for at in points(count, first * 2) {
             let place = scene.copy("copy");
             let ended = scene.call(&place, Some(Fault { at, action }));
             let found = if ended.code == Some(0) {
@@ -35,7 +35,7 @@ fn check(case: Case) {
         }
     }
     assert!(problems.is_empty(), "{} problems: {}", problems.len(), problems.join("\n"));
-    assert!(failed > case.tries(), "premise: failed {failed} times");
+    assert!(failed > TRIES, "premise: failed {failed} times");
 }
 
 /// What a failed command keeps to itself: the exit code, the file, or what to do.

@@ -2,7 +2,7 @@
 //! or is slow. The real binary runs, with a library before the C library (`shim.c`) that counts the
 //! operations of an undisturbed command, and then has each of them go wrong.
 //!
-//! The ordinary run tries some of the operations; `DOTFILL_FAULTS=all` tries every one.
+//! The ordinary run tries up to 16 operations with each fault; `tools/test --long` and `DOTFILL_FAULTS=all` try every one.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
 #[path = "../common/mod.rs"]

@@ -93,22 +93,21 @@ const PLACES: [&str; 4] = [
     "t__crsql_clock.seq",
 ];
 
+/// The most operations of a command that the ordinary run tries with each fault.
+pub const TRIES: usize = 16;
+
+/// The operations that are tried, of `count`: all, or some of them from `first` on.
+pub fn points(count: usize, first: usize) -> Vec<usize> {
+    let all = crate::common::is_long_run()
+        || std::env::var("DOTFILL_FAULTS").is_ok_and(|which| which == "all");
+    let stride = if all { 1 } else { count.div_ceil(TRIES) };
+    let first = if all { 1 } else { 1 + first * stride / 8 };
+    (first..=count).step_by(stride.max(1)).collect()
+}
+
 impl Case {
     fn is_sql(self) -> bool {
         matches!(self.tables, Tables::Sql | Tables::Atomic | Tables::Rebuild | Tables::Replace)
-    }
-
-    /// About how many operations the ordinary run tries with each fault. A SQL file takes longer.
-    pub fn tries(self) -> usize {
-        if self.is_sql() { 3 } else { 10 }
-    }
-
-    /// The operations that are tried, of `count`: all, or some of them from `first` on.
-    pub fn points(self, count: usize, first: usize) -> Vec<usize> {
-        let all = std::env::var("DOTFILL_FAULTS").is_ok_and(|which| which == "all");
-        let stride = if all { 1 } else { count.div_ceil(self.tries()) };
-        let first = if all { 1 } else { 1 + first * stride / 8 };
-        (first..=count).step_by(stride.max(1)).collect()
     }
 
     fn replicated(self) -> bool {

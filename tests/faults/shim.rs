@@ -31,12 +31,17 @@ pub struct Ended {
     pub operations: Vec<String>,
 }
 
-/// The shared library; compiled once per test process.
+/// The shared library; compiled once for each version of its source.
 fn library() -> &'static Path {
     static LIBRARY: OnceLock<PathBuf> = OnceLock::new();
     LIBRARY.get_or_init(|| {
         let folder = Path::new(env!("CARGO_TARGET_TMPDIR"));
-        let library = folder.join(format!("dotfill-faults-{}.so", std::process::id()));
+        let version = crc32fast::hash(include_bytes!("shim.c"));
+        let shared = folder.join(format!("dotfill-faults-{version:08x}.so"));
+        if shared.exists() {
+            return shared;
+        }
+        let library = folder.join(format!("dotfill-faults-{}.tmp", std::process::id()));
         let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/faults/shim.c");
         let compiler = std::env::var_os("CC").unwrap_or_else(|| "cc".into());
         let output = Command::new(&compiler)
@@ -48,7 +53,6 @@ fn library() -> &'static Path {
         let said = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "cannot compile {}: {said}", source.display());
         // One name for all processes: the rename is atomic, and what is mapped stays.
-        let shared = folder.join("dotfill-faults.so");
         fs::rename(&library, &shared).unwrap();
         shared
     })

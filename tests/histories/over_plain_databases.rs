@@ -12,6 +12,7 @@ use super::reach::reach;
 use super::step::{History, Shape};
 use super::story::Story;
 use super::teller::{Premises, Teller, tell_all, told};
+use crate::common::is_long_run;
 
 /// Tells histories, one after the other, over the same files.
 pub struct Tellers {
@@ -41,5 +42,5 @@ impl Teller for Tellers {
 #[test]
 fn keep_every_promise() {
     let shape = Shape { steps: 9, jobs: 12, long: 12 };
-    tell_all::<Tellers>("plain", 1_000, shape);
+    tell_all::<Tellers>("plain", if is_long_run() { 10_000 } else { 3_000 }, shape);
 }

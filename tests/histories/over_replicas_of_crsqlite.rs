@@ -11,6 +11,7 @@ use super::model::Rules;
 use super::step::{History, OLD_CLIENT, Shape};
 use super::story::{Story, Told};
 use super::teller::{Premises, Teller, tell_all, told};
+use crate::common::is_long_run;
 
 /// Tells histories, one after the other, over the same files.
 pub struct Tellers {
@@ -44,5 +45,5 @@ impl Teller for Tellers {
 #[test]
 fn keep_every_promise() {
     let shape = Shape { steps: 30, jobs: 22, long: 8 };
-    tell_all::<Tellers>("cr-sqlite", 100, shape);
+    tell_all::<Tellers>("cr-sqlite", if is_long_run() { 1_000 } else { 300 }, shape);
 }
