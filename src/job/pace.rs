@@ -57,7 +57,7 @@ pub(crate) struct Pace<'a> {
     pub readers: Arc<Readers>,
     tuning: Tuning,
     /// What operators ask for, as it was read last, and when that was.
-    asked_for: (Limits, Option<Instant>),
+    asked_for: (Limits, Option<Duration>),
     /// The tuning without that.
     base: Tuning,
     throttles: Throttles,
@@ -78,9 +78,9 @@ pub(crate) struct Pace<'a> {
     row_bytes: u64,
     /// How often the lease's row is looked at while nothing is written.
     listens: Duration,
-    listened: Instant,
+    listened: Duration,
     /// When the reason of a pause was written down, and when it may be again.
-    told: (Instant, Duration),
+    told: (Duration, Duration),
     batches: u64,
     stop: Option<Stop>,
     /// The reason of the pause has changed, and `status` does not show it yet.
@@ -88,6 +88,7 @@ pub(crate) struct Pace<'a> {
     /// Warnings that are no events yet.
     warnings: Vec<String>,
     progress: Progress,
+    /// In real time, because people read it.
     shown: Instant,
     rate: RateMeter,
 }
@@ -130,8 +131,8 @@ impl<'a> Pace<'a> {
             gap_ends: Duration::ZERO,
             row_bytes: ROW_BYTES_FIRST,
             listens: options.lease / 4,
-            listened: Instant::now(),
-            told: (Instant::now(), NEWS),
+            listened: Duration::ZERO,
+            told: (Duration::ZERO, NEWS),
             batches: 0,
             stop: None,
             unseen: false,
@@ -307,7 +308,7 @@ impl<'a> Pace<'a> {
     /// Hears what operators ask for; returns what is wrong with that.
     fn hear(&mut self, session: &Session<'_>) -> Result<Option<TuningError>> {
         let (known, at) = &self.asked_for;
-        if at.is_some_and(|at| at.elapsed() < HEARS) {
+        if at.is_some_and(|at| self.clock.elapsed() < at + HEARS) {
             return Ok(None);
         }
         let asked = Settings::read(session.conn(), self.migration.as_str())?.asked;
@@ -319,7 +320,7 @@ impl<'a> Pace<'a> {
             }
             self.monitor.note(&format!("limits set by an operator: {asked}"));
         }
-        self.asked_for = (asked, Some(Instant::now()));
+        self.asked_for = (asked, Some(self.clock.elapsed()));
         Ok(None)
     }
 
@@ -343,8 +344,8 @@ impl<'a> Pace<'a> {
             self.unseen = true;
         }
         let (told, patience) = self.told;
-        if began || (self.unseen && told.elapsed() >= patience) {
-            self.told = (Instant::now(), if began { NEWS } else { patience * 4 });
+        if began || (self.unseen && self.clock.elapsed() >= told + patience) {
+            self.told = (self.clock.elapsed(), if began { NEWS } else { patience * 4 });
             self.tell_unless_locked(session)?;
         }
         self.progress.paused = reason;
@@ -358,10 +359,10 @@ impl<'a> Pace<'a> {
     /// Hears whether the job is to stop, or was replaced. Writes nothing: that we live is told by the
     /// pulse.
     fn listen(&mut self, session: &Session<'_>) -> Result<()> {
-        if self.listened.elapsed() < self.listens {
+        if self.clock.elapsed() < self.listened + self.listens {
             return Ok(());
         }
-        self.listened = Instant::now();
+        self.listened = self.clock.elapsed();
         match session.fence() {
             Ok(Fence::Ours) => Ok(()),
             Ok(Fence::StopRequested) => {
@@ -473,7 +474,7 @@ impl<'a> Pace<'a> {
     fn leave_turn<T>(&mut self, done: Committed<T>, rows: u64, bytes: u64) -> T {
         self.batches += 1;
         self.progress.locked += done.hold;
-        self.listened = Instant::now();
+        self.listened = self.clock.elapsed();
         self.work.rows += rows;
         self.work.bytes += match bytes.max(self.wal.bytes(done.pages.saturating_sub(PAGES_OF_OURS)))
         {

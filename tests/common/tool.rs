@@ -75,9 +75,14 @@ impl Folder {
 
     /// The same, in the background.
     pub fn start(&self, command: &str, flags: &[&str]) -> Running {
-        let args = self.args(command, flags);
-        let child = tool(&args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        Running(Some(child))
+        self.start_with_clock(1, command, flags)
+    }
+
+    /// The same, with a clock for its lease and its pace that runs `speed` times as fast.
+    pub fn start_with_clock(&self, speed: u32, command: &str, flags: &[&str]) -> Running {
+        let mut tool = tool(&self.args(command, flags));
+        tool.env("DOTFILL_TEST_CLOCK_SPEED", speed.to_string());
+        Running(Some(tool.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()))
     }
 
     /// The commands in a shell, in the folder, with dotfill in the path.

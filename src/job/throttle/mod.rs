@@ -7,10 +7,11 @@
 //! job but `Verdict::Stop`, which leaves it resumable.
 
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::db::crdt::corrosion::Backlog;
 
+mod clock;
 mod corrosion;
 mod politeness;
 #[cfg(test)]
@@ -18,6 +19,7 @@ mod tests;
 mod tuning;
 mod window;
 
+pub(crate) use clock::{Clock, Moment, SystemClock};
 use corrosion::Corrosion;
 pub(crate) use politeness::{Company, Politeness, busy_sleep};
 #[cfg(test)]
@@ -29,43 +31,6 @@ pub use window::Window;
 const ASK_EVERY: Duration = Duration::from_millis(250);
 /// How much time's worth of unused rows or bytes is kept, so that a pause is followed by no burst.
 const BURST: Duration = Duration::from_millis(50);
-
-/// One point in time, as both clocks of the machine show it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Moment {
-    /// Time since the clock was made; never falls. Rates, gaps and pauses are measured with it.
-    pub monotonic: Duration,
-    /// Seconds since 1970-01-01 00:00 UTC; may jump. Only windows read it.
-    pub unix_seconds: i64,
-}
-
-/// Where a job's time comes from, and how it waits.
-pub(crate) trait Clock: Send + Sync {
-    fn now(&self) -> Moment;
-    /// The engine waits in small slices, so that a pause can be ended.
-    fn sleep(&self, wait: Duration);
-}
-
-/// The clock of the machine, whose monotonic time begins when it is made.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct SystemClock(Instant);
-
-impl SystemClock {
-    pub fn new() -> Self {
-        Self(Instant::now())
-    }
-}
-
-impl Clock for SystemClock {
-    fn now(&self) -> Moment {
-        let unix_seconds = jiff::Timestamp::now().as_second();
-        Moment { monotonic: self.0.elapsed(), unix_seconds }
-    }
-
-    fn sleep(&self, wait: Duration) {
-        std::thread::sleep(wait);
-    }
-}
 
 /// What the job has written so far: the totals of this process, which never fall.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,8 +7,7 @@ use crate::tool::{Folder, HELD, eventually};
 fn but_it_answers() {
     let folder = Folder::with_rows(100);
     folder.hold(true);
-    let flags = [HELD[0], HELD[1], "--lease-seconds", "1", "--json"];
-    let paused = folder.start("run", &flags);
+    let paused = folder.start_with_clock(50, "run", &[HELD[0], HELD[1], "--json"]);
     let silent = "SELECT count(*) FROM _dotfill_runner WHERE lease_ms = 86400000";
     eventually("it has fallen silent", || {
         folder.path("t.db-wal").exists()

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, WaitOptions, waitpid};
 use serde_json::Value;
 
 use crate::tool::{Folder, MIGRATION, Running, eventually};
@@ -24,6 +24,16 @@ fn beside(folder: &Folder, flags: &[&str]) -> Running {
     let running = folder.start("run", &[&["--lease-seconds", "2", "--json"], flags].concat());
     std::thread::sleep(Duration::from_millis(500));
     running
+}
+
+/// Stops a process at a moment when it does not hold the write lock.
+fn stop_between_transactions(folder: &Folder, runner: &Running) {
+    let conn = folder.conn();
+    conn.execute_batch("BEGIN IMMEDIATE").unwrap();
+    runner.signal(Signal::STOP);
+    let pid = Pid::from_raw(runner.id().cast_signed());
+    waitpid(pid, WaitOptions::UNTRACED).unwrap();
+    conn.execute_batch("ROLLBACK").unwrap();
 }
 
 /// The rows that each token has written.
@@ -75,11 +85,11 @@ fn one_takes_over_when_the_runner_dies() {
 fn a_runner_that_was_stopped_past_its_lease_writes_nothing_more() {
     let folder = Folder::with_rows(ROWS);
     let runner = slow_run(&folder);
-    let other = beside(&folder, &[]);
-    runner.signal(Signal::STOP);
+    stop_between_transactions(&folder, &runner);
     let stopped = Instant::now();
+    let other = folder.start_with_clock(1200, "run", &["--lease-seconds", "600", "--json"]);
     assert_eq!(other.end().expect(0).json()["attached"], false);
-    assert!(stopped.elapsed() > Duration::from_secs(2), "{:?}", stopped.elapsed());
+    assert!(stopped.elapsed() * 1200 > Duration::from_mins(10), "{:?}", stopped.elapsed());
     let counts = || {
         let rows = "SELECT sum(rows_written) FROM _dotfill_changes";
         (folder.number(rows), rows_by_token(&folder), folder.number(WRONG))

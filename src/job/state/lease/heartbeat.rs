@@ -15,6 +15,7 @@ use rusqlite::Connection;
 use super::{BEATS, Holder, Lease, SILENT};
 use crate::db::threads;
 use crate::db::{self, Access, DbError, Doing};
+use crate::job::throttle::SystemClock;
 
 /// Looks in a lease period; a beat is due when two of them have found the same counter.
 const LOOKS: u32 = 8;
@@ -40,7 +41,7 @@ impl Pulse {
     pub(crate) fn start(db: &Path, lease: &Lease, period: Duration, must_wait: MustWait) -> Self {
         let (end, ended) = bounded(0);
         let beating = Beating { db: db.to_owned(), lease: lease.clone(), ended, must_wait };
-        let tick = (period / LOOKS).clamp(TICK.0, TICK.1);
+        let tick = SystemClock::real_time((period / LOOKS).clamp(TICK.0, TICK.1));
         let thread = threads::detached(move || beating.run(tick)).ok();
         Self { end: Some(end), thread }
     }

@@ -1,0 +1,58 @@
+//! The time of leases and of the pace.
+//!
+//! A unit test passes its own [`Clock`]. A test of the program sets `DOTFILL_TEST_CLOCK_SPEED=N`, and monotonic time then
+//! passes N times as fast for that process. No result depends on it: see [`crate::job::state::lease`].
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+static SPEED: LazyLock<u32> = LazyLock::new(|| {
+    let speed = std::env::var("DOTFILL_TEST_CLOCK_SPEED").ok();
+    speed.and_then(|speed| speed.parse().ok()).unwrap_or(1).max(1)
+});
+
+/// One point in time, as both clocks of the machine show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Moment {
+    /// Time since the clock was made; never falls. Rates, gaps and pauses are measured with it.
+    pub monotonic: Duration,
+    /// Seconds since 1970-01-01 00:00 UTC; may jump. Only windows read it.
+    pub unix_seconds: i64,
+}
+
+/// Where a job's time comes from, and how it waits.
+pub(crate) trait Clock: Send + Sync {
+    fn now(&self) -> Moment;
+    /// The engine waits in small slices, so that a pause can be ended.
+    fn sleep(&self, wait: Duration);
+}
+
+/// The clock of the machine, whose monotonic time begins when it is made.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SystemClock(Instant);
+
+impl SystemClock {
+    pub fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// The monotonic time alone.
+    pub fn elapsed(&self) -> Duration {
+        self.0.elapsed().saturating_mul(*SPEED)
+    }
+
+    /// The timeout to give to the operating system, so that `wait` passes on this clock.
+    pub fn real_time(wait: Duration) -> Duration {
+        wait / *SPEED
+    }
+}
+
+impl Clock for SystemClock {
+    fn now(&self) -> Moment {
+        Moment { monotonic: self.elapsed(), unix_seconds: jiff::Timestamp::now().as_second() }
+    }
+
+    fn sleep(&self, wait: Duration) {
+        std::thread::sleep(Self::real_time(wait));
+    }
+}
