@@ -269,6 +269,10 @@ fn threads() -> Arg {
         .default_value("0")
 }
 
+fn temp_dir() -> Arg {
+    arg!(--"temp-dir" <DIR> "Put temporary files here instead of beside the database")
+}
+
 fn linked() -> Arg {
     arg!(--linked "Allow a database that has hard links, if no program opens it through them")
 }
@@ -329,6 +333,7 @@ fn tuning() -> impl Iterator<Item = Arg> {
         agent(),
         user_triggers(),
         linked(),
+        temp_dir(),
     ];
     let all = [threads()].into_iter().chain(limits()).chain(more);
     all.map(|arg| arg.help_heading("Tuning"))
@@ -377,6 +382,7 @@ fn begin() -> Vec<Command> {
                     .default_value("1"),
                 online_indexes(),
                 arg!(--exact "Count all rows instead of sampling them"),
+                temp_dir(),
                 user_triggers(),
             ])
             .args(sql_files())
@@ -562,6 +568,7 @@ fn replicas() -> Vec<Command> {
             .arg(tool_arg())
             .args([
                 threads(),
+                temp_dir(),
                 left(),
                 arg!(--integrity "Look up every row in each index, instead of counting the entries"),
                 arg!(--against <"FILE|DIGEST">
@@ -591,6 +598,7 @@ fn replicas() -> Vec<Command> {
                 .conflicts_with_all(["deltas", "only"]),
                 arg!(--only <DIFF> "Only the rows that this file names; `verify --diff` writes it"),
                 threads(),
+                temp_dir(),
             ]),
         Command::new("apply")
             .about("Apply the values from `export` or `run --deltas`; repeat the command to resume")

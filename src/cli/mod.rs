@@ -39,7 +39,7 @@ mod watch;
 mod way;
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use args::Cli;
 use indicatif::MultiProgress;
@@ -87,6 +87,9 @@ pub fn run(cli: &Cli) -> u8 {
     let result = signals::flags().and_then(|(cancel, terminate)| {
         compat::cli::begin(&cli.verb)?;
         db::end_waits_with(&cancel);
+        if let Some(folder) = cli.get::<PathBuf>("temp-dir") {
+            db::scratch::use_folder(folder)?;
+        }
         let db = cli.get("db").cloned().unwrap_or_default();
         let part = part::Part::whole();
         let functions = functions::start(cli, &cancel)?;

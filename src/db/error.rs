@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::ErrorCode;
 
-use super::begin;
+use super::{begin, scratch, vfs};
 
 /// A failure of the database, with what we were doing to it.
 #[derive(Debug, thiserror::Error)]
@@ -146,7 +146,11 @@ impl<T> Doing<T> for Result<T, rusqlite::Error> {
 #[cold]
 #[inline(never)]
 fn failed(doing: impl Into<String>, source: rusqlite::Error) -> DbError {
-    let doing = doing.into();
+    let mut doing = doing.into();
+    if let Some(folder) = of_file(&source).and_then(|_| vfs::take_failed_folder()) {
+        let (folder, remedy) = (folder.display(), scratch::REMEDY);
+        doing = format!("{doing}, with a temporary file in {folder} ({remedy})");
+    }
     if is_busy(&source) && begin::is_ending() {
         DbError::Interrupted { doing }
     } else {

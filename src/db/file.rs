@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
+use rustix::io::Errno;
 
 use super::{DbError, Sql};
 
@@ -125,7 +126,12 @@ pub(super) fn sync_name(path: &Path) -> io::Result<()> {
 
 /// Syncs a file or a folder, on file systems that can.
 pub(super) fn sync(file: &File) -> io::Result<()> {
-    file.sync_all().or_else(|error| match error.kind() {
+    // On macOS `sync_all` is `F_FULLFSYNC`, which some file systems lack.
+    let synced = file.sync_all().or_else(|error| match Errno::from_io_error(&error) {
+        Some(Errno::NOTSUP | Errno::NOTTY) => Ok(rustix::fs::fsync(file)?),
+        _ => Err(error),
+    });
+    synced.or_else(|error| match error.kind() {
         ErrorKind::InvalidInput | ErrorKind::ReadOnlyFilesystem => Ok(()),
         _ => Err(error),
     })

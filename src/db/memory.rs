@@ -20,7 +20,7 @@ pub fn without_memory_statistics() {
 /// changes there, and by default spills to a temporary file after 64 KiB.
 ///
 /// Only for the start of the `dotfill` program: a larger journal is spilled with one write, which the Unix VFS reports
-/// as a full disk. Our own VFS splits that write, but an application's connections do not use it.
+/// as a full disk. Our own VFS has no such limit, but an application's connections do not use it.
 #[doc(hidden)]
 #[expect(unsafe_code, reason = "SQLite can be configured through its C interface only")]
 pub fn with_large_statement_journals() {

@@ -30,6 +30,7 @@ mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
 pub(crate) mod replace;
+pub(crate) mod scratch;
 pub(crate) mod size;
 mod split;
 mod sql;

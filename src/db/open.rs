@@ -12,7 +12,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::application::settings::Choice;
 use super::{
-    DbError, Doing, absent, application, begin, beside, clock, file, names, unlocked, vfs,
+    DbError, Doing, absent, application, begin, beside, clock, file, names, scratch, unlocked, vfs,
 };
 
 /// The first bytes of every database.
@@ -36,6 +36,7 @@ pub enum Access {
 /// column as an error, except in a definition; and calls no function named by the schema that is not innocuous.
 pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
     check_file(path, access)?;
+    scratch::note_database(path);
     let began = Instant::now();
     let is_guest =
         access == Access::Read && is_in_wal_mode(path) && !unlocked::may_create_wal(path);
@@ -96,7 +97,7 @@ fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, Db
 }
 
 /// Opens or creates a database that only dotfill uses: a temporary one for an empty path, or `:memory:`. What it writes
-/// is counted, see [`super::written`].
+/// is counted, see [`super::written`]. A temporary one is a file without a name in the [`scratch`] folder.
 pub(crate) fn open_private(path: impl AsRef<Path>) -> rusqlite::Result<Connection> {
     open_with_our_vfs(path.as_ref(), OpenFlags::default())
 }
@@ -113,7 +114,7 @@ pub(crate) fn attach_to_read(
     names::check_pinned(path)
 }
 
-fn open_with_our_vfs(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
+pub(super) fn open_with_our_vfs(path: &Path, flags: OpenFlags) -> rusqlite::Result<Connection> {
     match vfs::name() {
         Some(ours) => Connection::open_with_flags_and_vfs(path, flags, ours),
         None => Connection::open_with_flags(path, flags),
@@ -155,6 +156,8 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false)?;
         // Or a statement whose plan may depend on a parameter is compiled again for each row.
         conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_QPSG, true)?;
+        // On macOS a plain fsync leaves the data in the drive's cache. Other systems ignore this.
+        conn.execute_batch("PRAGMA fullfsync = ON")?;
         conn.execute_batch(match access {
             // A reader passes each page once: a large cache would only push out the processor's.
             // 1 MiB keeps the inner pages of some million rows.
@@ -289,6 +292,15 @@ pub(super) fn writable(path: &Path) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_connection_asks_for_full_syncs() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        for access in [Access::Read, Access::Write] {
+            let conn = open(file.path(), access).expect("a database");
+            assert_eq!(conn.query_row("PRAGMA fullfsync", [], |row| row.get(0)), Ok(true));
+        }
+    }
 
     #[test]
     fn a_statement_is_compiled_once_whatever_is_bound() {

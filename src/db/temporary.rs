@@ -18,7 +18,7 @@ const STEP_BYTES: u64 = 4 << 20;
 const AT_ONCE_BYTES: u64 = 16 << 20;
 
 /// Shrinks a file of `bytes` until closing it delays nobody, or `truncate` fails. Others get half of the time.
-pub(super) fn shrink(mut bytes: u64, mut truncate: impl FnMut(u64) -> bool) {
+fn shrink(mut bytes: u64, mut truncate: impl FnMut(u64) -> bool) {
     while bytes > AT_ONCE_BYTES && !holds_write_lock() {
         let began = Instant::now();
         bytes = (bytes - 1) / STEP_BYTES * STEP_BYTES;

@@ -90,7 +90,7 @@ pub(super) fn open(path: &Path) -> Result<Connection, DbError> {
         | OpenFlags::SQLITE_OPEN_URI
         | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     OPENED.fetch_add(1, Ordering::Relaxed);
-    Connection::open_with_flags(file_uri(path, "immutable=1"), flags)
+    super::open::open_with_our_vfs(Path::new(&file_uri(path, "immutable=1")), flags)
         .doing(format!("open {}", path.display()))
 }
 

@@ -74,7 +74,7 @@ pub enum FunctionError {
     #[error("interrupted while waiting for functions; the same command continues")]
     Interrupted,
     /// The temporary file for a long list of calls failed.
-    #[error("cannot keep the calls of functions in a temporary file: {0}; check TMPDIR")]
+    #[error("cannot keep the calls of functions in a temporary file: {0}; {remedy}", remedy = crate::db::scratch::REMEDY)]
     Io(#[from] io::Error),
     /// The temporary database for answers failed, or no thread can be started.
     #[error(transparent)]

@@ -16,7 +16,8 @@ pub(super) struct Pending {
 
 impl Default for Pending {
     fn default() -> Self {
-        Self { file: BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX)), count: 0 }
+        let file = SpooledTempFile::new_in(MEMORY_BYTES_MAX, crate::db::scratch::folder());
+        Self { file: BufWriter::new(file), count: 0 }
     }
 }
 

@@ -89,7 +89,7 @@ const TABLE: &[Row] = &[
 /// The flags of `run` that take effect before an engine is chosen, or that need other systems. They have
 /// tests of their own.
 const ELSEWHERE: &str = "--db --json --quiet --verbose --help --node --listen --on-event --first \
-    --max-failures --recheck --crsqlite --agent --linked --functions --function \
+    --max-failures --recheck --crsqlite --agent --linked --temp-dir --functions --function \
     --load-extension --workers --function-timeout --function-batch --unrecord --recorded-if \
     --tool --baseline --create";
 

@@ -8,7 +8,7 @@
 use std::ffi::c_int;
 
 /// The largest write. `SQLite`'s Unix VFS takes less than 128 KiB at once.
-pub(super) const WRITE_BYTES_MAX: usize = 120 << 10;
+const WRITE_BYTES_MAX: usize = 120 << 10;
 
 const FRAME_HEADER_BYTES: usize = 24;
 

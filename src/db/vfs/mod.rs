@@ -4,7 +4,7 @@
 //! It is `SQLite`'s Unix VFS, with some methods of the database file and its WAL replaced; locking is unchanged,
 //! except after [`keep_checkpoint_lock`].
 //! [`gather`] decides which writes may wait, and [`ahead`] what is read early. The writes to every file are counted, see
-//! [`written`], and a [`temporary`] file is shrunk before it is closed.
+//! [`written`]. Temporary files are [`nameless`].
 //!
 //! # Invariants
 //! - The write of a commit frame returns only after everything before it is written, and reports its error.
@@ -19,6 +19,7 @@
 mod ahead;
 mod checkpoint_lock;
 mod gather;
+mod nameless;
 mod write_lock;
 
 use std::cell::{Cell, RefCell};
@@ -31,10 +32,11 @@ use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use self::ahead::Ahead;
 use self::checkpoint_lock::Keeping;
 pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
-use self::gather::{Gather, WRITE_BYTES_MAX};
+use self::gather::Gather;
+pub(super) use self::nameless::take_failed_folder;
 use self::write_lock::WriteLock;
 pub(super) use self::write_lock::holds_write_lock;
-use super::{temporary, written};
+use super::written;
 
 const NAME: &CStr = c"dotfill";
 const UNIX: &CStr = c"unix";
@@ -114,6 +116,12 @@ unsafe extern "C" fn open(
     // SAFETY: the arguments are SQLite's own, and `file` has the size that the Unix VFS needs. The method tables of
     // that VFS are static. The database file of a WAL was opened by this function, and is open.
     unsafe {
+        if name.is_null() {
+            if !out_flags.is_null() {
+                out_flags.write(flags);
+            }
+            return nameless::open(file);
+        }
         let unix = ffi::sqlite3_vfs_find(UNIX.as_ptr());
         let Some(open) = unix.as_ref().and_then(|unix| unix.xOpen) else {
             return ffi::SQLITE_CANTOPEN;
@@ -143,10 +151,7 @@ unsafe extern "C" fn open(
             buffers.forget_reads();
             buffers
         } else {
-            ours.xWrite = Some(write_in_parts);
-            if flags & ffi::SQLITE_OPEN_DELETEONCLOSE != 0 {
-                ours.xClose = Some(close_temporary);
-            }
+            ours.xWrite = Some(write_journal);
             Rc::default()
         };
         (*file).pMethods = Box::into_raw(Box::new(Methods { ours, real, buffers })).cast();
@@ -160,19 +165,6 @@ unsafe extern "C" fn close(file: *mut sqlite3_file) -> c_int {
         let methods = Box::from_raw((*file).pMethods.cast::<Methods>().cast_mut());
         (*file).pMethods = methods.real;
         methods.real.xClose.map_or(ffi::SQLITE_OK, |close| close(file))
-    }
-}
-
-unsafe extern "C" fn close_temporary(file: *mut sqlite3_file) -> c_int {
-    // SAFETY: see `methods` and `close`; the size is written to a local variable.
-    unsafe {
-        let mut bytes = 0;
-        if real!(xFileSize(file, &raw mut bytes)) == ffi::SQLITE_OK {
-            temporary::shrink(bytes.unsigned_abs(), |bytes| {
-                real!(xTruncate(file, bytes.cast_signed())) == ffi::SQLITE_OK
-            });
-        }
-        close(file)
     }
 }
 
@@ -301,9 +293,7 @@ unsafe extern "C" fn write(
     }
 }
 
-/// Writes to a journal or a temporary file. `SQLite` spills a statement journal in one piece: see
-/// [`super::with_large_statement_journals`].
-unsafe extern "C" fn write_in_parts(
+unsafe extern "C" fn write_journal(
     journal: *mut sqlite3_file,
     from: *const c_void,
     n: c_int,
@@ -311,11 +301,8 @@ unsafe extern "C" fn write_in_parts(
 ) -> c_int {
     // SAFETY: see `methods`; SQLite passes `n` readable bytes.
     unsafe {
-        let data = std::slice::from_raw_parts(from.cast::<u8>(), usize::try_from(n).unwrap_or(0));
-        written::add_temporary(data.len());
-        let mut parts = data.chunks(WRITE_BYTES_MAX).zip((at..).step_by(WRITE_BYTES_MAX));
-        let written = parts.try_for_each(|(part, at)| write_through(journal, part, at));
-        written.err().unwrap_or(ffi::SQLITE_OK)
+        written::add_temporary(usize::try_from(n).unwrap_or(0));
+        real!(xWrite(journal, from, n, at))
     }
 }
 

@@ -225,7 +225,7 @@ impl Sample {
 
     /// Fills a copy as a run does, in batches of `rows`.
     fn fill(&self, target: &Target, rows: u64) -> Result<Trial> {
-        let mut copy = self.scratch.copy("trial.db")?;
+        let mut copy = self.scratch.copy("trial")?;
         let [strict, skipping] =
             [false, true].map(|skip_errors| Target { skip_errors, ..target.clone() });
         copy.conn.execute_batch(&refused_schema(&skipping)).doing("prepare the plan's sample")?;

@@ -182,7 +182,7 @@ fn to_do(resolved: &ResolvedIndex, exists: bool, cost: &BuildCost) -> Vec<String
         ),
         (
             cost.temp_bytes > 0,
-            "the entries are sorted in temporary files, in the folder that SQLITE_TMPDIR or TMPDIR names; online, beside the database",
+            "the entries are sorted in temporary files, beside the database or in the folder that --temp-dir names",
         ),
         (
             resolved.target.unique,

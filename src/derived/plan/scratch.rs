@@ -5,7 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rusqlite::config::DbConfig;
 use rusqlite::types::{ToSqlOutput, ValueRef};
@@ -17,7 +17,7 @@ use crate::db::keys::same;
 use crate::db::quote::{ident, list, text};
 use crate::db::{
     Datum, DbError, Doing, Pick, Position, Range, Splitter, Sql, Table, absent, beside, clock,
-    used_bytes,
+    scratch, used_bytes,
 };
 use crate::job::error::Result;
 
@@ -46,16 +46,10 @@ pub(super) struct Measured {
 impl Scratch {
     /// An empty one, with the page size, vacuuming and encoding of `original`.
     pub fn like(original: &Connection) -> Result<Self, DbError> {
-        let (what, mut folder) = ("make the plan's sample", tempfile::Builder::new());
-        let folder = folder.prefix("dotfill-plan-").permissions(Permissions::from_mode(0o700));
-        let folder = folder.tempdir().map_err(|source| DbError::Io {
-            path: std::env::temp_dir(),
-            doing: "make a folder there for the plan's sample (see TMPDIR)",
-            source,
-        })?;
+        let (what, folder) = ("make the plan's sample", create_folder()?);
         let encoding: String =
             original.query_row("PRAGMA encoding", [], |row| row.get(0)).doing(what)?;
-        let path = folder.path().join("sample.db");
+        let path = folder.path().join("sample");
         let conn = connect(&path)?;
         conn.execute_batch(&format!(
             "PRAGMA page_size = {}; PRAGMA auto_vacuum = {}; PRAGMA encoding = {}; \
@@ -154,6 +148,27 @@ impl Scratch {
         self.conn.execute_batch("COMMIT").doing(&what)?;
         Ok(copied)
     }
+}
+
+/// A sample needs names, for its WAL. So a kill leaves its folder behind, and a later plan removes that.
+fn create_folder() -> Result<TempDir, DbError> {
+    const PREFIX: &str = ".dotfill-plan-";
+    /// Far longer than a sample is in use.
+    const ABANDONED_AFTER: Duration = Duration::from_hours(1);
+    let (parent, created) = scratch::create_with(|parent| {
+        let private = Permissions::from_mode(0o700);
+        tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)
+    });
+    for entry in std::fs::read_dir(&parent).into_iter().flatten().flatten() {
+        let age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
+        let is_sample = entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes());
+        if is_sample && age() > Some(ABANDONED_AFTER) {
+            // It may be another user's.
+            let _ = std::fs::remove_dir_all(entry.path());
+        }
+    }
+    let doing = "create a folder there for the plan's sample (--temp-dir names another place)";
+    created.map_err(DbError::io(&parent, doing))
 }
 
 fn connect(path: &Path) -> Result<Connection, DbError> {

@@ -82,7 +82,7 @@ pub(super) fn plan_set(
     let sample = look(conn, target, rows, options.sample_rows_max)?;
     let looked = began.elapsed().as_secs_f64();
     let (scratch, state_bytes) = prepare(conn, target)?;
-    let naive = write(scratch.copy("naive.db")?, target, &sample, replicated)?;
+    let naive = write(scratch.copy("naive")?, target, &sample, replicated)?;
     let mut derive = write(scratch, target, &sample, false)?;
     derive.measured.seconds += looked;
     let counted = if options.exact { Some(look(conn, target, rows, u64::MAX)?) } else { None };

@@ -1,6 +1,5 @@
 //! Joins the stages of a build: threads that sort, and the writer that loads, catches up and publishes each index in turn.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -257,8 +256,7 @@ fn build_all(
 ) -> Result<Option<usize>> {
     let (readers, db, leave) =
         (Arc::clone(&job.pace.readers), job.db.clone(), AtomicBool::new(false));
-    let folder =
-        db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let folder = &crate::db::scratch::folder_for_rows(&db);
     let threads = job.threads_while_writing().min(THREADS_MAX);
     let workers = threads.min(indexes.len()).max(1);
     let sorter =

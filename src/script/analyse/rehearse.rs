@@ -58,7 +58,7 @@ pub(crate) fn with_foreign_key_hint(message: &str) -> String {
 
 /// An empty database with the application's schema.
 pub(crate) fn copy_schema(conn: &Connection, equipment: &Equipment) -> Result<Connection, DbError> {
-    let scratch = Connection::open_in_memory().doing("copy the schema")?;
+    let scratch = crate::db::open_private(":memory:").doing("copy the schema")?;
     copy_schema_to(conn, &scratch, equipment).map(|()| scratch)
 }
 

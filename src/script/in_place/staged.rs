@@ -47,10 +47,7 @@ struct Spill {
 
 impl Spill {
     fn beside(db: &Path) -> Result<Self, DbError> {
-        // The temporary folder is often in memory.
-        let folder =
-            db.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let file = SpillWriter::create(folder).map_err(failed)?;
+        let file = SpillWriter::create(&db::scratch::folder_for_rows(db)).map_err(failed)?;
         Ok(Self { file, frames: Vec::new() })
     }
 
@@ -74,7 +71,7 @@ impl Spill {
 
 fn failed(source: io::Error) -> DbError {
     DbError::Io {
-        path: "a temporary file beside the database".into(),
+        path: "a temporary file beside the database, or in the folder of --temp-dir".into(),
         doing: "keep the proposed rows",
         source,
     }

@@ -11,3 +11,4 @@ mod many_processes_do_the_work_once;
 mod others_open_and_close_the_database_meanwhile;
 mod processes_wait_for_one_proof;
 mod success_is_told_of_the_file_that_bears_the_name;
+mod temporary_files_need_no_temporary_folder;
