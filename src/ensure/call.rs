@@ -57,16 +57,18 @@ impl Call<'_> {
 
     /// Whether a signal has come, or the time is over.
     pub(super) fn is_ended(&self) -> bool {
-        self.cancel.load(Ordering::Relaxed) || self.is_over()
+        self.cancel.load(Ordering::Acquire) || self.is_over()
     }
 
     /// Whether to keep waiting for a running build. Ctrl-C cancels it on the server. A timeout or SIGTERM
     /// leaves it running for the other callers, and is an error.
     pub(super) fn may_continue(&self) -> Result<bool, Fault> {
+        // SIGTERM sets `terminate` and then `cancel`. Read in the other order, it could pass for Ctrl-C.
+        let is_cancelled = self.cancel.load(Ordering::Acquire);
         if self.is_over() || self.terminate.load(Ordering::Relaxed) {
             return Err(Fault::new(Nature::Building, "the server continues"));
         }
-        Ok(!self.is_ended())
+        Ok(!is_cancelled)
     }
 
     /// Sleeps, and not longer than until a signal comes or the time is over.

@@ -37,7 +37,8 @@ impl Relay {
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.has_ended.store(true, Ordering::Relaxed);
+        // Whoever sees this also finds the worker's last output in the pipe.
+        self.has_ended.store(true, Ordering::Release);
         self.thread.take().into_iter().for_each(|thread| _ = thread.join());
     }
 }
@@ -45,7 +46,7 @@ impl Drop for Relay {
 fn copy(mut from: PipeReader, has_ended: &AtomicBool) {
     let (mut piece, mut reads_left) = (vec![0; 1 << 16], LAST_READS);
     while reads_left > 0 {
-        let has_ended = has_ended.load(Ordering::Relaxed);
+        let has_ended = has_ended.load(Ordering::Acquire);
         reads_left -= u32::from(has_ended);
         match poll(&mut [PollFd::new(&from, PollFlags::IN)], Some(&TICK)) {
             Ok(0) if has_ended => return,

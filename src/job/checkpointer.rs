@@ -7,7 +7,8 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, Sender, after, bounded};
@@ -50,12 +51,12 @@ impl Checkpointer {
 
     /// Does `work` while the thread runs, if one is to be had.
     pub fn beside<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        if self.is_running.swap(true, Relaxed) {
+        if self.is_running.swap(true, Acquire) {
             return work();
         }
         let done = with_helper(|ended| self.run(ended), work);
         self.conn.lock().take().inspect(|conn| keep_checkpoint_lock(conn, false));
-        self.is_running.store(false, Relaxed);
+        self.is_running.store(false, Release);
         done
     }
 
