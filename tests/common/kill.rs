@@ -39,10 +39,21 @@ pub fn orders() -> Option<(u64, u64, PathBuf)> {
     Some(serde_json::from_str(&orders).expect("orders"))
 }
 
+/// A program for another processor needs its emulator, which `tools/aarch64` names.
+fn this_program() -> Command {
+    let program = std::env::current_exe().expect("this test");
+    let Some(emulator) = std::env::var_os("DOTFILL_TEST_EMULATOR") else {
+        return Command::new(program);
+    };
+    let mut command = Command::new(emulator);
+    command.arg(program);
+    command
+}
+
 /// Runs this test in a child; true if that was killed.
 #[track_caller]
 pub fn killed(point: u64, folder: &Path) -> bool {
-    let output = Command::new(std::env::current_exe().expect("this test"))
+    let output = this_program()
         .args([std::thread::current().name().expect("the name of this test"), "--exact"])
         .env(ORDERS, serde_json::json!([CALLS.get(), point, folder]).to_string())
         .envs(super::extension::known())

@@ -52,7 +52,7 @@ pub struct Server {
 static SHARED: OnceLock<Server> = OnceLock::new();
 static DATABASES: AtomicU32 = AtomicU32::new(0);
 
-/// The server that tests share; each has databases of its own.
+/// The server that the tests of one process share; each has databases of its own.
 pub fn shared() -> &'static Server {
     SHARED.get_or_init(Server::start)
 }
@@ -64,13 +64,7 @@ impl Server {
         let folder = folder.prefix("dotfill-postgres-").tempdir_in(open_folder()).unwrap().keep();
         fs::set_permissions(&folder, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
         own(&folder);
-        let data = folder.join("data");
-        let made = program("initdb", &folder)
-            .args(["-A", "trust", "-U", "postgres", "--no-sync", "-E", "UTF8", "--locale=C", "-D"])
-            .arg(&data)
-            .output()
-            .expect("initdb starts");
-        assert!(made.status.success(), "initdb: {}", String::from_utf8_lossy(&made.stderr));
+        create_cluster(&folder);
         certificate(&folder);
         let mut server = Self { port: free_port(), folder, child: None };
         server.go_on();
@@ -90,7 +84,9 @@ impl Server {
         for setting in &settings {
             command.args(["-c", setting]);
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).current_dir(&self.folder);
+        // The supervisor outlives the test process, whose runner waits for the end of its output.
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.current_dir(&self.folder);
         self.child = Some(command.spawn().expect("sh starts"));
         let log = self.folder.join("log");
         eventually("the server answers", || {
@@ -171,6 +167,31 @@ impl Drop for Server {
             let _ = child.wait();
         }
     }
+}
+
+/// Creates `folder/data`. `initdb` takes a second, so its result is kept below `target` for other processes to copy.
+fn create_cluster(folder: &Path) {
+    let succeed = |command: &mut Command| {
+        let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+        assert!(output.status.success(), "{command:?}: {output:?}");
+        output.stdout
+    };
+    let copy = |from: &Path, to: &Path| succeed(Command::new("cp").arg("-pR").args([from, to]));
+    let version = crc32fast::hash(&succeed(program("postgres", folder).arg("--version")));
+    let user = rustix::process::geteuid().as_raw();
+    let cache = Path::new(env!("CARGO_TARGET_TMPDIR"));
+    let kept = cache.join(format!("postgres-{version:08x}-{user}"));
+    let data = folder.join("data");
+    if kept.exists() {
+        copy(&kept, &data);
+        return;
+    }
+    let flags = ["-A", "trust", "-U", "postgres", "--no-sync", "-E", "UTF8", "--locale=C", "-D"];
+    succeed(program("initdb", folder).args(flags).arg(&data));
+    let partial = tempfile::tempdir_in(cache).unwrap();
+    copy(&data, &partial.path().join("data"));
+    let renamed = fs::rename(partial.path().join("data"), &kept);
+    assert!(renamed.is_ok() || kept.exists(), "{renamed:?}");
 }
 
 /// One of the server's programs.
