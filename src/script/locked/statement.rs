@@ -182,7 +182,7 @@ pub(crate) fn start_counter(conn: &Connection, table: &str) -> Result<(), DbErro
     let Some([_, name, definition]) = db::relation(conn, table)? else { return Ok(()) };
     let tokens = Tokens::new(&definition);
     if tokens.is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement"))) {
-        let sql = "INSERT INTO sqlite_sequence SELECT ?1, 0 WHERE ?1 NOT IN (SELECT name FROM sqlite_sequence)";
+        let sql = "INSERT INTO main.sqlite_sequence SELECT ?1, 0 WHERE ?1 NOT IN (SELECT name FROM main.sqlite_sequence)";
         conn.run("start a counter", sql, [name])?;
     }
     Ok(())
