@@ -3,6 +3,13 @@
 //! A copy that has every row of its source, under the same key, needs the same entries in an index on unchanged columns.
 //! The application keeps that index current, and the switch hands its b-tree over.
 //!
+//! An index passes only if all of this holds:
+//!
+//! - The copy has exactly one row for each row of the source, under the same key, and the switch gives the source up.
+//! - Both indexes have the same fields, directions, collations and condition. The new one is unique only if the old one is.
+//! - Each column that it reads is stored, unchanged, and has an affinity under which its entries mean the same.
+//! - No earlier run has built that index for the copy.
+//!
 //! A wrong entry would corrupt the database, so the analysis only proposes. Each slice whose rows are not compared with
 //! their source in another way checks that it has left those columns alone, and an index that the file creates anew is
 //! compared with its table. If either fails, all indexes are built.
@@ -16,7 +23,7 @@ use super::plan::{Copy, Layout, Plan};
 use super::rows;
 use super::storage::{Index, Storage};
 use crate::db::quote::{ident, list};
-use crate::db::{DbError, Sql};
+use crate::db::{Affinity, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
 
 const WHAT: &str = "compare the indexes of a table with those of its copy";
@@ -156,7 +163,7 @@ impl Pair<'_> {
             let is_same =
                 if let (Ok(from), Ok(to)) = (usize::try_from(before.0), usize::try_from(after.0)) {
                     read.push(to);
-                    self.origins[to] == Some(from)
+                    self.origins[to] == Some(from) && self.reads_entries_alike(from, to)
                 } else {
                     texts.extend(new.terms.get(at).map(|(sql, _)| sql));
                     before.0 == after.0 && old.terms.get(at) == new.terms.get(at)
@@ -167,6 +174,16 @@ impl Pair<'_> {
         }
         let named: Option<Vec<_>> = texts.into_iter().map(|sql| self.same_meaning(sql)).collect();
         Ok(named.map(|named| [read, named.concat()].concat()))
+    }
+
+    /// Whether an index entry for column `from` of the source gives the same value as column `to` of the copy. An index
+    /// stores a whole REAL as an integer, and only the affinity of its column turns that back.
+    fn reads_entries_alike(&self, from: usize, to: usize) -> bool {
+        use Affinity::{Blob, Integer, Numeric, Text};
+        let (old, new) =
+            (self.shapes[0].columns[from].affinity, self.shapes[1].columns[to].affinity);
+        old == new
+            || matches!((old, new), (Integer | Numeric, Integer | Numeric | Blob) | (Text, Blob))
     }
 
     /// The columns of the copy that an expression names, if it gives the same values in both tables.
