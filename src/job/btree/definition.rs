@@ -9,7 +9,7 @@ use super::layout::Layout;
 use crate::db::application::settings::{real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::sql_tokens::{Token, items, tokens};
-use crate::db::{self, DbError, Doing, Position, Range, Sql, Table, clock};
+use crate::db::{self, Affinity, DbError, Doing, Position, Range, Sql, Table, clock};
 use crate::job::error::{Result, RunError};
 
 const WHAT: &str = "read the entries of an index";
@@ -29,6 +29,8 @@ pub(super) struct Definition {
     pub reads: Vec<String>,
     /// The SQL of each field.
     values: Vec<String>,
+    /// For each field, whether it is a REAL column. `SQLite` stores a whole value of such a column as an integer.
+    reals: Vec<bool>,
     filter: String,
     /// For each term of the table's order, the field that holds it.
     row_key: Vec<usize>,
@@ -73,6 +75,11 @@ impl Definition {
             _ => table.scan.terms[0].sql.clone(),
         };
         let values: Vec<String> = fields.iter().enumerate().map(value).collect();
+        let is_real = |(_, name): &(i64, Option<String>)| {
+            let column = name.as_ref().and_then(|name| table.column(name));
+            column.is_some_and(|one| Affinity::of(&one.type_name, table.strict) == Affinity::Real)
+        };
+        let reals = fields.iter().map(is_real).collect();
         let reads = table.with_bases(&reads);
         let is_generated =
             |name: &String| table.column(name).is_some_and(|column| column.generated);
@@ -95,6 +102,7 @@ impl Definition {
             layout,
             unique,
             values,
+            reals,
             filter,
             row_key,
             real_digits: real_digits(conn)?,
@@ -144,7 +152,10 @@ impl Definition {
 
     /// Selects the entries that an imposter holds.
     pub fn select_held(&self, imposter: &str) -> String {
-        let values = self.layout.columns().map(|name| self.encoding.read(&name));
+        let values = self.layout.columns().zip(&self.reals).map(|(name, is_real)| {
+            let real = format!("iif(typeof({name}) = 'integer', CAST({name} AS REAL), {name})");
+            self.encoding.read(if *is_real { &real } else { &name })
+        });
         format!("SELECT {} FROM {imposter}", list(values))
     }
 
