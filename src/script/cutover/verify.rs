@@ -20,7 +20,7 @@ use super::slice::{Limit, Workshop};
 use super::state::Stage;
 use super::write_log::{self, Dirty};
 use crate::db::quote::list;
-use crate::db::{Doing, Range, Splitter};
+use crate::db::{self, Doing, Range, Splitter};
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::{HandOut, ordered};
 use crate::job::{btree, monitor};
@@ -61,6 +61,12 @@ impl Cutover<'_, '_, '_> {
     }
 
     pub fn verify_all(&mut self) -> Result<()> {
+        // What an index can inherit may differ between runs, as when a backup has a newer file format.
+        for (_, _, heir) in self.site.inherited(self.shop.plan) {
+            if db::definition(self.runner.job.conn(), "index", &heir.name)?.is_some() {
+                return Err(self.shop.disinherit());
+            }
+        }
         if self.state().is_verified {
             return Ok(());
         }
