@@ -278,10 +278,15 @@ impl Plan {
             self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));
         let shape = format!("{:?} {:?}", self.computed, self.tracked());
         let kept = self.numberings.iter().map(|one| format!("{} {:?}", one.reader, one.key));
+        let options = self.copies.iter().filter_map(|copy| match &copy.kind {
+            Layout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
+            _ => None,
+        });
         let texts: Vec<String> = operations
             .chain(definitions.map(|one| one.sql.clone()))
             .chain([shape])
             .chain(kept)
+            .chain(options)
             .chain(self.settings(steps, equipment))
             .collect();
         blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()

@@ -37,9 +37,22 @@ const RANGE_ROWS: u64 = 8192;
 const STEP_BYTES: usize = 16 << 10;
 const STEPS_AHEAD: usize = 256;
 
-/// Only [`Cutover::merge_segments`] merges, unless a level gets that many segments.
-fn without_automatic_merges(table: &str) -> String {
-    format!("INSERT INTO {table} ({table}, rank) VALUES ('automerge', 0), ('crisismerge', 256);")
+/// Sets the options of `search` on `table`. Only [`Cutover::merge_segments`] merges, unless a level gets that many segments.
+fn options_of_copy(search: &Search, table: &str) -> String {
+    format!(
+        "INSERT INTO {table} ({table}, rank) VALUES ('automerge', 0), ('crisismerge', 256); {}",
+        search.configure(table)
+    )
+}
+
+/// Gives the FTS5 table `name` the format version of its `copy`, which rises with the first secure delete.
+pub(super) fn adopt_version(conn: &Connection, name: &str, copy: &str) -> Result<(), DbError> {
+    let config = db::quote::ident(&format!("{name}_config"));
+    let sql = format!(
+        "UPDATE main.{config} AS own SET v = copy.v FROM main.{copy}_config AS copy \
+         WHERE own.k = 'version' AND copy.k = 'version' AND copy.v > own.v"
+    );
+    conn.run(WHAT, &sql, []).map(drop)
 }
 
 impl Cutover<'_, '_, '_> {
@@ -165,10 +178,10 @@ impl Workshop<'_> {
     ) -> Result<Connection> {
         let private = self.open_empty(true, limit)?;
         let command = format!("INSERT INTO {PRIVATE} ({PRIVATE}");
-        let (create, merges) = (search.index(PRIVATE), without_automatic_merges(PRIVATE));
+        let (create, options) = (search.index(PRIVATE), options_of_copy(search, PRIVATE));
         private
             .execute_batch(&format!(
-                "BEGIN; {create}; {merges} {command}, rank) VALUES ('hashsize', 8388608)"
+                "BEGIN; {create}; {options} {command}, rank) VALUES ('hashsize', 8388608)"
             ))
             .doing(WHAT)?;
         let table = self.readers.read(|conn| Ok(Table::read_to_index(conn, &shadow.name)?))?;
@@ -204,8 +217,8 @@ fn assemble(conn: &Connection, shadow: &Shadow<'_>, search: &Search) -> Result<(
     let (name, content) = (&shadow.name, loaded(shadow, "content"));
     let (sql, plain) = (Some(search.content(&content)), Object::existing(conn, name)?);
     schema::write(conn, &[Object { name: content.clone(), table: content, sql, ..plain }])?;
-    let (create, merges) = (search.copy(name), without_automatic_merges(name));
-    conn.execute_batch(&format!("{create}; {merges} SAVEPOINT flush; RELEASE flush"))
+    let (create, options) = (search.copy(name), options_of_copy(search, name));
+    conn.execute_batch(&format!("{create}; {options} SAVEPOINT flush; RELEASE flush"))
         .doing(WHAT)?;
     let (mut rows, mut drops) = (Vec::new(), Vec::new());
     for (inner, own) in fts5_tables(conn, name)? {

@@ -335,6 +335,7 @@ impl Switch<'_> {
                 }
                 Layout::Search(_) => {
                     search_levels::raise(conn, &shadow.name, CAUGHT_UP_LEVEL)?;
+                    super::search_index::adopt_version(conn, name, &shadow.name)?;
                     for (inner, own) in db::full_text::fts5_tables(conn, name)? {
                         rows.extend(swapped(conn, &own, &format!("{}_{inner}", shadow.name))?);
                     }

@@ -50,9 +50,12 @@ impl Tracer<'_> {
         let object = &mut self.objects[at];
         let definition = db::definition(&self.scratch, "table", &object.name)?.unwrap_or_default();
         let is_rebuilt = |search: &Search| matches!(search.command(&object.name, sql), Some(Command::Rows(all)) if all.len() == 2);
-        if let (Kind::Foreign, Some(search)) =
+        if let (Kind::Foreign, Some(mut search)) =
             (&object.kind, Search::read(&definition).filter(is_rebuilt))
         {
+            if let Some(name) = &object.former_name {
+                search.read_options(self.live, name)?;
+            }
             let (sql, shape) = stand_in(&search, &object.name)?;
             let former_name = object.former_name.take();
             *object = Object {

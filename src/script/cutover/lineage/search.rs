@@ -1,8 +1,19 @@
 //! An FTS5 table that the file creates: its stand-in, the definition of its copy, and its commands.
 
+use std::collections::BTreeMap;
+
+use rusqlite::Connection;
+
 use super::scope::unquoted;
 use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
+
+/// The options that decide what an index stores. Its copy needs them from the beginning.
+const STORAGE_OPTIONS: [&str; 2] = ["pgsz", "secure-delete"];
+/// The options for queries and for later writes. The switch sets them on the table itself.
+const OTHER_OPTIONS: [&str; 7] =
+    ["rank", "automerge", "crisismerge", "usermerge", "deletemerge", "hashsize", "insttoken"];
 
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
@@ -13,14 +24,16 @@ pub(crate) struct Search {
     pub has_content: bool,
     /// Its arguments, without those that say where the content is.
     arguments: Vec<String>,
+    /// The values that the file leaves for [`STORAGE_OPTIONS`].
+    pub options: BTreeMap<String, i64>,
 }
 
 /// What an `INSERT` into the column with the table's own name does.
 pub(super) enum Command {
     /// The same as these statements on the stand-in.
     Rows(Vec<String>),
-    /// It sets an option.
-    Configure,
+    /// It sets options, of which these are [`STORAGE_OPTIONS`].
+    Configure(Vec<(String, i64)>),
 }
 
 impl Search {
@@ -49,7 +62,33 @@ impl Search {
                 Some(_) => return None,
             }
         }
-        Some(Self { columns, content: content.map(|table| (table, key)), has_content, arguments })
+        let content = content.map(|table| (table, key));
+        Some(Self { columns, content, has_content, arguments, options: BTreeMap::new() })
+    }
+
+    /// Takes the options that the existing table `name` has.
+    pub(super) fn read_options(&mut self, live: &Connection, name: &str) -> Result<(), DbError> {
+        let Some([_, config, _]) = db::relation(live, &format!("{name}_config"))? else {
+            return Ok(());
+        };
+        let sql = format!(
+            "SELECT CAST(v AS INTEGER) FROM main.{} WHERE k = ?1 COLLATE NOCASE",
+            ident(&config)
+        );
+        for option in STORAGE_OPTIONS {
+            let value =
+                live.first("read the options of a search index", &sql, [option], |row| row.get(0))?;
+            self.options.extend(value.map(|value| (option.to_owned(), value)));
+        }
+        Ok(())
+    }
+
+    /// The statements that give the FTS5 table `name` its options.
+    pub fn configure(&self, name: &str) -> String {
+        let set = |(option, value)| {
+            format!("INSERT INTO {name} ({name}, rank) VALUES ('{option}', {value});")
+        };
+        self.options.iter().map(set).collect::<Vec<_>>().concat()
     }
 
     fn column_list(&self) -> String {
@@ -87,6 +126,13 @@ impl Search {
         if !tokens.name(open + 1).eq_ignore_ascii_case(name) || !tokens.is(values, "values") {
             return None;
         }
+        let rows = tokens.items(values + 1..tokens.all().end);
+        if let Some(options) = options_set_by(&tokens, &rows) {
+            return Some(Command::Configure(options));
+        }
+        if rows.len() > 1 {
+            return None;
+        }
         let (table, columns) = (ident(name), self.column_list());
         let clear = format!("DELETE FROM {table}");
         Some(
@@ -102,13 +148,31 @@ impl Search {
                 ("rebuild" | "optimize" | "merge" | "integrity-check" | "flush", _) => {
                     Command::Rows(Vec::new())
                 }
-                (
-                    "rank" | "automerge" | "crisismerge" | "usermerge" | "deletemerge" | "pgsz"
-                    | "secure-delete",
-                    _,
-                ) => Command::Configure,
                 _ => return None,
             },
         )
     }
+}
+
+/// The values that the `rows` of a `VALUES` clause give to [`STORAGE_OPTIONS`]. `None` unless each row sets an option, and
+/// those values are plain numbers.
+fn options_set_by(
+    tokens: &Tokens<'_>,
+    rows: &[std::ops::Range<usize>],
+) -> Option<Vec<(String, i64)>> {
+    let mut options = Vec::new();
+    for row in rows {
+        let option = unquoted(tokens.word(row.start + 1)).to_ascii_lowercase();
+        if STORAGE_OPTIONS.contains(&option.as_str()) && tokens.is(row.start + 4, ")") {
+            let value = match unquoted(tokens.word(row.start + 3)).to_ascii_lowercase().as_str() {
+                "true" => 1,
+                "false" => 0,
+                number => number.parse().ok()?,
+            };
+            options.push((option, value));
+        } else if !OTHER_OPTIONS.contains(&option.as_str()) {
+            return None;
+        }
+    }
+    Some(options)
 }

@@ -142,11 +142,14 @@ impl Tracer<'_> {
         }
         let Some(object) = self.object(&table)? else { return Ok(vec![sql]) };
         self.adopt_search(step, object, &sql)?;
-        let Kind::Search(search) = &self.objects[object].kind else { return Ok(vec![sql]) };
+        let Kind::Search(search) = &mut self.objects[object].kind else { return Ok(vec![sql]) };
         Ok(match search.command(&table, &sql) {
             None => vec![sql],
             Some(Command::Rows(statements)) => statements,
-            Some(Command::Configure) => Vec::new(),
+            Some(Command::Configure(options)) => {
+                search.options.extend(options);
+                Vec::new()
+            }
         })
     }
 
