@@ -1,12 +1,13 @@
 //! Notices changes of the schema that leave its text as it was, but spoil the copies.
 //!
-//! Other changes of the schema must not begin the copies again: applications make them at every start.
+//! Other changes of the schema must not begin the copies again: applications make them at every start. But any of them may
+//! have hidden writes, as when a program drops our triggers and creates them again. So the copies are verified again.
 
 use rusqlite::Connection;
 
 use super::lineage::Source;
 use super::site::Site;
-use super::state::Filled;
+use super::state::{Filled, State};
 use super::write_log::WriteLog;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Sql};
@@ -22,6 +23,15 @@ const END_ROWS: i64 = 1000;
 /// Whether an index of that name exists with another definition. It follows its table when the application renames that.
 pub(super) fn has_moved(conn: &Connection, index: &NewIndex) -> Result<bool, DbError> {
     Ok(db::definition(conn, "index", &index.name)?.is_some_and(|sql| sql != index.sql))
+}
+
+/// Has everything checked again that relies on the triggers, unless the schema's `version` is the one that `state` knows.
+/// A copy that is not computed by ranges is verified by computing it again, which writes only the rows that differ.
+pub(super) fn distrust_after_change(state: &mut State, version: i64) {
+    if state.filled.version != version {
+        (state.may_lack_writes, state.is_verified, state.is_distinct) = (true, false, false);
+        state.copies.iter_mut().for_each(|copy| copy.is_copied &= copy.by_ranges);
+    }
 }
 
 impl Site<'_> {

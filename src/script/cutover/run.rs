@@ -179,7 +179,9 @@ impl Cutover<'_, '_, '_> {
                         Some((at, stored.iter().find(|one| one.position == new.position)?.clone()))
                     })
                     .collect();
+                let version = self.runner.job.session.schema_version();
                 return self.update(|begun| {
+                    super::drift::distrust_after_change(begun, version);
                     (begun.is_undoable, begun.preparing_token) =
                         (state.is_undoable, state.preparing_token);
                     if !state.inherits {

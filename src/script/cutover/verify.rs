@@ -4,6 +4,9 @@
 //! of the source row, and else, or if that gives other rows, in slices with other bounds. A row may differ only if the
 //! write log explains that. Any other copy, and one with random values or the user's functions, is read back as it is
 //! written. The last round compares the newest rows of a table with BLOB columns once more.
+//!
+//! All of this is repeated after another connection has changed the schema: see [`super::drift`]. Then every inherited
+//! index is compared with its table, and a copy with the user's functions is compared too.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -71,19 +74,33 @@ impl Cutover<'_, '_, '_> {
             return Ok(());
         }
         self.enter(Stage::Verifying)?;
+        let may_lack_writes = self.state().may_lack_writes;
+        let skips = self.runner.job.options.sql.skip_errors;
         let is_waiting = |at: &usize| {
-            self.state().copies[*at].by_ranges && !self.calls_functions(&self.shop.plan.copies[*at])
+            self.state().copies[*at].by_ranges
+                && (may_lack_writes || !self.calls_functions(&self.shop.plan.copies[*at]))
         };
         for at in (0..self.site.shadows.len()).filter(is_waiting).collect::<Vec<_>>() {
-            let query = self.forecast(self.site.shadows[at].copy);
-            if query.is_some() && self.unexplained(at, query.as_deref())?.is_empty() {
+            let copy = self.site.shadows[at].copy;
+            // Slices with random values or functions cannot tell which rows such a copy should have.
+            let is_exact = self.shop.plan.objects[copy.object].parts[0].is_exact;
+            if may_lack_writes && !is_exact && !self.is_repeatable(copy) && !skips {
+                self.copy_whole(&[at], false)?;
+                continue;
+            }
+            let mut query = self.forecast(copy).filter(|_| !skips || self.is_repeatable(copy));
+            // Slices would call the functions again for every row.
+            if !self.calls_functions(copy)
+                && let Some(query) = query.take()
+                && self.unexplained(at, Some(&query))?.is_empty()
+            {
                 continue;
             }
             // A write through a BLOB handle fires no trigger. What is wrong again after its repair has another cause.
-            let keys = self.unexplained(at, None)?;
+            let keys = self.unexplained(at, query.as_deref())?;
             if !keys.is_empty() {
                 self.recompute(at, &keys)?;
-                let keys = self.unexplained(at, None)?;
+                let keys = self.unexplained(at, query.as_deref())?;
                 let wrong: Vec<Change> =
                     keys.iter().map(|key| Change::Delete(key.to_vec())).collect();
                 check_same(self.runner.job.id(), &self.site.shadows[at], &wrong)?;
@@ -91,21 +108,31 @@ impl Cutover<'_, '_, '_> {
         }
         for (one, table, _) in self.site.inherited(self.shop.plan) {
             let same = one.from.twin("_dotfill_same", table);
-            if one.is_new && !btree::is_sound(self.runner.job, &one.from.name, &same)? {
+            if (one.is_new || may_lack_writes)
+                && !btree::is_sound(self.runner.job, &one.from.name, &same)?
+            {
                 return Err(self.shop.disinherit());
             }
         }
-        self.update(|state| state.is_verified = true)
+        self.update(|state| (state.is_verified, state.may_lack_writes) = (true, false))
     }
 
     /// A query that should give the rows of a copy from its source alone. Further conditions may follow it.
+    ///
+    /// It is allowed only if each source row that meets a filter gives exactly one row, and each stored column is an
+    /// expression of that row which gives the same value every time. The columns that the user's functions may compute are
+    /// NULL, and are not compared.
     fn forecast(&self, copy: &Copy) -> Option<String> {
         let [part] = &self.shop.plan.objects[copy.object].parts[..] else { return None };
-        let value = |at: &usize| Some(part.values[*at].rooted()?.sql.clone());
+        let calls_functions = self.calls_functions(copy);
+        let value = |at: &usize| match part.values[*at].rooted() {
+            Some(lineage) => Some(lineage.sql.clone()),
+            None => calls_functions.then(|| "NULL".to_owned()),
+        };
         let values: Vec<String> = copy.columns.iter().map(value).collect::<Option<_>>()?;
         // The plus signs keep SQLite from searching by the filter instead of the key.
         let (table, filter) = (self.shop.root_table(copy).sql(), filter(&copy.flow.nodes[0], "+"));
-        (part.is_exact && self.is_repeatable(copy))
+        (part.is_exact && (calls_functions || self.is_repeatable(copy)))
             .then(|| format!("SELECT {} FROM main.{table} WHERE {filter}", list(values)))
     }
 
@@ -186,7 +213,7 @@ impl Cutover<'_, '_, '_> {
             if let Some(expected) = expected.transpose()?.flatten() {
                 let changes = rows::difference(&stored, &expected, shadow.key, false);
                 // So many would rather come from a wrong query than from the application.
-                if changes.len() <= stored.len() / 4 {
+                if changes.iter().filter(is_wrong).count() <= stored.len() / 4 {
                     return Ok((range.rows, changes, None));
                 }
             }

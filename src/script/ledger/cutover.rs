@@ -76,7 +76,12 @@ pub(crate) struct State {
     pub copies: Vec<Progress>,
     /// Whether the statements have run that no copy needs.
     pub has_asserted: bool,
+    /// Whether the copies are verified. A change of the schema by another connection makes it false again.
     pub is_verified: bool,
+    /// Whether another connection has changed the schema since the last verification, or before the first one. Writes may
+    /// then have bypassed the triggers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_lack_writes: bool,
     /// Whether the unique indexes were searched for duplicates.
     pub is_distinct: bool,
     /// Whether the copies have fingerprints, so that the switch can be rolled back.
@@ -103,7 +108,7 @@ pub(crate) struct State {
 /// What shows that the application has dropped a column and added it again, which empties it without triggers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Filled {
-    /// The last version of the schema at which no column was emptied.
+    /// The last version of the schema that a run has accepted. No column was emptied then.
     pub version: i64,
     /// For each tracked table, the last column in which a value other than its default was seen.
     pub columns: BTreeMap<String, String>,
