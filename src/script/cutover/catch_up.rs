@@ -12,7 +12,6 @@ use super::copy::Failure;
 use super::flow::{Ids, Selection, is_indexed};
 use super::last_round::LAST_IMAGES;
 use super::lineage::SHARED_ROWS_MAX;
-use super::numbers::counter;
 use super::plan::Copy;
 use super::rows::{self, Change, Rows};
 use super::run::Cutover;
@@ -25,7 +24,7 @@ use super::state::prefix;
 use super::unique::FOUND_MAX;
 use super::write_log::{self, Dirty, WriteLog};
 use crate::db::quote::ident;
-use crate::db::{self, Datum, Doing};
+use crate::db::{self, Doing};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -137,7 +136,7 @@ impl<'p> Site<'p> {
     }
 }
 
-/// The rows of a copy for some values of its facet. Those that may have any rowid have NULL.
+/// The rows of a copy for some values of its facet.
 #[derive(Default)]
 pub(super) struct Computed {
     rows: Rows,
@@ -152,24 +151,7 @@ impl Computed {
         values: &Rows,
     ) -> Result<Vec<Change>> {
         let old = shadow.read_matching(conn, &shadow.name, values)?;
-        // No new row may keep or take an id that the application has spent.
-        let spent = shadow.counted.map(|table| counter(conn, table)).transpose()?.unwrap_or(0);
-        let key = |row| rows::split(row, shadow.key).0;
-        let given: BTreeSet<&[u8]> = self.rows.iter().filter(|_| spent > 0).map(key).collect();
-        let is_spent = |row: &[u8]| {
-            db::decode(row)
-                .and_then(|(id, _)| id.as_i64().ok())
-                .is_some_and(|id| (1..=spent).contains(&id))
-        };
-        let (gone, old): (Vec<_>, Vec<_>) =
-            old.iter().partition(|row| is_spent(row) && !given.contains(key(row)));
-        let rest = rows::difference(
-            &old.into_iter().collect(),
-            &self.rows,
-            shadow.key,
-            shadow.copy.flow.ids == Ids::Assigned,
-        );
-        Ok(gone.into_iter().map(|row| Change::Delete(key(row).to_vec())).chain(rest).collect())
+        Ok(rows::difference(&old, &self.rows, shadow.key, false))
     }
 }
 
@@ -232,23 +214,20 @@ impl Workshop<'_> {
                 }
                 slice => slice?,
             };
-            let null = db::encoded(&[Datum::Null]);
-            for row in shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?.iter() {
-                let is_given = |id| copy.flow.ids != Ids::Assigned && !slice.assigned.contains(&id);
-                match db::decode(row) {
-                    Some((rusqlite::types::ValueRef::Integer(id), rest)) if !is_given(id) => {
-                        computed.rows.push(&[&null, rest].concat());
-                    }
-                    _ => computed.rows.push(row),
-                }
-            }
+            let rows = shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?;
+            rows.iter().for_each(|row| computed.rows.push(row));
         }
         Ok(Some(computed))
     }
 
     /// Computes a slice in which the rows that `values` look up have their own look-ups too, and so on. `None` if those
     /// are too many, or if it still fails.
-    fn compute_closed(&self, copy: &Copy, values: &Rows, limit: &Limit) -> Result<Option<Slice>> {
+    pub fn compute_closed(
+        &self,
+        copy: &Copy,
+        values: &Rows,
+        limit: &Limit,
+    ) -> Result<Option<Slice>> {
         let mut all: BTreeSet<Vec<u8>> = values.iter().map(<[u8]>::to_vec).collect();
         let mut newest = values.clone();
         for level in 0..CLOSURE_LEVELS {
@@ -285,27 +264,30 @@ impl Cutover<'_, '_, '_> {
         let (site, shop) = (self.site, self.shop);
         // The verification may have given out ids, which the switch should not have to store.
         self.save_ids()?;
+        self.read_open_ids();
         let mut round = Round { backlog: site.backlog(self.runner.job.conn())?, was_whole: false };
         if round.backlog == 0 && site.spent(self.runner.job.conn())?.is_empty() {
             return Ok(round);
         }
         self.build_helpers()?;
-        let has_whole = site
-            .shadows
-            .iter()
-            .any(|shadow| shadow.copy.flow.is_whole() && !shadow.copy.flow.nodes.is_empty());
-        let images = if has_whole { round.backlog } else { ROUND_IMAGES };
+        let takes_all = site.shadows.iter().map(|shadow| &shadow.copy.flow).any(|flow| {
+            flow.is_whole() && !flow.nodes.is_empty() || flow.passes_ids(&shop.plan.sources)
+        });
+        let images = if takes_all { round.backlog } else { ROUND_IMAGES };
         let (logs, spent, dirty) =
             shop.read_within(&Limit::default(), |conn| site.affected(conn, shop, images))?;
         let mut whole = Vec::new();
         for (at, dirty) in dirty.iter().enumerate() {
+            if site.opens_kept_ids(shop.plan, at, dirty) {
+                self.open_ids(at)?;
+            }
             if !matches!(dirty, Dirty::Values(values) if self.try_recompute(at, values)?) {
                 whole.push(at);
             }
         }
         if !whole.is_empty() {
             round.was_whole = true;
-            self.copy_whole(&whole, false)?;
+            self.copy_again(&whole)?;
         }
         self.note_spent(&spent)?;
         for log in logs {
@@ -327,11 +309,14 @@ impl Cutover<'_, '_, '_> {
 
     /// Computes the rows of a copy for some values of its facet again, or else all of its rows.
     pub fn recompute(&mut self, at: usize, values: &Rows) -> Result<()> {
-        if self.try_recompute(at, values)? { Ok(()) } else { self.copy_whole(&[at], false) }
+        if self.try_recompute(at, values)? { Ok(()) } else { self.copy_again(&[at]) }
     }
 
     fn try_recompute(&mut self, at: usize, values: &Rows) -> Result<bool> {
         let (shadow, skips) = (&self.site.shadows[at], self.runner.job.options.sql.skip_errors);
+        if shadow.copy.flow.ids != Ids::Given {
+            return self.try_place(at, values);
+        }
         for first in (0..values.len()).step_by(SLICE_VALUES) {
             let values: Rows = values.iter().skip(first).take(SLICE_VALUES).collect();
             let Some(computed) = self.shop.rows_for(shadow, &values, skips, &Limit::default())?

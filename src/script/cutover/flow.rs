@@ -351,17 +351,35 @@ fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<us
             && lineages(*at).all(|lineage| lineage.is_some())
     };
     let candidates: Vec<usize> = (0..shape.columns.len()).filter(is_candidate).collect();
-    let names_root = |at: &usize| {
-        rooted.iter().all(|(root, part)| {
-            let sql =
-                part.values[*at].rooted().map(|lineage| lineage.sql.clone()).unwrap_or_default();
-            part.is_not_null(&part.values[*at]) && sources[*root].is_named_by(&[sql])
+    // Rows that keep their ids displace the others value by value. So the other rows of one source row need one value.
+    let is_displaced = |part: &Part| {
+        ids == Ids::Mixed && shape.rowid().is_some_and(|at| part.values[at].is_assigned)
+    };
+    let sql = |part: &Part, at: usize| part.values[at].rooted().map(|one| one.sql.clone());
+    let is_named = |at: usize, (root, part): &(usize, &Part)| {
+        part.is_not_null(&part.values[at])
+            && sources[*root].is_named_by(&Vec::from_iter(sql(part, at)))
+    };
+    let displaced = || rooted.iter().filter(|(_, part)| is_displaced(part));
+    let names_root = |at: &usize| rooted.iter().all(|one| is_named(*at, one));
+    let names_displaced =
+        |at: &usize| displaced().next().is_some() && displaced().all(|one| is_named(*at, one));
+    let is_common = |at: &usize| {
+        displaced().all(|(root, part)| {
+            displaced().all(|(other, with)| other != root || sql(part, *at) == sql(with, *at))
         })
     };
     let varies = |at: &usize| lineages(*at).flatten().any(|lineage| lineage.node.is_some());
     let is_safe = |at: &usize| lineages(*at).flatten().all(|lineage| lineage.is_safe);
     let some = |keep: &dyn Fn(&usize) -> bool| {
-        candidates.iter().copied().filter(varies).filter(keep).take(FACET_MAX).collect()
+        candidates
+            .iter()
+            .copied()
+            .filter(varies)
+            .filter(is_common)
+            .filter(keep)
+            .take(FACET_MAX)
+            .collect()
     };
     let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
     let mut choices = vec![shape.key()];
@@ -370,7 +388,9 @@ fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<us
         _ => true,
     };
     if has_other_keys {
-        choices.extend(candidates.iter().copied().filter(names_root).map(|at| vec![at]));
+        let common = || candidates.iter().copied().filter(is_common);
+        let naming = common().filter(names_root).chain(common().filter(names_displaced));
+        choices.extend(naming.map(|at| vec![at]));
         choices.extend(
             shape.plain_unique_keys().filter(is_required).chain([some(&is_safe), some(&|_| true)]),
         );

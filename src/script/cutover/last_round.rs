@@ -6,6 +6,8 @@ use rusqlite::Connection;
 
 use super::catch_up::{SLICE_VALUES, described};
 use super::copy::Failure;
+use super::flow::Ids;
+use super::id_order::Placement;
 use super::lineage::SHARED_ROWS_MAX;
 use super::plan::Copy;
 use super::rows::{self, Rows};
@@ -63,16 +65,16 @@ impl Site<'_> {
     ) -> Result<bool> {
         let (logs, _, dirty) =
             shop.read_within(limit, |reader| self.affected(reader, shop, LAST_IMAGES))?;
-        let is_light = |(shadow, dirty): (&Shadow<'_>, &Dirty)| match dirty {
-            Dirty::Values(values) => values.len() <= SLICE_VALUES,
-            Dirty::All => shadow
-                .copy
-                .flow
-                .nodes
-                .iter()
-                .all(|node| shop.plan.sources[node.source].rows <= SHARED_ROWS_MAX),
+        let is_small = |shadow: &Shadow<'_>| {
+            let mut nodes = shadow.copy.flow.nodes.iter();
+            nodes.all(|node| shop.plan.sources[node.source].rows <= SHARED_ROWS_MAX)
         };
-        if !self.shadows.iter().zip(&dirty).all(is_light) {
+        let is_light = |(at, dirty): (usize, &Dirty)| match dirty {
+            _ if self.opens_kept_ids(shop.plan, at, dirty) => false,
+            Dirty::Values(values) => values.len() <= SLICE_VALUES,
+            Dirty::All => is_small(&self.shadows[at]),
+        };
+        if !dirty.iter().enumerate().all(is_light) {
             return Ok(false);
         }
         let mut whole = Vec::new();
@@ -81,8 +83,19 @@ impl Site<'_> {
                 whole.push(at);
                 continue;
             };
-            if !self.replace(conn, shop, (at, values), skips, limit)? {
-                return Ok(false);
+            if self.shadows[at].copy.flow.ids == Ids::Given || values.is_empty() {
+                if !self.replace(conn, shop, (at, values), skips, limit)? {
+                    return Ok(false);
+                }
+                continue;
+            }
+            match self.place(conn, shop, (at, values), limit)? {
+                Placement::Changes(changes) => {
+                    changes.iter().try_for_each(|change| self.apply(conn, at, change, true))?;
+                }
+                // Computing a small copy whole keeps its ids exact.
+                _ if is_small(&self.shadows[at]) => whole.push(at),
+                _ => return Ok(false),
             }
         }
         if !whole.is_empty() {

@@ -11,6 +11,7 @@
 //! | [`slice`], [`slice_load`], [`slice_table`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
 //! | [`cross_check`], [`sample`] | compare slices with the file in one go, on some of the rows |
 //! | [`numbers`], [`new_ids`], [`spent_ids`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
+//! | [`id_order`], [`placing`] | keep the order of assigned ids while the copies catch up |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
 //! | [`inherit`] | the indexes that pass from a table to its copy |
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
@@ -37,6 +38,7 @@ mod end;
 mod finish;
 mod flow;
 mod guards;
+mod id_order;
 mod inherit;
 mod last_round;
 mod layout;
@@ -44,6 +46,7 @@ mod lineage;
 mod new_ids;
 mod numbers;
 mod orphans;
+mod placing;
 mod plan;
 mod rows;
 mod run;

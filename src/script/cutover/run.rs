@@ -112,6 +112,7 @@ fn run_stages(
         small: plan.small,
         waits: survey.waits,
         tables: plan.tables(),
+        open_ids: Some(std::collections::BTreeSet::new()),
         is_undoable,
         inherits,
         preparing_token: options.sql.prepare.then_some(token),

@@ -2,7 +2,6 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::flow::Ids;
 use super::numbers::counter;
 use super::plan::{Copy, Layout};
 use super::rows::{self, Change, Rows};
@@ -272,14 +271,8 @@ impl<'p> Shadow<'p> {
             self.is_at(1)
         );
         other.read(conn, &select, params_from_iter(rows::position(key).0))?;
-        if let Some(other) = other.iter().next() {
-            if self.copy.flow.ids != Ids::Mixed {
-                return Ok(Applied::Collides(row));
-            }
-            // The application has given out an id that one of the file's own rows had. That row gets another.
-            let moved = [&db::encoded(&[db::Datum::Null]), rows::split(other, self.key).1].concat();
-            self.insert(conn, &moved)?;
-            return self.update(conn, other, row);
+        if !other.is_empty() {
+            return Ok(Applied::Collides(row));
         }
         let counted = self.counted_id(conn, key)?.map(|id| [&id, rest].concat());
         let mut insert = conn.prepare_cached(&self.insert_into(&self.name)).doing(WHAT)?;

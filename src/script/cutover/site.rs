@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::counters::RowCounts;
+use super::id_order::IdOrder;
 use super::inherit::Inherited;
 use super::numbers::Numbers;
 use super::plan::{Copy, Layout, Plan};
@@ -30,6 +31,7 @@ pub(super) struct Site<'p> {
     pub suspects: Suspects,
     pub row_counts: RowCounts,
     pub spent_ids: SpentIds,
+    pub id_order: IdOrder,
     pub skipped: SkippedRows,
     /// Whether copies take over the indexes that they leave unchanged.
     pub inherits: bool,
@@ -96,6 +98,7 @@ impl<'p> Site<'p> {
             suspects,
             row_counts: RowCounts::default(),
             spent_ids: SpentIds::default(),
+            id_order: IdOrder::default(),
             inherits,
         }
     }

@@ -45,6 +45,8 @@ pub(super) struct Workshop<'w> {
     pub functions: &'w Remembered,
     pub readers: Arc<Readers>,
     pub cancel: Arc<AtomicBool>,
+    /// Statements that add to the values of a slice, in its snapshot: see [`super::id_order`].
+    pub adds_values: &'w str,
     /// Whether slices also load the columns that seem to be unused.
     pub loads_all: bool,
     /// Whether slices check that inherited indexes fit their rows.
@@ -99,9 +101,9 @@ impl<'i> Input<'i> {
         }
     }
 
-    /// Whether statements may look up other rows.
+    /// Whether statements may look up other rows, or their query plans decide the order of ids.
     pub fn searches(self) -> bool {
-        !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1)
+        !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1 && copy.flow.ids == Ids::Given)
     }
 }
 

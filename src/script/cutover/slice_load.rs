@@ -59,6 +59,7 @@ impl Workshop<'_> {
         let mut range = None;
         if let Input::Part(copy, selection, values) = input {
             fill_values(conn, copy, values).doing(WHAT)?;
+            conn.execute_batch(self.adds_values).doing(WHAT)?;
             if let Selection::Range(_, bounds) = selection {
                 range = Some(bounds);
             }

@@ -143,6 +143,7 @@ impl Survey {
             functions: &self.functions,
             readers: Arc::new(Readers::new(path)),
             cancel: Arc::clone(&options.cancel),
+            adds_values: "",
             loads_all: false,
             checks_indexes: false,
             is_disinherited: Arc::default(),

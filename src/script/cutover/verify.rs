@@ -76,6 +76,11 @@ impl Cutover<'_, '_, '_> {
         self.enter(Stage::Verifying)?;
         let may_lack_writes = self.state().may_lack_writes;
         let skips = self.runner.job.options.sql.skip_errors;
+        for at in 0..self.site.shadows.len() {
+            if may_lack_writes && self.shop.plan.keeps_ids_of(self.site.shadows[at].copy) {
+                self.open_ids(at)?;
+            }
+        }
         let is_waiting = |at: &usize| {
             self.state().copies[*at].by_ranges
                 && (may_lack_writes || !self.calls_functions(&self.shop.plan.copies[*at]))

@@ -19,7 +19,7 @@
 //! | `old<k>` | after the switch, the former rows of a table |
 //! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,10 @@ pub(crate) struct State {
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
     pub copies: Vec<Progress>,
+    /// The copies whose assigned ids may differ from those of the file in one go: see `cutover/id_order.rs`. `None` stands
+    /// for all of them, as earlier releases have not recorded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub open_ids: Option<BTreeSet<usize>>,
     /// Whether the statements have run that no copy needs.
     pub has_asserted: bool,
     /// Whether the copies are verified. A change of the schema by another connection makes it false again.
@@ -136,6 +140,11 @@ impl State {
     /// Whether its copies wait for the switch.
     pub fn is_open(&self) -> bool {
         !matches!(self.stage, Stage::Switched | Stage::Discarding)
+    }
+
+    /// Whether the ids that `SQLite` assigns in copy number `at` may differ from those of the file in one go.
+    pub fn are_ids_open(&self, at: usize) -> bool {
+        self.open_ids.as_ref().is_none_or(|all| all.contains(&at))
     }
 
     /// Has the copies build all of their indexes, which must then be searched for duplicates.

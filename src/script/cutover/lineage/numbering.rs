@@ -3,8 +3,11 @@
 //! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::script::cutover::numbers`]), it only
 //! depends on the columns that identify that row.
 
+use sqlite3_parser::ast::Expr;
+
 use super::catalog::{Kind, Shape};
 use super::part::{Anchor, Link, Part, group};
+use super::scope::Scope;
 use super::value::Value;
 use super::{Role, Rows, Tracer, Use};
 use crate::db::KeyKind;
@@ -40,6 +43,20 @@ pub(crate) struct Numbering {
 }
 
 impl Tracer<'_> {
+    /// Notes by what a query sorts the rows of `part`. Terms after the key of the root only order the rows of one witness.
+    pub(super) fn note_sort_keys(&mut self, order: &[&Expr<'_>], scope: &Scope<'_>, part: &Part) {
+        let key = part.root().map(|root| self.sources[root].table.scan.columns());
+        for term in order {
+            let value = scope.value(term);
+            let sql = value.rooted().filter(|one| one.node.is_some()).map(|one| one.sql.clone());
+            let is_key = sql.is_some() && sql == key;
+            self.statement.rows.sort_keys.push(sql);
+            if is_key {
+                break;
+            }
+        }
+    }
+
     /// Notes that the running statement adds rows with assigned ids to `object`.
     pub(super) fn note_assigning(&mut self, object: usize, shape: &Shape, is_direct: bool) {
         let (at, object) = (self.operations.len(), &mut self.objects[object]);

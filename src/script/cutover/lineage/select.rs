@@ -111,6 +111,7 @@ impl<'a> Tracer<'a> {
             }
             let operators = || select.body.compounds.iter().flat_map(|all| all.iter());
             if operators().next().is_some() {
+                this.statement.rows.sort_keys.extend(select.order_by.map(|_| None));
                 for at in 0..relation.names.len() {
                     let parts = relation.parts.iter_mut();
                     unite(&mut parts.filter_map(|one| one.values.get_mut(at)).collect::<Vec<_>>());
@@ -210,6 +211,7 @@ impl<'a> Tracer<'a> {
             let mut part = before.clone();
             let mut scope = self.join(join, Some(driver), &mut part, None)?;
             let (names, mut values) = self.outputs(arm, order, &mut scope, &mut part)?;
+            self.note_sort_keys(order, &scope, &part);
             for (at, term) in groups.iter().flat_map(|terms| terms.iter()).enumerate() {
                 // In a PARTITION BY, a number is a constant.
                 let numbered = match term {
