@@ -40,6 +40,14 @@ type Name = (usize, [u8; 16]);
 /// A row and an id.
 type Named = (Name, i64);
 
+/// A row of a slice, with the id that it has there.
+struct Found {
+    name: Name,
+    own: i64,
+    /// Whether the row before it has the same key, and so must have a lower id.
+    follows: bool,
+}
+
 /// The table `(numbering, row, id)`. The empty `row` has the highest id; it is written last, when all others exist.
 #[derive(Default)]
 pub(super) struct Numbers {
@@ -110,13 +118,14 @@ impl Numbers {
         if fresh.is_empty() { Ok(()) } else { self.write(conn, &fresh) }
     }
 
-    /// The kept id of each row, which has the id `own` in its slice. Ids up to `floor` belong to older rows.
-    fn assign(&self, live: &Connection, rows: &[Named], floor: i64) -> Result<Vec<i64>> {
+    /// The kept id of each row. Ids up to `floor` belong to older rows.
+    fn assign(&self, live: &Connection, rows: &[Found], floor: i64) -> Result<Vec<i64>> {
         // The snapshot begins under the lock, so it has every id that has left `fresh`.
         let mut known = self.known.lock();
         let snapshot = live.unchecked_transaction().doing(WHAT)?;
         let mut ids = Vec::with_capacity(rows.len());
-        for (name, own) in rows {
+        for Found { name, own, follows } in rows {
+            let floor = ids.last().copied().filter(|_| *follows).unwrap_or(floor);
             let kept = match known.fresh.get(name) {
                 Some(id) => Some(*id),
                 None => self.read(&snapshot, name.0, &name.1)?,
@@ -132,19 +141,20 @@ impl Numbers {
     }
 }
 
-/// Hands the rows above `floor` of numbering number `at` to `take`, in batches: each one's name, and its id in the slice.
+/// Hands the rows above `floor` of numbering number `at` to `take`, in batches. Rows with the same key stay together.
 fn each_batch(
     slice: &Connection,
     (at, numbering): (usize, &Numbering),
     floor: i64,
-    take: &mut dyn FnMut(&[Named]) -> Result<()>,
+    take: &mut dyn FnMut(&[Found]) -> Result<()>,
 ) -> Result<()> {
-    let Numbering { rowid, key, others, .. } = numbering;
+    let Numbering { rowid, key, .. } = numbering;
     let table = ident(&numbering.table);
     let exact = |column: &String| format!("{column} COLLATE BINARY");
-    let (key, order) = (list(key.iter().map(exact)), list(others.iter().chain([rowid]).map(exact)));
+    let key = list(key.iter().map(exact));
     let sql = format!(
-        "SELECT {rowid}, row_number() OVER (PARTITION BY {key} ORDER BY {order}), {key} FROM main.{table} WHERE {rowid} > ?1"
+        "SELECT {rowid}, row_number() OVER (PARTITION BY {key} ORDER BY {rowid}), {key} FROM main.{table} \
+         WHERE {rowid} > ?1 ORDER BY {key}, {rowid}"
     );
     let mut select = slice.prepare(&sql).doing(WHAT)?;
     let (mut rows, mut batch, mut bytes) =
@@ -156,10 +166,11 @@ fn each_batch(
         }
         let mut hash = [0; 16];
         hash.copy_from_slice(&blake3::hash(&bytes).as_bytes()[..16]);
-        batch.push(((at, hash), row.get(0).doing(WHAT)?));
-        if batch.len() == BATCH_IDS {
+        let follows = row.get::<_, i64>(1).doing(WHAT)? > 1;
+        if batch.len() >= BATCH_IDS && !follows {
             take(&std::mem::take(&mut batch))?;
         }
+        batch.push(Found { name: (at, hash), own: row.get(0).doing(WHAT)?, follows });
     }
     take(&batch)
 }
@@ -264,7 +275,7 @@ impl Workshop<'_> {
             (format!("INSERT INTO {MOVES} (own, id) VALUES (?1, ?2)"), highest.max(0));
         each_batch(slice, numbering, floor, &mut |rows| {
             let ids = self.readers.read(|live| self.numbers.assign(live, rows, floor))?;
-            for ((_, own), id) in rows.iter().zip(ids).filter(|((_, own), id)| own != id) {
+            for (Found { own, .. }, id) in rows.iter().zip(ids).filter(|(row, id)| row.own != *id) {
                 highest = highest.max(id);
                 slice.run(WHAT, &insert, (own, id))?;
             }
@@ -287,7 +298,7 @@ fn list_ids(slice: &Connection, numbering: (usize, &Numbering), floor: i64) -> R
     each_batch(slice, numbering, floor, &mut |rows| {
         Ok(rows
             .iter()
-            .try_for_each(|((_, row), id)| slice.run(WHAT, &insert, (&row[..], id)).map(drop))?)
+            .try_for_each(|row| slice.run(WHAT, &insert, (&row.name.1[..], row.own)).map(drop))?)
     })
 }
 

@@ -277,7 +277,9 @@ impl Plan {
         let definitions =
             self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));
         let shape = format!("{:?} {:?}", self.computed, self.tracked());
-        let kept = self.numberings.iter().map(|one| format!("{} {:?}", one.reader, one.key));
+        let kept = self.numberings.iter().map(|one| {
+            format!("{} {:?}{}", one.reader, one.key, if one.is_ranked { " in order" } else { "" })
+        });
         let options = self.copies.iter().filter_map(|copy| match &copy.kind {
             Layout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
             _ => None,

@@ -3,6 +3,8 @@
 //! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::script::cutover::numbers`]), it only
 //! depends on the columns that identify that row.
 
+use std::collections::BTreeSet;
+
 use sqlite3_parser::ast::Expr;
 
 use super::catalog::{Kind, Shape};
@@ -36,9 +38,10 @@ pub(crate) struct Numbering {
     pub reader: usize,
     pub table: String,
     pub rowid: String,
-    /// The columns that identify a row. Rows that agree in them are in the same slices, and `others` orders them.
+    /// The columns that identify a row. Rows that agree in them are in the same slices, and keep their order.
     pub key: Vec<String>,
-    pub others: Vec<String>,
+    /// Whether rows may agree in the key and differ otherwise.
+    pub is_ranked: bool,
     given: usize,
 }
 
@@ -89,7 +92,7 @@ impl Tracer<'_> {
             && assigned.iter().all(|part| part.values[rowid].is_assigned)
             && self.is_undisturbed(object, &assigning)
             && (given == 0 || self.stored_triggers(&one.name).ok()?.is_empty());
-        let key = Some(self.identifying(&shape, assigned))
+        let key = Some(self.identifying(&shape, assigned, &one.uses))
             .filter(|key| is_possible && !key.is_empty())?;
         group(&self.sources, assigned, &key, true).ok()?;
         for part in assigned {
@@ -102,13 +105,9 @@ impl Tracer<'_> {
         for part in &mut parts {
             part.values[rowid].id_of = Some(object);
         }
-        let is_other = |at: &usize| {
-            *at != rowid
-                && !key.contains(at)
-                && !shape.columns[*at].is_generated
-                && !parts.iter().any(|part| part.values[*at].is_random)
-        };
-        let others = (0..shape.columns.len()).filter(is_other);
+        let is_other = |at: usize| at != rowid && !key.contains(&at);
+        let is_ranked = (0..shape.columns.len()).any(is_other)
+            && !shape.plain_unique_keys().any(|unique| unique.iter().all(|at| key.contains(at)));
         self.numberings.push(Numbering {
             object,
             first: assigning.first,
@@ -117,7 +116,7 @@ impl Tracer<'_> {
             table: one.name,
             rowid: shape.column_sql(rowid),
             key: key.iter().map(|at| shape.column_sql(*at)).collect(),
-            others: others.map(|at| shape.column_sql(at)).collect(),
+            is_ranked,
             given,
         });
         self.objects[object].parts = parts;
@@ -154,7 +153,10 @@ impl Tracer<'_> {
     }
 
     /// The columns by which rows keep their ids: as few as possible, so that a write to another one changes no id.
-    fn identifying(&self, shape: &Shape, parts: &[Part]) -> Vec<usize> {
+    ///
+    /// Two kinds are safe. One column names the source row, and the statements that `uses` has sort by nothing else that an
+    /// update can change. Or each row stands for a group of source rows, as in a lookup table. Otherwise there are none.
+    fn identifying(&self, shape: &Shape, parts: &[Part], uses: &BTreeSet<Use>) -> Vec<usize> {
         let Some(first) = parts.first() else { return Vec::new() };
         let sql = |part: &Part, at: usize| Some(part.values[at].rooted()?.sql.clone());
         let is_constant = |value: &Value| value.rooted().is_some_and(|one| one.node.is_none());
@@ -169,8 +171,18 @@ impl Tracer<'_> {
                     && part.root().is_some_and(|root| self.sources[root].is_named_by(&named))
             })
         };
-        if let Some(at) = candidates.iter().find(names_root) {
-            return vec![*at];
+        let own_key = |part: &Part| Some(self.sources[part.root()?].table.scan.columns());
+        let is_own_key = |at: &&usize| parts.iter().all(|part| sql(part, **at) == own_key(part));
+        let naming = || candidates.iter().filter(names_root);
+        if let Some(&at) = naming().find(is_own_key).or_else(|| naming().next()) {
+            let is_fixed = |term: &Option<String>| {
+                term.is_some()
+                    && parts.iter().any(|part| *term == own_key(part) || *term == sql(part, at))
+            };
+            let mut used =
+                self.statements_from(0).filter(|(n, _)| uses.contains(&Use::Operation(*n)));
+            let is_stable = used.all(|(_, rows)| rows.sort_keys.iter().all(is_fixed));
+            return Vec::from_iter(is_stable.then_some(at));
         }
         let groups = first.nodes.iter().filter(|node| node.anchor == Anchor::Node(0));
         let grouping: Vec<&String> = groups
@@ -179,8 +191,7 @@ impl Tracer<'_> {
             .chain(&first.alike)
             .collect();
         let is_grouping = |at: &usize| sql(first, *at).is_some_and(|sql| grouping.contains(&&sql));
-        let grouped: Vec<usize> = candidates.iter().copied().filter(is_grouping).collect();
-        if grouped.is_empty() { candidates } else { grouped }
+        candidates.iter().copied().filter(is_grouping).collect()
     }
 
     /// How many parts of `object` come before those with kept ids, if nothing has written it since these were first read.
