@@ -175,6 +175,10 @@ impl Plan {
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
         }
         plan.unused = super::unused::columns(&plan);
+        if plan.assigns_ids() {
+            // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
+            plan.unused.iter_mut().for_each(BTreeSet::clear);
+        }
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);
         plan.obstacle = plan

@@ -13,6 +13,7 @@ use super::value::Value;
 use super::write::Target;
 use crate::db::KeyKind;
 use crate::db::quote::{ident, list};
+use crate::migration::script::Action;
 use crate::migration::script::clauses::{Body, Clauses, RowByRow};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::cut;
@@ -89,6 +90,9 @@ impl<'a> Tracer<'a> {
         let plain = plain
             .filter(|plain| is_fresh && plain.joins.is_empty() && plain.filter.order.is_empty());
         let (Some(plain), [part]) = (plain, parts) else { return Ok(()) };
+        if self.may_pass_on_other_order(&format!("{with} {select}")) {
+            return Ok(());
+        }
         let found = self.object(&plain.table);
         let Some(from) = self.checked(found)?.map(|at| &self.objects[at]) else { return Ok(()) };
         let (Some(shape), [origin]) = (&from.shape, &from.parts[..]) else { return Ok(()) };
@@ -112,6 +116,21 @@ impl<'a> Tracer<'a> {
             plain.filter.condition.as_deref().unwrap_or("1"),
         );
         Ok(())
+    }
+
+    /// Whether `query` may give its rows in another order than that of their rowids, and a later statement may depend on that.
+    fn may_pass_on_other_order(&self, query: &str) -> bool {
+        let uses_index = || {
+            let sql = format!("EXPLAIN QUERY PLAN {query}");
+            // A cached EXPLAIN does not notice a new index.
+            let mut explain = self.scratch.prepare(&sql)?;
+            let lines = explain.query_map([], |row| {
+                Ok(row.get::<_, i64>(1)? == 0 && row.get::<_, String>(3)?.contains("INDEX"))
+            })?;
+            Ok::<_, rusqlite::Error>(lines.collect::<Result<Vec<_>, _>>()?.contains(&true))
+        };
+        self.later.iter().any(|step| matches!(step.statement.action, Action::Rows))
+            && uses_index().unwrap_or(true)
     }
 
     /// Inserts rows whose values are those of `columns`.
