@@ -151,7 +151,7 @@ impl Computed {
         values: &Rows,
     ) -> Result<Vec<Change>> {
         let old = shadow.read_matching(conn, &shadow.name, values)?;
-        Ok(rows::difference(&old, &self.rows, shadow.key, false))
+        Ok(rows::difference(&old, &self.rows, shadow.key))
     }
 }
 

@@ -410,7 +410,7 @@ impl Cutover<'_, '_, '_> {
                 Range { after: after.take(), ..next.clone().unwrap_or(Range::beyond(None)) };
             let new = shadow.read_range(&slice.conn, &shadow.in_slice(), &range)?;
             let old = shadow.read_range(self.runner.job.conn(), &shadow.name, &range)?;
-            let changes = rows::difference(&old, &new, shadow.key, false);
+            let changes = rows::difference(&old, &new, shadow.key);
             self.store(at, &changes, is_first)?;
             if !changes.is_empty() {
                 self.read_back(shadow, &range, &new)?;

@@ -112,7 +112,7 @@ impl Site<'_> {
                     shadow.read_range(&slice.conn, &shadow.in_slice(), &all)?,
                 );
                 self.unskip(conn, at, None)?;
-                rows::difference(&old, &new, shadow.key, false)
+                rows::difference(&old, &new, shadow.key)
                     .iter()
                     .try_for_each(|change| self.apply(conn, at, change, true))?;
             }

@@ -8,7 +8,7 @@ use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, Params, Statement};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::db::{self, Datum, DbError, Inserts, Position};
+use crate::db::{self, DbError, Inserts, Position};
 
 /// The rows of one `INSERT`.
 const STATEMENT_ROWS: usize = 32;
@@ -128,10 +128,7 @@ pub(super) enum Change {
 }
 
 /// The changes that turn `old` into `new`, deletions first. Keys have `key` values.
-///
-/// A new row whose rowid is NULL may have any. It keeps that of an equal old row, or, if `reuses_ids`, takes the first
-/// that another old row leaves.
-pub(super) fn difference(old: &Rows, new: &Rows, key: usize, reuses_ids: bool) -> Vec<Change> {
+pub(super) fn difference(old: &Rows, new: &Rows, key: usize) -> Vec<Change> {
     if old == new {
         return Vec::new();
     }
@@ -139,35 +136,15 @@ pub(super) fn difference(old: &Rows, new: &Rows, key: usize, reuses_ids: bool) -
     let differs = |at: &usize| *at >= old.len().min(new.len()) || old.get(*at) != new.get(*at);
     let [old, new]: [Rows; 2] =
         [old, new].map(|all| (0..all.len()).filter(differs).map(|at| all.get(at)).collect());
-    let null = db::encoded(&[Datum::Null]);
     let mut left: HashMap<&[u8], &[u8]> = old.iter().map(|row| (split(row, key).0, row)).collect();
-    let (mut changes, mut unnumbered) = (Vec::new(), Vec::new());
+    let mut changes = Vec::new();
     for row in new.iter() {
-        let (own, rest) = split(row, key);
-        match left.remove(own) {
-            None if own == null => unnumbered.push(rest),
+        match left.remove(split(row, key).0) {
             None => changes.push(Change::Insert(row.to_vec())),
             Some(same) if same == row => {}
             Some(other) => changes.push(Change::Update { old: other.to_vec(), new: row.to_vec() }),
         }
     }
-    let mut by_values: HashMap<&[u8], Vec<&[u8]>> = HashMap::new();
-    for (own, rest) in
-        old.iter().map(|row| split(row, key)).filter(|(own, _)| left.contains_key(own))
-    {
-        by_values.entry(rest).or_default().push(own);
-    }
-    unnumbered.retain(|rest| {
-        by_values.get_mut(rest).and_then(Vec::pop).and_then(|own| left.remove(own)).is_none()
-    });
-    let mut freed = old.iter().filter(|row| left.contains_key(split(row, key).0));
-    for rest in unnumbered {
-        changes.push(match reuses_ids.then(|| freed.next()).flatten() {
-            Some(old) => {
-                Change::Update { old: old.to_vec(), new: [split(old, key).0, rest].concat() }
-            }
-            None => Change::Insert([&null, rest].concat()),
-        });
-    }
-    freed.map(|row| Change::Delete(split(row, key).0.to_vec())).chain(changes).collect()
+    let gone = old.iter().map(|row| split(row, key).0).filter(|own| left.contains_key(own));
+    gone.map(|own| Change::Delete(own.to_vec())).chain(changes).collect()
 }

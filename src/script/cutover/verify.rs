@@ -56,11 +56,7 @@ impl Cutover<'_, '_, '_> {
     /// Fails unless a range of a copy has exactly `rows`.
     pub fn read_back(&self, shadow: &Shadow<'_>, range: &Range, rows: &Rows) -> Result<()> {
         let stored = shadow.read_range(self.runner.job.conn(), &shadow.name, range)?;
-        check_same(
-            self.runner.job.id(),
-            shadow,
-            &rows::difference(&stored, rows, shadow.key, false),
-        )
+        check_same(self.runner.job.id(), shadow, &rows::difference(&stored, rows, shadow.key))
     }
 
     pub fn verify_all(&mut self) -> Result<()> {
@@ -216,7 +212,7 @@ impl Cutover<'_, '_, '_> {
                 shop.readers.read(|conn| Ok(shadow.read_range(conn, &shadow.name, &range)?))?;
             let expected = forecast.map(|query| shop.foretell(shadow.copy, query, &range));
             if let Some(expected) = expected.transpose()?.flatten() {
-                let changes = rows::difference(&stored, &expected, shadow.key, false);
+                let changes = rows::difference(&stored, &expected, shadow.key);
                 // So many would rather come from a wrong query than from the application.
                 if changes.iter().filter(is_wrong).count() <= stored.len() / 4 {
                     return Ok((range.rows, changes, None));
@@ -225,11 +221,7 @@ impl Cutover<'_, '_, '_> {
             let loads_all = slices.fetch_add(1, Relaxed).is_multiple_of(ALL_COLUMNS_EVERY);
             let piece =
                 Workshop { loads_all, ..shop.clone() }.piece(shadow, &range, skips, &limit)?;
-            Ok((
-                range.rows,
-                rows::difference(&stored, &piece.rows, shadow.key, false),
-                piece.failure,
-            ))
+            Ok((range.rows, rows::difference(&stored, &piece.rows, shadow.key), piece.failure))
         };
         std::thread::scope(|scope| {
             let (mut results, mut keys) =
