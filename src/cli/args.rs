@@ -411,14 +411,16 @@ fn online_indexes() -> Arg {
 }
 
 fn left() -> Arg {
-    arg!(--left <FILE> "List the rows that a SQL file has left alone in this file, as JSON lines")
+    arg!(--left <FILE> "List the rows that a SQL file has left alone, or that fail its proof, in this file as JSON lines")
 }
 
 /// How a SQL file is read, and which way it runs.
-fn ways() -> [Arg; 6] {
+fn ways() -> [Arg; 8] {
     [
         arg!(--atomic "Make the file take effect at one moment, even if it could run in place"),
         arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
+        arg!(--"no-proof" "Switch without comparing the copies with the file in one go"),
+        arg!(--prove "Prove the copies again, although --prepare has proven them").conflicts_with("no-proof"),
         arg!(--"in-place" "Run statement by statement; the application sees each batch")
             .conflicts_with_all(["atomic", "prepare"]),
         arg!(--"max-lock" <TIME> "Maximum time that a statement or a file blocks other writers (100ms)"),

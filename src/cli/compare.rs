@@ -10,6 +10,7 @@ use super::front::front_of;
 use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, filled_in, output, units};
 use crate::api::engine;
+use crate::api::inspect::status::StatusReader;
 use crate::db;
 use crate::db::quote::shown;
 use crate::derived::kind::contents::Held;
@@ -60,7 +61,23 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, outcome, report.reason.as_deref());
     let front = front_of(&migration);
     front.list_left(context, &report.migration)?;
-    context.tell(&ending, &report, || front.verified(&report))
+    let proof = StatusReader::open(db)?.way(&report.migration)?.map(|way| way.proof);
+    let text = || {
+        let line = proof.iter().filter(|_| report.reason.is_none()).filter_map(super::way::proof);
+        front.verified(&report)
+            + &super::output::aligned(&Vec::from_iter(line.map(|line| ("proof", line))))
+    };
+    context.tell(&ending, &Verified { report: &report, proof: proof.as_ref() }, text)
+}
+
+/// The JSON of `verify`.
+#[derive(serde::Serialize)]
+struct Verified<'v> {
+    #[serde(flatten)]
+    report: &'v engine::VerifyReport,
+    /// Of a SQL file.
+    #[serde(flatten)]
+    proof: Option<&'v engine::CopyProof>,
 }
 
 /// What `--against` names: the database file of another replica, or a digest that was printed there, in a

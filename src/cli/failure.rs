@@ -85,6 +85,10 @@ impl From<RunError> for Failure {
                 .with("host", host)
                 .with("pid", pid)
                 .with("percent", percent),
+            RunError::Unproven { migration, problem } => failure
+                .of(migration)
+                .with("copy_proof", "failed")
+                .with("copy_proof_reason", problem),
             RunError::Refused { migration, .. }
             | RunError::Failed { migration, .. }
             | RunError::Altered { migration, .. }
@@ -111,6 +115,7 @@ fn outcome(error: &RunError) -> Outcome {
             Outcome::Stopped
         }
         RunError::StillDiffers { .. }
+        | RunError::Unproven { .. }
         | RunError::Trigger { diverged: true, .. }
         | RunError::Unverified { diverged: true, .. } => Outcome::Diverged,
         RunError::Delta(error) => match error {

@@ -152,6 +152,7 @@ fn line(progress: &Progress) -> String {
         // SQL files have these stages too, but neither derive nor clear anything.
         Stage::Deriving => "catching up".to_owned(),
         Stage::Clearing => "rolling back".to_owned(),
+        Stage::Comparing if !progress.migration.is_empty() => "proving".to_owned(),
         phase => phase.to_string(),
     };
     if total > 0 && progress.phase != Stage::Following {

@@ -35,7 +35,11 @@ pub fn run(context: &Context) -> Result<Outcome, Failure> {
         Some(to) => {
             engine::run_with_deltas(db, &migration, deltas::destination(to), &options, show)
         }
-    })?;
+    });
+    if report.as_ref().is_err_and(|failure| failure.outcome == Outcome::Diverged) {
+        super::script::list_left(context, migration.id.as_str())?;
+    }
+    let report = report?;
     super::script::list_left(context, &report.migration)?;
     tell(&report, &meter, context)
 }

@@ -28,6 +28,8 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         folder: None,
         atomic: is_set("atomic"),
         prepare: is_set("prepare"),
+        no_proof: is_set("no-proof"),
+        prove: is_set("prove"),
         in_place: is_set("in-place"),
         max_lock: context.get("max-lock"),
         foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
@@ -60,6 +62,12 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     if let Some((way, reason)) = script.way.as_ref().zip(script.way_reason.as_ref()) {
         lines.push(("way", format!("{way}, because {}", shown(reason))));
     }
+    let cost = script.proof.seconds.zip(script.proof.scratch_bytes);
+    let cost = cost
+        .map(|(time, disk)| format!(" ({}, {} of disk)", units::seconds(time), units::bytes(disk)));
+    lines.extend(
+        super::way::proof(&script.proof).map(|line| ("proof", line + &cost.unwrap_or_default())),
+    );
     if let Some(lock) = script.switch_seconds.map(units::seconds) {
         lines.push((
             "switch",

@@ -119,8 +119,11 @@ fn render(all: &[Status<'_>], context: &Context) -> String {
             .as_ref()
             .and_then(|way| way.stage)
             .filter(|stage| one.phase == Phase::Filling && *stage != "switched");
-        let percent =
-            if one.percent >= 100.0 { 100.0.to_string() } else { format!("{:.1}", one.percent) };
+        // Copying counts over all runs. Each later stage has rows of its own.
+        let later = way.as_ref().filter(|_| stage.is_some_and(|stage| stage != "copying"));
+        let percent = later.and_then(super::way::stage_percent).unwrap_or(one.percent);
+        let percent = if percent >= 100.0 { 100.0.to_string() } else { format!("{percent:.1}") };
+        let table_rows = later.and_then(|way| way.stage_rows).unwrap_or(*table_rows);
         [
             one.id.clone(),
             stage.map_or_else(|| phase(one, shown_phase), str::to_owned),

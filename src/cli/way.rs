@@ -1,6 +1,8 @@
 //! How a SQL file runs and how far its cut-over is, in words, for `status` and the page.
 
 use super::units;
+use crate::api::engine::CopyProof;
+use crate::db::quote::shown;
 use crate::script::WayStatus;
 
 /// One sentence for each fact.
@@ -21,18 +23,44 @@ pub(super) fn lines(status: &WayStatus) -> Vec<String> {
             let lock = lock
                 .filter(|_| status.prepared)
                 .map(|lock| format!("the switch takes about {lock}"));
+            let stage = match (stage_percent(status), status.stage_seconds_left) {
+                (Some(percent), Some(left)) => {
+                    format!("{stage}, {percent:.1} %, {} left", units::seconds(left))
+                }
+                (Some(percent), None) => format!("{stage}, {percent:.1} %"),
+                (None, _) => stage.to_owned(),
+            };
             lines.push(
-                [stage.to_owned(), behind]
-                    .into_iter()
-                    .chain(disk)
-                    .chain(lock)
-                    .collect::<Vec<_>>()
-                    .join("; "),
+                [stage, behind].into_iter().chain(disk).chain(lock).collect::<Vec<_>>().join("; "),
             );
         }
     }
+    lines.extend(proof(&status.proof).map(|line| format!("proof {line}")));
     if status.is_falling_behind {
         lines.push("the application writes faster than the copy catches up".to_owned());
     }
     lines
+}
+
+/// How far the present stage of a cut-over is, if that is known.
+pub(super) fn stage_percent(status: &WayStatus) -> Option<f64> {
+    status
+        .stage_rows
+        .map(|(done, total)| (100.0 * units::float(done) / units::float(total)).min(99.9))
+}
+
+/// What a proof has shown, unless none was needed or none has ended.
+pub(super) fn proof(proof: &CopyProof) -> Option<String> {
+    let outcome = proof.outcome.filter(|outcome| *outcome != "not needed")?;
+    let Some(rows) = proof.rows_after else {
+        return Some(format!("{outcome}, because {}", shown(proof.reason.as_deref()?)));
+    };
+    let mut parts =
+        vec![format!("{outcome}: SQLite gives the same rows when it runs the file in one go")];
+    parts.extend(
+        (!proof.left_out.is_empty())
+            .then(|| format!("not compared: {}", shown(&proof.left_out.join(", ")))),
+    );
+    parts.extend((rows > 0).then(|| format!("{} caught up since", units::several(rows, "row"))));
+    Some(parts.join("; "))
 }

@@ -72,4 +72,4 @@ pub use table::{Affinity, Table};
 pub(crate) use table::{
     Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table, relation, rows_of,
 };
-pub(crate) use vfs::keep_checkpoint_lock;
+pub(crate) use vfs::{ShiftedClock, keep_checkpoint_lock};

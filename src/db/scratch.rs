@@ -105,10 +105,12 @@ fn is_writable(folder: &Path) -> bool {
     folder.is_dir() && rustix::fs::access(folder, Access::WRITE_OK | Access::EXEC_OK).is_ok()
 }
 
+/// The free bytes of the file system of `path`, if it tells.
+pub(crate) fn free_bytes(path: &Path) -> Option<u64> {
+    rustix::fs::statvfs(path).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+}
+
 fn has_more_space(folder: &Path, than: &Path) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|meta| meta.dev());
-    let free_bytes = |path: &Path| {
-        rustix::fs::statvfs(path).map_or(0, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
-    };
     device(folder) != device(than) && free_bytes(folder) > free_bytes(than)
 }

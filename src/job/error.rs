@@ -230,6 +230,22 @@ pub enum RunError {
         /// The row, the cause and the remedy.
         problem: String,
     },
+    /// The copies of a cut-over differ from the result of the file in one go, so it has not switched. `rows_left` lists
+    /// the rows.
+    #[error(
+        "migration {migration}: the proof has failed, because {problem}. The application's tables are unchanged, and \
+         --left FILE lists every such row. If a connection writes without firing triggers, stop it and repeat the command. \
+         Otherwise this is a defect of dotfill: please report it with the file, the schema and that list. Meanwhile, \
+         `dotfill rollback {migration} --db FILE` discards the copies; then run the file with --in-place, or with your \
+         usual tool while the application is stopped"
+    )]
+    #[non_exhaustive]
+    Unproven {
+        /// The migration.
+        migration: String,
+        /// How many rows differ, and the first of them with both values.
+        problem: String,
+    },
     /// A statement of a SQL file has not run, because it would lose writes of the application.
     #[error("{at}: {problem}")]
     Blocked {

@@ -106,6 +106,16 @@ impl<'a> Job<'a> {
         self.pace.idle(&mut self.session, time)
     }
 
+    /// Waits while a limit or the operator pauses the job, which is not writing the database.
+    pub fn wait_while_paused(&mut self) -> Result<()> {
+        self.pace.wait_while_paused(&mut self.session, pace::Next::Reading)
+    }
+
+    /// See [`Pace::store_progress`].
+    pub fn store_progress(&mut self) -> Result<()> {
+        self.pace.store_progress(&mut self.session)
+    }
+
     /// Ends the job, whatever came of it.
     pub fn end<T>(&mut self, result: Result<T>) -> Result<T> {
         // If somebody else has the lease now, nothing of it is ours to give back.

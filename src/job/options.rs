@@ -74,6 +74,10 @@ pub struct SqlOptions {
     pub atomic: bool,
     /// Does everything but the switch, and stops. Implies `atomic`.
     pub prepare: bool,
+    /// Switches without running the file in one go on a snapshot of all rows, and comparing the copies with that.
+    pub no_proof: bool,
+    /// Proves the copies again although `prepare` has proven them. Excludes `no_proof`.
+    pub prove: bool,
     /// Runs the statements one after another on the application's tables, so the application sees each batch.
     /// Excludes `atomic` and `prepare`.
     pub in_place: bool,
@@ -167,6 +171,10 @@ impl RunOptions {
         if self.sql.in_place && self.sql.is_atomic() {
             let problem = "excludes --atomic and --prepare; choose one".to_owned();
             return Err(TuningError::Flag { flag: "in-place", problem }.into());
+        }
+        if self.sql.prove && self.sql.no_proof {
+            let problem = "excludes --no-proof; choose one".to_owned();
+            return Err(TuningError::Flag { flag: "prove", problem }.into());
         }
         if !(LEASE.0..=LEASE.1).contains(&self.lease) {
             let problem = format!("is {} s; write 1 to 3600", self.lease.as_secs_f64());

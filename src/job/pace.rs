@@ -13,10 +13,10 @@ use super::options::RunOptions;
 use super::session::{Committed, Session};
 use super::settings::Settings;
 use super::wal::Wal;
-use crate::db::PinnedFile;
 use crate::db::crdt::environment;
 use crate::db::locks::LockWatch;
 use crate::db::written::WriteMeter;
+use crate::db::{PinnedFile, Sql};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor::{Bottleneck, Monitor, Progress, Stage};
 use crate::job::readers::Readers;
@@ -43,9 +43,20 @@ const HEARS: Duration = Duration::from_millis(250);
 /// How often progress is shown at most.
 const SHOW: Duration = Duration::from_millis(100);
 
+/// How often the progress of a stage is stored at most.
+const STORE: Duration = Duration::from_secs(1);
+
 /// Whether a signal is `--rows-per-second` or `--bytes-per-second`.
 fn is_rate(signal: &str) -> bool {
     signal.ends_with("per-second")
+}
+
+/// What a job does after a pause.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Next {
+    Batch,
+    /// Work that needs no room in the WAL.
+    Reading,
 }
 
 /// Paces one job. Lives in the writer's thread.
@@ -91,6 +102,8 @@ pub(crate) struct Pace<'a> {
     /// In real time, because people read it.
     shown: Instant,
     rate: RateMeter,
+    /// The statement that stores the progress, and when and with how many rows it has last run.
+    storing: Option<(String, Instant, u64)>,
 }
 
 impl<'a> Pace<'a> {
@@ -140,6 +153,7 @@ impl<'a> Pace<'a> {
             progress: Progress { migration: migration.as_str().to_owned(), ..Progress::default() },
             shown: Instant::now(),
             rate: RateMeter::new(),
+            storing: None,
         })
     }
 
@@ -194,6 +208,35 @@ impl<'a> Pace<'a> {
         self.progress.bottleneck = bottleneck;
     }
 
+    /// Has the progress of each stage stored for other processes, by a statement that gets the rows that are done, all rows,
+    /// and the rows per second.
+    pub(crate) fn store_progress_by(&mut self, sql: Option<String>) {
+        self.storing = sql.map(|sql| (sql, Instant::now(), 0));
+    }
+
+    /// Runs that statement if it is due, and if nobody is writing.
+    pub(crate) fn store_progress(&mut self, session: &mut Session<'_>) -> Result<()> {
+        let Progress { rows_done, rows_total, rows_per_second, .. } = self.progress;
+        let Some((sql, at, rows)) = &mut self.storing else { return Ok(()) };
+        if at.elapsed() < STORE || *rows == rows_done || self.locks.writer().is_some() {
+            return Ok(());
+        }
+        (*at, *rows) = (Instant::now(), rows_done);
+        let values = (rows_done, rows_total, rows_per_second);
+        match session.transact(|conn| Ok(conn.run("store the progress", sql, values)?)) {
+            Ok(done) if done.stop => self.stop(Stop::Requested),
+            // The next batch finds out what changed.
+            Ok(_) | Err(RunError::SchemaChanged) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Counts bytes that were written to temporary files against `--bytes-per-second`.
+    pub(crate) fn count_bytes(&mut self, bytes: u64) {
+        self.work.bytes += bytes;
+    }
+
     /// Corrects what the phase will pass.
     pub(crate) fn total(&mut self, total: u64) {
         self.progress.rows_total = total;
@@ -223,12 +266,31 @@ impl<'a> Pace<'a> {
     /// # Errors
     /// [`RunError::Stopped`] if the job is to end.
     pub(crate) fn before_batch(&mut self, session: &mut Session<'_>) -> Result<u64> {
+        self.store_progress(session)?;
+        self.wait_while_paused(session, Next::Batch)?;
+        let (foreign, busy) = (false, false);
+        let now = self.clock.now().monotonic;
+        let has_neighbour = self.has_neighbour();
+        self.politeness.observe(now, has_neighbour, foreign, busy);
+        let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
+        // The last batch may exceed a budget, and is written twice.
+        let of_budget = self.budget_bytes.map_or(u64::MAX, |budget| budget / 16);
+        let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
+        Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
+    }
+
+    /// Waits for as long as a limit, a signal or the operator asks for.
+    pub(crate) fn wait_while_paused(
+        &mut self,
+        session: &mut Session<'_>,
+        next: Next,
+    ) -> Result<()> {
         loop {
             self.file.check()?;
             if let Some(stop) = self.asked_to_stop() {
                 return Err(RunError::Stopped(stop));
             }
-            let pause = match self.verdict(session)? {
+            let pause = match self.verdict(session, next)? {
                 Verdict::Go => break,
                 Verdict::Stop(why) => return Err(RunError::Stopped(Stop::Window(why))),
                 Verdict::Pause(pause) => pause,
@@ -239,15 +301,7 @@ impl<'a> Pace<'a> {
             session.set_throttle(None);
         }
         self.progress.paused = None;
-        let (foreign, busy) = (false, false);
-        let now = self.clock.now().monotonic;
-        let has_neighbour = self.has_neighbour();
-        self.politeness.observe(now, has_neighbour, foreign, busy);
-        let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
-        // The last batch may exceed a budget, and is written twice.
-        let of_budget = self.budget_bytes.map_or(u64::MAX, |budget| budget / 16);
-        let light = self.wal.next_batch_bytes(has_neighbour).min(of_budget) / self.row_bytes.max(1);
-        Ok(rows.min(light).min(self.tuning.batch_rows_max).max(1))
+        Ok(())
     }
 
     /// Why the job is to end, if it is.
@@ -263,12 +317,14 @@ impl<'a> Pace<'a> {
         self.stop.clone()
     }
 
-    fn verdict(&mut self, session: &mut Session<'_>) -> Result<Verdict> {
+    fn verdict(&mut self, session: &mut Session<'_>, next: Next) -> Result<Verdict> {
         if let Some(error) = self.hear(session)? {
             let (seen, wait) = (error.to_string(), Duration::from_millis(500));
             return Ok(Verdict::Pause(Pause { signal: "limits", seen, wait }));
         }
-        if let Some(pause) = self.wal.relieve(session.conn(), &self.locks)? {
+        if next == Next::Batch
+            && let Some(pause) = self.wal.relieve(session.conn(), &self.locks)?
+        {
             return Ok(Verdict::Pause(pause));
         }
         let verdict = self.throttles.check(self.clock.now(), &self.work, &mut &*self.readers);
@@ -530,7 +586,7 @@ impl<'a> Pace<'a> {
             }
         }
         self.show(false);
-        Ok(())
+        self.store_progress(session)
     }
 }
 

@@ -22,6 +22,7 @@ mod digests;
 pub(crate) mod forms;
 pub(crate) mod packed;
 pub(super) mod phase;
+pub(crate) mod proof;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};

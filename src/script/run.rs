@@ -192,6 +192,7 @@ pub(crate) fn run(job: &mut Job<'_>, mut checked: Checked, rows_written: &mut u6
     if let Err(
         error @ (RunError::Statement { .. }
         | RunError::Blocked { .. }
+        | RunError::Unproven { .. }
         | RunError::Unverified { .. }),
     ) = &done
     {
@@ -249,6 +250,7 @@ fn summarise(
             .is_some_and(|state| state.stage == cutover::Stage::Prepared),
         switch_seconds: ledger.cutover.as_ref().and_then(|state| state.switch_seconds),
         switched_at: ledger.cutover.as_ref().and_then(|state| state.switched_at.clone()),
+        proof: super::status::copy_proof(conn, ledger)?,
         ..ScriptReport::default()
     };
     for (position, statement) in statements(migration).iter().enumerate() {

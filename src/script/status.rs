@@ -5,7 +5,10 @@ use serde::Serialize;
 
 use super::cutover;
 use super::ledger::Ledger;
+use super::ledger::proof::{Outcome, Record};
 use crate::db::DbError;
+use crate::job::monitor::Progress;
+use crate::job::report::CopyProof;
 
 /// How a SQL file runs.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -15,8 +18,15 @@ pub struct WayStatus {
     pub way: String,
     /// Why: a clause that follows "because".
     pub way_reason: String,
-    /// Of a cut-over: `copying`, `loading`, `verifying`, `catching up`, `prepared`, `switched` or `discarding`.
+    /// Of a cut-over: `copying`, `loading`, `verifying`, `proving`, `catching up`, `prepared`, `switched` or `discarding`.
     pub stage: Option<&'static str>,
+    /// The rows that this stage has passed, and all that it has to pass, once it has run for a second.
+    pub stage_rows: Option<(u64, u64)>,
+    /// The time that this stage still needs, about.
+    pub stage_seconds_left: Option<f64>,
+    /// What the proof of its copies has shown.
+    #[serde(flatten)]
+    pub proof: CopyProof,
     /// Whether only the switch is left.
     pub prepared: bool,
     /// The recorded writes of the application that the copies do not have yet.
@@ -35,11 +45,29 @@ impl WayStatus {
     /// `None` for a TOML migration, and for a file that an earlier release has run.
     pub(crate) fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
         let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
+        let proof = copy_proof(conn, &ledger)?;
         let Some(recorded) = ledger.way else { return Ok(None) };
-        let status = Self { way: recorded.way, way_reason: recorded.reason, ..Self::default() };
+        let status =
+            Self { way: recorded.way, way_reason: recorded.reason, proof, ..Self::default() };
         let Some(state) = ledger.cutover else { return Ok(Some(status)) };
+        let stored = cutover::Activity::of(ledger.n).progress(conn)?;
+        let progress = Progress {
+            rows_done: stored.rows_done,
+            rows_total: stored.rows_total,
+            rows_per_second: stored.rows_per_second,
+            ..Progress::default()
+        };
+        let progress = Some(progress).filter(|progress| state.is_open() && progress.rows_total > 0);
         Ok(Some(Self {
-            stage: Some(state.stage.as_str()),
+            stage: Some(if state.is_open() && stored.is_proving {
+                "proving"
+            } else {
+                state.stage.as_str()
+            }),
+            stage_rows: progress.as_ref().map(|progress| (progress.rows_done, progress.rows_total)),
+            stage_seconds_left: progress
+                .and_then(|progress| progress.eta())
+                .map(|time| time.as_secs_f64()),
             prepared: state.stage == cutover::Stage::Prepared,
             writes_behind: if state.is_open() { cutover::backlog(conn, ledger.n)? } else { 0 },
             is_falling_behind: state.is_falling_behind,
@@ -49,4 +77,47 @@ impl WayStatus {
             ..status
         }))
     }
+}
+
+/// What the proof of the file's last cut-over has shown.
+pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof, DbError> {
+    let state = ledger.cutover.as_ref().filter(|state| !state.copies.is_empty());
+    let record = match state.map(|state| (&state.proof, state.stage)) {
+        None => Record::new(Outcome::NotNeeded, "no table is computed from slices"),
+        Some((Some(record), _)) if !record.reason.is_empty() => record.clone(),
+        Some((_, cutover::Stage::Switched)) => {
+            Record::new(Outcome::Skipped, SWITCHED_WITHOUT_PROOF)
+        }
+        Some(_) => return Ok(CopyProof::default()),
+    };
+    let rows_after = match record.rows_after {
+        _ if record.outcome != Outcome::Passed => None,
+        None => Some(
+            cutover::Activity::of(ledger.n).caught_up(conn)?.saturating_sub(record.rows_before),
+        ),
+        rows => rows,
+    };
+    let has_run = record.scratch_bytes > 0;
+    Ok(CopyProof {
+        outcome: Some(record.outcome.as_str()),
+        reason: Some(record.reason),
+        left_out: record.left_out,
+        seconds: has_run.then_some(record.seconds),
+        scratch_bytes: has_run.then_some(record.scratch_bytes),
+        rows_after,
+    })
+}
+
+const SWITCHED_WITHOUT_PROOF: &str = "an earlier release has switched";
+
+/// Why `verify` cannot confirm a file of which it compares no row: its copies were not proven, although they could have been.
+pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>, DbError> {
+    let proof = Ledger::read(conn, id)?.and_then(|ledger| ledger.cutover?.proof);
+    let unproven =
+        proof.filter(|record| !matches!(record.outcome, Outcome::Passed | Outcome::NotNeeded));
+    Ok(unproven.map(|Record { outcome, reason, .. }| {
+        format!(
+            "its proof is {outcome}, because {reason}, and the former rows are not compared again"
+        )
+    }))
 }

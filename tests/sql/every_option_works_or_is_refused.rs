@@ -80,6 +80,8 @@ const TABLE: &[Row] = &[
     ("--run-again", SQL, runs_under_another_name),
     ("--atomic", SQL, shows_nothing_before_the_end),
     ("--prepare", SQL, switches_in_the_next_run),
+    ("--atomic --prove", SQL, |it| assert_eq!(it.finish().json()["copy_proof"], "passed")),
+    ("--atomic --no-proof", SQL, |it| assert_eq!(it.finish().json()["copy_proof"], "skipped")),
     ("--drop-anyway", SQL, finishes),
     ("--foreign-keys off", SQL, finishes),
     ("--double-quoted-text", SQL, finishes),

@@ -47,6 +47,7 @@ mod random_files_take_effect_at_one_moment;
 mod random_rollbacks_lose_no_value;
 mod random_writes_reach_a_rebuilt_table;
 mod scene;
+mod sqlite_confirms_each_cut_over;
 mod statements_end_as_in_one_go;
 mod the_application_wins;
 mod the_applications_sqlite_is_respected;

@@ -55,6 +55,6 @@ pub use crate::derived::plan::{
 pub use crate::exchange::segment::SegmentSize;
 pub use crate::job::options::{RunOptions, SqlOptions};
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
-pub use crate::job::report::{ScriptReport, StatementReport};
+pub use crate::job::report::{CopyProof, ScriptReport, StatementReport};
 pub(crate) use crate::script::at_once::run as run_files_at_once;
 pub use crate::script::{LeftRow, plan as plan_script, rows_left};

@@ -7,7 +7,8 @@ use rusqlite::Connection;
 
 use super::choice::{Call, Engine, Findings};
 use super::{CloseReport, RollbackReport, close, rollback};
-use crate::db::make_durable;
+use crate::compat::Release;
+use crate::db::{self, Access, make_durable};
 use crate::derived::plan::{self, Plan, PlanOptions};
 use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError, Stop, split_stop};
@@ -107,10 +108,16 @@ impl Engine for ScriptEngine {
         let began = Instant::now();
         let checked = script::verify_record(db, migration, options)?;
         make_durable(db)?;
+        let unproven = script::why_unproven(&db::open(db, Access::Read)?, migration.id.as_str())?;
+        let unproven = unproven.filter(|_| !Release::Fourth.is_selected());
         Ok(VerifyReport {
             migration: migration.id.to_string(),
-            verdict: if checked.damage.is_some() { Verdict::Diverged } else { Verdict::Equal },
-            reason: checked.damage,
+            verdict: match (&checked.damage, &unproven) {
+                (Some(_), _) => Verdict::Diverged,
+                (None, Some(_)) => Verdict::Inconclusive,
+                (None, None) => Verdict::Equal,
+            },
+            reason: checked.damage.or(unproven),
             rows_compared: checked.rows,
             rows_skipped: checked.proof.rows_skipped,
             rows_dirty: checked.rows_changed,

@@ -187,6 +187,10 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     if !plan.copies.is_empty() {
         lines.push(("copies", shown(&plan.copies.join(", "))));
     }
+    if let Some((time, disk)) = plan.proof_seconds.zip(plan.proof_bytes) {
+        let (time, disk) = (units::seconds(time), units::bytes(disk));
+        lines.push(("proof", format!("SQLite runs the file on a snapshot first: about {time}, and {disk} of temporary disk")));
+    }
     if plan.disk_bytes > 0 {
         lines.push(("disk", format!("about {} more while it runs", units::bytes(plan.disk_bytes))));
     }

@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::{Registry, Unit};
 
 use super::page::{self, Story};
-use crate::api::inspect::status::MigrationStatus;
+use crate::api::inspect::status::{MigrationStatus, WayStatus};
 use crate::cli::Failure;
 use crate::cli::units::float;
 use crate::db::beside;
@@ -103,7 +103,7 @@ pub fn read(
         ),
     ];
     let mut registry = Registry::with_prefix("dotfill");
-    for (name, help, values) in gauges {
+    for (name, help, values) in gauges.into_iter().chain(of_cut_overs(&stories)) {
         let family = Family::<_, Gauge<f64, AtomicU64>>::default();
         for (labels, value) in values {
             family.get_or_create(&labels).set(value);
@@ -124,4 +124,58 @@ pub fn read(
     let mut text = String::new();
     encode(&mut text, &registry).map_err(|error| Failure::failed(error.to_string()))?;
     Ok(text)
+}
+
+/// The gauges of the stage and the proof of each cut-over.
+fn of_cut_overs(stories: &[Story]) -> [(&'static str, &'static str, Values); 7] {
+    /// A value, and its label besides the migration.
+    type Reading = Option<(f64, Option<(&'static str, &'static str)>)>;
+    let each = |read: fn(&WayStatus) -> Reading| -> Values {
+        let of = |story: &Story| {
+            let (value, label) = read(story.way.as_ref()?)?;
+            let label = label.map(|(name, text)| (name, text.to_owned()));
+            Some((
+                std::iter::once(("migration", story.status.id.clone())).chain(label).collect(),
+                value,
+            ))
+        };
+        stories.iter().filter_map(of).collect()
+    };
+    [
+        (
+            "stage",
+            "1 for the present stage of a cut-over",
+            each(|way| Some((1.0, Some(("stage", way.stage?))))),
+        ),
+        (
+            "stage_percent",
+            "How far that stage is",
+            each(|way| Some((crate::cli::way::stage_percent(way)?, None))),
+        ),
+        (
+            "stage_left_seconds",
+            "Time that this stage still needs",
+            each(|way| Some((way.stage_seconds_left?, None))),
+        ),
+        (
+            "proof",
+            "1 for the outcome of the proof",
+            each(|way| Some((1.0, Some(("outcome", way.proof.outcome?))))),
+        ),
+        (
+            "proof_seconds",
+            "Time that the proof has taken",
+            each(|way| Some((way.proof.seconds?, None))),
+        ),
+        (
+            "proof_bytes",
+            "Temporary disk that the proof has needed",
+            each(|way| Some((float(way.proof.scratch_bytes?), None))),
+        ),
+        (
+            "rows_after_proof",
+            "Rows that have caught up since the proof",
+            each(|way| Some((float(way.proof.rows_after?), None))),
+        ),
+    ]
 }

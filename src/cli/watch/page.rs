@@ -56,7 +56,7 @@ pub struct Story {
     samples: Vec<Sample>,
     estimate: Option<Estimate>,
     change_records: u64,
-    way: Option<WayStatus>,
+    pub way: Option<WayStatus>,
 }
 
 /// Reads one migration, or all that the database knows.
@@ -165,7 +165,11 @@ impl Story {
     fn draw(&self) -> Markup {
         let status = &self.status;
         let (word, look) = self.state();
-        let percent = status.percent.floor();
+        let later = self.way.as_ref().filter(|way| way.stage != Some("copying"));
+        let percent =
+            later.and_then(crate::cli::way::stage_percent).unwrap_or(status.percent).floor();
+        let rows_total =
+            later.and_then(|way| way.stage_rows).map_or(status.rows_total, |rows| rows.1);
         html! {
             h1 { (status.id) }
             p.word.(look) { (word) }
@@ -173,7 +177,7 @@ impl Story {
             @if status.rows_total > 0 && status.phase != Phase::RolledBack {
                 p.percent {
                     (percent) " % "
-                    small { "of " (units::count(status.rows_total)) " rows" }
+                    small { "of " (units::count(rows_total)) " rows" }
                 }
                 progress.(look) max="100" value=(percent) { (percent) " %" }
             }

@@ -18,6 +18,7 @@
 
 mod ahead;
 mod checkpoint_lock;
+mod clock;
 mod gather;
 mod nameless;
 mod write_lock;
@@ -32,6 +33,7 @@ use rusqlite::ffi::{self, sqlite3_file, sqlite3_io_methods, sqlite3_vfs};
 use self::ahead::Ahead;
 use self::checkpoint_lock::Keeping;
 pub(crate) use self::checkpoint_lock::keep_checkpoint_lock;
+pub(crate) use self::clock::ShiftedClock;
 use self::gather::Gather;
 pub(super) use self::nameless::take_failed_folder;
 use self::write_lock::WriteLock;
@@ -55,7 +57,12 @@ pub(super) fn name() -> Option<&'static CStr> {
             return None;
         }
         let register = || {
-            let ours = sqlite3_vfs { zName: NAME.as_ptr(), xOpen: Some(open), ..*unix };
+            let ours = sqlite3_vfs {
+                zName: NAME.as_ptr(),
+                xOpen: Some(open),
+                xCurrentTimeInt64: Some(clock::current_time),
+                ..*unix
+            };
             ffi::sqlite3_vfs_register(Box::into_raw(Box::new(ours)), 0) == ffi::SQLITE_OK
         };
         IS_REGISTERED.get_or_init(register).then_some(NAME)

@@ -31,6 +31,10 @@ pub struct ScriptPlan {
     pub disk_bytes: u64,
     /// The time of the one transaction in which the file takes effect; `None` in place.
     pub switch_seconds: Option<f64>,
+    /// The time of the proof of its copies, which `seconds` includes; `None` if it has none.
+    pub proof_seconds: Option<f64>,
+    /// The temporary disk that the proof needs besides `disk_bytes`. Without it, the run continues unproven.
+    pub proof_bytes: Option<u64>,
     /// The statements that are left.
     pub statements: Vec<StatementPlan>,
     /// The time that they take without other users of the database.

@@ -37,6 +37,33 @@ pub struct ScriptReport {
     pub switched_at: Option<String>,
     /// Whether the file was finished before this run began, so that this run has changed no row.
     pub ran_earlier: bool,
+    /// What the proof of its copies has shown.
+    #[serde(flatten)]
+    pub proof: CopyProof,
+}
+
+/// Whether `SQLite` has confirmed the copies of a cut-over, by running the file in one go on a snapshot of all rows.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct CopyProof {
+    /// `passed`, `failed`, `undecided`, `skipped` or `not needed`; `None` until the proof has ended.
+    #[serde(rename = "copy_proof")]
+    pub outcome: Option<&'static str>,
+    /// Why: a clause that follows "because".
+    #[serde(rename = "copy_proof_reason")]
+    pub reason: Option<String>,
+    /// The columns that `SQLite` leaves open and that were not compared, as `table.column`.
+    #[serde(rename = "copy_proof_left_out")]
+    pub left_out: Vec<String>,
+    /// How long it has taken.
+    #[serde(rename = "copy_proof_seconds")]
+    pub seconds: Option<f64>,
+    /// The temporary disk that it has needed, about.
+    #[serde(rename = "copy_proof_bytes")]
+    pub scratch_bytes: Option<u64>,
+    /// The rows that have caught up since its snapshot, if it has passed.
+    #[serde(rename = "rows_after_proof")]
+    pub rows_after: Option<u64>,
 }
 
 /// What one statement has done, over all runs.

@@ -88,10 +88,14 @@ impl Ledger {
         conn: &Connection,
         see: &mut dyn FnMut(LeftRow) -> bool,
     ) -> Result<(), DbError> {
-        let sql = format!(
+        let mut sql = format!(
             "SELECT line, table_name, key, reason, matches FROM {} WHERE position >= -1",
             self.table("left")
         );
+        let differences = crate::script::ledger::cutover::differences_table(self.n);
+        if db::has_table(conn, &differences)? {
+            sql = format!("{sql} UNION ALL SELECT *, NULL FROM {differences}");
+        }
         db::each_row(conn, ("list the rows that were left alone", &sql), [], &mut |row| {
             let (line, table, key, reason, matches) = row.try_into()?;
             Ok(see(LeftRow { line, table, key, reason, matches }))

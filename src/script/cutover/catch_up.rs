@@ -130,6 +130,7 @@ impl<'p> Site<'p> {
         limit: u64,
     ) -> Result<bool> {
         let keys = log.remove(conn, last, limit)?;
+        self.activity.count(conn, keys.iter().collect::<BTreeSet<_>>().len())?;
         keys.iter().try_for_each(|key| self.probe(conn, &log.source.table.name, key))?;
         // Once the log is empty, its numbers begin again.
         Ok(log.last_of_first(conn, 1)?.is_some_and(|first| first <= last))

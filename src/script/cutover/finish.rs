@@ -42,6 +42,14 @@ impl Cutover<'_, '_, '_> {
             self.update(|state| state.is_distinct = has_all)?;
             is_settled = has_all || self.converge(&mut Self::settle)?;
         }
+        if is_settled {
+            is_settled = self.prove()?;
+        } else if prepares {
+            self.verify_all()?;
+        }
+        if self.state().stage == Stage::Verifying {
+            self.enter(Stage::CatchingUp)?;
+        }
         if prepares {
             return Err(self.stay_prepared()?);
         }
@@ -50,7 +58,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Catches up, and makes an `attempt` whenever little is left, until one succeeds. Returns false if it gives up.
-    fn converge(&mut self, attempt: &mut dyn FnMut(&mut Self) -> Result<bool>) -> Result<bool> {
+    pub fn converge(&mut self, attempt: &mut dyn FnMut(&mut Self) -> Result<bool>) -> Result<bool> {
         let (mut whole_rounds, mut attempts) = (0, 0);
         let mut least = (u64::MAX, Instant::now());
         while whole_rounds <= WHOLE_ROUNDS_MAX && attempts < SWITCHES_MAX {
@@ -92,7 +100,7 @@ impl Cutover<'_, '_, '_> {
         let mut seconds = None;
         // A file that cannot catch up is prepared all the same: the operator may stop the application first.
         self.converge(&mut |this| {
-            seconds = this.rehearse_switch()?;
+            seconds = this.rehearse_switch(&mut |_| Ok(()))?;
             Ok(seconds.is_some())
         })?;
         let filled = self.site.filled(self.runner.job.conn())?;

@@ -1,7 +1,7 @@
 //! The cut-over: every statement of a file takes effect in one short transaction.
 //!
 //! ```text
-//! track writes -> copy -> load indexes -> verify -> catch up -> switch -> drop the old rows
+//! track writes -> copy -> load indexes -> verify -> catch up -> prove -> catch up -> switch -> drop the old rows
 //!                 slices, on all cores               changed slices only
 //! ```
 //! | file | what it does |
@@ -9,7 +9,6 @@
 //! | [`lineage`] | finds out on which source rows each row of the result depends |
 //! | [`plan`], [`computed`], [`layout`], [`flow`] | decide which tables are copied, and how each is cut into slices |
 //! | [`slice`], [`slice_load`], [`slice_table`], [`unused`] | run the author's statements on some rows and the columns that they need, in a private database |
-//! | [`cross_check`], [`sample`] | compare slices with the file in one go, on some of the rows |
 //! | [`numbers`], [`new_ids`], [`spent_ids`], [`sequence`] | keep the ids that `SQLite` assigns, so that all slices agree on them, and its counters |
 //! | [`id_order`], [`placing`] | keep the order of assigned ids while the copies catch up |
 //! | [`shadow`], [`storage`] | the copies: tables of ours with the same b-trees, and no constraints |
@@ -17,7 +16,8 @@
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
-//! | [`mod@run`], [`site`], [`counters`], [`skipped`], [`finish`] | join the stages, and keep their state |
+//! | [`prove`], [`repair`] | have [`super::proof`] compare the copies with the file in one go, and act on its verdict |
+//! | [`mod@run`], [`site`], [`activity`], [`counters`], [`skipped`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`drift`] | notices changes of the schema that leave its text as it was |
 //! | [`utf16`] | refuses texts that a copy would change |
@@ -27,11 +27,11 @@
 //!
 //! Until the switch no table of the application is written, and nothing of ours can make its statements fail.
 
+mod activity;
 mod catch_up;
 mod computed;
 mod copy;
 mod counters;
-mod cross_check;
 mod dangling;
 mod drift;
 mod end;
@@ -48,9 +48,10 @@ mod numbers;
 mod orphans;
 mod placing;
 mod plan;
+mod prove;
+mod repair;
 mod rows;
 mod run;
-mod sample;
 mod search_index;
 mod search_levels;
 mod sequence;
@@ -73,6 +74,7 @@ mod write_log;
 
 use super::ledger::cutover as state;
 
+pub(crate) use activity::Activity;
 pub(crate) use end::{discard, forget, tidy};
 pub(crate) use run::{Outcome, run};
 pub(crate) use state::{Stage, State};

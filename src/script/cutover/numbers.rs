@@ -244,22 +244,6 @@ impl Workshop<'_> {
             .collect()
     }
 
-    /// Keeps in memory the ids that `SQLite` assigns to the rows of a sample.
-    pub fn remember_ids(&self, limit: &Limit) -> Result<()> {
-        for (n, numbering) in self.plan.numberings.iter().enumerate() {
-            let slice = self.compute(Input::All(&self.numbered(n), false), false, limit)?.conn;
-            let sql = format!("SELECT row, id FROM {FOUND}");
-            let ids: Vec<Named> =
-                slice.all(WHAT, &sql, [], |row| Ok(((n, row.get(0)?), row.get(1)?)))?;
-            let highest =
-                ids.iter().map(|(_, id)| *id).fold(counter(&slice, &numbering.table)?, i64::max);
-            let mut known = self.numbers.known.lock();
-            known.highest.push(highest);
-            known.fresh.extend(ids);
-        }
-        Ok(())
-    }
-
     fn renumber(
         &self,
         slice: &Connection,

@@ -7,14 +7,13 @@ use std::time::Duration;
 use rusqlite::{Connection, params_from_iter};
 
 use super::copy::Failure;
-use super::cross_check::Verdict;
 use super::flow::{Selection, is_indexed};
 use super::lineage::{Anchor, SHARED_ROWS_MAX};
 use super::numbers::counter;
 use super::plan::Copy;
 use super::site::Site;
 use super::skipped::Skipped;
-use super::slice::{Origin, Workshop};
+use super::slice::Workshop;
 use super::state::{Progress, Stage, State, VERSION};
 use super::survey::{self, Survey, with_wal, without_wal};
 use crate::db::quote::ident;
@@ -49,6 +48,8 @@ pub(super) struct Cutover<'c, 'r, 'a> {
     pub runner: &'c mut Runner<'r, 'a>,
     pub shop: &'c Workshop<'c>,
     pub site: &'c Site<'c>,
+    /// Whether an earlier run has begun it.
+    pub is_continued: bool,
     pub has_indexes: bool,
     pub has_helpers: bool,
     /// By how much the next round lengthens its holds.
@@ -84,7 +85,7 @@ fn run_stages(
         around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
     let site = Site::new(plan, &runner.ledger, is_undoable, inherits);
     let shop = Workshop {
-        origin: Origin::File(runner.job.db.clone()),
+        db: runner.job.db.clone(),
         readers: Arc::clone(&runner.job.pace.readers),
         checks_indexes: inherits,
         ..survey.workshop(
@@ -99,6 +100,7 @@ fn run_stages(
         runner,
         shop: &shop,
         site: &site,
+        is_continued: false,
         has_indexes: false,
         has_helpers: false,
         urgency: 1,
@@ -119,6 +121,9 @@ fn run_stages(
         ..State::default()
     };
     let outcome = cutover.begin(state, survey).and_then(|()| {
+        cutover.outdate_proof()?;
+        cutover.announce_stage(false)?;
+        cutover.runner.job.pace.store_progress_by(Some(site.activity.progress_sql()));
         cutover.count_rows_of_copies();
         let is_resumed = cutover.state().has_asserted;
         cutover.note_spent(&[])?;
@@ -126,16 +131,13 @@ fn run_stages(
         cutover.copy_all()?;
         cutover.load_indexes()?;
         cutover.index_references()?;
-        cutover.verify_all()?;
-        if let Some(Verdict::Undecided(why)) = &survey.verdict {
-            cutover.runner.job.monitor.warn(&format!(
-                "the copies are verified, but were not cross-checked against the file in one go: {why}; \
-                 make a backup if the file drops data, and see `dotfill guide cutover`"
-            ));
+        if !cutover.leaves_verification_to_proof() {
+            cutover.verify_all()?;
         }
         cutover.assert_again(is_resumed)?;
         cutover.finish(around)
     });
+    cutover.runner.job.pace.store_progress_by(None);
     if outcome.is_err() && shop.is_disinherited.load(Ordering::Relaxed) {
         let at = place(shop.migration, &steps[0].statement);
         let more = survey.room_for_inherited(cutover.runner.job.conn(), at)?;
@@ -180,15 +182,23 @@ impl Cutover<'_, '_, '_> {
                         Some((at, stored.iter().find(|one| one.position == new.position)?.clone()))
                     })
                     .collect();
+                // The answers of the user's functions last as long as the survey.
+                self.is_continued = !survey.has_begun.get();
                 let version = self.runner.job.session.schema_version();
-                return self.update(|begun| {
+                self.update(|begun| {
                     super::drift::distrust_after_change(begun, version);
+                    begun.version = VERSION;
                     (begun.is_undoable, begun.preparing_token) =
                         (state.is_undoable, state.preparing_token);
                     if !state.inherits {
                         begun.disinherit();
                     }
-                });
+                })?;
+                if site.activity.exists(self.runner.job.conn())? {
+                    return Ok(());
+                }
+                self.paced(|conn| Ok(site.activity.create(conn)?))?;
+                return self.update(|_| {});
             }
             if begun.is_open() {
                 self.runner
@@ -237,6 +247,7 @@ impl Cutover<'_, '_, '_> {
         })?;
         self.runner.job.pace.after_transaction(done, 0);
         self.changes = changes;
+        survey.has_begun.set(true);
         Ok(())
     }
 
@@ -312,7 +323,9 @@ impl Cutover<'_, '_, '_> {
     }
 
     pub fn enter(&mut self, stage: Stage) -> Result<()> {
-        self.update(|state| state.stage = stage)
+        self.update(|state| state.stage = stage)?;
+        let is_proving = self.site.activity.progress(self.runner.job.conn())?.is_proving;
+        self.announce_stage(is_proving)
     }
 
     /// Waits for the job's turn. Returns how many rows the next transaction may have.
@@ -351,6 +364,7 @@ impl Cutover<'_, '_, '_> {
         while !results.is_ready_within(Duration::from_millis(50)) {
             self.runner.job.idle(Duration::from_millis(1))?;
         }
+        self.runner.job.store_progress()?;
         self.runner.job.pace.asked_to_stop().map_or(Ok(()), |stop| Err(RunError::Stopped(stop)))
     }
 

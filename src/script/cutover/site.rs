@@ -2,6 +2,7 @@
 
 use rusqlite::Connection;
 
+use super::activity::Activity;
 use super::counters::RowCounts;
 use super::id_order::IdOrder;
 use super::inherit::Inherited;
@@ -33,6 +34,7 @@ pub(super) struct Site<'p> {
     pub spent_ids: SpentIds,
     pub id_order: IdOrder,
     pub skipped: SkippedRows,
+    pub activity: Activity,
     /// Whether copies take over the indexes that they leave unchanged.
     pub inherits: bool,
 }
@@ -89,6 +91,7 @@ impl<'p> Site<'p> {
             (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
         Self {
             skipped: SkippedRows::new(&prefix, ledger),
+            activity: Activity::of(ledger.n),
             prefix,
             shadows,
             logs,
@@ -158,6 +161,7 @@ impl<'p> Site<'p> {
         let tables = self.logs.iter().map(WriteLog::create).chain([self.suspects.create()]);
         let mut tables = tables.chain(self.numbers.create());
         tables.try_for_each(|sql| conn.execute_batch(&sql)).doing(what)?;
+        self.activity.create(conn)?;
         db::witness::create(conn, &format!("{}witness", self.prefix), false)?;
         self.shadows.iter().try_for_each(|shadow| shadow.create(conn))?;
         self.logs.iter().try_for_each(|log| log.triggers(conn)?.create(conn))

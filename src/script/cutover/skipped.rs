@@ -74,6 +74,11 @@ impl SkippedRows {
         Ok(())
     }
 
+    pub fn has_any(&self, conn: &Connection) -> Result<bool, DbError> {
+        Ok(db::has_table(conn, &self.name)?
+            && conn.has(WHAT, &format!("SELECT 1 FROM {}", self.name), [])?)
+    }
+
     /// Whether copy number `at` has skipped a row with one of `keys`.
     pub fn has(&self, conn: &Connection, at: usize, keys: &Rows) -> Result<bool, DbError> {
         Ok(!self.among(conn, at, Some(keys))?.is_empty())

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
@@ -39,7 +39,8 @@ pub(super) struct Workshop<'w> {
     pub steps: &'w [Step],
     pub numbers: &'w Numbers,
     pub migration: &'w Migration,
-    pub origin: Origin,
+    /// The application's database.
+    pub db: PathBuf,
     pub encoding: String,
     pub equipment: &'w Equipment,
     pub functions: &'w Remembered,
@@ -55,30 +56,14 @@ pub(super) struct Workshop<'w> {
     pub is_disinherited: Arc<AtomicBool>,
 }
 
-/// Where slices take their rows from.
-#[derive(Clone)]
-pub(super) enum Origin {
-    /// The application's database.
-    File(PathBuf),
-    /// The URI of a [`super::sample::Sample`].
-    Sample(String),
-}
-
 /// What ends a slice early, apart from a signal.
 #[derive(Clone, Default)]
 pub(super) struct Limit {
     pub deadline: Option<Instant>,
     pub leave: Arc<AtomicBool>,
-    /// Whether it also ends short statements. One instruction of `SQLite` can take milliseconds.
-    pub is_strict: bool,
 }
 
 impl Limit {
-    /// Ends any statement after `time`.
-    pub fn strict(time: Duration) -> Self {
-        Self { deadline: Some(Instant::now() + time), is_strict: true, ..Self::default() }
-    }
-
     pub fn is_over(&self) -> bool {
         self.leave.load(Ordering::Relaxed) || self.deadline.is_some_and(|at| Instant::now() > at)
     }
@@ -138,7 +123,7 @@ impl Workshop<'_> {
     pub fn compute(&self, input: Input<'_>, only_schema: bool, limit: &Limit) -> Result<Slice> {
         let (mut slice, uses) = self.prepare(input, only_schema, limit)?;
         let last = self.run(&mut slice, &uses, input.searches())?;
-        if let (Some(step), Origin::File(_)) = (last, &self.origin) {
+        if let Some(step) = last {
             // Deferred foreign keys are checked now.
             let committed = slice.conn.execute_batch("COMMIT").doing(WHAT);
             committed.map_err(|error| self.failure(step, error.into()))?;
@@ -250,7 +235,7 @@ impl Workshop<'_> {
     pub fn limit(&self, conn: &mut Connection, limit: &Limit) -> Result<(), DbError> {
         let (cancel, limit) = (Arc::clone(&self.cancel), limit.clone());
         conn.progress_handler(
-            if limit.is_strict { 100 } else { 20_000 },
+            20_000,
             Some(move || cancel.load(Ordering::Relaxed) || limit.is_over()),
         )
         .doing(WHAT)

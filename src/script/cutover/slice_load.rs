@@ -9,7 +9,7 @@ use super::flow::{Selection, VALUES};
 use super::lineage::{Reach, Use};
 use super::plan::{Copy, Definition};
 use super::rows::{self, Rows};
-use super::slice::{Input, Origin, Slice, WHAT, Workshop};
+use super::slice::{Input, Slice, WHAT, Workshop};
 use super::slice_table::{Loading, RowTally, SliceTable};
 use super::unused::filler;
 use crate::db::keys::parameters;
@@ -24,10 +24,7 @@ impl Workshop<'_> {
     /// # Errors
     /// `SQLite`'s own if a table refuses one of its rows.
     pub fn load(&self, slice: &mut Slice, input: Input<'_>, loading: Loading) -> Result<()> {
-        match &self.origin {
-            Origin::File(path) => db::attach_to_read(&mut slice.conn, path, "live")?,
-            Origin::Sample(uri) => _ = slice.conn.run(WHAT, "ATTACH ?1 AS live", [uri])?,
-        }
+        db::attach_to_read(&mut slice.conn, &self.db, "live")?;
         let (conn, searches) = (&slice.conn, input.searches());
         conn.execute_batch(
             "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
@@ -44,9 +41,6 @@ impl Workshop<'_> {
         copy_bookkeeping(conn, searches)?;
         conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
             .doing(WHAT)?;
-        if let Origin::Sample(_) = self.origin {
-            super::sample::defer_keys(conn)?;
-        }
         Ok(())
     }
 
@@ -170,7 +164,7 @@ fn fill_values(conn: &Connection, copy: &Copy, values: &Rows) -> rusqlite::Resul
 }
 
 /// Copies the counters of `AUTOINCREMENT`, and with `has_statistics` those by which `SQLite` orders its loops.
-pub(super) fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
+fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
     let has = |schema: &str, name: &str| {
         conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
     };

@@ -7,11 +7,10 @@ use std::sync::Arc;
 
 use rusqlite::Connection;
 
-use super::cross_check::Verdict;
 use super::lineage::{Role, Sizes};
 use super::numbers::Numbers;
 use super::plan::{Input, Plan, SMALL_ROWS_MAX};
-use super::slice::{Origin, Workshop};
+use super::slice::Workshop;
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, size, used_bytes};
@@ -23,6 +22,7 @@ use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
+use crate::script::proof::{Cost, File, Proof};
 
 /// The room for the WAL that copies need, unless they are smaller.
 const WAL_BYTES: u64 = 64 << 20;
@@ -45,11 +45,9 @@ pub(super) fn inherits(ledger: &Ledger, options: &RunOptions) -> bool {
 
 /// The bytes by which the database can grow, if the file system tells.
 fn free_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
-    let Ok(disk) = rustix::fs::statvfs(Path::new(conn.path().unwrap_or_default())) else {
-        return Ok(None);
-    };
     let unused = conn.setting::<u64>("page_size")? * conn.setting::<u64>("freelist_count")?;
-    Ok(Some(disk.f_bavail.saturating_mul(disk.f_frsize) + unused))
+    let free = crate::db::scratch::free_bytes(Path::new(conn.path().unwrap_or_default()));
+    Ok(free.map(|free| free + unused))
 }
 
 /// The plan of a cut-over, with what decides it.
@@ -60,8 +58,8 @@ pub(crate) struct Survey {
     /// Whether the copies were to take over indexes when it was made.
     inherits: bool,
     pub(super) functions: Remembered,
-    /// The result of the cross-check, if this run has made one.
-    pub(super) verdict: Option<Verdict>,
+    /// Whether a cut-over has begun with it.
+    pub(super) has_begun: Cell<bool>,
     basis: Option<Basis>,
     disk_bytes: Cell<Option<u64>>,
 }
@@ -81,7 +79,7 @@ impl Survey {
     /// Returns the `earlier` survey of this run if nothing has changed that it depends on.
     pub fn new(
         (live, schema): (&Connection, Option<&Connection>),
-        (migration, ledger): (&Migration, &Ledger),
+        ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,
         earlier: Option<Self>,
@@ -107,20 +105,25 @@ impl Survey {
             earlier.basis == basis
                 && earlier.sizes.iter().all(|(name, rows)| is_current(name, *rows))
         };
-        let mut survey = match earlier.filter(holds) {
+        Ok(match earlier.filter(holds) {
             Some(earlier) => earlier,
             None => Self {
                 basis,
                 ..Self::with((live, schema), ledger, steps, options, (small, sizes))?
             },
-        };
-        let equipment = ledger.equipment(options);
-        let is_new =
-            begun.is_none_or(|state| state.digest != survey.plan.digest(steps, &equipment));
-        if is_new && schema.is_none() {
-            survey.cross_check(live, (migration, steps), &equipment, options)?;
-        }
-        Ok(survey)
+        })
+    }
+
+    /// What proving the copies costs; `None` if there are none, or if that cannot be told before earlier files have run.
+    pub fn proof_cost(
+        &self,
+        live: &Connection,
+        steps: &[Step],
+        equipment: &Equipment,
+    ) -> Option<Cost> {
+        let file = File { steps, equipment, functions: &self.functions };
+        let candidate = Some(self.plan.candidate("")).filter(|one| !one.copies.is_empty())?;
+        Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
     }
 
     /// What computes its slices from `live`.
@@ -137,7 +140,7 @@ impl Survey {
             steps,
             numbers,
             migration,
-            origin: Origin::File(path.to_owned()),
+            db: path.to_owned(),
             encoding: live.setting("encoding")?,
             equipment,
             functions: &self.functions,
@@ -186,7 +189,7 @@ impl Survey {
             waits,
             inherits,
             functions,
-            verdict: None,
+            has_begun: Cell::new(false),
             basis: None,
             disk_bytes: Cell::new(None),
         })

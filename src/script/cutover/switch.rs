@@ -55,8 +55,10 @@ impl Cutover<'_, '_, '_> {
                 return Ok(false);
             }
             let mut switch = |ledger: &mut Ledger| {
-                Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }
-                    .run(ledger)?;
+                let mut switch =
+                    Switch { conn, site, shop, running: &mut running, heirs: Vec::new() };
+                switch.run(ledger)?;
+                switch.record(ledger, options)?;
                 counters::complete(conn, &mut changes)?;
                 let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
                 if let Some(state) = &mut ledger.cutover {
@@ -76,8 +78,11 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Switches and rolls that back, so that whatever would fail does so now. Returns how long it has taken, unless the
-    /// copies must catch up first.
-    pub fn rehearse_switch(&mut self) -> Result<Option<f64>> {
+    /// copies must catch up first. `look` sees the database as the file leaves it.
+    pub fn rehearse_switch(
+        &mut self,
+        look: &mut dyn FnMut(&Connection) -> Result<()>,
+    ) -> Result<Option<f64>> {
         let (site, shop, options) = (self.site, self.shop, self.runner.job.options);
         let (mut ledger, mut running) = (self.runner.ledger.clone(), 0);
         db::fire_triggers(self.runner.job.conn(), true)?;
@@ -87,8 +92,12 @@ impl Cutover<'_, '_, '_> {
                 return Ok(None);
             }
             conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
-            Switch { conn, site, shop, options, running: &mut running, heirs: Vec::new() }
-                .run(&mut ledger)?;
+            let mut switch = Switch { conn, site, shop, running: &mut running, heirs: Vec::new() };
+            switch.run(&mut ledger)?;
+            let looking = Instant::now();
+            look(conn)?;
+            let began = began + looking.elapsed();
+            switch.record(&ledger, options)?;
             conn.execute_batch(
                 "ROLLBACK TO rehearsal; RELEASE rehearsal; PRAGMA writable_schema = RESET",
             )
@@ -112,7 +121,6 @@ struct Switch<'s> {
     conn: &'s Connection,
     site: &'s Site<'s>,
     shop: &'s Workshop<'s>,
-    options: &'s RunOptions,
     /// The number of the step that is running.
     running: &'s mut usize,
     heirs: Vec<Heir>,
@@ -166,12 +174,21 @@ impl Switch<'_> {
         if let Some(state) = &mut ledger.cutover {
             (state.stage, state.undo, state.is_falling_behind) =
                 (Stage::Switched, undo.flatten(), false);
+            let caught_up = self.site.activity.caught_up(conn)?;
+            if let Some(proof) = &mut state.proof {
+                proof.rows_after = Some(caught_up.saturating_sub(proof.rows_before));
+            }
         }
+        Ok(())
+    }
+
+    /// Adds the file to the history of the application's tool, unless statements are left.
+    fn record(&self, ledger: &Ledger, options: &RunOptions) -> Result<()> {
         if statements(self.shop.migration).len()
             == ledger.done.len()
                 + self.shop.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
         {
-            crate::script::history::complete(conn, self.shop.migration, self.options)?;
+            crate::script::history::complete(self.conn, self.shop.migration, options)?;
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
 //! What a database keeps of a cut-over.
 //!
-//! # Format (version 1)
+//! # Format (version 2)
 //! [`State`] is the member `cutover` of the file's ledger. Everything else has a name that begins with
 //! `_dotfill_cut_<n>_`, where `n` is the ledger's number:
 //!
@@ -14,10 +14,15 @@
 //! | `copy<i>keys` | for an FTS5 copy whose rowids are assigned, the values by which its rows are found |
 //! | `ids` | assigned ids that later statements read: see `cutover/numbers.rs` |
 //! | `skipped` | for each skipped row its key, and its entry in the list of rows that were left alone |
+//! | `activity` | one row: how many rows have caught up, and how far the present stage is |
+//! | `differences` | after a failed proof, the rows that differ |
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //! | `old<k>` | after the switch, the former rows of a table |
 //! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
+//!
+//! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
+//! for open, and proves the copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +30,7 @@ use serde::{Deserialize, Serialize};
 
 use super::forms::{Inverse, Shape};
 
-pub(crate) const VERSION: u32 = 1;
+pub(crate) const VERSION: u32 = 2;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +102,8 @@ pub(crate) struct State {
     pub is_falling_behind: bool,
     #[serde(default)]
     pub filled: Filled,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<super::proof::Record>,
     /// The disk that the copies need, about.
     pub disk_bytes: Option<u64>,
     /// The fencing token of the last run, if that only prepares: another run may ask it to stop.
@@ -173,6 +180,11 @@ impl State {
 /// The beginning of the names of the cut-over of the file with the number `n`.
 pub(crate) fn prefix(n: i64) -> String {
     format!("_dotfill_cut_{n}_")
+}
+
+/// The table of the rows in which the proof of the file with the number `n` has found a difference.
+pub(crate) fn differences_table(n: i64) -> String {
+    format!("{}differences", prefix(n))
 }
 
 /// The number of rows of each source or query, up to some limit. A run keeps them, so that the next one decides alike.

@@ -93,8 +93,10 @@ fn plan_each(
         listen(&mut schema, Some(&options.cancel))?;
         for ((ledger, steps, choice), migration) in files.into_iter().zip(migrations) {
             let (reviewed, on_empty_tables) = review::review(&schema, &steps)?;
+            let equipment = &ledger.equipment(options);
             let planned = plan_file(conn, &mut sample, (ledger, &steps, &choice), options);
-            let tried = way::Tried { conn, migration, steps: &steps, options, on_empty_tables };
+            let tried =
+                way::Tried { conn, migration, steps: &steps, options, equipment, on_empty_tables };
             plans.push(planned.and_then(|mut plan| {
                 tried.describe(&choice, &mut plan)?;
                 plan.warnings.extend(reviewed);

@@ -10,6 +10,7 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::check::intermediate_states;
+use crate::script::connection::Equipment;
 use crate::script::cutover::Survey;
 use crate::script::locked;
 use crate::script::warning::Concern;
@@ -21,6 +22,7 @@ pub(super) struct Tried<'t> {
     pub migration: &'t Migration,
     pub steps: &'t [Step],
     pub options: &'t RunOptions,
+    pub equipment: &'t Equipment,
     /// How long its changes of the schema take on empty tables.
     pub on_empty_tables: Duration,
 }
@@ -64,6 +66,15 @@ impl Tried<'_> {
         let batch = Duration::from_millis(self.options.tuning.hold_ms);
         self.at_one_moment(plan, (self.on_empty_tables + batch).as_secs_f64(), true);
         plan.disk_bytes = survey.disk_bytes(self.conn)?;
+        let cost = (!self.options.sql.no_proof)
+            .then(|| survey.proof_cost(self.conn, self.steps, self.equipment));
+        if let Some(cost) = cost.flatten() {
+            (plan.proof_seconds, plan.proof_bytes) =
+                (Some(cost.seconds()), Some(cost.scratch_bytes));
+            plan.seconds += cost.seconds();
+            plan.bytes_written += cost.bytes_written();
+            plan.bytes_written_beside_writers += cost.bytes_written();
+        }
         for copy in &survey.plan.copies {
             plan.copies.push(copy.name.clone());
             let Some((step, why)) =

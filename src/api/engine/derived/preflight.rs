@@ -29,6 +29,8 @@ pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
         (sql.history.is_some(), "--record", ""),
         (sql.atomic, "--atomic", ""),
         (sql.prepare, "--prepare", ""),
+        (sql.no_proof, "--no-proof", ""),
+        (sql.prove, "--prove", ""),
         (sql.foreign_keys.is_some(), "--foreign-keys", ""),
         (sql.double_quoted_text, "--double-quoted-text", ", and write text in single quotes"),
     ];

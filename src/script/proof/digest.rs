@@ -1,0 +1,120 @@
+//! Sums of the hashes of rows. A sum does not depend on the order of the rows, and counts equal rows.
+
+use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
+
+use crate::db;
+
+/// Rows are summed in so many buckets, so that only the few that differ need to be compared row by row.
+const BUCKETS: usize = 1024;
+
+/// The values of one row, in the encoding of [`db::encode`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cells {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Cells {
+    /// Replaces the values with the first `count` of `row`.
+    pub fn read(&mut self, row: &rusqlite::Row<'_>, count: usize) -> rusqlite::Result<()> {
+        self.bytes.clear();
+        self.ends.clear();
+        for at in 0..count {
+            db::encode(row.get_ref(at)?, &mut self.bytes);
+            self.ends.push(self.bytes.len());
+        }
+        Ok(())
+    }
+
+    pub fn get(&self, at: usize) -> &[u8] {
+        &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
+    }
+
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    /// The values at `places`, one after another.
+    pub fn pick<'c>(&'c self, places: &[usize], buffer: &'c mut Vec<u8>) -> &'c [u8] {
+        if let Some(last) = places.len().checked_sub(1)
+            && places.iter().copied().eq(0..=last)
+        {
+            return &self.bytes[..self.ends[last]];
+        }
+        buffer.clear();
+        places.iter().for_each(|at| buffer.extend_from_slice(self.get(*at)));
+        buffer
+    }
+}
+
+/// The digest of a set of rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Digest {
+    pub rows: u64,
+    buckets: Vec<u128>,
+}
+
+impl Default for Digest {
+    fn default() -> Self {
+        Self { rows: 0, buckets: vec![0; BUCKETS] }
+    }
+}
+
+impl Digest {
+    pub fn add(&mut self, row: &[u8]) {
+        let hash = xxh3_128(row);
+        let sum = &mut self.buckets[bucket(hash)];
+        (*sum, self.rows) = (sum.wrapping_add(hash), self.rows + 1);
+    }
+
+    /// The hash of `row`, if it may be one of those in which the two digests differ.
+    pub fn suspects(&self, other: &Self, row: &[u8]) -> Option<u128> {
+        Some(xxh3_128(row))
+            .filter(|hash| self.buckets[bucket(*hash)] != other.buckets[bucket(*hash)])
+    }
+}
+
+fn bucket(hash: u128) -> usize {
+    usize::from((hash >> 112) as u16) % BUCKETS
+}
+
+/// A digest of each column by itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Profile {
+    pub rows: u64,
+    pub columns: Vec<ColumnDigest>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ColumnDigest {
+    pub values: u128,
+    /// Of each value together with the key of its row.
+    pub by_key: u128,
+    pub has_integer: bool,
+}
+
+impl Profile {
+    pub fn add(&mut self, row: &Cells, key: &[usize]) {
+        let seed = xxhash_rust::xxh3::xxh3_64(row.pick(key, &mut Vec::new()));
+        self.columns.resize_with(row.ends.len(), ColumnDigest::default);
+        for (at, column) in self.columns.iter_mut().enumerate() {
+            let cell = row.get(at);
+            column.values = column.values.wrapping_add(xxh3_128(cell));
+            column.by_key = column.by_key.wrapping_add(xxh3_128_with_seed(cell, seed));
+            column.has_integer |= db::decode(cell).is_some_and(|(value, _)| value.as_i64().is_ok());
+        }
+        self.rows += 1;
+    }
+
+    /// The places of the columns in which `part` differs between the two.
+    pub fn differing(&self, other: &Self, part: fn(&ColumnDigest) -> u128) -> Vec<usize> {
+        let of = |profile: &Self, at: usize| profile.columns.get(at).map(part);
+        (0..self.columns.len().max(other.columns.len()))
+            .filter(|at| of(self, *at) != of(other, *at))
+            .collect()
+    }
+}

@@ -1,0 +1,250 @@
+//! One table that is compared, and how its rows are read on both sides.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::digest::{Cells, Digest, Profile};
+use super::layout::{Layout, list_entries};
+use super::usage::TableId;
+use super::watch::Watch;
+use super::{File, WHAT};
+use crate::db::quote::{ident, list};
+use crate::db::{self, Datum, Doing, Position, Range, ScanKey};
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::readers::Readers;
+
+/// What one snapshot of a copy reads at most, apart from the rest of a term of a search index.
+const SNAPSHOT_ROWS: u64 = 16_384;
+const SNAPSHOT_BYTES: usize = 8 << 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Side {
+    /// What the file leaves in one go.
+    Plain = 0,
+    /// What the switch would leave.
+    Switched = 1,
+}
+
+/// Where the rows are that the switch would leave.
+pub(super) enum Stored {
+    /// In a table of the application's database, in this order.
+    Copy { table: String, order: ScanKey },
+    /// In this FTS5 table there.
+    Search(String),
+    /// The rehearsal of the switch has read them.
+    Rows(Vec<Cells>),
+}
+
+pub(super) struct Subject {
+    /// The table that it belongs to; `None` for the counters.
+    pub table: Option<TableId>,
+    /// Its name after the file.
+    pub name: String,
+    pub layout: Layout,
+    pub stored: Stored,
+    /// If set, only rows with one of these values in their first column count.
+    pub only: Option<BTreeSet<Vec<u8>>>,
+    /// The places of the columns that are not compared.
+    pub open: BTreeSet<usize>,
+    /// The columns that are compared by the row that they refer to.
+    pub references: References,
+}
+
+pub(super) type References = BTreeMap<usize, Parent>;
+
+/// A table whose rows have other ids on each side, and the columns that identify a row instead.
+#[derive(Clone, Debug)]
+pub(super) struct Parent {
+    /// Its quoted name on each side.
+    pub tables: [String; 2],
+    pub rowid: String,
+    pub columns: Vec<(String, Option<Parent>)>,
+}
+
+impl Parent {
+    /// The expression for the row that the id `value` refers to; the value itself if there is none.
+    fn lookup(&self, side: Side, value: &str, depth: usize) -> String {
+        let column = |(name, parent): &(String, Option<Self>)| {
+            let own = format!("p{depth}.{}", ident(name));
+            parent
+                .as_ref()
+                .map_or_else(|| own.clone(), |parent| parent.lookup(side, &own, depth + 1))
+        };
+        let (table, rowid) = (&self.tables[side as usize], ident(&self.rowid));
+        let columns = list(self.columns.iter().map(column));
+        format!(
+            "coalesce((SELECT _dotfill_pack({columns}) FROM {table} AS p{depth} WHERE p{depth}.{rowid} = {value}), {value})"
+        )
+    }
+}
+
+impl Subject {
+    pub fn new(table: Option<TableId>, name: &str, layout: Layout, stored: Stored) -> Self {
+        let (only, open, references) = Default::default();
+        Self { table, name: name.to_owned(), layout, stored, only, open, references }
+    }
+
+    /// The places of the values that are compared, in a row that was read with `references`.
+    pub fn compared(&self, references: &References) -> Vec<usize> {
+        let count = self.layout.columns.len();
+        let own = (0..count).filter(|at| !self.open.contains(at) && !references.contains_key(at));
+        own.chain(count..count + references.len()).collect()
+    }
+
+    /// Its columns, and then the rows that `references` lead to, of a table with the alias `t`.
+    fn select(&self, side: Side, references: &References) -> String {
+        let column = |at: usize| format!("t.{}", ident(&self.layout.columns[at]));
+        let parents = references.iter().map(|(at, parent)| parent.lookup(side, &column(*at), 0));
+        format!("SELECT {}", list((0..self.layout.columns.len()).map(column).chain(parents)))
+    }
+
+    fn counts(&self, row: &Cells) -> bool {
+        self.only.as_ref().is_none_or(|only| only.contains(row.get(0)))
+    }
+}
+
+/// One side of the comparison.
+pub(super) trait Source {
+    /// Shows each row of `subject`, followed by the rows that `references` lead to.
+    fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()>;
+
+    fn digest(&self, subject: &Subject, references: &References) -> Result<Digest> {
+        let (places, mut digest, mut buffer) =
+            (subject.compared(references), Digest::default(), Vec::new());
+        self.read(subject, references, &mut |row| {
+            digest.add(row.pick(&places, &mut buffer));
+            Ok(())
+        })?;
+        Ok(digest)
+    }
+
+    fn profile(&self, subject: &Subject, references: &References) -> Result<Profile> {
+        let mut profile = Profile::default();
+        self.read(subject, references, &mut |row| {
+            profile.add(row, &subject.layout.key);
+            Ok(())
+        })?;
+        Ok(profile)
+    }
+}
+
+pub(super) type See<'s> = &'s mut dyn FnMut(&Cells) -> rusqlite::Result<()>;
+
+/// The scratch database, after the file.
+pub(super) struct PlainRows<'p>(pub &'p Connection);
+
+impl Source for PlainRows<'_> {
+    fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
+        let table = match subject.stored {
+            Stored::Search(_) => {
+                format!("{} AS t", list_entries(self.0, "fts5", "main", &subject.name)?)
+            }
+            _ => format!("main.{} AS t", ident(&subject.name)),
+        };
+        let sql = format!("{} FROM {table}", subject.select(Side::Plain, references));
+        let (count, mut cells) =
+            (subject.layout.columns.len() + references.len(), Cells::default());
+        Ok(db::each_row(self.0, (WHAT, &sql), [], &mut |row| {
+            cells.read(row, count)?;
+            if subject.counts(&cells) { see(&cells).map(|()| true) } else { Ok(true) }
+        })?)
+    }
+}
+
+/// The copies, which do not change during a proof, and so can be read in many short snapshots.
+pub(super) struct SwitchedRows<'s> {
+    conn: Connection,
+    readers: &'s Readers,
+    watch: &'s Watch,
+}
+
+impl<'s> SwitchedRows<'s> {
+    pub fn open(
+        live: &Path,
+        encoding: &str,
+        file: &File<'_>,
+        readers: &'s Readers,
+        watch: &'s Watch,
+    ) -> Result<Self> {
+        let mut conn = db::open_private(":memory:").doing(WHAT)?;
+        conn.pragma_update(None, "encoding", encoding).doing(WHAT)?;
+        file.equipment.equip(&conn)?;
+        db::absent::imitate_collations(&conn).doing(WHAT)?;
+        db::attach_to_read(&mut conn, live, "live")?;
+        conn.execute_batch("PRAGMA live.cache_size = -2048").doing(WHAT)?;
+        Ok(Self { conn, readers, watch })
+    }
+
+    /// Reads the rows of `query`, which gets the position after which it continues. The values at `places` are a position.
+    fn read_in_parts(
+        &self,
+        query: &dyn Fn(&Range) -> String,
+        places: &[usize],
+        count: usize,
+        see: See<'_>,
+    ) -> Result<()> {
+        let mut rest = Some(Range::beyond(None));
+        while let Some(range) = rest.take() {
+            if self.watch.wait() {
+                return Err(RunError::Stopped(Stop::Interrupted));
+            }
+            let (mut cells, mut buffer) = (Cells::default(), Vec::new());
+            let (mut rows, mut bytes, mut last) = (0, 0, None::<Vec<u8>>);
+            let mut more = |row: &rusqlite::Row<'_>| {
+                cells.read(row, count)?;
+                if let Some(last) =
+                    last.as_ref().filter(|last| **last != cells.pick(places, &mut buffer))
+                {
+                    rest = Some(Range::beyond(Position::decode(last)));
+                    return Ok(false);
+                }
+                (rows, bytes) = (rows + 1, bytes + cells.bytes().len());
+                if last.is_none() && (rows >= SNAPSHOT_ROWS || bytes >= SNAPSHOT_BYTES) {
+                    last = Some(cells.pick(places, &mut buffer).to_vec());
+                }
+                see(&cells).map(|()| true)
+            };
+            let (sql, bounds) = (query(&range), params_from_iter(range.parameters()));
+            self.readers
+                .read(|_| Ok(db::each_row(&self.conn, (WHAT, &sql), bounds, &mut more)?))?;
+        }
+        Ok(())
+    }
+}
+
+impl Source for SwitchedRows<'_> {
+    fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
+        let (layout, select) = (&subject.layout, subject.select(Side::Switched, references));
+        let count = layout.columns.len() + references.len();
+        match &subject.stored {
+            Stored::Rows(rows) => {
+                Ok(rows.iter().filter(|row| subject.counts(row)).try_for_each(see).doing(WHAT)?)
+            }
+            Stored::Copy { table, order } => {
+                let places = layout.rowid.map_or_else(|| layout.key.clone(), |at| vec![at]);
+                let query = |range: &Range| {
+                    let (rest, order) = (order.within(range), order.order());
+                    format!("{select} FROM live.{table} AS t WHERE {rest} ORDER BY {order}")
+                };
+                self.read_in_parts(&query, &places, count, see)
+            }
+            Stored::Search(table) => {
+                let entries = list_entries(&self.conn, "fts5", "live", table)?;
+                // The entries come in the order of their terms. A term is a text in UTF-8, whatever the database has.
+                let query = |range: &Range| {
+                    let rest =
+                        if range.after.is_some() { "term >= ?1 AND term <> ?1" } else { "1" };
+                    format!("{select} FROM {entries} AS t WHERE {rest}")
+                };
+                self.read_in_parts(&query, &[1], count, see)
+            }
+        }
+    }
+}
+
+/// The value that stands for the name of a table in [`Subject::only`].
+pub(super) fn name_value(name: &str) -> Vec<u8> {
+    db::encoded(&[Datum::Text(name.as_bytes().to_vec())])
+}

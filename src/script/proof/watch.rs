@@ -1,0 +1,77 @@
+//! How the job follows, pauses and ends a proof that runs on other threads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use parking_lot::{Mutex, MutexGuard};
+use rusqlite::Connection;
+
+use super::WHAT;
+use crate::db::{DbError, Doing};
+
+/// Instructions of `SQLite` between two looks at the flags.
+const INSTRUCTIONS: u16 = 5000;
+
+#[derive(Default)]
+pub(crate) struct Watch {
+    /// Ends the proof early.
+    pub leave: Arc<AtomicBool>,
+    gate: Mutex<()>,
+    holds_snapshot: AtomicBool,
+    task: Mutex<Task>,
+    instructions: AtomicU64,
+}
+
+/// One statement. `SQLite` does not say how many rows it has passed, so its instructions are counted.
+#[derive(Default)]
+struct Task {
+    rows_before: u64,
+    rows: u64,
+    instructions_per_row: u64,
+}
+
+impl Watch {
+    /// Stops the proof's threads until the result is dropped. Returns `None` while the proof holds its snapshot: a pause
+    /// would then let the WAL grow.
+    pub fn hold(&self) -> Option<MutexGuard<'_, ()>> {
+        (!self.holds_snapshot()).then(|| self.gate.lock())
+    }
+
+    pub fn holds_snapshot(&self) -> bool {
+        self.holds_snapshot.load(Relaxed)
+    }
+
+    /// About how many rows the proof has passed.
+    pub fn rows_done(&self) -> u64 {
+        let task = self.task.lock();
+        let passed = self.instructions.load(Relaxed) / task.instructions_per_row.max(1);
+        task.rows_before + passed.min(task.rows)
+    }
+
+    pub(super) fn set_holds_snapshot(&self, holds: bool) {
+        self.holds_snapshot.store(holds, Relaxed);
+    }
+
+    /// Counts the previous statement as done, and begins one that passes `rows`.
+    pub(super) fn begin(&self, rows: u64, instructions_per_row: u64) {
+        let mut task = self.task.lock();
+        *task = Task { rows_before: task.rows_before + task.rows, rows, instructions_per_row };
+        self.instructions.store(0, Relaxed);
+    }
+
+    /// Waits while the job pauses. Returns whether the proof must end.
+    pub(super) fn wait(&self) -> bool {
+        drop(self.gate.lock());
+        self.leave.load(Relaxed)
+    }
+
+    /// Has the statements of the scratch database count, pause and end.
+    pub(super) fn follow(self: &Arc<Self>, conn: &mut Connection) -> Result<(), DbError> {
+        let watch = Arc::clone(self);
+        let look = move || {
+            watch.instructions.fetch_add(INSTRUCTIONS.into(), Relaxed);
+            watch.wait()
+        };
+        conn.progress_handler(INSTRUCTIONS.into(), Some(look)).doing(WHAT)
+    }
+}

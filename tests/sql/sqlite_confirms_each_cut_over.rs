@@ -1,0 +1,239 @@
+//! The proof: before a switch, `SQLite` runs the file in one go on a snapshot, and the copies must equal that result.
+
+use rusqlite::config::DbConfig;
+use serde_json::{Value, json};
+
+use crate::program::Program;
+use crate::scene::connect;
+
+/// The keys have gaps, also the hidden rowids of `docs`.
+const SCHEMA: &str = "PRAGMA journal_mode = WAL;
+    CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER, city TEXT, token TEXT);
+    CREATE TABLE docs (name TEXT PRIMARY KEY, body TEXT);
+    CREATE TABLE settings (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, value);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 2500)
+    INSERT INTO t SELECT x * 10, x, 'city' || (x % 40), iif(x = 2400, NULL, 't' || x) FROM c;
+    INSERT INTO docs (rowid, name, body) SELECT id, 'd' || n, city || ' word' || n FROM t;
+    INSERT INTO settings (name, value) VALUES ('version', 1)";
+
+const CENTS: &str = "ALTER TABLE t ADD COLUMN cents INTEGER; UPDATE t SET cents = n * 100; ALTER TABLE t DROP COLUMN n;";
+const LOOKUP: &str = "CREATE TABLE cities (id INTEGER PRIMARY KEY, name TEXT UNIQUE);
+    INSERT INTO cities (name) SELECT DISTINCT city FROM t ORDER BY city;
+    ALTER TABLE t ADD COLUMN city_id INTEGER;
+    UPDATE t SET city_id = (SELECT id FROM cities WHERE name = city);
+    ALTER TABLE t DROP COLUMN city;";
+
+fn with_file(sql: &str) -> Program {
+    let program = Program::new(SCHEMA);
+    program.write("m.sql", sql);
+    program
+}
+
+fn prepared(sql: &str) -> Program {
+    let program = with_file(sql);
+    assert_eq!(
+        program.ends(4, "run m.sql --prepare --json").json()["copy_proof"],
+        "passed",
+        "{sql}"
+    );
+    program
+}
+
+/// Writes on a connection whose triggers are off.
+fn write_unseen(program: &Program, sql: &str) {
+    let conn = connect(&program.path("a.db"));
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).unwrap();
+    conn.execute_batch(sql).unwrap();
+}
+
+#[track_caller]
+fn passes(program: &Program, flags: &str) -> Value {
+    let ended = program.ends(0, &format!("run m.sql {flags} --json"));
+    assert_eq!(ended.json()["copy_proof"], "passed", "{}", ended.text);
+    ended.json()
+}
+
+#[test]
+fn every_command_shows_the_proof() {
+    let program = with_file(CENTS);
+    let plan = program.ends(0, "plan m.sql --json").json();
+    assert!(
+        plan["proof_bytes"].as_u64() > Some(40_000) && plan["proof_seconds"].as_f64() > Some(0.0),
+        "{plan}"
+    );
+    assert_eq!(program.ends(0, "plan m.sql --no-proof --json").json()["proof_bytes"], Value::Null);
+    program.ends(4, "run m.sql --prepare").says(&["proof", "passed"]);
+    program.ask("UPDATE t SET n = 0 WHERE id IN (10, 20)");
+    let result = passes(&program, "");
+    assert_eq!(
+        (&result["rows_after_proof"], &result["copy_proof_left_out"]),
+        (&json!(2), &json!([]))
+    );
+    program.ends(0, "status").says(&["proof passed", "2 rows caught up since"]);
+    assert_eq!(program.ends(0, "verify m.sql --json").json()["copy_proof"], "passed");
+}
+
+#[test]
+fn what_is_not_proven_says_so() {
+    let program = with_file(CENTS);
+    assert_eq!(program.ends(0, "run m.sql --no-proof --json").json()["copy_proof"], "skipped");
+    program.ends(1, "verify m.sql").says(&["not verified", "--no-proof"]);
+    for sql in ["UPDATE t SET n = 0", "ALTER TABLE t RENAME COLUMN n TO m"] {
+        assert_eq!(
+            with_file(sql).ends(0, "run m.sql --json").json()["copy_proof"],
+            "not needed",
+            "{sql}"
+        );
+    }
+    let program = with_file("DELETE FROM t WHERE random() % 2; ALTER TABLE t DROP COLUMN n");
+    let ended = program.ends(0, "run m.sql --json");
+    assert_eq!(ended.json()["copy_proof"], "undecided");
+    ended.says(&["not proven", "differ from one run of the file to the next"]);
+}
+
+#[test]
+fn only_the_run_after_a_proven_prepare_does_not_prove() {
+    let count = "SELECT count(*) FROM t";
+    for (first, second, rows) in
+        [("", "", "2500"), ("", "--prove", "2499"), ("--no-proof", "", "2499")]
+    {
+        let program = with_file(CENTS);
+        program.ends(4, &format!("run m.sql --prepare {first}"));
+        write_unseen(&program, "DELETE FROM t WHERE id = 12000");
+        passes(&program, second);
+        assert_eq!(program.ask(count), rows, "{first}, then {second}");
+    }
+}
+
+#[test]
+fn writes_that_no_trigger_saw_are_converted() {
+    let rebuild = "CREATE TABLE new (name TEXT PRIMARY KEY, body TEXT NOT NULL); INSERT INTO new SELECT name, upper(body) FROM docs;
+        DROP TABLE docs; ALTER TABLE new RENAME TO docs;";
+    let search = "CREATE VIRTUAL TABLE f USING fts5(body, content = docs); INSERT INTO f (f) VALUES ('rebuild');";
+    for (sql, write, query, expected) in [
+        (
+            CENTS,
+            "UPDATE t SET n = 7 WHERE id = 12000",
+            "SELECT cents FROM t WHERE id = 12000",
+            "700",
+        ),
+        (
+            rebuild,
+            "INSERT INTO docs (rowid, name, body) VALUES (15, 'x', 'y')",
+            "SELECT body FROM docs WHERE name = 'x'",
+            "Y",
+        ),
+        (
+            search,
+            "UPDATE docs SET body = 'odd' WHERE name = 'd9'",
+            "SELECT rowid FROM f('odd')",
+            "90",
+        ),
+        (
+            LOOKUP,
+            "UPDATE t SET city = 'a' WHERE id = 70",
+            "SELECT name FROM t JOIN cities c ON c.id = city_id WHERE t.id = 70",
+            "a",
+        ),
+        (
+            "UPDATE t SET token = hex(randomblob(4)), n = n * 2; ALTER TABLE t DROP COLUMN city",
+            "UPDATE t SET n = 7 WHERE id = 12000",
+            "SELECT n FROM t WHERE id = 12000",
+            "14",
+        ),
+    ] {
+        let program = prepared(sql);
+        write_unseen(&program, write);
+        passes(&program, "--prove");
+        assert_eq!(program.ask(query), expected, "{sql}");
+    }
+}
+
+#[test]
+fn only_what_sqlite_leaves_open_is_left_out() {
+    let tickets = "CREATE TABLE tickets (id INTEGER PRIMARY KEY AUTOINCREMENT, made TEXT DEFAULT (date('now')), n INTEGER);
+        INSERT INTO tickets SELECT NULL, CURRENT_TIMESTAMP, n FROM t; DROP TABLE t;";
+    let stamped = "CREATE TABLE r (id INTEGER PRIMARY KEY, at DEFAULT (strftime('%s %f', 'now'))); INSERT INTO r (id) SELECT id FROM t; DROP TABLE t";
+    let rebuilt_search = "CREATE TABLE new (name TEXT PRIMARY KEY, body TEXT NOT NULL); INSERT INTO new SELECT * FROM docs;
+        DROP TABLE docs; ALTER TABLE new RENAME TO docs;
+        CREATE VIRTUAL TABLE f USING fts5(body, content = docs); INSERT INTO f (f) VALUES ('rebuild')";
+    let small = "UPDATE settings SET value = random(); INSERT INTO settings (name) VALUES ('new'); ALTER TABLE t DROP COLUMN n";
+    for (sql, left_out) in [
+        (
+            "UPDATE t SET token = coalesce(token, random()); ALTER TABLE t DROP COLUMN n",
+            json!(["t.token"]),
+        ),
+        (tickets, json!(["tickets.id"])),
+        (stamped, json!(["r.at"])),
+        (LOOKUP, json!(["cities.id"])),
+        (rebuilt_search, json!([])),
+        (small, json!(["settings.value"])),
+    ] {
+        let program = prepared(sql);
+        program.ask("DELETE FROM t WHERE id = 10; INSERT INTO t VALUES (15, 0, 'Bern', 'x'), (16, 1, 'Oslo', 'y')");
+        assert_eq!(passes(&program, "--prove")["copy_proof_left_out"], left_out, "{sql}");
+    }
+}
+
+#[test]
+fn a_reference_to_an_assigned_id_is_compared_through_its_parent() {
+    let program = prepared(LOOKUP);
+    program.ask("INSERT INTO t VALUES (15, 0, 'Bern', 'x')");
+    program.ends(4, "run m.sql --prepare");
+    let copy = "SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut_1_copy?' AND sql LIKE '%city_id%'";
+    write_unseen(
+        &program,
+        &format!("UPDATE {} SET city_id = city_id + 1 WHERE id = 70", program.ask(copy)),
+    );
+    assert_eq!(passes(&program, "--prove")["copy_proof_left_out"], json!(["cities.id"]));
+    assert_eq!(
+        program.ask("SELECT name FROM t JOIN cities c ON c.id = city_id WHERE t.id = 70"),
+        "city7"
+    );
+}
+
+#[test]
+fn a_difference_that_stays_changes_nothing_and_is_listed() {
+    // The row of `settings` is written in the switch, where another trigger than in the proof's schema changes it.
+    let program = prepared(&format!("UPDATE settings SET value = 2; {CENTS}"));
+    program.ask("CREATE TRIGGER _dotfill_harm AFTER UPDATE ON settings BEGIN UPDATE settings SET value = 3; END");
+    let ended = program.ends(3, "run m.sql --prove --left left.jsonl");
+    ended.says(&[
+        "table \"settings\", row (1)",
+        "gives \"value\" = 2",
+        "would give \"value\" = 3",
+        "report",
+        "dotfill rollback m",
+    ]);
+    let listed: Value =
+        serde_json::from_str(&std::fs::read_to_string(program.path("left.jsonl")).unwrap())
+            .unwrap();
+    assert_eq!((&listed["table"], &listed["key"]), (&json!("settings"), &json!("1")));
+    assert_eq!(program.ask("SELECT value, (SELECT sum(n) FROM t) FROM settings"), "1|3126250");
+    program.ends(3, "run m.sql --no-proof");
+    assert_eq!(program.call("status --json").json()["migrations"][0]["copy_proof"], "failed");
+    program.ask("DROP TRIGGER _dotfill_harm");
+    passes(&program, "--left left.jsonl");
+    assert_eq!(std::fs::read_to_string(program.path("left.jsonl")).unwrap(), "");
+}
+
+#[test]
+fn a_file_that_fails_on_the_snapshot_names_its_row() {
+    let program = prepared("UPDATE t SET n = abs(n); ALTER TABLE t DROP COLUMN city");
+    write_unseen(&program, "UPDATE t SET n = -9223372036854775807 - 1 WHERE id = 12000");
+    program.ends(1, "run m.sql --prove").says(&["row (12000)", "integer overflow"]);
+    assert_eq!(program.ask("SELECT count(city) FROM t"), "2500");
+}
+
+#[test]
+fn stored_values_reach_the_proof_as_they_are() {
+    for key in ["PRIMARY KEY", "UNIQUE", ""] {
+        let program = with_file("DELETE FROM g WHERE id = 10; ALTER TABLE t DROP COLUMN n");
+        program.ask(&format!(
+            "CREATE TABLE g (id INTEGER {key}, n, twice AS (n * 2), next GENERATED ALWAYS AS (n + 1) STORED);
+             INSERT INTO g (rowid, id, n) SELECT id, id, n FROM t"
+        ));
+        passes(&program, "");
+        assert_eq!(program.ask("SELECT count(*), sum(next) FROM g"), "2499|3128748");
+    }
+}
