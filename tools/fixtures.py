@@ -88,6 +88,16 @@ SQL_DATABASES = {
     "index-half": [f"run index.sql --online-indexes {HALF}", ROW_WRITES],
 }
 
+# The same for releases with a cut-over. A table that fits one batch gets no copy.
+PREPARE = "--prepare --batch-rows-max 2"
+CUT_OVER_DATABASES = {
+    "cut-half": [f"run shout.sql --atomic {HALF}", ROW_WRITES],
+    "cut-prepared": [f"run shout.sql {PREPARE}", ROW_WRITES],
+    "cut-small-prepared": ["run shout.sql --prepare", ROW_WRITES],
+    "cut-switched": [f"run shout.sql {PREPARE}", "run shout.sql --batch-rows-max 2", ROW_WRITES],
+    "rebuild-prepared": [f"run rebuild.sql {PREPARE}", ROW_WRITES],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -119,7 +129,7 @@ class Scene:
         if line.endswith(";"):
             return self.sql(line).encode()
         done = self.call(line if "--db" in line else f"{line} --db app.db")
-        if done.returncode != (4 if "--stage" in line else 0):
+        if done.returncode != (4 if "--stage" in line or "--prepare" in line else 0):
             sys.exit(f"{line}: exit code {done.returncode}\n{done.stdout.decode()}{done.stderr.decode()}")
         return done.stdout
 
@@ -131,12 +141,17 @@ def scene(program: Path) -> Iterator[Scene]:
 
 
 def record_databases(program: Path, out: Path) -> None:
-    runs_sql = b"--no-undo" in subprocess.check_output([program, "run", "--help"])
-    for name, steps in (DATABASES | (SQL_DATABASES if runs_sql else {})).items():
+    usage = subprocess.check_output([program, "run", "--help"])
+    databases = DATABASES | (SQL_DATABASES if b"--no-undo" in usage else {})
+    if b"--prepare" in usage:
+        databases |= CUT_OVER_DATABASES
+        # These releases build an index without a copy of its table, and --stage does not stop that.
+        del databases["index-half"]
+    for name, steps in databases.items():
         with scene(program) as here:
             for step in steps:
                 here.step(step)
-            dump = here.sql(".dump --preserve-rowids" if name in SQL_DATABASES else ".dump")
+            dump = here.sql(".dump" if name in DATABASES else ".dump --preserve-rowids")
             dump = dump.replace(f'"{socket.gethostname()}:', '"host:')
             (out / f"{name}.sql").write_text(dump)
 
@@ -179,7 +194,9 @@ def flags(here: Scene, command: str) -> Iterator[str]:
     if command:
         yield f"{command}: {' '.join(own)}\n"
     if "<COMMAND>" in text:
-        for name in re.findall(r"^  ([a-z]+)  ", text.split("Options:")[0], re.MULTILINE):
+        described, _, grouped = text.split("Options:")[0].split("Examples:")[0].partition("More commands:")
+        names = re.findall(r"^  ([a-z]+)  ", described, re.MULTILINE)
+        for name in names + [name for line in grouped.splitlines() for name in line.split()[1:]]:
             if name != "help":
                 yield from flags(here, f"{command} {name}".strip())
 

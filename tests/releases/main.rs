@@ -13,7 +13,7 @@ mod stored;
 mod stored_sql_files;
 
 /// Every release, oldest first.
-const RELEASES: [&str; 3] = ["2026-11", "2026-12", "2026-12.2"];
+const RELEASES: [&str; 4] = ["2026-11", "2026-12", "2026-12.2", "2026-12.3"];
 
 #[test]
 fn every_recorded_release_is_tested() {

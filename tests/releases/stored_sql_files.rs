@@ -9,11 +9,20 @@ const UNMIGRATED: &str = "1:Al 2:Bob 3:Cy 4:Di 6:Flo 7:Gus";
 const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill*'";
 const INDEXES: &str = "SELECT name FROM pragma_index_list('people')";
 
-/// Runs `test` on a database of each release that has SQL files, and checks that it ends clean.
+/// Runs `test` on a database of each release that has stored one of this name, and checks that it ends clean.
 fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
-    for release in &RELEASES[2..] {
+    let releases = match name {
+        // Later releases build an index without a copy of its table.
+        "index-half" => &RELEASES[2..3],
+        _ if name.starts_with("cut-") || name.ends_with("prepared") => &RELEASES[3..],
+        _ => &RELEASES[2..],
+    };
+    for release in releases {
         let scene = Scene::stored(release, name);
-        scene.ends(if name.ends_with("half") { 4 } else { 0 }, "status");
+        scene.ends(
+            if name.ends_with("half") || name.ends_with("prepared") { 4 } else { 0 },
+            "status",
+        );
         test(&scene);
         scene.done(&format!("forget {id}"));
         assert_eq!(scene.rows(OURS), "", "{release}/{name}");
@@ -53,6 +62,38 @@ fn a_rebuild_is_finished_with_the_writes_since() {
         scene.done("run rebuild.sql --close");
         assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:Bob:3 3:Cy:2 4:Di:2 6:Flo:3 7:Gus:-");
     });
+}
+
+const UNSWITCHED: [&str; 3] = ["cut-half", "cut-prepared", "cut-small-prepared"];
+
+#[test]
+fn a_cut_over_is_finished_with_the_writes_since() {
+    for name in UNSWITCHED {
+        each(name, "shout", |scene| {
+            scene.done("run shout.sql --close");
+            assert_eq!(scene.rows(PEOPLE), "1:AL:2 2:BOB:3 3:CY:2 6:FLO:3 7:GUS:3", "{name}");
+            assert_eq!(scene.rows(INDEXES), "people_name");
+        });
+    }
+    each("rebuild-prepared", "rebuild", |scene| {
+        scene.done("run rebuild.sql --close");
+        assert_eq!(scene.rows(PEOPLE), "1:Al:2 2:Bob:3 3:Cy:2 4:Di:2 6:Flo:3 7:Gus:3");
+    });
+    each("cut-switched", "shout", |scene| {
+        scene.done("run shout.sql --close");
+        assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:BOB:3 3:CY:2 6:FLO:3 7:Gus:-");
+    });
+}
+
+#[test]
+fn a_cut_over_is_rolled_back_before_and_after_its_switch() {
+    for name in UNSWITCHED.into_iter().chain(["cut-switched"]) {
+        each(name, "shout", |scene| {
+            scene.done("rollback shout.sql");
+            assert_eq!(scene.rows("SELECT id, name FROM people ORDER BY id"), UNMIGRATED, "{name}");
+            assert_eq!(scene.rows(INDEXES), "");
+        });
+    }
 }
 
 #[test]
