@@ -24,6 +24,7 @@ pub(crate) mod options;
 pub(crate) mod paths;
 pub(crate) mod rebuilds;
 mod release;
+pub(crate) mod rollback;
 mod rows;
 pub(crate) mod self_view;
 pub(crate) mod state;

@@ -86,7 +86,9 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         );
         return Err(RunError::refused(id, format!("it cannot be rolled back: {why}"), remedy));
     }
-    let Some(ledger) = ledger else { return Ok(()) };
+    let Some(ledger) = ledger.filter(|_| !crate::compat::rollback::is_lenient()) else {
+        return Ok(());
+    };
     let (shapes, inverses) = (shapes(conn, ledger)?, Inverse::all(conn, ledger)?);
     let Some(later) = dependents::find(conn, ledger, &shapes, &inverses)? else { return Ok(()) };
     let other = &later.id;

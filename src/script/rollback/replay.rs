@@ -16,6 +16,7 @@ use rusqlite::Connection;
 use super::moved;
 use super::replaced::replacements;
 use super::restore::{Cycles, ROLLBACK, Restorer};
+use crate::compat::rollback::is_lenient;
 use crate::db::quote::{ident, shown};
 use crate::db::{DbError, Sql};
 use crate::job::btree::{self, LargeIndexes};
@@ -85,7 +86,7 @@ struct Replay<'r> {
 pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Result<()> {
     let (id, conn) = (runner.job.id(), runner.job.conn());
     let inverses = Inverse::all(conn, &runner.ledger)?;
-    let replacements = replacements(&inverses);
+    let replacements = if is_lenient() { HashSet::new() } else { replacements(&inverses) };
     let moved = Moved::all(conn, id, &runner.ledger)?;
     let is_atomic = !moved.is_empty()
         || !replacements.is_empty()
@@ -387,7 +388,7 @@ impl Replay<'_> {
             .collect();
         block.entries.retain(|entry| is_wanted[entry.shape]);
         // A kept record may be about a table or a column that the rollback itself has dropped since.
-        for shape in block.used_shapes().filter(|_| record.position != KEPT) {
+        for shape in block.used_shapes().filter(|_| record.position != KEPT && !is_lenient()) {
             if let Some(missing) = self.restorer.missing_for(conn, shape)? {
                 return Err(self.blocked(&format!("{missing} was dropped or renamed")));
             }
@@ -424,14 +425,14 @@ impl Replay<'_> {
                         ),
                     });
                 }
-                Applied::Stays(reason) => {
+                Applied::Failed(why) if !is_lenient() => return Err(self.blocked(&why)),
+                Applied::Stays(reason) | Applied::Failed(reason) => {
                     let key = record.id.to_string();
                     let stays =
                         LeftRow { line: 0, table: String::new(), key, reason, matches: None };
                     ledger.leave(conn, ROLLBACK, &stays)?;
                     ledger.keep(conn, ("schema", false), data)?;
                 }
-                Applied::Failed(why) => return Err(self.blocked(&why)),
             }
         }
         Ok(self.restorer.read_schema_again(conn)?)

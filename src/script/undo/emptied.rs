@@ -65,7 +65,7 @@ impl Block {
             let Some(table) = tables.fitting(conn, &shape)? else { continue };
             let defaults = tables.defaults(&table, &shape.columns);
             let emptied = self.fingerprint_rows(conn, &table, number, &entries, defaults)?;
-            if !emptied.is_empty() {
+            if !emptied.is_empty() && !crate::compat::rollback::is_lenient() {
                 let others = self.other_columns(conn, &table, &shape)?;
                 let guards = shape.guards.iter().cloned().chain(others).collect();
                 self.shapes.push(Shape { guards, ..shape });
