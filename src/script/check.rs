@@ -186,24 +186,28 @@ pub(super) fn continued(
 /// Refuses the text of a file that has run under another name.
 fn check_is_new(conn: &Connection, migration: &Migration, options: &RunOptions) -> Result<()> {
     let id = migration.id.as_str();
-    // With a history row, the tool's history says what is new.
-    if options.sql.run_again || options.sql.history.is_some() || statements(migration).is_empty() {
+    // For a single file with a history row, the caller's history says what is new.
+    let is_recorded = options.sql.history.is_some() && options.sql.folder.is_none();
+    if options.sql.run_again || is_recorded || statements(migration).is_empty() {
         return Ok(());
     }
     // A file that is still in the folder was not renamed.
     let is_gone = |other: &String| {
         other != id && options.sql.folder.as_ref().is_none_or(|ids| !ids.contains(other))
     };
-    match MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().find(is_gone) {
-        Some(other) => Err(RunError::refused(
-            id,
-            format!(
-                "the same statements have run here as migration {other}, and would change its rows a second time"
-            ),
-            "give the file its old name again, or pass --run-again if that is what you want",
-        )),
-        _ => Ok(()),
+    for other in MigrationRow::ids_with_digest(conn, &migration.digest)?.into_iter().filter(is_gone)
+    {
+        if !super::history::is_reverted(conn, &other)? {
+            return Err(RunError::refused(
+                id,
+                format!(
+                    "the same statements have run here as migration {other}, and would change its rows a second time"
+                ),
+                "give the file its old name again, or pass --run-again if that is what you want",
+            ));
+        }
     }
+    Ok(())
 }
 
 /// Refuses edits of statements that have written rows. One that has failed may be corrected.

@@ -63,6 +63,12 @@ pub(crate) fn is_written(conn: &Connection, id: &str) -> Result<bool, DbError> {
     Ok(read(conn, id)?.is_some_and(|(_, is_written)| is_written))
 }
 
+/// Whether the tool has removed the history row that dotfill wrote.
+pub(super) fn is_reverted(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    let Some((row, true)) = read(conn, id)? else { return Ok(false) };
+    Ok(row.is_present(conn)? == Some(false))
+}
+
 /// Refuses to roll back a finished file if the tool has reverted it, or if its row cannot be deleted afterwards.
 pub(super) fn check_roll_back(job: &mut Job<'_>) -> Result<()> {
     let (id, options) = (job.id(), job.options);

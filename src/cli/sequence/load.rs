@@ -8,6 +8,7 @@ use super::VERBS;
 use crate::api::inspect::standing;
 use crate::cli::files::Files;
 use crate::cli::{Context, Failure};
+use crate::compat::Release;
 use crate::db::{self, Access};
 use crate::migration::tools::folder::{self, Folder};
 use crate::migration::tools::{Entry, TOOLS, Tool, order};
@@ -24,6 +25,8 @@ pub(in crate::cli) struct Sequence {
     pub entries: Vec<Entry>,
     /// Whether that tool enforces foreign keys.
     pub foreign_keys: Option<bool>,
+    /// Why the folder or its tool's settings allow no run.
+    pub problem: Option<String>,
 }
 
 /// One migration of a sequence.
@@ -56,16 +59,13 @@ impl Sequence {
         }
         check_flags(context)?;
         let (paths, folder) = find(&names)?;
-        let tool = match (context.get::<String>("tool"), &folder) {
-            (Some(name), Some(_)) => TOOLS.into_iter().find(|tool| tool.name == name),
-            (None, Some(folder)) => {
-                Tool::of(folder, db::open(&first_db(), Access::Read).ok().as_ref())
-            }
-            (_, None) => check_single(context).map(|()| None)?,
-        };
-        let sequence = match tool.zip(folder) {
-            Some((tool, folder)) => Self::of_tool(tool, &folder)?,
-            None => Self::of_files(paths)?,
+        let sequence = match (context.get::<String>("tool"), folder) {
+            (Some(name), Some(folder)) => match TOOLS.into_iter().find(|tool| tool.name == name) {
+                Some(tool) => Self::of_tool(tool, &folder)?,
+                None => Self::of_files(paths)?,
+            },
+            (None, Some(folder)) => Self::of_folder(paths, &folder, &first_db())?,
+            (_, None) => check_single(context).and_then(|()| Self::of_files(paths))?,
         };
         if sequence.items.is_empty() {
             return Err(Failure::refused(format!(
@@ -87,9 +87,38 @@ impl Sequence {
         self.items[at].entry.map(|entry| &self.entries[entry])
     }
 
+    /// The migrations of a folder whose tool, if it has one, is not named.
+    fn of_folder(paths: Vec<PathBuf>, folder: &Folder, db: &Path) -> Result<Self, Failure> {
+        let conn = db::open(db, Access::Read).ok();
+        let tool = Tool::of(folder, conn.as_ref());
+        if Release::Third.is_selected() {
+            // That release knew no tools. A history that exists still counts, or its files would run again.
+            let has_history = |tool: &&Tool| {
+                conn.as_ref().is_some_and(|conn| tool.has_table(conn).unwrap_or(true))
+            };
+            return match tool.filter(has_history) {
+                Some(tool) => Ok(Self { foreign_keys: None, ..Self::of_tool(tool, folder)? }),
+                None => Self::of_files(paths),
+            };
+        }
+        if let Some(tool) = tool {
+            return Self::of_tool(tool, folder);
+        }
+        let tool = Tool::of_most_files(folder).filter(|_| !Release::Fourth.is_selected());
+        let problem = tool.map(|tool| unclear_tool(tool, folder));
+        Ok(Self { problem, ..Self::of_files(paths)? })
+    }
+
     fn of_files(paths: Vec<PathBuf>) -> Result<Self, Failure> {
         let items = paths.into_iter().map(Item::load).collect::<Result<_, _>>()?;
-        Ok(Self { items, ids: Arc::default(), tool: None, entries: Vec::new(), foreign_keys: None })
+        Ok(Self {
+            items,
+            ids: Arc::default(),
+            tool: None,
+            entries: Vec::new(),
+            foreign_keys: None,
+            problem: None,
+        })
     }
 
     /// The tool's migrations in its order, with dotfill's TOML files among them by name.
@@ -113,7 +142,8 @@ impl Sequence {
             }
         }
         let foreign_keys = Some((tool.foreign_keys)(folder));
-        Ok(Self { items, ids: Arc::default(), tool: Some(tool), entries, foreign_keys })
+        let problem = tool.check_settings(folder).err().filter(|_| !Release::Fourth.is_selected());
+        Ok(Self { items, ids: Arc::default(), tool: Some(tool), entries, foreign_keys, problem })
     }
 
     fn with_ids(mut self) -> Result<Self, Failure> {
@@ -142,16 +172,36 @@ impl Item {
     }
 }
 
+/// The refusal of a folder in which only some files are those of `tool`.
+fn unclear_tool(tool: &Tool, folder: &Folder) -> String {
+    let entries = tool.entries(folder).unwrap_or_default();
+    let is_other = |path: &&PathBuf| {
+        folder::has_extension(path, "sql") && entries.iter().all(|entry| entry.path != **path)
+    };
+    let other = folder.migrations.iter().find(is_other);
+    let other =
+        other.map_or_else(|| "one of its files".to_owned(), |path| path.display().to_string());
+    let (path, name) = (folder.path.display(), tool.name);
+    format!(
+        "{path} looks like a folder of {name}, but {name} would not run {other}; pass --tool {name} to \
+         run only its migrations and write its history, or --tool none to run every file"
+    )
+}
+
 /// The migration files that the arguments name, sorted; and their folder, if they are all that one folder has.
 fn find(names: &[String]) -> Result<(Vec<PathBuf>, Option<Folder>), Failure> {
     if let [name] = names
         && Path::new(name).is_dir()
     {
         let folder = Folder::read(Path::new(name))?;
-        let is_one_migration = folder.migrations.iter().any(|path| {
-            folder::is_in_own_folder(path) && path.parent() == Some(folder.path.as_path())
-        });
-        return Ok((folder.migrations.clone(), (!is_one_migration).then_some(folder)));
+        if let Some(other) = folder.hidden_migration().filter(|_| !Release::Fourth.is_selected()) {
+            let (own, other) = (folder.migrations[0].display(), other.display());
+            return Err(Failure::refused(format!(
+                "{own} makes {name} the folder of one migration, but it also has {other}; move \
+                 {own} elsewhere, or name that file to run it alone"
+            )));
+        }
+        return Ok((folder.migrations.clone(), (!folder.is_one_migration()).then_some(folder)));
     }
     let mut paths = Vec::new();
     for path in names.iter().map(PathBuf::from) {

@@ -20,7 +20,8 @@ use super::part::Answer;
 use super::progress::Show;
 use super::{Context, Failure, script, status};
 use crate::api::engine::{self, RunOptions, RunReport, ScriptPlan};
-use crate::migration::Migration;
+use crate::db::{self, Access};
+use crate::migration::{HistoryRow, Migration};
 
 /// The commands that take several migrations.
 pub(super) const VERBS: [&str; 12] = [
@@ -40,6 +41,9 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     }
     if matches!(verb, "run" | "plan") {
         survey.check(sequence, context)?;
+    }
+    if verb == "run" {
+        create_history_table(sequence, &survey, context)?;
     }
     let mut order: Vec<usize> = (0..sequence.items.len()).collect();
     if matches!(verb, "rollback" | "forget") {
@@ -79,6 +83,41 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
         }));
     }
     summarize(&answers, &not_started, (sequence, foreign), context)
+}
+
+/// Creates the tool's history table if a new file uses it. Otherwise the first history row does, so that a run that is
+/// refused writes nothing.
+fn create_history_table(
+    sequence: &Sequence,
+    survey: &Survey,
+    context: &Context,
+) -> Result<(), Failure> {
+    let Some(tool) = sequence.tool else { return Ok(()) };
+    for at in (0..sequence.items.len()).filter(|at| survey.is_new(*at)) {
+        if awaits_history_table(sequence, at, context)? {
+            let table = HistoryRow::new(tool.create);
+            return Ok(engine::record_as_applied(
+                &context.db,
+                &[&table],
+                &[],
+                &context.options()?,
+            )?);
+        }
+    }
+    Ok(())
+}
+
+/// Whether the file at a position names its tool's history table, which the database lacks.
+fn awaits_history_table(
+    sequence: &Sequence,
+    at: usize,
+    context: &Context,
+) -> Result<bool, Failure> {
+    let script = sequence.items[at].migration.as_ref().ok().and_then(Migration::script);
+    let Some((tool, script)) = sequence.tool.zip(script) else { return Ok(false) };
+    let names_table =
+        script.statements.iter().any(|one| one.text.to_lowercase().contains(tool.table));
+    Ok(names_table && !tool.has_table(&db::open(&context.db, Access::Read)?)?)
 }
 
 /// Runs the new SQL files from position `first` on in the short way, as far as they fit it. Returns their reports by position.
@@ -122,7 +161,10 @@ fn previews(
     survey: &Survey,
     context: &Context,
 ) -> Result<HashMap<usize, Result<ScriptPlan, Failure>>, Failure> {
-    let new_script = |at: usize| Some((at, survey.new_script(sequence, at)?));
+    let new_script = |at: usize| {
+        let is_ready = !awaits_history_table(sequence, at, context).unwrap_or(false);
+        Some((at, survey.new_script(sequence, at).filter(|_| is_ready)?))
+    };
     let unfinished =
         (0..sequence.items.len()).filter(|at| !survey.is_verified(*at) && !survey.is_foreign(*at));
     let (positions, files): (Vec<usize>, Vec<&Migration>) =

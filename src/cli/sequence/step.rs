@@ -37,7 +37,8 @@ impl<'s> Step<'s> {
         context.part.name = Some(sequence.items[at].path.display().to_string());
         context.part.in_folder = Some(InFolder {
             history: sequence.entry(at).map(|entry| entry.row.clone()),
-            foreign_keys: sequence.foreign_keys,
+            // A file that has begun keeps its setting.
+            foreign_keys: sequence.foreign_keys.filter(|_| !survey.continues(at)),
             double_quoted_text: sequence.tool.is_some_and(|tool| tool.double_quoted_text),
             ids: std::sync::Arc::clone(&sequence.ids),
         });
@@ -63,6 +64,13 @@ impl<'s> Step<'s> {
                 if verb == "plan" && self.standing().is_none() && (0..self.at).any(is_pending) =>
             {
                 let why = "cannot be estimated until the migrations before it have run";
+                self.skip(&format!("{why} ({})", failure.message), context)
+            }
+            Err(failure)
+                if verb == "plan"
+                    && super::awaits_history_table(self.sequence, self.at, context)? =>
+            {
+                let why = "cannot be estimated until `run` has created the history table";
                 self.skip(&format!("{why} ({})", failure.message), context)
             }
             // A later migration may have renamed or dropped what this one has filled.

@@ -9,6 +9,7 @@ use rusqlite::Connection;
 use super::Sequence;
 use crate::api::inspect::standing::{self, Standing};
 use crate::cli::{Context, Failure};
+use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::job::state::Phase;
@@ -36,7 +37,33 @@ impl Survey {
             None => (Vec::new(), None),
         };
         let states = sequence.items.iter().map(|item| Some(states[item.entry?].clone())).collect();
-        Ok(Self { standings, states, problem })
+        let problem = sequence.problem.clone().or(problem);
+        let mut survey = Self { standings, states, problem };
+        if !Release::Fourth.is_selected() {
+            survey.stop_at_doubtful_skip(sequence);
+        }
+        Ok(survey)
+    }
+
+    /// Drizzle applies all pending files in one transaction, also one with an older time than the file before it. If
+    /// dotfill has applied that earlier file, its run may have ended between the two.
+    fn stop_at_doubtful_skip(&mut self, sequence: &Sequence) {
+        let is_applied = |at: &usize| self.states[*at] == Some(State::Applied);
+        let Some(last) = (0..self.states.len()).rfind(is_applied) else { return };
+        if !self.standings[last].as_ref().is_some_and(|one| one.has_written_history) {
+            return;
+        }
+        let keys = if sequence.foreign_keys == Some(false) { "off" } else { "on" };
+        for at in last + 1..self.states.len() {
+            if self.states[at] == Some(State::Passed) && self.is_unknown(at) {
+                self.states[at] = Some(State::Conflict(format!(
+                    "it has not run, and its tool would now skip it because dotfill has applied {}, \
+                     which is not older; run this file alone with --foreign-keys {keys} and repeat \
+                     the command, or leave it out with --baseline {}",
+                    sequence.ids[last], sequence.ids[at]
+                )));
+            }
+        }
     }
 
     /// Reads one migration again: an earlier step, or another process, may have changed what it has to do.
@@ -75,6 +102,13 @@ impl Survey {
         self.is_unknown(at) && !self.is_foreign(at)
     }
 
+    /// Whether a run would continue what dotfill has begun, and not start the migration again.
+    pub fn continues(&self, at: usize) -> bool {
+        let is_reverted = self.states[at] == Some(State::Pending)
+            && self.standings[at].as_ref().is_some_and(|one| one.has_written_history);
+        !self.is_unknown(at) && !is_reverted
+    }
+
     /// The migration at this position, if it is a SQL file that nobody has begun.
     pub fn new_script<'s>(&self, sequence: &'s Sequence, at: usize) -> Option<&'s Migration> {
         let file = sequence.items[at].migration.as_ref().ok();
@@ -90,6 +124,9 @@ impl Survey {
     pub fn check(&self, sequence: &Sequence, context: &Context) -> Result<(), Failure> {
         self.check_history()?;
         (0..sequence.items.len()).try_for_each(|at| self.check_one(sequence, at))?;
+        if Release::Third.is_selected() {
+            return Ok(());
+        }
         if sequence.tool.is_none() && context.get::<String>("tool").is_none() {
             self.check_order(sequence)?;
         }
@@ -156,6 +193,19 @@ impl Survey {
     fn check_is_no_replay(&self, sequence: &Sequence, context: &Context) -> Result<(), Failure> {
         if self.states.contains(&Some(State::Applied)) {
             return Ok(());
+        }
+        if let Some(tool) = sequence.tool
+            && let Some(table) =
+                tool.renamed_table(&db::open(&context.db, Access::Read)?, &sequence.entries)?
+        {
+            return Err(Failure::refused(format!(
+                "table {} seems to be the history of these migrations, but dotfill only knows {}'s \
+                 default table, {}; apply them with {}, or name single files",
+                ident(&table),
+                tool.name,
+                tool.table,
+                tool.name
+            )));
         }
         let unknown =
             sequence.items.iter().zip(&self.standings).take_while(|(_, one)| one.is_none());

@@ -8,6 +8,9 @@ use crate::migration::tools::down;
 /// What Django's `sqlmigrate` prints in place of a `RunPython` step.
 const UNPRINTABLE: &str = "CANNOT BE WRITTEN AS SQL";
 
+/// The comment at which Drizzle cuts a file into statements.
+const BREAKPOINT: &str = "--> statement-breakpoint";
+
 /// The text that dotfill runs and stores: with LF, and without what follows a heading such as `-- Down`. A problem comes
 /// with its line.
 pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
@@ -16,11 +19,32 @@ pub(super) fn clean(text: &str) -> Result<String, (usize, String)> {
     let in_line = |text: &str, Malformed { offset, problem }| {
         (text[..offset].matches('\n').count() + 1, problem)
     };
+    let text = with_breakpoints_as_ends(&text);
     let text = down::without_headed_down(&text).map_err(|error| in_line(&text, error))?;
     let up = down::without_marked_down(&text);
     let checked = before_unclosed_comment(&up).and_then(check);
     checked.map_err(|error| in_line(&up, error))?;
     Ok(text)
+}
+
+/// The text with a semicolon in place of each breakpoint that lacks one, or that has SQL after it in its line.
+fn with_breakpoints_as_ends(text: &str) -> String {
+    let (mut ended, mut done) = (String::with_capacity(text.len()), 0);
+    for (at, _) in text.match_indices(BREAKPOINT) {
+        let part = format!("{};", &text[done..at]);
+        // The added semicolon is the last token, unless the breakpoint is inside a string or a comment.
+        let Ok(places) = lexer::places(&part).collect::<Result<Vec<_>, _>>() else { continue };
+        let [before @ .., last] = &places[..] else { continue };
+        if last.end < part.len() {
+            continue;
+        }
+        ended.push_str(&text[done..at]);
+        done = at + BREAKPOINT.len();
+        let has_end = before.last().is_none_or(|token| &part[token.clone()] == ";");
+        let ends_line = text[done..].lines().next().is_none_or(|rest| rest.trim().is_empty());
+        ended.push_str(if has_end && ends_line { BREAKPOINT } else { ";" });
+    }
+    ended + &text[done..]
 }
 
 /// The text before a block comment that the end of the file closes, as in `SQLite`; all of it if there is none. Fails for

@@ -3,8 +3,9 @@
 
 use std::path::Path;
 
-use super::folder::{Folder, file_name, has_comment};
-use super::{Claim, Entry, Tool};
+use super::folder::{self, Folder, file_name, has_comment};
+use super::settings::{check_variable, variable};
+use super::{Claim, Entry, Tool, down};
 
 pub(super) const TOOL: Tool = Tool {
     name: "dbmate",
@@ -15,6 +16,7 @@ pub(super) const TOOL: Tool = Tool {
     double_quoted_text: true,
     has_checksums: false,
     claim,
+    settings: |folder| check_variable(folder, "DBMATE_MIGRATIONS_TABLE", TOOL.table),
     list: |folder| Ok(list(folder)),
     review: |_, _, _| Ok(()),
     failed: None,
@@ -23,12 +25,14 @@ pub(super) const TOOL: Tool = Tool {
 fn claim(folder: &Folder) -> Claim {
     let mut numbered = folder.scripts().filter(|path| version(path).is_some()).peekable();
     let is_marked = |path: &Path| has_comment(path, &["migrate:up"]);
+    let numbered_and_marked =
+        || folder.scripts().any(|path| version(path).is_some() && is_marked(path));
     if numbered.peek().is_some() && numbered.all(|path| is_marked(path)) {
         Claim::Likely
-    } else if folder.scripts().any(|path| is_marked(path)) {
-        Claim::Possible
+    } else if numbered_and_marked() {
+        Claim::by_files(folder, is_marked).min(Claim::Partial)
     } else {
-        Claim::No
+        Claim::by_files(folder, is_marked).min(Claim::Possible)
     }
 }
 
@@ -40,15 +44,26 @@ fn version(path: &Path) -> Option<String> {
 fn list(folder: &Folder) -> Vec<Entry> {
     let mut paths: Vec<_> = folder.scripts().collect();
     paths.sort();
+    let is_strict = variable(folder, "DBMATE_STRICT")
+        .is_some_and(|value| ["1", "t", "true"].contains(&value.to_lowercase().as_str()));
     let entry = |path: &std::path::PathBuf| {
         let version = version(path)?;
-        Some(Entry::new(
+        let entry = Entry::new(
             path.clone(),
             &version,
             format!("INSERT INTO schema_migrations (version) VALUES ('{version}')"),
             format!("DELETE FROM schema_migrations WHERE version = '{version}'"),
             format!("SELECT 1 FROM schema_migrations WHERE version = '{version}'"),
-        ))
+        );
+        let problem = down::marker_problem(&folder::text(path), "migrate:up");
+        let entry = entry.ending_in(".sql").stopped_by(problem);
+        if !is_strict {
+            return Some(entry);
+        }
+        let problem = "it is pending, but a later version is applied, and DBMATE_STRICT is set; give \
+                       it a newer version";
+        let later = format!("SELECT 1 FROM schema_migrations WHERE version > '{version}'");
+        Some(entry.stopped_if(later, problem.to_owned()))
     };
     paths.into_iter().filter_map(entry).collect()
 }

@@ -3,9 +3,10 @@
 
 use std::path::Path;
 
-use super::folder::{Folder, file_name, title};
+use super::folder::{self, Folder, file_name, title};
 use super::{Claim, Entry, Tool};
 use crate::db::quote::text;
+use crate::migration::script::tokens::Tokens;
 
 pub(super) const TOOL: Tool = Tool {
     name: "diesel",
@@ -19,19 +20,32 @@ pub(super) const TOOL: Tool = Tool {
     double_quoted_text: true,
     has_checksums: false,
     claim,
+    settings,
     list: |folder| Ok(list(folder)),
     review: |_, _, _| Ok(()),
     failed: None,
 };
 
 fn claim(folder: &Folder) -> Claim {
-    if folder.all(|path| is_up(path) && title(path).starts_with(|c: char| c.is_ascii_digit())) {
-        Claim::Likely
-    } else if folder.scripts().any(|path| is_up(path)) {
-        Claim::Possible
-    } else {
-        Claim::No
-    }
+    let is_own = |path: &Path| is_up(path) && title(path).starts_with(|c: char| c.is_ascii_digit());
+    Claim::by_files(folder, is_own).max(Claim::by_files(folder, is_up).min(Claim::Possible))
+}
+
+fn settings(folder: &Folder) -> Result<(), String> {
+    let problem = |path: std::path::PathBuf| format!("{} has no up.sql", path.display());
+    folder.subfolder_without("up.sql").map(problem).map_or(Ok(()), Err)
+}
+
+/// Why only Diesel can run a file, if so.
+fn obstacle(path: &Path) -> Option<String> {
+    const FUNCTION: &str = "diesel_manage_updated_at";
+    let sql = folder::text(path);
+    let tokens = Tokens::new(&sql).ok()?;
+    tokens.all().any(|at| tokens.call(at).is_some_and(|name| name == FUNCTION)).then(|| {
+        format!(
+            "it calls {FUNCTION}(), which only Diesel has; apply it with `diesel migration run`"
+        )
+    })
 }
 
 fn is_up(path: &Path) -> bool {
@@ -42,13 +56,14 @@ fn list(folder: &Folder) -> Vec<Entry> {
     let entries = folder.scripts().filter(|path| is_up(path)).map(|path| {
         let version = title(path).split('_').next().unwrap_or_default().replace('-', "");
         let literal = text(&version);
-        Entry::new(
+        let entry = Entry::new(
             path.clone(),
             &version,
             format!("INSERT INTO __diesel_schema_migrations (version) VALUES ({literal})"),
             format!("DELETE FROM __diesel_schema_migrations WHERE version = {literal}"),
             format!("SELECT 1 FROM __diesel_schema_migrations WHERE version = {literal}"),
-        )
+        );
+        Entry { obstacle: obstacle(path), ..entry }.ending_in("up.sql")
     });
     let mut entries: Vec<_> = entries.collect();
     entries.sort_by(|a, b| a.version.cmp(&b.version));

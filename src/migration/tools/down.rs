@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use crate::migration::input::{file_name, has_extension};
-use crate::migration::lexer::Malformed;
+use crate::migration::lexer::{self, Malformed};
 use crate::migration::script::tokens::Tokens;
 
 /// The words by which names and headings mark a way down.
@@ -95,7 +95,7 @@ fn marker(line: &str) -> Option<Mark> {
 /// Fails where such a comment may also be prose: to guess wrong would skip statements, or run the way down.
 pub(crate) fn without_headed_down(text: &str) -> Result<String, Malformed> {
     if text.lines().any(|line| matches!(marker(line), Some(Mark::Up | Mark::Down))) {
-        return Ok(text.to_owned());
+        return check_is_closed(text).map(|()| text.to_owned());
     }
     let mut up = String::with_capacity(text.len());
     let (mut has_up, mut is_down, mut checked, mut offset) = (false, false, 0, 0);
@@ -106,12 +106,7 @@ pub(crate) fn without_headed_down(text: &str) -> Result<String, Malformed> {
             Some(Mark::Up) => (has_up, is_down) = (true, false),
             Some(Mark::Down) => is_down = true,
             Some(Mark::Unclear) if !is_down && has_statement(&text[offset + line.len()..]) => {
-                let problem = format!(
-                    "the comment {:?} may begin a way down, which dotfill never runs; if it does, \
-                     put the line `-- migrate:down` above it, and if not, reword it",
-                    line.trim().chars().take(60).collect::<String>()
-                );
-                return Err(Malformed { offset, problem });
+                return Err(unclear(line, offset, "put the line `-- migrate:down` above it"));
             }
             _ => {}
         }
@@ -120,6 +115,86 @@ pub(crate) fn without_headed_down(text: &str) -> Result<String, Malformed> {
         offset += line.len();
     }
     Ok(up)
+}
+
+fn unclear(line: &str, offset: usize, remedy: &str) -> Malformed {
+    let problem = format!(
+        "the comment {:?} may begin a way down, which dotfill never runs; if it does, {remedy}, and \
+         if not, reword it",
+        line.trim().chars().take(60).collect::<String>()
+    );
+    Malformed { offset, problem }
+}
+
+/// Checks a file that has a tool's markers. Where no down marker ends a way up, a mistyped or misplaced one may.
+fn check_is_closed(text: &str) -> Result<(), Malformed> {
+    const REMEDY: &str = "replace it by the tool's exact down marker, on a line of its own";
+    let (mut open, mut checked, mut offset) = (None, 0, 0);
+    let mut is_down = false;
+    for line in text.split_inclusive('\n') {
+        let end = offset + line.len();
+        match marker(line).filter(|_| is_down || Tokens::new(&text[checked..offset]).is_ok()) {
+            Some(Mark::Up) if open.is_some() => return Err(unclear(line, offset, REMEDY)),
+            Some(Mark::Up) => (open, checked, is_down) = (Some(end), end, false),
+            Some(Mark::Down) => (open, is_down) = (None, true),
+            _ => {}
+        }
+        offset = end;
+    }
+    let Some(start) = open else { return Ok(()) };
+    let (up, mut end) = (&text[start..], 0);
+    // The caller reports an error of the tokenizer.
+    for token in lexer::places(up).map_while(Result::ok) {
+        let mut offset = start + end;
+        let is_between = end == 0 || up[..end].ends_with(';');
+        for line in up[end..token.start].split_inclusive('\n').filter(|_| is_between) {
+            let comment = line.to_ascii_lowercase();
+            let is_heading = end > 0
+                && (matches!(heading(line, true, || true), Some(Mark::Down | Mark::Unclear))
+                    || matches!(words(&comment)[..], [word] if is_like(word, "down")));
+            if is_heading || resembles_down_marker(&comment) {
+                return Err(unclear(line, offset, REMEDY));
+            }
+            offset += line.len();
+        }
+        end = token.end;
+    }
+    Ok(())
+}
+
+/// Whether a comment, in lower case, is a tool's down marker but for a typing mistake.
+fn resembles_down_marker(comment: &str) -> bool {
+    let tools = ["migrate", "migration", "goose", "dbmate"];
+    let is_tool = |word: &str| tools.iter().any(|tool| is_like(word, tool));
+    let is_down = |word: &str| DOWN.contains(&word) || is_like(word, "down");
+    match words(comment)[..] {
+        [word] => tools.iter().any(|tool| is_like(word, &format!("{tool}down"))),
+        [first, second] => is_tool(first) && is_down(second) || is_down(first) && is_tool(second),
+        [first, second, ..] => is_tool(first) && is_down(second) && comment.contains([':', '+']),
+        [] => false,
+    }
+}
+
+fn is_like(word: &str, wanted: &str) -> bool {
+    word.len().abs_diff(wanted.len()) <= 1 && strsim::osa_distance(word, wanted) <= 1
+}
+
+/// Why dbmate or goose, whose way up begins with the comment `up`, would refuse a file or cut it elsewhere.
+pub(super) fn marker_problem(text: &str, up: &str) -> Option<String> {
+    let is_part = |line: &&str| matches!(marker(line), Some(Mark::Up | Mark::Down));
+    let before = text.split_inclusive('\n').take_while(|line| !is_part(line));
+    let (head, rest) = text.split_at(before.map(str::len).sum());
+    let first = rest.lines().next().unwrap_or_default().to_ascii_lowercase();
+    if !words(&first).starts_with(&words(&up.to_ascii_lowercase())) || has_statement(head) {
+        Some(format!("its tool refuses it: put the line `-- {up}` before its first statement"))
+    } else {
+        without_marked_down(text).lines().find(is_part).map(|line| {
+            format!(
+                "its tool cuts it at {:?}, which is inside a string or a comment; close that first",
+                line.trim()
+            )
+        })
+    }
 }
 
 fn heading(line: &str, has_up: bool, follows_statement: impl Fn() -> bool) -> Option<Mark> {
@@ -144,7 +219,7 @@ fn heading(line: &str, has_up: bool, follows_statement: impl Fn() -> bool) -> Op
         [word @ ("up" | "down"), ..] if comment.contains(&format!("{word}:")) => {
             Some(if word == "up" { Mark::Up } else { Mark::Unclear })
         }
-        _ => None,
+        _ => resembles_down_marker(&comment).then_some(Mark::Unclear),
     }
 }
 

@@ -1,10 +1,13 @@
 //! Drizzle: the files that `meta/_journal.json` lists, in its order. A row has the entry's time and the file's SHA-256.
-//! Drizzle runs only entries that are newer than the newest row.
+//! Drizzle runs only entries that are newer than the newest row. Entries of one time are told apart by their order.
+
+use std::collections::HashMap;
 
 use rusqlite::Connection;
 use serde::Deserialize;
 
 use super::folder::{self, Folder};
+use super::settings::SettingsFile;
 use super::{Claim, Entry, READ, State, Tool, checksums, refused};
 use crate::db::{DbError, Sql};
 use crate::migration::{MigrationError, input};
@@ -23,6 +26,7 @@ pub(super) const TOOL: Tool = Tool {
     double_quoted_text: false,
     has_checksums: true,
     claim,
+    settings,
     list,
     review,
     failed: None,
@@ -32,6 +36,7 @@ const JOURNAL: &str = "meta/_journal.json";
 
 #[derive(Deserialize)]
 struct Journal {
+    dialect: Option<String>,
     entries: Vec<JournalEntry>,
 }
 
@@ -53,6 +58,25 @@ fn claim(folder: &Folder) -> Claim {
     if is_own { Claim::Likely } else { Claim::No }
 }
 
+/// The configuration is code, so only the text of its `migrations: { .. }` can be read.
+fn settings(folder: &Folder) -> Result<(), String> {
+    for extension in ["ts", "js", "json", "mts", "mjs", "cts", "cjs"] {
+        let Some(file) = SettingsFile::find(folder, &format!("drizzle.config.{extension}"))? else {
+            continue;
+        };
+        let code = file.text.lines().filter(|line| !line.trim_start().starts_with("//"));
+        let code: String = code.flat_map(str::chars).filter(|c| !" \t\"'`".contains(*c)).collect();
+        let sections = code.split("migrations:{").skip(1).filter_map(|rest| rest.split('}').next());
+        let names_other = |member: &str| {
+            member.starts_with("table") && !member.starts_with("table:__drizzle_migrations")
+        };
+        if sections.flat_map(|section| section.split(',')).any(names_other) {
+            return Err(file.unsupported("migrations.table"));
+        }
+    }
+    Ok(())
+}
+
 fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
     let path = folder.path.join(JOURNAL);
     if !path.exists() {
@@ -62,7 +86,15 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
     }
     let journal: Journal = serde_json::from_slice(input::without_bom(&folder::read(&path)?))
         .map_err(|error| refused(&path, format!("{error}; repair Drizzle's journal")))?;
+    if let Some(dialect) = journal.dialect.filter(|one| !["sqlite", "turso"].contains(&&**one)) {
+        let problem =
+            format!("these migrations are for {dialect}; name the folder of those for SQLite");
+        return Err(refused(&path, problem));
+    }
+    let mut earlier = HashMap::new();
     let entry = |JournalEntry { tag, when }| {
+        let count = earlier.entry(when).or_insert(0);
+        let own = own_row(when, std::mem::replace(count, *count + 1));
         let path = folder.path.join(format!("{tag}.sql"));
         let checksums = checksums::<sha2::Sha256>(&folder::read(&path)?);
         let hash = &checksums[0];
@@ -72,24 +104,36 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
             format!(
                 "INSERT INTO __drizzle_migrations (hash, created_at) VALUES ('{hash}', {when})"
             ),
-            format!("DELETE FROM __drizzle_migrations WHERE created_at = {when}"),
-            format!("SELECT 1 FROM __drizzle_migrations WHERE created_at = {when}"),
+            format!("DELETE FROM __drizzle_migrations WHERE {own}"),
+            format!("SELECT 1 FROM __drizzle_migrations WHERE {own}"),
         );
         Ok(Entry { checksums, ..entry })
     };
     journal.entries.into_iter().map(entry).collect()
 }
 
+/// The condition for the row of an entry that follows `earlier` others of its time.
+fn own_row(when: impl std::fmt::Display, earlier: usize) -> String {
+    format!(
+        "rowid = (SELECT rowid FROM __drizzle_migrations WHERE created_at = {when} \
+         ORDER BY rowid LIMIT 1 OFFSET {earlier})"
+    )
+}
+
 fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
-    let hash = "SELECT hash FROM __drizzle_migrations WHERE created_at = ?1 AND hash <> ''";
-    let newer = "SELECT 1 FROM __drizzle_migrations WHERE created_at > ?1";
+    let newer = "SELECT 1 FROM __drizzle_migrations WHERE created_at >= ?1";
+    let mut earlier = HashMap::new();
     for (entry, state) in entries.iter().zip(states) {
         let when = &entry.version;
-        if let Some(hash) = conn.first(READ, hash, [when], |row| row.get::<_, String>(0))? {
+        let count = earlier.entry(when).or_insert(0);
+        let own = own_row(when, std::mem::replace(count, *count + 1));
+        let hash = format!("SELECT hash FROM __drizzle_migrations WHERE {own} AND hash <> ''");
+        if let Some(hash) = conn.first(READ, &hash, [], |row| row.get::<_, String>(0))? {
             let accept = format!(
                 ", or accept the edit with: UPDATE __drizzle_migrations SET hash = '{}' \
-                 WHERE created_at = {when}",
-                entry.checksums[0]
+                 WHERE created_at = {when} AND hash = {}",
+                entry.checksums[0],
+                crate::db::quote::text(&hash)
             );
             *state = entry.state_with(&hash, &accept);
         } else if *state == State::Pending && conn.has(READ, newer, [when])? {

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 
+use super::flyway_settings::{self, Settings};
 use super::folder::{self, Folder, file_name, has_extension};
-use super::{Claim, Entry, READ, State, Tool, refuse_out_of_order};
+use super::{Claim, Entry, READ, State, Tool, refuse_missing, refuse_out_of_order, refused};
+use crate::compat::Release;
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::{MigrationError, input};
@@ -32,6 +34,7 @@ CREATE INDEX IF NOT EXISTS "flyway_schema_history_s_idx" ON "flyway_schema_histo
     double_quoted_text: true,
     has_checksums: true,
     claim,
+    settings: |folder| Settings::read(folder).map(drop),
     list,
     review,
     failed: Some((
@@ -42,6 +45,9 @@ CREATE INDEX IF NOT EXISTS "flyway_schema_history_s_idx" ON "flyway_schema_histo
 
 /// Flyway searches subfolders; this bounds a cycle of links.
 const DEPTH_MAX: usize = 8;
+
+/// Words in the names of callbacks that a successful `flyway migrate` never runs.
+const OTHER_EVENTS: [&str; 6] = ["Undo", "Clean", "Info", "Repair", "Baseline", "Error"];
 
 /// The parts of a file's name.
 pub(super) struct Name {
@@ -73,23 +79,41 @@ fn numbers(version: &str) -> Option<Vec<u128>> {
 }
 
 fn claim(folder: &Folder) -> Claim {
-    let is_own = |path: &Path| Name::read(&file_name(path)).is_some();
-    let is_callback =
-        |path: &Path| ["before", "after"].iter().any(|w| file_name(path).starts_with(w));
-    let files = files(&folder.path, 0);
+    let is_migration = |path: &Path| Name::read(&file_name(path)).is_some() || is_baseline(path);
+    let is_own = |path: &Path| is_migration(path) || event(path).is_some();
+    let mut files = files(&folder.path, 0);
+    files.retain(|path| is_migration(path));
+    let others: Vec<_> = folder.scripts().filter(|path| !is_own(path)).collect();
     if files.is_empty() {
         Claim::No
-    } else if folder.scripts().all(|path| is_own(path) || is_callback(path))
-        && files.iter().any(|(path, _)| file_name(path).contains("__"))
-    {
+    } else if !files.iter().any(|path| file_name(path).contains("__")) {
+        Claim::Possible
+    } else if others.is_empty() {
         Claim::Likely
+    } else if files.len() >= others.iter().filter(|path| folder::is_numbered(path)).count() {
+        Claim::Partial
     } else {
         Claim::Possible
     }
 }
 
-/// The migrations in a folder and its subfolders, also those that are code.
-fn files(folder: &Path, depth: usize) -> Vec<(PathBuf, Name)> {
+/// Whether it is a baseline migration, `B5__name.sql`: on a new database it replaces the versions up to its own.
+fn is_baseline(path: &Path) -> bool {
+    let name = file_name(path);
+    name.strip_prefix('B').is_some_and(|rest| Name::read(&format!("V{rest}")).is_some())
+}
+
+/// The event of a callback, such as `afterMigrate` of `afterMigrate__views.sql`.
+fn event(path: &Path) -> Option<String> {
+    let title = folder::title(path);
+    let event = title.split("__").next()?;
+    let rest = event.strip_prefix("before").or_else(|| event.strip_prefix("after"));
+    let is_event = rest.is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_uppercase()));
+    (is_event || event == "createSchema").then(|| event.to_owned())
+}
+
+/// The scripts and the code in a folder and its subfolders.
+fn files(folder: &Path, depth: usize) -> Vec<PathBuf> {
     let mut found = Vec::new();
     let paths = std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     for path in paths.filter(|path| !file_name(path).starts_with('.')) {
@@ -99,25 +123,82 @@ fn files(folder: &Path, depth: usize) -> Vec<(PathBuf, Name)> {
             .iter()
             .any(|e| has_extension(&path, e))
         {
-            found.extend(Name::read(&file_name(&path)).map(|name| (path, name)));
+            found.push(path);
         }
     }
     found
 }
 
 fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
-    let mut files = files(&folder.path, 0);
-    files.sort_by_cached_key(|(_, name)| {
-        (name.version.is_empty(), numbers(&name.version), name.description.clone())
-    });
-    files.into_iter().map(|(path, name)| entry(&folder.path, path, &name)).collect()
+    let mut all = files(&folder.path, 0);
+    all.sort();
+    let named = all.iter().filter_map(|path| Some((path.clone(), Name::read(&file_name(path))?)));
+    let mut files: Vec<_> = named.collect();
+    let key = |name: &Name| match numbers(&name.version) {
+        Some(version) => (false, version, String::new()),
+        None => (true, Vec::new(), name.description.clone()),
+    };
+    files.sort_by_cached_key(|(_, name)| key(name));
+    if let Some(pair) = files.windows(2).find(|pair| key(&pair[0].1) == key(&pair[1].1)) {
+        let other = pair[0].0.display();
+        let problem =
+            format!("{other} has the same flyway version or description; give each its own");
+        return Err(refused(&pair[1].0, problem));
+    }
+    let settings = Settings::read(folder).unwrap_or_default();
+    let entry = |(path, name): (PathBuf, Name)| {
+        Ok(with_stops(entry(&folder.path, path, &name)?, &all, &settings))
+    };
+    files.into_iter().map(entry).collect()
+}
+
+/// Adds what Flyway would do differently because of the folder's other files, `all`, or of its settings.
+fn with_stops(mut entry: Entry, all: &[PathBuf], settings: &Settings) -> Entry {
+    const IS_NEW: &str = "SELECT 1 WHERE NOT EXISTS (SELECT 1 FROM flyway_schema_history)";
+    let is_lower_case = file_name(&entry.path).starts_with(['v', 'r']);
+    entry = entry.stopped_by(is_lower_case.then(|| {
+        "Flyway only runs a file whose name begins with a capital V or R; rename or remove it"
+            .to_owned()
+    }));
+    let runs = |event: String| !OTHER_EVENTS.iter().any(|word| event.contains(word));
+    let callback = all.iter().find(|path| event(path).is_some_and(runs));
+    entry = entry.stopped_by(callback.filter(|_| !Release::Fourth.is_selected()).map(|path| {
+        format!(
+            "Flyway would also run the callback {}, which dotfill does not; apply it with `flyway \
+             migrate`, or move the callback out of the folder",
+            path.display()
+        )
+    }));
+    if let Some(baseline) = all.iter().rfind(|path| is_baseline(path)) {
+        let problem = format!(
+            "on a database without a history, Flyway begins with {} instead; begin this database \
+             with `flyway migrate`, or record what it already has with --baseline",
+            baseline.display()
+        );
+        entry = entry.stopped_if(IS_NEW.to_owned(), problem);
+    }
+    match (settings.baseline.as_ref(), numbers(&entry.version)) {
+        (Some(last), own @ Some(_)) if own <= numbers(&last.replace('_', ".")) => {
+            let has_tables = format!(
+                "{IS_NEW} AND EXISTS (SELECT 1 FROM sqlite_schema WHERE tbl_name NOT GLOB '_dotfill*' \
+                 AND tbl_name NOT GLOB 'sqlite_*' AND tbl_name <> 'flyway_schema_history')"
+            );
+            let problem = format!(
+                "with baselineOnMigrate, Flyway skips the versions up to {last} on a database that \
+                 has tables; record them with --baseline"
+            );
+            entry.stopped_if(has_tables, problem)
+        }
+        _ => entry,
+    }
 }
 
 fn entry(folder: &Path, path: PathBuf, name: &Name) -> Result<Entry, MigrationError> {
     let mut bytes = input::without_bom(&folder::read(&path)?).to_vec();
     let obstacle = if has_extension(&path, "sql") {
-        placeholder(&String::from_utf8_lossy(&bytes))
+        placeholder(&String::from_utf8_lossy(&bytes), name)
             .map(|name| format!("it has the placeholder {name}"))
+            .or_else(|| flyway_settings::obstacle(&path))
     } else {
         Some("it is code, not SQL".to_owned())
     };
@@ -153,9 +234,10 @@ fn entry(folder: &Path, path: PathBuf, name: &Name) -> Result<Entry, MigrationEr
     Ok(Entry { obstacle, checksums: vec![checksum.to_string()], ..entry })
 }
 
-/// The first `${name}` outside of comment lines.
-fn placeholder(sql: &str) -> Option<&str> {
-    sql.lines().filter(|line| !line.trim_start().starts_with("--")).find_map(|line| {
+/// The first `${name}` that has an effect. In a comment line it has one only on the checksum of a repeatable script.
+fn placeholder<'s>(sql: &'s str, name: &Name) -> Option<&'s str> {
+    let counts = |line: &&str| name.version.is_empty() || !line.trim_start().starts_with("--");
+    sql.lines().filter(counts).find_map(|line| {
         let rest = &line[line.find("${")?..];
         Some(&rest[..=rest.find('}')?])
     })
@@ -164,7 +246,7 @@ fn placeholder(sql: &str) -> Option<&str> {
 fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
     let sql = "SELECT version, type, CAST(checksum AS TEXT) FROM flyway_schema_history \
                WHERE version IS NOT NULL ORDER BY installed_rank";
-    let (mut rows, mut baseline) = (std::collections::HashMap::new(), None);
+    let (mut rows, mut baseline) = (std::collections::BTreeMap::new(), None);
     for (version, kind, checksum) in
         conn.all(READ, sql, [], |row| <(String, String, Option<String>)>::try_from(row))?
     {
@@ -188,5 +270,14 @@ fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<
         }
     }
     refuse_out_of_order(entries, states, "flyway -outOfOrder=true migrate");
+    // Rows without a checksum are those of code, which lies elsewhere.
+    rows.retain(|version, checksum| checksum.is_some() && *version > baseline);
+    for entry in entries {
+        rows.remove(&numbers(&entry.version));
+    }
+    let missing = rows.into_keys().flatten().next();
+    let missing =
+        missing.map(|parts| parts.iter().map(u128::to_string).collect::<Vec<_>>().join("."));
+    refuse_missing(states, missing.as_ref(), "run `flyway repair` if it was deleted on purpose");
     Ok(())
 }

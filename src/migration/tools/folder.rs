@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
+use super::settings::SettingsFile;
 use super::{down, order, refused};
 use crate::db::DbError;
 pub(crate) use crate::migration::input::{file_name, has_extension};
@@ -30,6 +31,7 @@ impl Folder {
         let entries = list(path)?;
         if let Some(only) = entries.iter().find(|entry| is_in_own_folder(entry)) {
             folder.migrations.push(only.clone());
+            folder.names = entries.iter().map(|entry| file_name(entry)).collect();
             return Ok(folder);
         }
         for entry in entries {
@@ -51,16 +53,35 @@ impl Folder {
         self.migrations.iter().filter(|path| has_extension(path, "sql"))
     }
 
-    /// Whether it has SQL migrations, and all of them pass `test`.
-    pub(super) fn all(&self, test: impl Fn(&Path) -> bool) -> bool {
-        self.scripts().next().is_some() && self.scripts().all(|path| test(path))
+    /// The paths of all that it contains.
+    pub(super) fn paths(&self) -> impl Iterator<Item = PathBuf> {
+        self.names.iter().map(|name| self.path.join(name))
+    }
+
+    /// Whether it is the folder of a single `up.sql` or `migration.sql`.
+    pub fn is_one_migration(&self) -> bool {
+        matches!(&self.migrations[..], [only] if is_in_own_folder(only) && only.parent() == Some(&self.path))
+    }
+
+    /// A numbered migration that is not among [`Self::migrations`], because the folder is taken for one migration.
+    pub fn hidden_migration(&self) -> Option<PathBuf> {
+        let has_own = |path: &Path| IN_OWN_FOLDER.iter().any(|name| path.join(name).exists());
+        let mut numbered = self.paths().filter(|path| self.is_one_migration() && is_numbered(path));
+        numbered.find(|path| is_migration(path) || has_own(path))
+    }
+
+    /// A numbered subfolder that has files, but not `name`.
+    pub(super) fn subfolder_without(&self, name: &str) -> Option<PathBuf> {
+        self.paths().filter(|path| is_numbered(path)).find(|path| {
+            list(path).is_ok_and(|all| {
+                !all.is_empty() && !all.iter().any(|one| file_name(one).eq_ignore_ascii_case(name))
+            })
+        })
     }
 
     /// The text of the nearest file of this name above the folder, such as the project's `package.json`.
     pub(super) fn project_file(&self, name: &str) -> String {
-        let real = self.path.canonicalize().unwrap_or_default();
-        let file = real.ancestors().find_map(|folder| input::open(&folder.join(name)).ok());
-        file.and_then(|file| input::read_settings(file).ok()).unwrap_or_default()
+        SettingsFile::find(self, name).ok().flatten().map(|file| file.text).unwrap_or_default()
     }
 }
 
@@ -92,10 +113,20 @@ pub(super) fn read(path: &Path) -> Result<Vec<u8>, MigrationError> {
     }
 }
 
+/// The text of a file, with LF; empty if it cannot be read, which loading it reports.
+pub(super) fn text(path: &Path) -> String {
+    let bytes = input::open(path).and_then(|file| input::read_text(file, READ_BYTES_MAX));
+    String::from_utf8_lossy(&bytes.unwrap_or_default()).replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Whether a migration's name begins with a version, as those of all tools do.
+pub(super) fn is_numbered(path: &Path) -> bool {
+    title(path).trim_start_matches('V').starts_with(|c: char| c.is_ascii_digit())
+}
+
 /// Whether a file has a comment line that begins with these words, in any letter case.
 pub(super) fn has_comment(path: &Path, words: &[&str]) -> bool {
-    let text = String::from_utf8_lossy(&read(path).unwrap_or_default()).to_ascii_lowercase();
-    text.trim_start_matches('\u{feff}').split(['\n', '\r']).any(|line| {
+    text(path).to_ascii_lowercase().lines().any(|line| {
         let comment = line.trim_start().strip_prefix("--").unwrap_or_default();
         comment.split_whitespace().take(words.len()).eq(words.iter().copied())
     })

@@ -1,10 +1,11 @@
 //! golang-migrate: `VERSION_name.up.sql`, in the order of the versions. The history is one row with the newest version.
 
+use std::collections::HashSet;
 use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::folder::{Folder, file_name};
+use super::folder::{Folder, file_name, has_extension};
 use super::{Claim, Entry, READ, State, Tool, numbered};
 use crate::db::{DbError, Sql};
 
@@ -17,7 +18,8 @@ pub(super) const TOOL: Tool = Tool {
     foreign_keys: |_| false,
     double_quoted_text: true,
     has_checksums: false,
-    claim,
+    claim: |folder| Claim::by_files(folder, |path| version(path).is_some()),
+    settings: |_| Ok(()),
     list: |folder| Ok(list(folder)),
     review,
     failed: Some((
@@ -26,24 +28,18 @@ pub(super) const TOOL: Tool = Tool {
     )),
 };
 
-fn claim(folder: &Folder) -> Claim {
-    if folder.all(|path| version(path).is_some()) {
-        Claim::Likely
-    } else if folder.scripts().any(|path| version(path).is_some()) {
-        Claim::Possible
-    } else {
-        Claim::No
-    }
-}
-
+/// The tool takes any extension after `.up.`.
 fn version(path: &Path) -> Option<i64> {
     let name = file_name(path).to_ascii_lowercase();
-    numbered(name.strip_suffix(".up.sql")?).map(|(version, _)| version)
+    numbered(name.rsplit_once(".up.")?.0).map(|(version, _)| version)
 }
 
 fn list(folder: &Folder) -> Vec<Entry> {
     let mut files: Vec<_> =
-        folder.scripts().filter_map(|path| Some((version(path)?, path))).collect();
+        folder.paths().filter_map(|path| Some((version(&path)?, path))).collect();
+    // A copy such as `1_a.up.sql.bak` is no further migration.
+    let scripts: HashSet<_> = folder.scripts().filter_map(|path| version(path)).collect();
+    files.retain(|(version, path)| has_extension(path, "sql") || !scripts.contains(version));
     files.sort();
     let mut previous = None;
     let entries = files.into_iter().map(|(version, path)| {
@@ -51,8 +47,15 @@ fn list(folder: &Folder) -> Vec<Entry> {
             Some(previous) => format!("UPDATE schema_migrations SET version = {previous}"),
             None => "DELETE FROM schema_migrations".to_owned(),
         };
-        Entry::new(
-            path.clone(),
+        let obstacle = (!has_extension(&path, "sql")).then(|| {
+            "its name does not end in .sql; rename it, or apply it with `migrate up 1`".to_owned()
+        });
+        let problem = (!file_name(&path).contains(".up.")).then(|| {
+            "its tool only runs a file whose name has .up. in lower case; rename or remove it"
+                .to_owned()
+        });
+        let entry = Entry::new(
+            path,
             &version.to_string(),
             format!(
                 "DELETE FROM schema_migrations;
@@ -60,7 +63,8 @@ fn list(folder: &Folder) -> Vec<Entry> {
             ),
             format!("{change} WHERE version = {version}"),
             format!("SELECT 1 FROM schema_migrations WHERE version >= {version}"),
-        )
+        );
+        Entry { obstacle, ..entry }.stopped_by(problem)
     });
     entries.collect()
 }

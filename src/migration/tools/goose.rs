@@ -3,8 +3,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::folder::{Folder, file_name, has_comment, has_extension};
-use super::{Claim, Entry, Tool, numbered, refuse_out_of_order};
+use super::folder::{self, Folder, file_name, has_comment, has_extension};
+use super::settings::check_variable;
+use super::{Claim, Entry, Tool, down, numbered, refuse_out_of_order};
 
 pub(super) const TOOL: Tool = Tool {
     name: "goose",
@@ -22,6 +23,7 @@ pub(super) const TOOL: Tool = Tool {
     double_quoted_text: true,
     has_checksums: false,
     claim,
+    settings: |folder| check_variable(folder, "GOOSE_TABLE", TOOL.table),
     list: |folder| Ok(list(folder)),
     review: |_, entries, states| {
         refuse_out_of_order(entries, states, "goose -allow-missing up");
@@ -32,13 +34,30 @@ pub(super) const TOOL: Tool = Tool {
 
 fn claim(folder: &Folder) -> Claim {
     let is_marked = |path: &Path| has_comment(path, &["+goose", "up"]);
-    if folder.all(|path| is_marked(path) && numbered(&file_name(path)).is_some()) {
-        Claim::Likely
-    } else if folder.scripts().any(|path| is_marked(path)) {
-        Claim::Possible
-    } else {
-        Claim::No
+    match Claim::by_files(folder, |path| is_marked(path) && numbered(&file_name(path)).is_some()) {
+        Claim::No => Claim::by_files(folder, is_marked).min(Claim::Possible),
+        claim => claim,
     }
+}
+
+/// What may follow `+goose`, in lower case.
+const ANNOTATIONS: [&str; 7] =
+    ["up", "down", "statementbegin", "statementend", "no transaction", "envsub on", "envsub off"];
+
+/// Why goose would refuse a SQL file.
+fn problem(sql: &str) -> Option<String> {
+    let mut has_up = false;
+    for line in sql.lines().filter(|line| line.trim_start().starts_with("--")) {
+        let Some((_, rest)) = line.split_once("+goose") else { continue };
+        let annotation = rest.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase();
+        if !ANNOTATIONS.contains(&annotation.as_str()) {
+            return Some(format!("goose does not know the annotation {line:?}; correct it"));
+        }
+        if annotation == "up" && std::mem::replace(&mut has_up, true) {
+            return Some("goose refuses a second `-- +goose Up`; correct it".to_owned());
+        }
+    }
+    down::marker_problem(sql, "+goose Up")
 }
 
 fn list(folder: &Folder) -> Vec<Entry> {
@@ -59,6 +78,8 @@ fn entry(version: i64, path: PathBuf) -> Entry {
         has_comment(&path, &["+goose", "envsub", "on"])
             .then_some("it substitutes environment variables (ENVSUB ON)")
     };
+    let is_sql = has_extension(&path, "sql");
+    let problem = is_sql.then(|| problem(&folder::text(&path))).flatten();
     let entry = Entry::new(
         path,
         &version.to_string(),
@@ -70,5 +91,14 @@ fn entry(version: i64, path: PathBuf) -> Entry {
         ),
     );
     let remedy = |why| format!("{why}; apply it with `goose up-by-one`");
-    Entry { obstacle: obstacle.map(remedy), ..entry }
+    let entry = Entry { obstacle: obstacle.map(remedy), ..entry }.stopped_by(problem);
+    // Also if no file has that version any more.
+    let later = format!(
+        "SELECT 1 FROM goose_db_version WHERE version_id > {version} AND is_applied \
+         AND id IN (SELECT max(id) FROM goose_db_version GROUP BY version_id)"
+    );
+    let problem = "it is pending, but the history has a later version, so it may have run under that \
+                   number; restore the old name, give it a newer version, or apply it with \
+                   `goose -allow-missing up`";
+    entry.ending_in(if is_sql { ".sql" } else { ".go" }).stopped_if(later, problem.to_owned())
 }

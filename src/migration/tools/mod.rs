@@ -2,17 +2,23 @@
 //!
 //! Each tool is one file with one [`Tool`]. `folder` lists files, `order` sorts those of no known tool, and `down` has
 //! the one rule for what is a way down. Nothing here writes to a database.
+//!
+//! A folder never runs what its tool would not. What dotfill does not understand stops it, at one of three levels:
+//! [`Tool::check_settings`] for the whole folder, a [`Stop`] while a migration is pending, and [`Entry::obstacle`] once
+//! the migrations before that one have run.
 
 mod dbmate;
 mod diesel;
 pub(crate) mod down;
 mod drizzle;
 mod flyway;
+mod flyway_settings;
 pub(crate) mod folder;
 mod golang_migrate;
 mod goose;
 pub(crate) mod order;
 mod prisma;
+mod settings;
 mod sqlx;
 
 use std::path::{Path, PathBuf};
@@ -21,6 +27,8 @@ use rusqlite::Connection;
 
 use self::folder::Folder;
 use super::{MigrationError, place};
+use crate::compat::Release;
+use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Sql};
 
 /// Every tool. Of two that claim a folder equally, the first one gets it.
@@ -73,7 +81,7 @@ pub(crate) struct Tool {
     pub table: &'static str,
     columns: &'static [&'static str],
     /// Statements that create the table as the tool does, unless it exists.
-    create: &'static str,
+    pub create: &'static str,
     /// Whether its connection enforces foreign keys.
     pub foreign_keys: fn(&Folder) -> bool,
     /// Whether its `SQLite` reads an unknown name in double quotes as text.
@@ -81,6 +89,8 @@ pub(crate) struct Tool {
     /// Whether its history has checksums.
     pub has_checksums: bool,
     claim: fn(&Folder) -> Claim,
+    /// Fails for a setting of the project that dotfill does not follow.
+    settings: fn(&Folder) -> Result<(), String>,
     /// The migrations of a folder, in the tool's order.
     list: fn(&Folder) -> Result<Vec<Entry>, MigrationError>,
     /// Changes the states that the rows' queries have given, by the tool's further rules.
@@ -97,7 +107,23 @@ enum Claim {
     No,
     /// Only together with the tool's history table.
     Possible,
+    /// Most of its numbered files are the tool's, but the tool would ignore or refuse others.
+    Partial,
     Likely,
+}
+
+impl Claim {
+    /// The claim of a tool whose files pass `is_own`.
+    fn by_files(folder: &Folder, is_own: impl Fn(&Path) -> bool) -> Self {
+        let (own, others): (Vec<_>, Vec<_>) = folder.scripts().partition(|path| is_own(path));
+        let numbered = others.iter().filter(|path| folder::is_numbered(path)).count();
+        match own.len() {
+            0 => Self::No,
+            _ if others.is_empty() => Self::Likely,
+            own if own >= numbered => Self::Partial,
+            _ => Self::Possible,
+        }
+    }
 }
 
 /// One migration of a tool's folder.
@@ -111,6 +137,16 @@ pub(crate) struct Entry {
     pub obstacle: Option<String>,
     /// The checksums that a history row may have for this file.
     checksums: Vec<String>,
+    stops: Vec<Stop>,
+}
+
+/// Why a pending migration stops the whole run.
+#[derive(Clone, Debug)]
+struct Stop {
+    /// It applies only if this query returns a row. A missing history table reads as an empty one.
+    query: Option<String>,
+    /// The problem and its remedy.
+    problem: String,
 }
 
 /// What a tool's history says of a migration.
@@ -127,7 +163,28 @@ pub(crate) enum State {
 impl Entry {
     fn new(path: PathBuf, version: &str, insert: String, delete: String, exists: String) -> Self {
         let row = HistoryRow { insert, delete: Some(delete), exists: Some(exists) };
-        Self { path, version: version.to_owned(), row, obstacle: None, checksums: Vec::new() }
+        let (checksums, stops) = (Vec::new(), Vec::new());
+        Self { path, version: version.to_owned(), row, obstacle: None, checksums, stops }
+    }
+
+    /// Stops the run while this migration is pending, if there is a problem.
+    fn stopped_by(mut self, problem: Option<String>) -> Self {
+        self.stops.extend(problem.map(|problem| Stop { query: None, problem }));
+        self
+    }
+
+    /// Stops the run while this migration is pending and `query` returns a row.
+    fn stopped_if(mut self, query: String, problem: String) -> Self {
+        self.stops.push(Stop { query: Some(query), problem });
+        self
+    }
+
+    /// Stops the run unless the file's name ends in exactly these letters, as the tool requires.
+    fn ending_in(self, end: &str) -> Self {
+        let is_spelled = folder::file_name(&self.path).ends_with(end);
+        self.stopped_by((!is_spelled).then(|| {
+            format!("its tool only runs a file whose name ends in {end}; rename or remove it")
+        }))
     }
 
     /// The state of an applied migration whose row has this checksum.
@@ -145,15 +202,45 @@ impl Entry {
 impl Tool {
     /// The tool that a folder belongs to. `conn` is a database that the folder is for.
     pub fn of(folder: &Folder, conn: Option<&Connection>) -> Option<&'static Self> {
-        let rank = |tool: &Self| {
-            let has_table = conn.is_some_and(|conn| tool.has_table(conn).unwrap_or(false));
-            match (tool.claim)(folder) {
-                Claim::No => None,
-                claim => (has_table || claim == Claim::Likely).then_some((has_table, claim)),
-            }
+        let claims = TOOLS.map(|tool| (tool, (tool.claim)(folder)));
+        let is_marked = claims.iter().any(|(tool, claim)| {
+            *claim >= Claim::Partial && [dbmate::TOOL.name, goose::TOOL.name].contains(&tool.name)
+        });
+        let rank = |(tool, claim): (&'static Self, Claim)| {
+            let conn =
+                conn.filter(|conn| claim > Claim::No && tool.has_table(conn).unwrap_or(false));
+            // Another tool's markers outweigh a history that belongs to some other folder.
+            let has_history = conn.is_some_and(|conn| {
+                !is_marked || claim > Claim::Possible || tool.records_any(conn, folder)
+            });
+            (has_history || claim == Claim::Likely).then_some(((has_history, claim), tool))
         };
-        let ranked = TOOLS.into_iter().rev().filter_map(|tool| Some((rank(tool)?, tool)));
+        let ranked = claims.into_iter().rev().filter_map(rank);
         ranked.max_by_key(|(rank, _)| *rank).map(|(_, tool)| tool)
+    }
+
+    /// Whether its history has, or may have, a migration of the folder.
+    fn records_any(&self, conn: &Connection, folder: &Folder) -> bool {
+        let is_recorded = |entry: &Entry| !matches!(entry.row.is_present(conn), Ok(Some(false)));
+        self.entries(folder).map_or(true, |entries| entries.iter().any(is_recorded))
+    }
+
+    /// The tool that a folder would belong to without its other files.
+    pub fn of_most_files(folder: &Folder) -> Option<&'static Self> {
+        TOOLS.into_iter().find(|tool| (tool.claim)(folder) == Claim::Partial)
+    }
+
+    /// Fails, with the problem and its remedy, if the project gives the tool a setting that dotfill does not follow.
+    pub fn check_settings(&self, folder: &Folder) -> Result<(), String> {
+        (self.settings)(folder).map_err(|problem| {
+            let name = self.name;
+            format!("{problem}; apply these migrations with {name}, or name single files")
+        })
+    }
+
+    /// Whether its history can tell apart two migrations of one version.
+    fn allows_equal_versions(&self) -> bool {
+        self.name == drizzle::TOOL.name
     }
 
     /// The migrations of a folder, in this tool's order.
@@ -161,7 +248,9 @@ impl Tool {
         let mut entries = (self.list)(folder)?;
         let mut owners = std::collections::HashMap::new();
         for Entry { path, version, .. } in entries.iter().filter(|one| !one.version.is_empty()) {
-            if let Some(other) = owners.insert(version, path) {
+            if let Some(other) = owners.insert(version, path)
+                && !self.allows_equal_versions()
+            {
                 let (other, name) = (other.display(), self.name);
                 let problem =
                     format!("{other} has the same {name} version, {version}; give each its own");
@@ -206,7 +295,8 @@ impl Tool {
     /// What the history says of each entry.
     pub fn states(&self, conn: &Connection, entries: &[Entry]) -> Result<Vec<State>, DbError> {
         let mut states = vec![State::Pending; entries.len()];
-        if self.has_table(conn)? {
+        let has_table = self.has_table(conn)?;
+        if has_table {
             for (state, entry) in states.iter_mut().zip(entries) {
                 if entry.row.is_present(conn)? == Some(true) {
                     *state = State::Applied;
@@ -214,7 +304,39 @@ impl Tool {
             }
             (self.review)(conn, entries, &mut states)?;
         }
+        let mut head = String::new();
+        if !has_table {
+            let columns = list(self.columns.iter().map(|name| format!("NULL AS {name}")));
+            head = format!("WITH {} AS (SELECT {columns} WHERE 0) ", self.table);
+        }
+        for (state, entry) in states.iter_mut().zip(entries) {
+            for Stop { query, problem } in &entry.stops {
+                let applies = |query| conn.has(READ, &format!("{head}{query}"), []);
+                if *state == State::Pending && query.as_ref().map_or(Ok(true), applies)? {
+                    *state = State::Conflict(problem.clone());
+                }
+            }
+        }
         Ok(states)
+    }
+
+    /// A table of another name that has the columns of this tool's history, and records one of `entries`.
+    pub fn renamed_table(
+        &self,
+        conn: &Connection,
+        entries: &[Entry],
+    ) -> Result<Option<String>, DbError> {
+        // One column says little, so then there must be no other.
+        let sql = "SELECT t.name FROM sqlite_schema AS t WHERE t.type = 'table' AND t.rootpage > 0 \
+                   AND t.name <> ?1 AND (SELECT sum(c.name IN (SELECT value FROM json_each(?2))) = ?3 \
+                   AND (?3 > 1 OR count(*) = 1) FROM pragma_table_info(t.name) AS c)";
+        let wanted = (self.table, serde_json::json!(self.columns).to_string(), self.columns.len());
+        let records = |table: &String| {
+            let head = format!("WITH {} AS (SELECT rowid, * FROM {}) ", self.table, ident(table));
+            let mut queries = entries.iter().filter_map(|entry| entry.row.exists.as_ref());
+            queries.any(|query| conn.has(READ, &format!("{head}{query}"), []).unwrap_or(false))
+        };
+        Ok(conn.all(READ, sql, wanted, |row| row.get(0))?.into_iter().find(records))
     }
 }
 
@@ -233,6 +355,18 @@ fn refuse_out_of_order(entries: &[Entry], states: &mut [State], flag: &str) {
             "it is pending, but the later version {} is applied; give it a newer version, or apply \
              it with `{flag}`",
             entries[last].version
+        ));
+    }
+}
+
+/// Stops the next migration of a tool that refuses a history with a `version` that no file has.
+fn refuse_missing(states: &mut [State], version: Option<&String>, remedy: &str) {
+    if let Some(version) = version.filter(|_| !Release::Fourth.is_selected())
+        && let Some(next) = states.iter_mut().find(|state| **state == State::Pending)
+    {
+        *next = State::Conflict(format!(
+            "the history has version {version}, which no file of the folder has, so this may be that \
+             migration under another number; restore the old file, or {remedy}"
         ));
     }
 }

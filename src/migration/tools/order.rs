@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use super::flyway;
 use super::folder::{file_name, title};
+use crate::compat::Release;
 
 /// A number with this many digits is a date.
 const DATE_DIGITS: usize = 8;
@@ -15,7 +16,7 @@ pub(crate) fn sort(paths: &mut [PathBuf]) {
 
 /// What [`sort`] compares.
 pub(crate) fn key(path: &Path) -> (bool, Vec<u8>) {
-    match flyway_name(path) {
+    match flyway_name(path).filter(|_| !Release::Third.is_selected()) {
         Some(name) if name.version.is_empty() => (true, name.description.into_bytes()),
         Some(name) => (false, numbers_by_value(&format!("V{}_", name.version))),
         None => (false, numbers_by_value(&title(path))),

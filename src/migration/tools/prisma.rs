@@ -5,6 +5,7 @@ use std::path::Path;
 use rusqlite::Connection;
 
 use super::folder::{self, Folder, file_name, title};
+use super::settings::SettingsFile;
 use super::{Claim, Entry, READ, State, Tool, checksums};
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
@@ -28,6 +29,7 @@ pub(super) const TOOL: Tool = Tool {
     double_quoted_text: true,
     has_checksums: true,
     claim,
+    settings,
     list,
     review,
     failed: Some((
@@ -49,6 +51,17 @@ fn claim(folder: &Folder) -> Claim {
         Claim::Likely
     } else {
         Claim::Possible
+    }
+}
+
+fn settings(folder: &Folder) -> Result<(), String> {
+    if let Some(path) = folder.subfolder_without("migration.sql") {
+        return Err(format!("{} has no migration.sql", path.display()));
+    }
+    let Some(lock) = SettingsFile::find(folder, "migration_lock.toml")? else { return Ok(()) };
+    match lock.toml()?.get("provider").and_then(toml::Value::as_str) {
+        None | Some("sqlite") => Ok(()),
+        Some(other) => Err(format!("{} says that they are for {other}", lock.path.display())),
     }
 }
 
@@ -76,7 +89,7 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
             format!("SELECT 1 FROM {rows}"),
         );
         checksums.extend(checksums.iter().map(|one| unpadded(one)).collect::<Vec<_>>());
-        Ok(Entry { checksums, ..entry })
+        Ok(Entry { checksums, ..entry }.ending_in("migration.sql"))
     });
     entries.collect()
 }

@@ -1,11 +1,10 @@
 //! sqlx: `VERSION_name.sql` or `VERSION_name.up.sql`, in the order of the versions. The checksum is SHA-384.
 
-use std::path::Path;
-
 use rusqlite::Connection;
 
 use super::folder::{self, Folder, file_name};
-use super::{Claim, Entry, READ, State, Tool, checksums, numbered};
+use super::settings::SettingsFile;
+use super::{Claim, Entry, READ, State, Tool, checksums, numbered, refuse_missing};
 use crate::db::quote::text;
 use crate::db::{DbError, Sql};
 use crate::migration::MigrationError;
@@ -26,6 +25,7 @@ pub(super) const TOOL: Tool = Tool {
     double_quoted_text: true,
     has_checksums: true,
     claim,
+    settings: |folder| ignored_characters(folder).map(drop),
     list,
     review,
     failed: Some((
@@ -36,24 +36,44 @@ pub(super) const TOOL: Tool = Tool {
 
 /// The names alone could be anybody's, so the project has to depend on sqlx.
 fn claim(folder: &Folder) -> Claim {
-    let is_numbered = |path: &Path| numbered(&file_name(path)).is_some();
-    if folder.all(is_numbered) && folder.project_file("Cargo.toml").contains("sqlx") {
-        Claim::Likely
-    } else if folder.scripts().any(|path| is_numbered(path)) {
-        Claim::Possible
-    } else {
-        Claim::No
+    let claim = Claim::by_files(folder, |path| numbered(&file_name(path)).is_some());
+    let is_used = folder.project_file("Cargo.toml").contains("sqlx")
+        || !folder.project_file("sqlx.toml").is_empty();
+    if is_used { claim } else { claim.min(Claim::Possible) }
+}
+
+/// The characters that `sqlx.toml` leaves out of checksums. Fails for a setting that dotfill does not follow.
+fn ignored_characters(folder: &Folder) -> Result<String, String> {
+    let mut ignored = String::new();
+    let Some(file) = SettingsFile::find(folder, "sqlx.toml")? else { return Ok(ignored) };
+    let all = file.toml()?;
+    for (key, value) in all.get("migrate").and_then(toml::Value::as_table).into_iter().flatten() {
+        match key.as_str() {
+            "ignored-chars" if let Ok(all) = value.clone().try_into::<Vec<char>>() => {
+                ignored.extend(all)
+            }
+            "table-name" if value.as_str() == Some(TOOL.table) => {}
+            "create-schemas" if value.as_array().is_some_and(Vec::is_empty) => {}
+            "migrations-dir" | "defaults" | "unrecognized-sql-files" => {}
+            _ => return Err(file.unsupported(&format!("migrate.{key}"))),
+        }
     }
+    Ok(ignored)
 }
 
 fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
-    let mut entries = Vec::new();
+    let (mut entries, ignored) = (Vec::new(), ignored_characters(folder).unwrap_or_default());
     for path in folder.scripts() {
         let name = file_name(path);
         let Some((version, rest)) = numbered(&name) else { continue };
         let description =
             rest.strip_suffix(".up.sql").or(rest.strip_suffix(".sql")).unwrap_or(rest);
-        let checksums = checksums::<sha2::Sha384>(&folder::read(path)?);
+        let mut bytes = folder::read(path)?;
+        if !ignored.is_empty() {
+            bytes =
+                String::from_utf8_lossy(&bytes).replace(|c| ignored.contains(c), "").into_bytes();
+        }
+        let checksums = checksums::<sha2::Sha384>(&bytes);
         let entry = Entry::new(
             path.clone(),
             &version.to_string(),
@@ -66,13 +86,18 @@ fn list(folder: &Folder) -> Result<Vec<Entry>, MigrationError> {
             format!("DELETE FROM _sqlx_migrations WHERE version = {version}"),
             format!("SELECT 1 FROM _sqlx_migrations WHERE version = {version}"),
         );
-        entries.push((version, Entry { checksums, ..entry }));
+        entries.push((version, Entry { checksums, ..entry }.ending_in(".sql")));
     }
     entries.sort_by_key(|(version, _)| *version);
     Ok(entries.into_iter().map(|(_, entry)| entry).collect())
 }
 
 fn review(conn: &Connection, entries: &[Entry], states: &mut [State]) -> Result<(), DbError> {
+    let sql = "SELECT CAST(version AS TEXT) FROM _sqlx_migrations ORDER BY version";
+    let versions: Vec<String> = conn.all(READ, sql, [], |row| row.get(0))?;
+    let missing =
+        versions.iter().find(|version| entries.iter().all(|one| one.version != **version));
+    refuse_missing(states, missing, "correct its row in _sqlx_migrations");
     let sql = "SELECT lower(hex(checksum)) FROM _sqlx_migrations WHERE version = ?1";
     for (entry, state) in entries.iter().zip(states).filter(|(_, state)| **state == State::Applied)
     {

@@ -1,0 +1,70 @@
+//! Where tools keep their settings: files of the project, the environment and `.env`. Each tool judges its own.
+
+use std::path::PathBuf;
+
+use super::folder::Folder;
+use crate::migration::input;
+
+/// A file of settings.
+pub(super) struct SettingsFile {
+    pub path: PathBuf,
+    pub text: String,
+}
+
+impl SettingsFile {
+    /// The nearest file of this name in or above the folder. Fails if it cannot be read.
+    pub fn find(folder: &Folder, name: &str) -> Result<Option<Self>, String> {
+        let real = folder.path.canonicalize().unwrap_or_default();
+        let Some(path) = real.ancestors().map(|above| above.join(name)).find(|one| one.is_file())
+        else {
+            return Ok(None);
+        };
+        match input::open(&path).and_then(input::read_settings) {
+            Ok(text) => Ok(Some(Self { path, text })),
+            Err(error) => Err(format!("{} cannot be read ({error})", path.display())),
+        }
+    }
+
+    /// Its content, if it is TOML.
+    pub fn toml(&self) -> Result<toml::Table, String> {
+        self.text.parse().map_err(|error: toml::de::Error| {
+            format!("{} is not valid TOML ({})", self.path.display(), error.message())
+        })
+    }
+
+    /// Its lines as `key=value`, without comments. A line without `=` has an empty value.
+    pub fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let lines = self.text.lines().map(str::trim);
+        lines.filter(|line| !line.is_empty() && !line.starts_with('#')).map(|line| {
+            let (key, value) = line.split_once('=').unwrap_or((line, ""));
+            (key.trim(), value.trim())
+        })
+    }
+
+    /// The problem of a setting that dotfill does not follow. Values are not shown: they may be secrets.
+    pub fn unsupported(&self, key: &str) -> String {
+        format!("{} sets {key}, which dotfill does not support", self.path.display())
+    }
+}
+
+/// A variable of the environment, or else of the project's `.env`. A `.env` that this user cannot read sets nothing,
+/// because the tool could not read it either.
+pub(super) fn variable(folder: &Folder, name: &str) -> Option<String> {
+    let from_file = || {
+        let file = SettingsFile::find(folder, ".env").ok()??;
+        let is_named = |key: &str| key.strip_prefix("export ").unwrap_or(key).trim() == name;
+        let (_, value) = file.pairs().filter(|(key, _)| is_named(key)).last()?;
+        Some(value.split(" #").next()?.trim().trim_matches(['"', '\'']).to_owned())
+    };
+    std::env::var(name).ok().or_else(from_file).filter(|value| !value.is_empty())
+}
+
+/// Fails if the variable is set to anything but its default.
+pub(super) fn check_variable(folder: &Folder, name: &str, default: &str) -> Result<(), String> {
+    match variable(folder, name) {
+        Some(value) if value != default => {
+            Err(format!("the environment or .env sets {name}, which dotfill does not support"))
+        }
+        _ => Ok(()),
+    }
+}

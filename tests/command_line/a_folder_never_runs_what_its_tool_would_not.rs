@@ -1,0 +1,341 @@
+//! What dotfill does not understand in a tool's folder or settings stops the run, and harmless look-alikes do not.
+
+use crate::teams_keep_their_migration_tool::Project;
+
+const TABLE: &str = "CREATE TABLE p (n); INSERT INTO p VALUES (5)";
+const ADD: &str = "UPDATE p SET n = n + 1;\n";
+const SCALE: &str = "UPDATE p SET n = n * 10;\n";
+const DBMATE: &str = "-- migrate:up\nUPDATE p SET n = n + 1;\n-- migrate:down\nDELETE FROM p;\n";
+const GOOSE: &str = "-- +goose Up\nUPDATE p SET n = n + 1;\n";
+const CARGO: (&str, &str) = ("../Cargo.toml", "sqlx = '1'");
+const JOURNAL: &str = "meta/_journal.json";
+const ONE_ENTRY: (&str, &str) = (JOURNAL, r#"{"entries": [{"tag": "a", "when": 1}]}"#);
+
+type Files<'f> = &'f [(&'f str, &'f str)];
+
+fn project(files: Files<'_>) -> Project {
+    let project = Project::new(files);
+    project.sql(TABLE);
+    project
+}
+
+#[track_caller]
+fn is_refused(files: Files<'_>, words: &[&str]) -> Project {
+    let project = project(files);
+    project.call("run m").expect(2).says(words);
+    assert_eq!(project.value(), 5, "{files:?}");
+    project
+}
+
+#[track_caller]
+fn adds_one(files: Files<'_>) -> Project {
+    let project = project(files);
+    project.call("run m").expect(0);
+    assert_eq!(project.value(), 6, "{files:?}");
+    project
+}
+
+fn journal(entries: &[(&str, u32)]) -> String {
+    let entries = entries.iter().map(|(tag, when)| serde_json::json!({ "tag": tag, "when": when }));
+    serde_json::json!({ "entries": entries.collect::<Vec<_>>() }).to_string()
+}
+
+fn rename(project: &Project, from: &str, to: &str) {
+    let folder = project.0.path("m");
+    std::fs::rename(folder.join(from), folder.join(to)).unwrap();
+}
+
+#[test]
+fn a_mistyped_marker_is_refused() {
+    let parse = |text: &str| dotfill::migration::Migration::parse(text, "m.sql".as_ref());
+    for up in ["-- migrate:up", "-- +goose Up", "-- +migrate Up"] {
+        for down in [
+            "\n-- migrate: down",
+            "\n-- migrate:down;",
+            "\n-- migrate:dwon transaction:false",
+            "\n-- migratedown",
+            "\n-- Down",
+            "\n-- Rollback",
+            "\n-- goose Down",
+            "\n-- + goose Down",
+            "\n-- +gose Down",
+            "\n/* +goose Down */",
+            " -- migrate:down",
+            "\n-- +goose Up",
+        ] {
+            let text = format!("{up}\nUPDATE p SET n = 1;{down}\nDELETE FROM p;");
+            assert!(parse(&text).unwrap_err().problem.contains("way down"), "{text}");
+        }
+        for prose in ["-- scale the prices down", "-- Migrated on: Monday", "-- done"] {
+            parse(&format!("{up}\nUPDATE p SET n = 1;\n{prose}\nDELETE FROM p;")).unwrap();
+        }
+    }
+    assert!(parse("-- goose Up\nUPDATE p SET n = 1;\n-- goose Down\nDELETE FROM p;").is_err());
+}
+
+#[test]
+fn a_file_that_its_tool_refuses_does_not_run() {
+    for (text, cause) in [
+        (format!("{SCALE}{DBMATE}"), "before its first statement"),
+        (format!("-- migrate:down\n{SCALE}-- migrate:up\n{ADD}"), "before its first statement"),
+        (
+            format!("-- migrate:up\n/*\n-- migrate:down\n*/\n{SCALE}"),
+            "inside a string or a comment",
+        ),
+        (format!("{GOOSE}-- +goose ENVSUBST ON\n"), "does not know the annotation"),
+        (format!("{GOOSE}-- +goose Down\n{GOOSE}"), "second"),
+    ] {
+        is_refused(&[("1_a.sql", &text)], &["1_a.sql", cause]);
+    }
+    is_refused(&[("1_a.SQL", DBMATE)], &["ends in .sql"]);
+    is_refused(&[("1_a.UP.sql", ADD)], &["lower case"]);
+    is_refused(&[("1_a.up.txt", ADD), ("2_b.up.sql", ADD)], &["1_a.up.txt"]);
+    is_refused(&[("v1__a.sql", ADD)], &["capital V"]);
+    is_refused(&[("V1__a.sql", ADD), ("V1.0__b.sql", ADD)], &["same flyway version"]);
+    is_refused(&[("1_a/up.sql", ADD), ("2_b/up.txt", ADD)], &["2_b has no up.sql"]);
+    let manages = "SELECT diesel_manage_updated_at('p');";
+    is_refused(&[("1_a/up.sql", manages)], &["diesel migration run"]);
+    adds_one(&[("1_a.up.sql", ADD), ("1_a.up.sql.bak", SCALE)]);
+}
+
+#[test]
+fn a_stray_file_does_not_hide_the_tool() {
+    for (tool, file) in [
+        ("golang-migrate", ("1_a.up.sql", ADD)),
+        ("goose", ("1_a.sql", GOOSE)),
+        ("flyway", ("V1__a.sql", ADD)),
+        ("diesel", ("1_a/up.sql", ADD)),
+    ] {
+        let project =
+            is_refused(&[file, ("seed.sql", SCALE)], &["seed.sql", &format!("--tool {tool}")]);
+        project.call(&format!("run m --tool {tool}")).expect(0);
+        project.call("run m").expect(0);
+        assert_eq!(project.value(), 6, "{tool}");
+    }
+    is_refused(&[("1_a.sql", ADD), ("seed.sql", SCALE), CARGO], &["--tool sqlx"]);
+    is_refused(&[("1_a.sql", GOOSE), ("migration.sql", SCALE)], &["folder of one migration"]);
+    let project = is_refused(&[("1_a.sql", DBMATE), ("2_b.sql", SCALE)], &["--tool dbmate"]);
+    project.call("run m --tool dbmate").expect(2).says(&["2_b.sql", "-- migrate:up"]);
+    project.call("run m --tool none").expect(0);
+    assert_eq!(project.value(), 60);
+}
+
+#[test]
+fn a_setting_is_followed_or_refused() {
+    let (sqlx, flyway) = (("1_a.sql", ADD), ("V1__a.sql", ADD));
+    let drizzle = "export default { migrations: {\n table: 'journal' } }";
+    let cases: [(Files<'_>, &str); 11] = [
+        (&[sqlx, ("../sqlx.toml", "[migrate]\ntable-name = 'h'")], "migrate.table-name"),
+        (&[sqlx, ("../sqlx.toml", "[migrate")], "not valid TOML"),
+        (
+            &[("1_a.sql", DBMATE), ("../.env", "DBMATE_MIGRATIONS_TABLE=h")],
+            "DBMATE_MIGRATIONS_TABLE",
+        ),
+        (&[("1_a.sql", GOOSE), ("../.env", "export GOOSE_TABLE='h'")], "GOOSE_TABLE"),
+        (&[("a.sql", ADD), ONE_ENTRY, ("../drizzle.config.ts", drizzle)], "migrations.table"),
+        (&[("1_a/migration.sql", ADD), ("migration_lock.toml", "provider = 'mysql'")], "for mysql"),
+        (&[flyway, ("../flyway.conf", "flyway.target=0")], "sets target"),
+        (&[flyway, ("../flyway.toml", "[flyway]\nbaselineOnMigrate = true")], "--baseline"),
+        (&[flyway, ("V1__a.sql.conf", "shouldExecute=false")], "sets shouldExecute"),
+        (&[flyway, ("beforeEachMigrate__keys.sql", SCALE)], "callback"),
+        (&[("R__a.sql", "-- ${flyway:timestamp}\nDELETE FROM p;")], "${flyway:timestamp}"),
+    ];
+    for (files, cause) in cases {
+        is_refused(files, &[cause]);
+    }
+    adds_one(&[
+        flyway,
+        ("V1__a.sql.conf", "# no transaction\nexecuteInTransaction=false"),
+        ("../flyway.conf", "flyway.url=jdbc:sqlite:t.db\nflyway.table=flyway_schema_history"),
+        ("afterClean.sql", SCALE),
+    ]);
+    adds_one(&[
+        ("a.sql", ADD),
+        ONE_ENTRY,
+        ("../drizzle.config.ts", "{ migrations: { prefix: 'unix' } }"),
+    ]);
+    // The first bytes of the SHA-384 of `UPDATEpSETn=n+1;`.
+    let project = adds_one(&[sqlx, ("../sqlx.toml", "[migrate]\nignored-chars = [' ', \"\\n\"]")]);
+    assert_eq!(
+        project.read("SELECT substr(hex(checksum), 1, 8) FROM _sqlx_migrations"),
+        "4766FC30"
+    );
+}
+
+#[test]
+fn a_baseline_script_stops_only_a_database_without_a_history() {
+    let project = is_refused(&[("V1__a.sql", ADD), ("B1__all.sql", SCALE)], &["B1__all.sql"]);
+    project.call("run m --baseline 1").expect(0);
+    project.write("V2__b.sql", ADD);
+    project.call("run m").expect(0);
+    assert_eq!(project.value(), 6);
+}
+
+#[test]
+fn a_history_under_another_name_is_noticed() {
+    for (file, table) in
+        [(("1_a.sql", GOOSE), "goose_db_version"), (("1_a.sql", DBMATE), "schema_migrations")]
+    {
+        let project = adds_one(&[file]);
+        project.call("close m").expect(0);
+        project.call("forget m").expect(0);
+        project.sql(&format!("ALTER TABLE {table} RENAME TO h"));
+        project.call("run m").expect(2).says(&["table \"h\""]);
+        assert_eq!(project.value(), 6);
+    }
+}
+
+#[test]
+fn a_renumbered_file_does_not_run_twice() {
+    for (text, [old, new], other) in [
+        (ADD, ["2_a.sql", "3_a.sql"], CARGO),
+        (GOOSE, ["20260301_a.sql", "2_a.sql"], ("README", "")),
+        (ADD, ["V2__a.sql", "V3__a.sql"], ("README", "")),
+    ] {
+        let project = adds_one(&[(old, text), other]);
+        // The history alone has to show it.
+        project.call("close m").expect(0);
+        project.call("forget m").expect(0);
+        rename(&project, old, new);
+        project.call("run m").expect(2).says(&[new, "history has"]);
+        assert_eq!(project.value(), 6);
+    }
+    let project = adds_one(&[("2_a.sql", DBMATE)]);
+    rename(&project, "2_a.sql", "3_a.sql");
+    project.call("run m").expect(2).says(&["2-a", "--run-again"]);
+    project.sql("UPDATE p SET n = 5; DELETE FROM schema_migrations");
+    project.call("run m").expect(0);
+    assert_eq!(project.value(), 6, "the tool had reverted it");
+    project.write("1_older.sql", DBMATE.replace("+ 1", "* 2").as_str());
+    project.write("../.env", "DBMATE_STRICT=true");
+    project.call("run m").expect(2).says(&["DBMATE_STRICT"]);
+}
+
+#[test]
+fn drizzle_entries_need_no_semicolon_and_no_time_of_their_own() {
+    let two = "UPDATE p SET n = n + 1 -- --> statement-breakpoint\n--> statement-breakpoint\n\
+               UPDATE p SET n = n + length('--> statement-breakpoint');--> statement-breakpoint SELECT 1";
+    let project =
+        project(&[("a.sql", two), ("b.sql", SCALE), (JOURNAL, &journal(&[("a", 1), ("b", 1)]))]);
+    for _ in 0..2 {
+        project.call("run m").expect(0);
+        assert_eq!(
+            (project.value(), project.read("SELECT created_at FROM __drizzle_migrations").as_str()),
+            (300, "1,1")
+        );
+    }
+    project.call("rollback b").expect(0);
+    assert_eq!(project.read("SELECT created_at FROM __drizzle_migrations"), "1");
+}
+
+#[test]
+fn drizzle_does_not_skip_a_file_because_a_run_ended_early() {
+    let entries = journal(&[("a", 2), ("b", 1)]);
+    let project = project(&[("a.sql", ADD), ("b.sql", "UPDATE p SET m = 1"), (JOURNAL, &entries)]);
+    project.call("run m").expect(2);
+    project.write("b.sql", SCALE);
+    project.call("run m").expect(2).says(&["b.sql", "has not run", "--foreign-keys off"]);
+    project.call("run m/b.sql --foreign-keys off").expect(0);
+    project.call("run m").expect(0);
+    assert_eq!(
+        (project.value(), project.read("SELECT created_at FROM __drizzle_migrations").as_str()),
+        (60, "2,1")
+    );
+}
+
+#[test]
+fn the_first_file_finds_the_history_table() {
+    let text = format!("-- migrate:up\n{ADD}DELETE FROM schema_migrations WHERE version < '4';");
+    let project = project(&[("4_a.sql", &text)]);
+    project.call("plan m").expect(0);
+    project.call("run m").expect(0);
+    assert_eq!(
+        (project.value(), project.read("SELECT * FROM schema_migrations").as_str()),
+        (6, "4")
+    );
+}
+
+const FAMILY: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY); CREATE TABLE c (t REFERENCES t ON DELETE CASCADE);
+    CREATE INDEX c_t ON c (t);
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 200) INSERT INTO t SELECT i FROM n;
+    INSERT INTO c SELECT id FROM t";
+const PURGE: (&str, &str) = ("1_purge.up.sql", "DELETE FROM t WHERE id % 2 = 0");
+
+#[test]
+fn a_file_that_has_begun_keeps_its_foreign_keys() {
+    for (first, then, children) in [("m/1_purge.up.sql", "m", 100), ("m", "m/1_purge.up.sql", 200)]
+    {
+        let project = project(&[PURGE]);
+        project.sql(FAMILY);
+        project.call(&format!("run {first} --stage 50 --batch-rows-max 20")).expect(4);
+        project.call(&format!("run {then}")).expect(0);
+        assert_eq!(project.0.number("SELECT count(*) FROM c"), children);
+    }
+}
+
+fn as_third(project: &Project, command: &str) -> String {
+    project
+        .0
+        .shell(&format!("DOTFILL_COMPAT=2026-12.2 dotfill {command} --db t.db"))
+        .expect(0)
+        .stdout
+}
+
+#[test]
+fn release_2026_12_2_knows_no_tool_but_repeats_no_history() {
+    let old = project(&[("0_p.up.sql", "CREATE TABLE IF NOT EXISTS p (n)"), PURGE]);
+    old.sql(FAMILY);
+    as_third(&old, "run m");
+    assert_eq!(old.0.number("SELECT count(*) FROM c"), 100);
+    assert_eq!(old.read("SELECT name FROM sqlite_schema WHERE name = 'schema_migrations'"), "");
+    let unordered = project(&[("B.sql", ADD), ("a.sql", SCALE)]);
+    as_third(&unordered, "run m");
+    assert_eq!(unordered.value(), 60);
+    let applied = project(&[("1_a.sql", DBMATE)]);
+    applied.sql(
+        "CREATE TABLE schema_migrations (version); INSERT INTO schema_migrations VALUES ('1')",
+    );
+    as_third(&applied, "run m");
+    assert_eq!(applied.value(), 5);
+}
+
+#[test]
+fn release_2026_12_2_rolls_back_what_it_can() {
+    let project = Project::new(&[
+        ("a.sql", "UPDATE u SET k = k + 10, note = NULL"),
+        ("b.sql", "UPDATE u SET k = 99 WHERE id = 1"),
+    ]);
+    project.sql(
+        "CREATE TABLE u (id INTEGER PRIMARY KEY, k UNIQUE, note, other);
+         INSERT INTO u VALUES (1, 1, 'a', 0), (2, 2, 'b', 0), (3, 3, 'c', 0)",
+    );
+    as_third(&project, "run m");
+    project.sql("INSERT INTO u VALUES (4, 2, 'd', 0); UPDATE u SET other = 1 WHERE id = 3");
+    project.call("rollback a").expect(2);
+    as_third(&project, "rollback a");
+    assert_eq!(project.read("SELECT k || ifnull(note, '') FROM u ORDER BY id"), "99,12,3c,2d");
+}
+
+#[test]
+fn release_2026_12_2_lists_what_it_cannot_restore_of_the_schema() {
+    for (file, write, listed) in [
+        ("DROP INDEX one", "INSERT INTO p VALUES (5)", "UNIQUE"),
+        ("ALTER TABLE p RENAME n TO old; ALTER TABLE p ADD n", "UPDATE p SET n = 1", "stays"),
+        (ADD, "DROP TABLE p", "p ("),
+    ] {
+        let project = project(&[("a.sql", file)]);
+        project.sql("CREATE UNIQUE INDEX one ON p (n)");
+        as_third(&project, "run m");
+        project.sql(write);
+        let said = as_third(&project, "rollback a");
+        assert!(said.contains(listed), "{said}");
+    }
+}
+
+#[test]
+fn the_history_of_another_folder_does_not_outweigh_markers() {
+    let project =
+        project(&[("1_a.sql", ADD), ("../g/2_b.sql", GOOSE.replace("+ 1", "* 2").as_str())]);
+    project.call("run m --tool sqlx").expect(0);
+    assert_eq!(project.call("run g --json").expect(0).json()["tool"], "goose");
+}
