@@ -31,6 +31,7 @@ pub(crate) mod output;
 pub(crate) mod quote;
 pub(crate) mod replace;
 pub(crate) mod scratch;
+pub(crate) mod series;
 pub(crate) mod size;
 mod split;
 mod sql;

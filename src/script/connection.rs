@@ -31,6 +31,7 @@ impl Equipment {
         }
         let sqlite = self.sqlite.unwrap_or_else(SqliteVersion::own);
         db::math::register(conn)?;
+        db::series::register(conn)?;
         db::math::imitate(conn, sqlite)?;
         set_real_digits(conn, sqlite.real_digits())?;
         if self.skips_triggers {
