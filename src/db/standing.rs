@@ -43,7 +43,48 @@ pub fn put_back(conn: &Connection, schema: &str) -> Result<(), DbError> {
     Ok(())
 }
 
-/// The triggers of changes that name a table of ours that is gone: every write that fires them fails.
+/// The tables and views that all migrations share, without their prefix; those of earlier releases too.
+const SHARED: &str = "application applied btrees changes events fleet history indexes lease merging meta \
+    migrations missing modes operations orphaned outcomes packed_indexed_rowids packed_left \
+    packed_rowids packed_undo quarantine rebuilds runner samples scripts self sets settings shipped \
+    stood upgrading";
+
+/// The tables that are named `_dotfill_KIND_N` or `_dotfill_KIND_N_M`.
+const NUMBERED: &str = "answers changed cohort dirty disagree frontier ignored indexed_rowids left mapped \
+    marks notes oldwrite parents pending pins refused reship retired rowids shadow staged touched undo \
+    user witness";
+
+/// The tables and triggers whose names begin with `_dotfill_KIND_N`.
+const FAMILIES: [&str; 5] = ["back", "btree", "cut", "rebuild", "watch"];
+
+/// Whether dotfill gives this name to a table, view or trigger that it may drop. The prefix alone does not say so: a
+/// user may have called a copy `_dotfill_backup`. A new kind of table must be added to these lists.
+pub(crate) fn is_own(name: &str) -> bool {
+    let Some(name) = name.strip_prefix("_dotfill_") else { return false };
+    let Some(number) = name.find(|c: char| c.is_ascii_digit()) else {
+        return SHARED.split_whitespace().any(|own| own == name);
+    };
+    let (kind, rest) = name.split_at(number);
+    let has_only_numbers = rest.bytes().all(|c| c == b'_' || c.is_ascii_digit());
+    match kind.strip_suffix('_') {
+        Some(kind) if FAMILIES.contains(&kind) => true,
+        Some(kind) => has_only_numbers && NUMBERED.split_whitespace().any(|own| own == kind),
+        None => false,
+    }
+}
+
+/// As [`is_own`], for an object of any `kind`. Only triggers begin with the number of their change.
+pub(crate) fn is_own_object(kind: &str, name: &str) -> bool {
+    is_own(name) || kind == "trigger" && is_of_change(name)
+}
+
+fn is_of_change(trigger: &str) -> bool {
+    trigger
+        .strip_prefix("_dotfill_")
+        .is_some_and(|rest| rest.starts_with(|c: char| c.is_ascii_digit()))
+}
+
+/// The triggers of migrations that name a table of ours that is gone: every write that fires them fails.
 pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
     let of = |triggers: bool| -> Result<Vec<(String, String)>, DbError> {
         let sql = "SELECT name, coalesce(sql, '') FROM sqlite_schema \
@@ -51,14 +92,12 @@ pub fn broken(conn: &Connection) -> Result<Vec<String>, DbError> {
         conn.all("list dotfill's tables and triggers", sql, [triggers], |row| row.try_into())
     };
     let tables = of(false)?;
-    let is_gone =
-        |word: &str| word.starts_with("_dotfill_") && !tables.iter().any(|(name, _)| name == word);
+    let is_gone = |word: &str| is_own(word) && !tables.iter().any(|(name, _)| name == word);
     let mut triggers = of(true)?;
     triggers.retain(|(name, sql)| {
         let mut words = sql.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         // Those that stay of a closed epoch are the operator's.
-        name.as_bytes().get(9).is_some_and(u8::is_ascii_digit)
-            && words.any(|word| word != name && is_gone(word))
+        is_own_object("trigger", name) && words.any(|word| word != name && is_gone(word))
     });
     Ok(triggers.into_iter().map(|(name, _)| name).collect())
 }

@@ -18,6 +18,7 @@
   const { Socket } = require("node:net");
   const { dirname } = require("node:path");
   const { pathToFileURL } = require("node:url");
+  const { compileFunction } = require("node:vm");
 
   // A batch that takes longer is answered in part, and dotfill distributes the rest.
   const BATCH_MS_MAX = 100;
@@ -48,32 +49,69 @@
   };
 
   /**
+   * Whether the text is valid as a CommonJS script. Nothing is run.
+   * @param {string} text
+   */
+  const compiles = (text) => {
+    try {
+      return Boolean(compileFunction(text.replace(/^#!/, "//")));
+    } catch {
+      return false;
+    }
+  };
+
+  /**
+   * Imports a file as an ES module. Node.js reads it itself, unless `text` is to replace it.
+   * @param {string} path
+   * @param {string | null} text
+   */
+  const importModule = (path, text) => {
+    const url = pathToFileURL(path).href;
+    if (text !== null) {
+      const hook = `export const load = (url, context, next) => url !== ${JSON.stringify(url)}
+        ? next(url, context) : { format: "module", source: ${JSON.stringify(text)}, shortCircuit: true };`;
+      Module.register(`data:text/javascript,${encodeURIComponent(hook)}`);
+    }
+    return import(url);
+  };
+
+  /**
+   * The functions of a default export: itself, or its members.
+   * @param {any} main
+   * @returns {Record<string, unknown>}
+   */
+  const spread = (main) => ({
+    ...(typeof main === "function" && main.name ? { [main.name]: main } : {}),
+    ...(typeof main === "string" ? {} : main),
+  });
+
+  /**
    * Returns what the file exports; if it has no exports, what it declares at the top level.
    * @param {string} path
    * @returns {Promise<Record<string, unknown>>}
    */
   const load = async (path) => {
     const source = readUtf8(path);
-    const url = pathToFileURL(path).href;
-    if (/^\s*export[\s{*]|\bmodule\.exports\b|\bexports\.\w+\s*=/m.test(source)) {
-      const { default: main, ...named } = await import(url);
-      const byDefault = typeof main === "function" && main.name ? { [main.name]: main } : {};
-      return { ...byDefault, ...(typeof main === "string" ? {} : main), ...named };
-    }
+    // A line of a comment may look like a declaration, even of a reserved word.
     const names = [...source.matchAll(DECLARATION)].map((found) => found[1]);
-    const declared = names.map((name) => `${name}: typeof ${name} === "function" && ${name}`);
-    if (path.endsWith(".mjs") || /^import[\s{*"']/m.test(source)) {
-      const text = JSON.stringify(`${source}\n;export default {${declared}};`);
-      const hook = `export const load = (url, context, next) => url !== ${JSON.stringify(url)}
-        ? next(url, context) : { format: "module", source: ${text}, shortCircuit: true };`;
-      Module.register(`data:text/javascript,${encodeURIComponent(hook)}`);
-      return (await import(url)).default;
+    const declared = names
+      .filter((name) => compiles(`"use strict"; let ${name};`))
+      .map((name) => `${name}: typeof ${name} === "function" && ${name}`);
+    if (/\.mjs$/i.test(path) || (/^\s*(?:im|ex)port[\s{*"']/m.test(source) && !compiles(source))) {
+      const exporting = /^\s*export\s*(?:[{*]|(?:default|async|function|class|const|let|var)\b)/m;
+      const hasExports = exporting.test(source.replace(/^\s*\/\*[^]*?\*\//gm, ""));
+      const unchanged = /\.m?js$/.test(path) ? null : source;
+      const text = hasExports ? unchanged : `${source}\n;export default {${declared}};`;
+      const { default: main, ...named } = await importModule(path, text);
+      return { ...spread(main), ...named };
     }
     const script = /** @type {any} */ (new Module(path));
     script.filename = path;
     script.paths = /** @type {any} */ (Module)._nodeModulePaths(dirname(path));
-    script._compile(`${source}\n;module.exports = {${declared}};`, path);
-    return script.exports;
+    const unset = script.exports;
+    script._compile(`${source}\n;module.declared = {${declared}};`, path);
+    const hasExports = script.exports !== unset || Object.keys(unset).length > 0;
+    return hasExports ? spread(script.exports) : script.declared;
   };
 
   /**

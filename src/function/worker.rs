@@ -124,14 +124,14 @@ impl Provider {
 }
 
 fn is_javascript(path: &Path) -> bool {
-    path.extension().is_some_and(|end| end == "js" || end == "mjs" || end == "cjs")
+    ["js", "mjs", "cjs"].iter().any(|end| crate::migration::input::has_extension(path, end))
 }
 
 /// The interpreter on `PATH` for a file, its flag for source text, and the worker's source.
 fn interpreter_for(path: &Path) -> Result<(PathBuf, &'static str, &'static str), String> {
     let (names, flag, source): (&[&str], _, _) = if is_javascript(path) {
         (&["node", "nodejs"], "-e", include_str!("worker.cjs"))
-    } else if path.extension().is_some_and(|end| end == "py") {
+    } else if crate::migration::input::has_extension(path, "py") {
         (&["python3", "python"], "-c", include_str!("worker.py"))
     } else {
         return Err("the name must end in .py, .js, .mjs or .cjs; for another language, use \

@@ -17,6 +17,7 @@ mod functions_of_the_user;
 mod functions_take_batches_and_return_vectors;
 mod help_is_as_recorded;
 mod many;
+mod odd_names_and_schemas_are_understood;
 mod processes;
 mod teams_keep_their_migration_tool;
 mod text;

@@ -184,7 +184,8 @@ impl<'s> Search<'s> {
 /// Whether `word`, which follows `--db first` on the command line, is another match of an unquoted
 /// pattern that the shell has expanded, and not a migration.
 pub(crate) fn is_next_match(first: &Path, word: &Path) -> bool {
-    let is_migration = word.extension().is_some_and(|one| one == "toml" || one == "sql");
+    let is_migration =
+        ["toml", "sql"].iter().any(|end| crate::migration::input::has_extension(word, end));
     let is_like_first = word.extension().is_some() && word.extension() == first.extension();
     !is_migration
         && !word.is_dir()

@@ -79,6 +79,7 @@ impl Damage {
         let sql = "SELECT type, name FROM sqlite_schema WHERE name GLOB '_dotfill_*' \
                    AND type <> 'index' AND name NOT GLOB '_dotfill_kept_*' ORDER BY type = 'table'";
         let mut objects: Vec<(String, String)> = conn.all(WHAT, sql, [], |row| row.try_into())?;
+        objects.retain(|(kind, name)| db::standing::is_own_object(kind, name));
         if objects.is_empty() {
             return Ok(None);
         }

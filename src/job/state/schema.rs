@@ -277,7 +277,7 @@ pub fn drop_all(conn: &Connection) -> Result<(), DbError> {
     let stay = tables_in_use(conn)?;
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_*'";
     for name in conn.all("list dotfill's tables", sql, [], |row| row.get::<_, String>(0))? {
-        if !stay.contains(&name) {
+        if crate::db::standing::is_own(&name) && !stay.contains(&name) {
             conn.execute_batch(&format!("DROP TABLE {}", ident(&name))).doing(what)?;
         }
     }

@@ -69,6 +69,15 @@ pub(crate) fn explained(
 ) -> Refusal {
     let problem = restore_names(&problem);
     let (message, _) = problem.split_once(';').unwrap_or((&problem, ""));
+    // A schema change reports it as `error in trigger NAME: no such table: TABLE`.
+    if let Some((_, name)) = message.rsplit_once("no such table: ") {
+        let note = format!("SELECT * FROM {}", note_of(name));
+        if let Ok(cause) = scratch.query_row(&note, [], |row| row.get::<_, String>(0)) {
+            return Refusal(format!(
+                "the table {name} needs an extension ({cause}); load it with --load-extension PATH"
+            ));
+        }
+    }
     let (names, missing) = match message.split_once(": ") {
         Some(("no such column", name))
             if let Some(name) = name.strip_suffix(super::quotes::HINT) =>
@@ -78,12 +87,6 @@ pub(crate) fn explained(
             ));
         }
         Some(("no such table", name)) => {
-            let note = format!("SELECT * FROM {}", note_of(name));
-            if let Ok(cause) = scratch.query_row(&note, [], |row| row.get::<_, String>(0)) {
-                return Refusal(format!(
-                    "the table {name} needs an extension ({cause}); load it with --load-extension PATH"
-                ));
-            }
             ("SELECT name FROM sqlite_schema WHERE type IN ('table', 'view')", name)
         }
         Some(("no such column", name)) => (
