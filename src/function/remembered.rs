@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
+use rusqlite::types::ValueRef;
 
 use super::answers::Answers;
 use super::evaluate::{Calls, begin_query};
@@ -18,24 +19,83 @@ use super::sites::{PREFIX, restore_names};
 use super::{AskOptions, FunctionError, Functions};
 use crate::db::quote::ident;
 use crate::db::sql_tokens::tokens;
-use crate::db::{DbError, Doing};
+use crate::db::{self, DbError, Doing, Sql};
+
+/// The size at which a block of answers ends: one is stored in a short transaction.
+const BLOCK_BYTES: usize = 64 << 10;
+const SAVING: &str = "keep the answers of functions in a temporary file";
 
 /// Answers by function and arguments. The first answer to a call is final, also if it is a failure.
-pub(super) struct Memory(Mutex<Answers>);
+pub(super) struct Memory {
+    functions: Functions,
+    answers: Mutex<Answers>,
+    /// The values that the caller has yet to take, if it saves them.
+    unsaved: Option<Mutex<Unsaved>>,
+}
+
+/// Pairs of a key and a value in the encoding of [`db::encode`]: the last block, and the full ones in a private database.
+#[derive(Default)]
+struct Unsaved {
+    block: Vec<u8>,
+    full: Option<Connection>,
+}
 
 impl Memory {
     pub fn get(&self, function: usize, arguments: &[u8]) -> Result<Option<Answer>, DbError> {
-        self.0.lock().get(&key(function, arguments))
+        let key = self.key(function, arguments);
+        self.answers.lock().get(&key)
     }
 
     pub fn keep(&self, function: usize, arguments: &[u8], answer: Answer) -> Result<(), DbError> {
-        let (key, mut answers) = (key(function, arguments), self.0.lock());
-        if answers.get(&key)?.is_some() { Ok(()) } else { answers.store(&key, answer) }
+        let key = self.key(function, arguments);
+        if let (Some(unsaved), Ok(value)) = (&self.unsaved, &answer.0) {
+            unsaved.lock().push(&key, value.as_ref()).doing(SAVING)?;
+        }
+        self.keep_first(&key, answer)
+    }
+
+    fn keep_first(&self, key: &[u8], answer: Answer) -> Result<(), DbError> {
+        let mut answers = self.answers.lock();
+        if answers.get(key)?.is_some() { Ok(()) } else { answers.store(key, answer) }
+    }
+
+    /// The same in every run.
+    fn key(&self, function: usize, arguments: &[u8]) -> [u8; 32] {
+        let name = &self.functions.get(function).signature.name;
+        blake3::Hasher::new()
+            .update(name.as_bytes())
+            .update(&[0])
+            .update(arguments)
+            .finalize()
+            .into()
     }
 }
 
-fn key(function: usize, arguments: &[u8]) -> Vec<u8> {
-    [&function.to_ne_bytes(), arguments].concat()
+impl Unsaved {
+    fn push(&mut self, key: &[u8], value: ValueRef<'_>) -> rusqlite::Result<()> {
+        db::encode(ValueRef::Blob(key), &mut self.block);
+        db::encode(value, &mut self.block);
+        if self.block.len() < BLOCK_BYTES {
+            return Ok(());
+        }
+        let full = match &mut self.full {
+            Some(full) => full,
+            none => {
+                let full = none.insert(db::open_private("")?);
+                full.execute_batch("PRAGMA journal_mode = OFF; CREATE TABLE blocks (data)")?;
+                full
+            }
+        };
+        full.execute("INSERT INTO blocks VALUES (?1)", [std::mem::take(&mut self.block)]).map(drop)
+    }
+
+    fn take(&mut self) -> Result<Option<Vec<u8>>, DbError> {
+        let first =
+            "DELETE FROM blocks WHERE rowid = (SELECT min(rowid) FROM blocks) RETURNING data";
+        let full = self.full.as_ref().map(|full| full.all(SAVING, first, [], |row| row.get(0)));
+        let full = full.transpose()?.and_then(|mut blocks| blocks.pop());
+        Ok(full.or_else(|| Some(std::mem::take(&mut self.block)).filter(|block| !block.is_empty())))
+    }
 }
 
 /// Functions with the answers that they have given, for any number of threads and connections.
@@ -49,8 +109,32 @@ pub(crate) struct Remembered {
 
 impl Remembered {
     pub(super) fn new(functions: Functions, options: AskOptions) -> Self {
-        let memory = Arc::new(Memory(Mutex::new(Answers::lasting())));
+        let answers = Mutex::new(Answers::lasting());
+        let memory = Arc::new(Memory { functions: functions.clone(), answers, unsaved: None });
         Self { functions, options, memory, statements: Mutex::default() }
+    }
+
+    /// Has it keep each new value for [`Self::take_unsaved`]. Call it before the first statement.
+    pub fn start_saving(&mut self) {
+        if let Some(memory) = Arc::get_mut(&mut self.memory) {
+            memory.unsaved = Some(Mutex::default());
+        }
+    }
+
+    /// The oldest block of values that it has not returned yet.
+    pub fn take_unsaved(&self) -> Result<Option<Vec<u8>>, DbError> {
+        self.memory.unsaved.as_ref().map_or(Ok(None), |unsaved| unsaved.lock().take())
+    }
+
+    /// Learns the values in a block of an earlier run, up to the first that is damaged.
+    pub fn restore(&self, mut block: &[u8]) -> Result<(), DbError> {
+        while let Some((ValueRef::Blob(key), rest)) = db::decode(block)
+            && let Some((value, rest)) = db::decode(rest)
+        {
+            self.memory.keep_first(key, Answer(Ok(value.into())))?;
+            block = rest;
+        }
+        Ok(())
     }
 
     /// Has `work` run one statement, `sql`, on `conn`. `work` gets the text to run, and is repeated until every call

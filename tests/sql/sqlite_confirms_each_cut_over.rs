@@ -237,3 +237,35 @@ fn stored_values_reach_the_proof_as_they_are() {
         assert_eq!(program.ask("SELECT count(*), sum(next) FROM g"), "2499|3128748");
     }
 }
+
+#[test]
+fn functions_answer_from_what_prepare_has_stored() {
+    let program = with_file("UPDATE t SET token = draw(n); ALTER TABLE t DROP COLUMN n");
+    program.write(
+        "f.py",
+        "import os\ncalls = open('calls', 'ab', 0)\n\ndef draw(n):\n    calls.write(b'.')\n    return os.urandom(20).hex()\n",
+    );
+    let calls = || std::fs::metadata(program.path("calls")).unwrap().len();
+    for _ in 0..2 {
+        assert_eq!(
+            program.ends(4, "run m.sql --functions f.py --prepare --json").json()["copy_proof"],
+            "passed"
+        );
+        assert_eq!(calls(), 2500);
+    }
+    write_unseen(&program, "UPDATE t SET n = 0 WHERE id = 12000");
+    assert_eq!(passes(&program, "--functions f.py --prove")["copy_proof_left_out"], json!([]));
+    assert_eq!(calls(), 2501);
+}
+
+#[test]
+fn a_budget_that_the_proof_exceeds_does_not_stop_the_file_for_ever() {
+    let program = with_file(
+        "UPDATE t SET token = hex(zeroblob(20000)) || n; UPDATE t SET token = length(token); ALTER TABLE t DROP COLUMN n",
+    );
+    program.ends(4, "run m.sql --prepare --no-proof");
+    program.ends(7, "run m.sql --bytes-written-max 4MiB").says(&["--bytes-written-max"]);
+    let ended = program.ends(0, "run m.sql --bytes-written-max 4MiB --json");
+    assert_eq!(ended.json()["copy_proof"], "skipped");
+    ended.says(&["not proven", "--bytes-written-max"]);
+}

@@ -98,6 +98,7 @@ impl Cutover<'_, '_, '_> {
     /// Records that only the switch is left, and follows if that is asked for. Returns why the job stops.
     fn stay_prepared(&mut self) -> Result<RunError> {
         let mut seconds = None;
+        self.save_answers()?;
         // A file that cannot catch up is prepared all the same: the operator may stop the application first.
         self.converge(&mut |this| {
             seconds = this.rehearse_switch(&mut |_| Ok(()))?;

@@ -16,7 +16,7 @@
 //! | [`search_index`] | builds the index of an FTS5 copy in private, and loads its pages |
 //! | [`write_log`] | the triggers that record the application's writes |
 //! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
-//! | [`prove`], [`repair`] | have [`super::proof`] compare the copies with the file in one go, and act on its verdict |
+//! | [`prove`], [`repair`], [`answers`] | have [`super::proof`] compare the copies with the file in one go, and act on its verdict |
 //! | [`mod@run`], [`site`], [`activity`], [`counters`], [`skipped`], [`finish`] | join the stages, and keep their state |
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`drift`] | notices changes of the schema that leave its text as it was |
@@ -28,6 +28,7 @@
 //! Until the switch no table of the application is written, and nothing of ours can make its statements fail.
 
 mod activity;
+mod answers;
 mod catch_up;
 mod computed;
 mod copy;

@@ -79,6 +79,7 @@ impl Cutover<'_, '_, '_> {
                 Record { exceeded_budget: earlier.exceeded_budget, ..Record::new(outcome, reason) };
         } else {
             self.announce_stage(true)?;
+            self.restore_answers()?;
             let written = self.runner.job.pace.bytes_written();
             match self.prove_and_repair(&mut record) {
                 Err(RunError::Stopped(stop @ Stop::Budget(_))) => {
@@ -119,7 +120,6 @@ impl Cutover<'_, '_, '_> {
             .exceeded_budget
             .zip(options.bytes_written_max)
             .is_some_and(|(then, now)| now <= then);
-        let calls = plan.copies.iter().any(|copy| self.calls_functions(copy));
         let (outcome, reason) = match () {
             () if plan.copies.is_empty() => {
                 (Outcome::NotNeeded, "no table is computed from slices")
@@ -131,16 +131,10 @@ impl Cutover<'_, '_, '_> {
             () if self.site.skipped.has_any(self.runner.job.conn())? => {
                 (Outcome::Undecided, "rows were skipped, for which the file in one go fails")
             }
-            () if calls
-                && self.is_continued
-                && !options.prove
-                && earlier.outcome != Outcome::Failed =>
-            {
-                (
-                    Outcome::Undecided,
-                    "an earlier run has called your functions, and only --prove calls them again for all rows",
-                )
-            }
+            () if self.lacks_answers() && !options.prove && earlier.outcome != Outcome::Failed => (
+                Outcome::Undecided,
+                "the answers of your functions were lost with an interrupted run, and only --prove asks for them again",
+            ),
             () => return Ok(None),
         };
         Ok(Some((outcome, reason.to_owned())))

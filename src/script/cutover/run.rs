@@ -48,7 +48,7 @@ pub(super) struct Cutover<'c, 'r, 'a> {
     pub runner: &'c mut Runner<'r, 'a>,
     pub shop: &'c Workshop<'c>,
     pub site: &'c Site<'c>,
-    /// Whether an earlier run has begun it.
+    /// Whether an earlier run has computed rows, and this one has not read the answers of its functions.
     pub is_continued: bool,
     pub has_indexes: bool,
     pub has_helpers: bool,

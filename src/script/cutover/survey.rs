@@ -175,8 +175,11 @@ impl Survey {
             stop: vec![options.cancel.clone()],
             ..AskOptions::default()
         };
-        let (functions, equipment) =
+        let (mut functions, equipment) =
             (options.functions.remembering(asking), ledger.equipment(options));
+        if options.sql.prepare {
+            functions.start_saving();
+        }
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
         let waits = begun.map_or(options.sql.prepare, |state| state.waits);
         let input =

@@ -15,6 +15,7 @@
 //! | `ids` | assigned ids that later statements read: see `cutover/numbers.rs` |
 //! | `skipped` | for each skipped row its key, and its entry in the list of rows that were left alone |
 //! | `activity` | one row: how many rows have caught up, and how far the present stage is |
+//! | `answers` | what the user's functions have answered: see `cutover/answers.rs` |
 //! | `differences` | after a failed proof, the rows that differ |
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
@@ -104,6 +105,9 @@ pub(crate) struct State {
     pub filled: Filled,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proof: Option<super::proof::Record>,
+    /// Whether `--prepare` has stored the answers of the user's functions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_answers: bool,
     /// The disk that the copies need, about.
     pub disk_bytes: Option<u64>,
     /// The fencing token of the last run, if that only prepares: another run may ask it to stop.

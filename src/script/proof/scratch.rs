@@ -112,16 +112,21 @@ pub(super) fn load<'s>(
         conn.execute_batch(&format!("DELETE FROM main.{}", ident(&source.name))).doing(WHAT)?;
         copy_table(conn, &source.name, trees > 1)?;
     }
-    let has_counters = |schema: &str| {
-        conn.has(
-            WHAT,
-            &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = 'sqlite_sequence'"),
-            [],
-        )
-    };
-    if has_counters("main")? && has_counters("live")? {
-        let sql = "DELETE FROM main.sqlite_sequence; INSERT INTO main.sqlite_sequence SELECT * FROM live.sqlite_sequence";
-        conn.execute_batch(sql).doing(WHAT)?;
+    // Dropping an index has also deleted its statistics, which tell the size of its table.
+    for table in ["sqlite_sequence", "sqlite_stat1"] {
+        let has = |schema| {
+            conn.has(
+                WHAT,
+                &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"),
+                [table],
+            )
+        };
+        if has("main")? && has("live")? {
+            let sql = format!(
+                "DELETE FROM main.{table}; INSERT INTO main.{table} SELECT * FROM live.{table}"
+            );
+            conn.execute_batch(&sql).doing(WHAT)?;
+        }
     }
     conn.execute_batch("COMMIT; DETACH live").doing(WHAT)?;
     watch.set_holds_snapshot(false);
