@@ -20,7 +20,7 @@ fn the_wheel_and_the_archive_run_a_migration() {
         .output()
         .unwrap();
     assert!(packed.status.success(), "{packed:?}");
-    assert_eq!(shell(&folder, "cd dist; sha256sum -c SHA256SUMS").lines().count(), 3);
+    assert_eq!(shell(&folder, "cd dist; sha256sum -c SHA256SUMS").lines().count(), 4);
 
     shell(
         &folder,
@@ -42,7 +42,17 @@ fn the_wheel_and_the_archive_run_a_migration() {
         &folder,
         "echo {} > package.json; npm install --offline --no-audit --no-fund --silent --cache cache ./dist/*.tgz
          test -s node_modules/dotfill/LICENSES-THIRD-PARTY
-         node_modules/.bin/dotfill verify m.toml --db t.db",
+         node_modules/.bin/dotfill verify m.toml --db t.db
+         node -e 'require(\"dotfill/knex\"); require(\"dotfill\").status({ db: \"t.db\" })'",
+    );
+
+    shell(
+        &folder,
+        "mkdir -p vendor/cache; cp dist/*.gem vendor/cache; echo 'gem \"dotfill\"' > Gemfile
+         export GEM_HOME=$PWD/gems HOME=$PWD
+         bundle install --local --quiet
+         test -s gems/gems/dotfill-*/LICENSES-THIRD-PARTY -a -s gems/gems/dotfill-*/lib/dotfill/attempt.rb
+         gems/bin/dotfill verify m.toml --db t.db",
     );
 
     shell(

@@ -1,7 +1,7 @@
-"""Packs dotfill for this machine's platform: a release archive, a Python wheel and an npm package.
+"""Packs dotfill for this machine's platform: a release archive, a Python wheel, an npm package and a gem.
 
-The archive contains the binary, man pages and shell completions, laid out like /usr/local. The wheel
-has the binary and the Python package, and the npm package the binary. Each carries the licences of
+The archive contains the binary, man pages and shell completions, laid out like /usr/local. The other three
+have the binary and the package for their language. Each carries the licences of
 what the binary includes, and is reproducible: the same binary gives the same bytes. On Linux the
 binary is built for glibc 2.28. Prints the path of each file that it writes, and publishes nothing.
 """
@@ -104,16 +104,28 @@ def shared_files(binary: Path) -> list[Entry]:
         return entries + [Entry(f"share/man/man1/{page.name}", page.read_bytes()) for page in pages]
 
 
-def write_tar(path: Path, entries: list[Entry]) -> Path:
-    with (
-        gzip.GzipFile(path, "wb", COMPRESSION_LEVEL, mtime=TIMESTAMP) as compressed,
-        tarfile.open(fileobj=compressed, mode="w") as archive,
-    ):
+def tar(entries: list[Entry]) -> bytes:
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w") as archive:
         for entry in entries:
             info = tarfile.TarInfo(entry.name)
             info.size, info.mode, info.mtime = len(entry.data), entry.mode, TIMESTAMP
             archive.addfile(info, io.BytesIO(entry.data))
+    return data.getvalue()
+
+
+def compressed(data: bytes) -> bytes:
+    return gzip.compress(data, COMPRESSION_LEVEL, mtime=TIMESTAMP)
+
+
+def write_tar(path: Path, entries: list[Entry]) -> Path:
+    path.write_bytes(compressed(tar(entries)))
     return path
+
+
+def sources(language: str, pattern: str) -> list[Entry]:
+    folder = ROOT / "src" / language
+    return files_of(folder, *(str(path.relative_to(folder)) for path in sorted(folder.glob(pattern))))
 
 
 def write_archive(out: Path, contents: Contents) -> Path:
@@ -127,7 +139,7 @@ def write_npm_package(out: Path, contents: Contents) -> Path:
     """npm links the binary itself into node_modules/.bin, so no script runs at installation."""
     cpu = {"x86_64": "x64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
     package = {
-        "name": "dotfill",
+        **json.loads((ROOT / "src/node/package.json").read_text("utf-8")),
         "version": contents.version,
         "description": manifest()["description"],
         "license": manifest()["license"],
@@ -139,16 +151,70 @@ def write_npm_package(out: Path, contents: Contents) -> Path:
     entries = [
         Entry("package.json", json.dumps(package, indent=2).encode() + b"\n"),
         Entry("bin/dotfill", contents.binary, 0o755),
+        *sources("node", "*.c[jt]s"),
         *files_of(ROOT, "README.md"),
         *contents.licenses,
     ]
     return write_tar(out / f"dotfill-{contents.version}-{sys.platform}-{cpu}.tgz", below("package", entries))
 
 
+def gem_specification(version: str, system: str, entries: list[Entry]) -> bytes:
+    """The YAML that `gem build` would write. JSON is valid YAML for texts and lists."""
+
+    def at_least(number: str) -> str:
+        return f'!ruby/object:Gem::Requirement {{requirements: [[">=", {gem_version(number)}]]}}'
+
+    def gem_version(number: str) -> str:
+        return f"!ruby/object:Gem::Version {{version: {json.dumps(number)}}}"
+
+    plain = {
+        "name": "dotfill",
+        "platform": system,
+        "authors": ["The dotfill project"],
+        "summary": manifest()["description"],
+        "licenses": manifest()["license"].split(" OR "),
+        "bindir": "exe",
+        "executables": ["dotfill"],
+        "require_paths": ["lib"],
+        "files": [entry.name for entry in entries],
+        "dependencies": [],
+        "metadata": {},
+        "rubygems_version": "3.3.0",
+        "specification_version": 4,
+    }
+    lines = [
+        "--- !ruby/object:Gem::Specification",
+        *(f"{key}: {json.dumps(value)}" for key, value in plain.items()),
+        f"version: {gem_version(version)}",
+        "date: 1980-01-02 00:00:00.000000000 Z",
+        f"required_ruby_version: {at_least('3.0')}",
+        f"required_rubygems_version: {at_least('0')}",
+    ]
+    return "\n".join([*lines, ""]).encode()
+
+
+def write_gem(out: Path, contents: Contents) -> Path:
+    """RubyGems loads an executable as Ruby, so exe/dotfill starts the binary."""
+    system = f"{platform.machine()}-{sys.platform}"
+    entries = [
+        *sources("ruby", "lib/**/*.rb"),
+        *(entry._replace(mode=0o755) for entry in sources("ruby", "exe/*")),
+        Entry("libexec/dotfill", contents.binary, 0o755),
+        *files_of(ROOT, "README.md"),
+        *contents.licenses,
+    ]
+    parts = [
+        Entry("metadata.gz", compressed(gem_specification(contents.version, system, entries))),
+        Entry("data.tar.gz", compressed(tar(entries))),
+    ]
+    sums = {"SHA256": {part.name: hashlib.sha256(part.data).hexdigest() for part in parts}}
+    path = out / f"dotfill-{contents.version}-{system}.gem"
+    path.write_bytes(tar([*parts, Entry("checksums.yaml.gz", compressed(json.dumps(sums).encode()))]))
+    return path
+
+
 def python_package() -> list[Entry]:
-    source = ROOT / "src/python"
-    paths = sorted([*source.glob("dotfill/**/*.py"), source / "dotfill/py.typed"])
-    return files_of(source, *(str(path.relative_to(source)) for path in paths))
+    return sorted([*sources("python", "dotfill/**/*.py"), *sources("python", "dotfill/py.typed")])
 
 
 def wheel_metadata(version: str, licenses: list[Entry]) -> bytes:
@@ -215,7 +281,8 @@ def main() -> None:
         licenses = [*files_of(ROOT, *LICENSES), Entry("LICENSES-THIRD-PARTY", notices.collect().encode())]
         contents = Contents(version, path.read_bytes(), shared_files(path), licenses)
         os.makedirs(arguments.out, exist_ok=True)
-        files = [write(arguments.out, contents) for write in (write_archive, write_wheel, write_npm_package)]
+        writers = (write_archive, write_wheel, write_npm_package, write_gem)
+        files = [write(arguments.out, contents) for write in writers]
         print(*files, write_checksums(arguments.out, files), sep="\n")
     except (OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"error: {error}")

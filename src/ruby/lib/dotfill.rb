@@ -1,0 +1,6 @@
+# frozen_string_literal: true
+
+require "active_support"
+require "dotfill/program"
+
+ActiveSupport.on_load(:active_record) { require "dotfill/active_record" }
