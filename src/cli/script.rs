@@ -117,7 +117,10 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             };
             lines.push(("undo", format!("not possible: line {line} has {did}")));
         }
-        None => {}
+        None => {
+            let why = script.no_rollback_reason.as_deref();
+            lines.extend(why.map(|why| ("undo", format!("not possible: {}", shown(why)))));
+        }
     }
     lines.extend(
         script
@@ -132,7 +135,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             with_functions(context, "close"),
             "when no client writes the old form any more",
         )),
-        Outcome::Done if script.can_roll_back => {
+        Outcome::Done if script.can_roll_back || script.no_rollback_reason.is_some() => {
             let frees = format!(
                 "once you are satisfied: deletes the undo log ({})",
                 units::bytes(script.undo_bytes)

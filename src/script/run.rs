@@ -291,6 +291,11 @@ pub(crate) fn report(
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
     if script.can_roll_back {
         script.not_undone = Inverse::impossible(conn, &ledger)?;
+        script.no_rollback_reason = cutover::Moved::never_restored(conn, &ledger)?.map(|table| {
+            let table = db::quote::ident(&table);
+            format!("rows of {table} refer to each other, and have keys that others had before")
+        });
+        script.can_roll_back = script.no_rollback_reason.is_none();
     }
     report.rows_total = script.statements.iter().map(|one| one.rows_total).sum();
     report.rows_skipped = script.statements.iter().map(|one| one.rows_skipped).sum();

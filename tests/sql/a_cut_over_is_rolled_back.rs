@@ -249,7 +249,9 @@ fn overlapping_keys_are_restored_only_without_later_writes() {
 fn overlapping_keys_that_cannot_return_are_refused() {
     let tree = family("UNIQUE, up REFERENCES p ON UPDATE CASCADE", 120)
         + "; UPDATE p SET up = id / 2 WHERE id > 1";
-    assert_refused(&switched(&tree, SHIFT).0);
+    let (scene, _) = switched(&tree, SHIFT);
+    assert!(!scene.run().script.expect("a script").can_roll_back);
+    assert_refused(&scene);
 }
 
 #[test]
@@ -266,7 +268,7 @@ fn changed_keys_allow_other_writes() {
     let apart = "PRAGMA foreign_keys = ON; UPDATE p SET id = id + 1000";
     for (sql, write) in [
         (apart, "INSERT INTO p VALUES (5000, 'new'); INSERT INTO c VALUES (5000, 'new')"),
-        (apart, "UPDATE p SET name = 'x' WHERE id = 1050; INSERT INTO c VALUES (1050, 'x')"),
+        (apart, "INSERT INTO c VALUES (1050, 'x')"),
         (SHIFT, "INSERT INTO p VALUES (5000, 'new'); INSERT INTO c VALUES (5000, 'new')"),
         (SHIFT, "UPDATE c SET what = 'x' WHERE p = 50"),
     ] {
@@ -277,4 +279,70 @@ fn changed_keys_allow_other_writes() {
             "SELECT count(*) >= 119 FROM c JOIN p ON p = id WHERE what = name AND name = 'p' || id";
         assert_eq!(scene.read(right), "1", "{sql}; {write}");
     }
+}
+
+const USERS: &str = "CREATE TABLE u (id INTEGER PRIMARY KEY, name, role, country, plan);
+    $N INSERT INTO u SELECT i, 'u' || i, iif(i % 10, 'member', 'admin'), 'fr', 'free' FROM n";
+
+#[test]
+fn a_new_row_under_a_reused_key_gets_no_former_value() {
+    let (scene, _) = switched(USERS, "UPDATE u SET role = 'member'");
+    scene.write(
+        "DELETE FROM u WHERE id > 118; UPDATE u SET name = 'renamed' WHERE id = 10;
+         INSERT INTO u VALUES (NULL, 'a', 'member', 'fr', 'free'), (NULL, 'b', 'member', 'fr', 'free');
+         REPLACE INTO u VALUES (50, 'c', 'member', 'de', 'free')",
+    );
+    assert_eq!(scene.rollback().kept.len(), 2);
+    assert_eq!(scene.read("SELECT id FROM u WHERE id % 10 = 0 AND role = 'member'"), "50,120");
+}
+
+#[test]
+fn rows_that_were_inserted_since_are_listed() {
+    let (scene, _) = switched(CELLS, "ALTER TABLE u RENAME a TO c; UPDATE u SET c = lower(c)");
+    scene.write("INSERT INTO u VALUES (500, 'a500', 'B500')");
+    assert_eq!(
+        scene.rollback().kept,
+        ["u (500): it was inserted since, and may have the new form"]
+    );
+}
+
+#[test]
+fn a_written_row_whose_former_key_is_unknown_stops_the_rollback() {
+    let refill =
+        "CREATE TEMP TABLE x AS SELECT k, v FROM u; DELETE FROM u; INSERT INTO u SELECT * FROM x";
+    for (table, sql) in [
+        ("(k TEXT PRIMARY KEY, v) WITHOUT ROWID", "UPDATE u SET k = k || 'x'"),
+        ("(k INTEGER PRIMARY KEY, v)", "UPDATE u SET k = k - 1"),
+        ("(k INTEGER PRIMARY KEY, v)", &refill.replace("SELECT k,", "SELECT k + 500,")),
+        ("(k, v)", &refill.replace("SELECT k,", "SELECT DISTINCT k,")),
+    ] {
+        let schema = format!(
+            "CREATE TABLE u {table}; $N INSERT INTO u SELECT i, i FROM n; DELETE FROM u WHERE v = 2"
+        );
+        for write in ["DELETE FROM u WHERE v = 50", "UPDATE u SET v = -1 WHERE v = 50"] {
+            let (scene, _) = switched(&schema, sql);
+            scene.write(write);
+            let written = contents(&scene.db);
+            let error = scene.try_rollback().expect_err(sql);
+            assert!(matches!(error, engine::RunError::Blocked { .. }), "{error}");
+            assert!(contents(&scene.db) == written, "{sql}");
+        }
+        let (scene, before) = switched(&schema, sql);
+        assert_restored(&scene, &before);
+    }
+}
+
+#[test]
+fn rows_that_were_copied_out_and_back_are_restored() {
+    let sql = "CREATE TEMP TABLE x AS SELECT id, lower(a), b FROM u; DELETE FROM u; INSERT INTO u SELECT * FROM x";
+    let (scene, before) = switched(CELLS, sql);
+    assert_restored(&scene, &before);
+}
+
+#[test]
+fn a_dropped_index_returns_with_its_statistics() {
+    let (scene, _) =
+        switched(&format!("{CELLS}; CREATE INDEX i ON u (a); ANALYZE"), "DROP INDEX i");
+    scene.rollback();
+    assert_eq!(scene.read("SELECT stat FROM sqlite_stat1 WHERE idx = 'i'"), "120 1");
 }

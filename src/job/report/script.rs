@@ -23,6 +23,9 @@ pub struct ScriptReport {
     pub not_undone: Vec<String>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at_line: Option<usize>,
+    /// Why it cannot be rolled back, if it keeps an undo log and has dropped nothing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub no_rollback_reason: Option<String>,
     /// Whether its updates are applied again to rows that the application writes.
     pub is_followed: bool,
     /// `in place`, `cut-over` or `locked`; `None` for a file that an earlier release has run.

@@ -1,8 +1,8 @@
 //! The list of rows that a file, or its rollback, has left as they were.
 //!
 //! `_dotfill_left_<n>(position, line, table_name, key, reason, matches)` has one row for each statement and row. `key` is
-//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1; under lower
-//! positions it keeps notes of its own ([`crate::script::rollback::restore`]).
+//! the row's key as SQL literals, and `matches` is NULL for a row that has failed. A rollback has the position -1, and -5
+//! for rows that were inserted since a switch; under the positions between it keeps notes of its own ([`crate::script::rollback::restore`]).
 
 use std::path::Path;
 
@@ -89,7 +89,8 @@ impl Ledger {
         see: &mut dyn FnMut(LeftRow) -> bool,
     ) -> Result<(), DbError> {
         let mut sql = format!(
-            "SELECT line, table_name, key, reason, matches FROM {} WHERE position >= -1",
+            "SELECT line, table_name, key, reason, matches FROM {0} WHERE position >= -1 \
+             UNION ALL SELECT line, table_name, key, reason, matches FROM {0} WHERE position = -5",
             self.table("left")
         );
         let differences = crate::script::ledger::cutover::differences_table(self.n);

@@ -82,5 +82,7 @@ pub(crate) use state::{Stage, State};
 pub(super) use storage::Index;
 pub(crate) use survey::Survey;
 pub(crate) use undo::complete_log;
-pub(super) use undo::{Moved, complete_log_at_once, why_final};
+pub(super) use undo::{
+    INSERTED, Moved, check_rows_are_known, complete_log_at_once, list_inserted, why_final,
+};
 pub(crate) use write_log::backlog;

@@ -329,6 +329,12 @@ impl Plan {
             let names: BTreeSet<&str> = switches.chain(pragmas.map(|(name, ..)| *name)).collect();
             all.extend(names.into_iter().map(|name| format!("{at} {name}")));
         }
+        // Release bcd8b598 has given the copy of a refilled table fingerprints of too few columns.
+        let is_refilled = |copy: &Copy| {
+            let object = &self.objects[copy.object];
+            copy.flow.keeps_keys && object.is_filled && object.source.is_some()
+        };
+        all.extend(self.copies.iter().any(is_refilled).then(|| "refilled".to_owned()));
         all
     }
 

@@ -9,11 +9,13 @@ mod fingerprints;
 mod moved;
 mod order;
 mod records;
+mod since;
 
 use rusqlite::Connection;
 
 pub(super) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
+pub(crate) use self::since::{INSERTED, check_rows_are_known, list_inserted};
 use super::site::Site;
 use super::slice::Workshop;
 use super::state::{Pass, Undo};
@@ -83,6 +85,7 @@ impl Undo {
                     former: former.clone(),
                     origins,
                     sets_key: verb == Verb::Update && object.sets_key && !copy.flow.keeps_keys,
+                    moves_rows: since::may_move_rows(plan, copy),
                 });
             }
         }

@@ -222,4 +222,7 @@ pub(crate) struct Pass {
     /// Whether these are the updated rows of a table whose key the file has set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub sets_key: bool,
+    /// Whether the file may have given rows of the table other keys, in any way.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub moves_rows: bool,
 }

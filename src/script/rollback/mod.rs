@@ -12,7 +12,7 @@ use rusqlite::Connection;
 
 use self::restore::ROLLBACK;
 use super::analyse::Verb;
-use super::cutover::Moved;
+use super::cutover::{INSERTED, Moved};
 use super::ledger::Ledger;
 use super::runner::Runner;
 use super::undo::block::{Block, Shape, Tables};
@@ -122,6 +122,7 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
         let is_replicated = ChangeRow::of(runner.job.conn(), id)?
             .iter()
             .any(|change| change.counters.change_records_written > 0);
+        look_at_later_writes(&mut runner, phase)?;
         // Where keys have moved, the replay completes the log in its one transaction, which cannot be replicated.
         if runner.ledger.cutover.is_some()
             && (is_replicated || Moved::all(runner.job.conn(), id, &runner.ledger)?.is_empty())
@@ -163,8 +164,22 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     Ok(())
 }
 
+/// After a switch: stops if a row that the application has written is unknown, and lists those that it has inserted.
+fn look_at_later_writes(runner: &mut Runner<'_, '_>, phase: Option<Phase>) -> Result<()> {
+    if phase == Some(Phase::RolledBack) {
+        let sql =
+            format!("DELETE FROM {} WHERE position = {INSERTED}", runner.ledger.table("left"));
+        runner.transact(|conn, _| Ok(conn.run("update the list of rows", &sql, [])?))?;
+    }
+    runner.retry_on_schema_change(|runner| {
+        super::cutover::check_rows_are_known(runner.job.conn(), runner.job.id(), &runner.ledger)?;
+        super::cutover::list_inserted(runner)
+    })
+}
+
 fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Result<(), DbError> {
-    let (mut rows, mut named) = (ledger.count_left(conn, ROLLBACK)?.0, 0);
+    let mut rows = ledger.count_left(conn, ROLLBACK)?.0 + ledger.count_left(conn, INSERTED)?.0;
+    let mut named = 0;
     ledger.each_left(conn, &mut |row| {
         if row.line == 0 && row.table.is_empty() {
             cleared.kept.push(row.reason);

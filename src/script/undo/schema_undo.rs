@@ -4,7 +4,7 @@
 use rusqlite::Connection;
 
 use crate::db::expr::plain;
-use crate::db::quote::ident;
+use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
@@ -59,7 +59,9 @@ impl Inverse {
                 definitions(&kind, &name)?.is_empty().then_some(Self::Drop { kind, name })
             }
             Ddl::Drop { kind, name } if kind != "table" => {
-                Some(Self::Execute(definitions(&kind, &name)?))
+                let statistics =
+                    if kind == "index" { statistics(conn, &name)? } else { Vec::new() };
+                Some(Self::Execute([definitions(&kind, &name)?, statistics].concat()))
             }
             Ddl::Drop { .. } | Ddl::DropColumn { .. } => None,
             Ddl::AddColumn { table, column } => Some(Self::DropColumn { table, column }),
@@ -236,8 +238,29 @@ impl Inverse {
     }
 }
 
-/// Executes `sql`, unless it creates what the application has created again in the same words.
+/// The statements that restore what `ANALYZE` has stored about an index. Without that, `SQLite` takes it for selective.
+fn statistics(conn: &Connection, index: &str) -> Result<Vec<String>, DbError> {
+    let mut statements = Vec::new();
+    for table in ["sqlite_stat1", "sqlite_stat4"] {
+        if db::has_table(conn, table)? {
+            let sql = format!("SELECT * FROM main.{table} WHERE idx = ?1 COLLATE NOCASE");
+            let rows = conn.all("read the statistics", &sql, [index], db::cells)?;
+            let values = list(rows.into_iter().map(|row| format!("({})", db::Position(row))));
+            let is_missing = format!("column2 NOT IN (SELECT idx FROM {table} WHERE idx NOT NULL)");
+            statements.extend((!values.is_empty()).then(|| {
+                format!("INSERT INTO {table} SELECT * FROM (VALUES {values}) WHERE {is_missing}")
+            }));
+        }
+    }
+    Ok(statements)
+}
+
+/// Executes `sql`, unless it creates what the application has created again in the same words, or restores statistics
+/// whose table the application has dropped.
 fn execute(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
+    if sql.starts_with("INSERT INTO sqlite_stat") && conn.prepare(sql).is_err() {
+        return Ok(());
+    }
     if conn.prepare_cached("SELECT 1 FROM sqlite_schema WHERE sql = ?1")?.exists([sql])? {
         return Ok(());
     }

@@ -1,17 +1,36 @@
 //! Gives a row in which a cut-over has emptied a cell the record that it would get in place: one whose fingerprint also
 //! covers its other cells ([`crate::script::undo::emptied`]). Each rollback then judges the row as it finds it.
 //!
+//! A row that looks like a new one under a reused key gets such a record too, so that it stays.
+//!
 //! The switch has kept only hashes of what it stored. The values are those of the table or of its former rows that match them.
+
+use std::cell::OnceCell;
 
 use rusqlite::Connection;
 
 use super::WHAT;
 use super::fingerprints::number;
-use crate::db::{self, Datum, DbError, Doing, Table};
+use crate::db::quote::{ident, list};
+use crate::db::{self, Datum, DbError, Doing, KeyKind, Table};
+use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::rows;
 use crate::script::key::{Key, values};
 use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 use crate::script::undo::emptied::Defaults;
+
+/// How many rows at the end of a table count as places where `SQLite` may have used an id again.
+const END_ROWS_MAX: u64 = 1000;
+
+/// What the switch has stored in a row.
+#[derive(Clone, Copy)]
+pub(super) struct Stored {
+    /// The fingerprints of all cells, and of those that the file may have updated.
+    pub whole: i64,
+    pub written: i64,
+    /// Whether other rows have the same values in the latter cells, so that a new row may have them too.
+    pub is_common: bool,
+}
 
 /// The updated rows of one table.
 pub(super) struct Emptied<'t> {
@@ -24,6 +43,9 @@ pub(super) struct Emptied<'t> {
     defaults: Defaults,
     /// The encoded values that count as empty, for each column of `plain`.
     empties: [Vec<u8>; 3],
+    fingerprints: &'t str,
+    /// The rowid above which `SQLite` may have used ids again, once it is needed.
+    reused_above: OnceCell<i64>,
 }
 
 impl<'t> Emptied<'t> {
@@ -32,7 +54,7 @@ impl<'t> Emptied<'t> {
         conn: &Connection,
         block: &Block,
         table: &'t Table,
-        former: &Table,
+        (former, fingerprints): (&Table, &'t str),
     ) -> Result<Option<Self>, DbError> {
         let plain = block.shapes[0].clone();
         // A renamed column keeps its place, and one that was added has none among the former rows.
@@ -56,7 +78,17 @@ impl<'t> Emptied<'t> {
         let all = |value: Datum| db::encoded(&vec![value; plain.columns.len()]);
         let empties =
             [db::encoded(defaults.values()), all(Datum::Null), all(Datum::Text(Vec::new()))];
-        Ok(Some(Self { table, plain, reading, others, defaults, empties }))
+        let reused_above = OnceCell::new();
+        Ok(Some(Self {
+            table,
+            plain,
+            reading,
+            others,
+            defaults,
+            empties,
+            fingerprints,
+            reused_above,
+        }))
     }
 
     /// The shape of the rows in which a cell was emptied.
@@ -70,14 +102,14 @@ impl<'t> Emptied<'t> {
         self.others.iter().map(|(_, origin)| origin)
     }
 
-    /// The fingerprint for [`Self::shape`], if the file has emptied a cell of the row at `key`. `old` has its former guards
+    /// The fingerprint for [`Self::shape`], if the row at `key` needs one. `old` has its former guards
     /// and columns, and `old_others` its other former cells.
     pub fn fingerprint(
         &self,
         conn: &Connection,
         key: &Key,
         (old, old_others): (&[u8], &[u8]),
-        (whole, written): (i64, i64),
+        Stored { whole, written, is_common }: Stored,
     ) -> Result<Option<Fingerprint>, DbError> {
         let mut now = Vec::new();
         read_rows(conn, self.table, &self.reading, &[key], &mut |_, row| now = row.to_vec())
@@ -86,18 +118,66 @@ impl<'t> Emptied<'t> {
         let (own, rest) = rows::split(&now, count + self.plain.columns.len());
         let Some(stored) = self.stored(own, old, written) else { return Ok(None) };
         let (guards, new) = rows::split(&stored, count);
-        if !self.defaults.is_emptied(rows::split(old, count).1, values(new)) {
-            return Ok(None);
-        }
         let (others, row) = rows::split(rest, self.others.len());
-        // Columns that were added after the switch are at the end of the row.
-        let mut ends = rows::cells(row).scan(0, |end, (_, bytes)| {
-            *end += bytes.len();
-            Some(*end)
-        });
-        let is_unchanged = ends.any(|end| number(&row[..end]) == whole);
+        let is_emptied = self.defaults.is_emptied(rows::split(old, count).1, values(new));
+        let is_unchanged = (is_emptied || others != old_others) && has_fingerprint(row, whole);
+        if !is_emptied {
+            let changed = values(others).zip(values(old_others)).filter(|(a, b)| a != b).count();
+            if changed == 0 || is_unchanged || !self.may_be_new(conn, key, changed, is_common)? {
+                return Ok(None);
+            }
+        }
         let others = if is_unchanged { others } else { old_others };
         Ok(Some(fingerprint(&[guards, others, new].concat())))
+    }
+
+    /// Whether a row in which `changed` of the other cells differ may be another row than the one that the file has updated.
+    fn may_be_new(
+        &self,
+        conn: &Connection,
+        key: &Key,
+        changed: usize,
+        is_common: bool,
+    ) -> Result<bool, DbError> {
+        let is_key = |name: &String| self.table.key.iter().any(|key| key.name == *name);
+        let is_unlike = changed * 2 >= self.others.iter().filter(|(name, _)| !is_key(name)).count();
+        // A row that the application inserts again gets another hidden rowid, except at the end of the table.
+        if is_common && is_unlike && self.table.key_kind != KeyKind::Rowid {
+            return Ok(true);
+        }
+        let Key::Integer(id) = key else { return Ok(false) };
+        if !is_common && !is_unlike || self.table.key_kind == KeyKind::WithoutRowid {
+            return Ok(false);
+        }
+        let known = self.reused_above.get().copied();
+        let above = known.map_or_else(|| self.last_unchanged(conn), Ok)?;
+        Ok(id > self.reused_above.get_or_init(|| above))
+    }
+
+    /// The highest rowid that `SQLite` cannot have used again, because its row is still as the switch has left it.
+    fn last_unchanged(&self, conn: &Connection) -> Result<i64, DbError> {
+        let definition = db::definition(conn, "table", &self.table.name)?.unwrap_or_default();
+        let tokens = Tokens::new(&definition);
+        if tokens.is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement"))) {
+            return Ok(i64::MAX);
+        }
+        let columns = self.table.stored_columns();
+        let sql = format!(
+            "SELECT {}, f.k1, f.whole FROM {} AS f CROSS JOIN {} AS t ON t.{} = f.k1 ORDER BY f.k1 DESC LIMIT {END_ROWS_MAX}",
+            list(columns.clone().map(|column| format!("t.{}", ident(&column.name)))),
+            self.fingerprints,
+            self.table.sql(),
+            self.table.scan.terms[0].sql
+        );
+        let (count, mut found) = (columns.count(), i64::MAX);
+        db::each_row(conn, (WHAT, &sql), [], &mut |row| {
+            let mut cells = Vec::new();
+            db::encode_row(row, count, &mut cells)?;
+            let is_changed = !has_fingerprint(&cells, row.get(count + 1)?);
+            found = row.get::<_, i64>(count)?.saturating_sub(i64::from(is_changed));
+            Ok(is_changed)
+        })?;
+        Ok(found)
     }
 
     /// The guards and columns that the switch has stored. If the application has overwritten them, tries those that a
@@ -123,4 +203,13 @@ impl<'t> Emptied<'t> {
         }
         None
     }
+}
+
+/// Whether an encoded row has the fingerprint `whole`. Columns that were added after the switch are at its end.
+fn has_fingerprint(row: &[u8], whole: i64) -> bool {
+    let mut ends = rows::cells(row).scan(0, |end, (_, bytes)| {
+        *end += bytes.len();
+        Some(*end)
+    });
+    ends.any(|end| number(&row[..end]) == whole)
 }

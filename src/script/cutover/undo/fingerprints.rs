@@ -37,7 +37,7 @@ impl Fingerprints {
         let stored: Vec<String> =
             table.stored_columns().map(|column| column.name.clone()).collect();
         // Where rows do not keep their keys, another row may have taken the key of one.
-        let is_in_place = copy.flow.keeps_keys;
+        let is_in_place = copy.flow.keeps_keys && !object.is_filled;
         let is_updated = |name: &String| {
             object.source.is_some()
                 && (!is_in_place || object.updated.contains(&name.to_ascii_lowercase()))

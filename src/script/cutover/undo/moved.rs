@@ -12,7 +12,7 @@ use super::fingerprints::number;
 use super::{WHAT, check_usable};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
-use crate::db::{self, DbError, Table};
+use crate::db::{self, DbError, Sql, Table};
 use crate::job::error::Result;
 use crate::script::analyse::Verb;
 use crate::script::cutover::plan::SMALL_ROWS_MAX;
@@ -42,6 +42,24 @@ impl Moved {
             }
         }
         Ok(found)
+    }
+
+    /// A table whose rollback would be refused even if the application has written nothing: it refers to itself, and
+    /// another unique key keeps its rows from returning one by one.
+    pub fn never_restored(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
+        let passes = undo_of(ledger).into_iter().flat_map(|undo| &undo.passes);
+        for pass in passes.filter(|pass| pass.sets_key) {
+            let name = &pass.shape.table;
+            let unique = "SELECT 1 FROM pragma_index_list(?1) WHERE \"unique\" AND origin <> 'pk'";
+            if conn.has(WHAT, unique, [name])?
+                && references_to(conn, pass)?.iter().any(|key| key.child == *name)
+                && super::why_lost(conn, ledger, pass)?.is_none()
+                && pass.has_entries(conn)?
+            {
+                return Ok(Some(name.clone()));
+            }
+        }
+        Ok(None)
     }
 
     /// Whether a table is this one, or refers to it.
@@ -116,7 +134,7 @@ impl Moved {
 }
 
 impl Pass {
-    fn has_entries(&self, conn: &Connection) -> Result<bool, DbError> {
+    pub(super) fn has_entries(&self, conn: &Connection) -> Result<bool, DbError> {
         let mut after = None;
         while let Some((block, through)) = self.next_block(conn, after)? {
             if !block.entries.is_empty() {
@@ -142,7 +160,7 @@ pub(super) fn small_references(
     Ok(found)
 }
 
-fn undo_of(ledger: &Ledger) -> Option<&Undo> {
+pub(super) fn undo_of(ledger: &Ledger) -> Option<&Undo> {
     ledger.cutover.as_ref()?.undo.as_ref()
 }
 

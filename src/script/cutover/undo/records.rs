@@ -1,8 +1,10 @@
 //! Turns the difference between the former rows of a table and the fingerprints of its copy into undo records.
 
+use std::collections::HashMap;
+
 use rusqlite::{Connection, params_from_iter};
 
-use super::emptied::Emptied;
+use super::emptied::{Emptied, Stored};
 use super::fingerprints::{number, of_number};
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Range, Splitter, Table};
@@ -33,20 +35,31 @@ impl Pass {
         };
         let mut block = Block { shapes: vec![self.shape.clone()], ..Block::default() };
         let updated = former.as_ref().filter(|_| self.shape.verb == Verb::Update);
-        let emptied =
-            updated.map(|former| Emptied::new(conn, &block, &table, former)).transpose()?.flatten();
+        let emptied = updated
+            .map(|former| Emptied::new(conn, &block, &table, (former, &self.fingerprints)))
+            .transpose()?
+            .flatten();
         block.shapes.extend(emptied.iter().map(Emptied::shape));
         let others = emptied.iter().flat_map(Emptied::origins).cloned().map(Some);
         let origins: Vec<Option<String>> = self.origins.iter().cloned().chain(others).collect();
         let defaults =
             Defaults::of(&table, &[&self.shape.guards[..], &self.shape.columns].concat());
         let defaults = db::encoded(defaults.values());
-        for row in self.read(conn, &prints, (former.as_ref(), &origins), &range)?.iter() {
+        let found = self.read(conn, &prints, (former.as_ref(), &origins), &range)?;
+        let mut uses = HashMap::<i64, u32>::new();
+        for row in found.iter() {
+            let written = rows::cells(row).nth(walked.scan.terms.len() + 1);
+            *uses
+                .entry(written.and_then(|(value, _)| value.as_i64().ok()).unwrap_or(0))
+                .or_default() += 1;
+        }
+        for row in found.iter() {
             let (key, rest) = rows::split(row, walked.scan.terms.len());
             let (numbers, values) = rows::split(rest, 2);
             let numbers: Vec<i64> =
                 rows::cells(numbers).map(|(value, _)| value.as_i64().unwrap_or(0)).collect();
             let (whole, written) = (numbers[0], numbers[1]);
+            let stored = Stored { whole, written, is_common: uses[&written] > 1 };
             let (values, others) = rows::split(values, self.origins.len());
             let old = self.with_defaults(values, &defaults);
             let (key, own) =
@@ -57,7 +70,7 @@ impl Pass {
                 (Verb::Update, _) if number(&old) == written => continue,
                 (Verb::Update, None) => (0, of_number(written)),
                 (Verb::Update, Some(emptied)) => emptied
-                    .fingerprint(conn, &key, (&old, others), (whole, written))?
+                    .fingerprint(conn, &key, (&old, others), stored)?
                     .map_or((0, of_number(written)), |fingerprint| (1, fingerprint)),
             };
             block.push(

@@ -1,0 +1,144 @@
+//! What the application has written since the switch, as far as the fingerprints tell: rows that it has inserted, and rows
+//! that can no longer be matched with their former selves.
+
+use rusqlite::{Connection, params_from_iter};
+
+use super::moved::undo_of;
+use super::{Moved, WHAT, check_usable};
+use crate::db::quote::{all, ident, shown};
+use crate::db::{self, DbError, Position, Splitter, Sql, Table};
+use crate::job::error::{Result, RunError};
+use crate::script::analyse::Verb;
+use crate::script::conflicts::left::LeftRow;
+use crate::script::cutover::flow::Ids;
+use crate::script::cutover::plan::{Copy, Plan};
+use crate::script::cutover::state::Pass;
+use crate::script::ledger::Ledger;
+use crate::script::runner::Runner;
+use crate::script::undo::block::Tables;
+
+/// The position under which the list of left rows has those that were inserted since the switch.
+pub(crate) const INSERTED: i64 = -5;
+
+/// The rows that one query searches for inserted ones, and that one transaction lists at most.
+const RANGE_ROWS: u64 = 1000;
+
+/// Whether a row of a copy may have another key than it had before the file.
+pub(super) fn may_move_rows(plan: &Plan, copy: &Copy) -> bool {
+    let object = &plan.objects[copy.object];
+    if object.source.is_none() || copy.flow.keeps_keys {
+        return false;
+    }
+    let own = object.parts.iter().filter(|part| part.root() == object.source).count();
+    let is_refilled = own > 1 || object.parts.len() == 1 || copy.flow.ids == Ids::Assigned;
+    object.sets_key || object.is_filled && is_refilled
+}
+
+/// Stops a rollback if the application has changed or deleted a row that may have had another key. Its former self would
+/// return, beside it or in place of another row.
+pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger) -> Result<()> {
+    let passes = undo_of(ledger).map_or(&[][..], |undo| &undo.passes);
+    let parents = Moved::all(conn, id, ledger)?;
+    for pass in passes.iter().filter(|pass| pass.shape.verb != Verb::Delete) {
+        let table = &pass.shape.table;
+        let mut siblings = passes.iter().filter(|other| other.shape.table == *table);
+        // The rollback of a moved parent makes its own check, in its one transaction.
+        if !siblings.clone().any(|other| other.moves_rows || other.sets_key)
+            || parents.iter().any(|parent| parent.table == *table)
+        {
+            continue;
+        }
+        check_usable(conn, id, ledger, pass)?;
+        let deleted = siblings.find(|other| other.shape.verb == Verb::Delete);
+        if pass.shape.verb == Verb::Insert
+            && !deleted.map_or(Ok(false), |one| one.has_entries(conn))?
+        {
+            continue;
+        }
+        if let Some(key) = pass.first_written(conn)? {
+            let problem = format!(
+                "it is not rolled back: the file has given rows of {} other keys, and the application has since changed or deleted \
+                 row ({}), so its former self is unknown; nothing has changed: revert that write and repeat the command, or \
+                 `dotfill close {id} --db FILE` and undo it with a new file",
+                shown(&ident(table)),
+                shown(&key.to_string())
+            );
+            return Err(RunError::Blocked { at: format!("migration {id}"), problem });
+        }
+    }
+    Ok(())
+}
+
+/// Lists the rows that the application has inserted into tables whose values the file has changed. They stay, in the
+/// form of the new version.
+pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let passes = undo_of(&runner.ledger).map(|undo| undo.passes.clone()).unwrap_or_default();
+    for pass in passes.iter().filter(|pass| pass.shape.verb == Verb::Update) {
+        let (conn, name) = (runner.job.conn(), &pass.shape.table);
+        check_usable(conn, runner.job.id(), &runner.ledger, pass)?;
+        let had_values = pass.origins[pass.shape.guards.len()..].iter().any(Option::is_some);
+        if !had_values || !pass.sets_key && !pass.has_entries(conn)? {
+            continue;
+        }
+        let (table, prints) =
+            (Table::read_to_index(conn, name)?, Table::read_to_index(conn, &pass.fingerprints)?);
+        let forget = format!(
+            "DELETE FROM {} WHERE position = {INSERTED} AND table_name = ?1",
+            runner.ledger.table("left")
+        );
+        runner.transact(|conn, _| Ok(conn.run(WHAT, &forget, [name])?))?;
+        let mut ranges = Splitter::new(&table, RANGE_ROWS, None);
+        while let Some(range) = ranges.next_range(runner.job.conn())? {
+            let keys = inserted_keys(runner.job.conn(), &table, &prints, &range)?;
+            if keys.is_empty() {
+                continue;
+            }
+            runner.job.turn()?;
+            let done = runner.transact(|conn, ledger| {
+                for key in keys {
+                    let reason = "it was inserted since, and may have the new form".to_owned();
+                    let (table, key) = (name.clone(), key.to_string());
+                    let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
+                    ledger.leave(conn, INSERTED, &row)?;
+                }
+                Ok(())
+            })?;
+            runner.job.pace.after_transaction(done, 0);
+        }
+    }
+    Ok(())
+}
+
+/// The declared keys of the rows in a range of `table` that have no fingerprint.
+fn inserted_keys(
+    conn: &Connection,
+    table: &Table,
+    prints: &Table,
+    range: &db::Range,
+) -> Result<Vec<Position>, DbError> {
+    let pairs = prints.scan.terms.iter().zip(&table.scan.terms);
+    let same = all(pairs.map(|(old, new)| format!("f.{} = t.{}{}", old.sql, new.sql, new.collate)));
+    let sql = format!(
+        "SELECT {} FROM {} AS t WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS f WHERE {same})",
+        db::quote::list(table.key.iter().map(|key| format!("t.{}", ident(&key.name)))),
+        table.sql(),
+        table.scan.qualified("t").within(range),
+        prints.sql()
+    );
+    conn.all(WHAT, &sql, params_from_iter(range.parameters()), |row| db::cells(row).map(Position))
+}
+
+impl Pass {
+    /// The first row with an entry that is no longer as the switch has left it.
+    fn first_written(&self, conn: &Connection) -> Result<Option<Position>, DbError> {
+        let (mut after, mut tables) = (None, Tables::default());
+        while let Some((block, through)) = self.next_block(conn, after)? {
+            let mut rows = block.entries.iter().zip(block.read_back(conn, &mut tables)?);
+            if let Some((entry, _)) = rows.find(|(entry, now)| *now != Some(entry.fingerprint)) {
+                return Ok(Some(entry.key.position()));
+            }
+            after = Some(through);
+        }
+        Ok(None)
+    }
+}
