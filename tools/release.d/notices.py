@@ -8,7 +8,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Any
 
-from toolchain import ZIG_FOLDER, host, output_of
+from toolchain import ZIG_FOLDER, output_of
 
 LICENSE_FILE = re.compile(r"(licen[cs]e|unlicense|copying|copyright|notice)(?!.*\.(rs|py|toml|sh|c|h)$)", re.IGNORECASE)
 #: What Zig links statically in place of libgcc_s, and where its package has the licences.
@@ -19,11 +19,13 @@ time zone database, which are in the public domain. Where a library offers sever
 """
 
 
-def linked_packages() -> list[dict[str, Any]]:
+def linked_packages(targets: list[str]) -> list[dict[str, Any]]:
     """Without tests' dependencies, build scripts and macros, of which the binary has no code."""
-    tree = output_of("cargo", "tree", "--locked", "--edges=normal,no-proc-macro", "--prefix=none", "--format={p}")
+    flags = ["--edges=normal,no-proc-macro", "--prefix=none", "--format={p}", *(f"--target={one}" for one in targets)]
+    tree = output_of("cargo", "tree", "--locked", *flags)
     linked = {tuple(line.split()[:2]) for line in tree.decode().splitlines()}
-    metadata = output_of("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={host()}")
+    platforms = (f"--filter-platform={one}" for one in targets)
+    metadata = output_of("cargo", "metadata", "--locked", "--format-version=1", *platforms)
     libraries = (package for package in json.loads(metadata)["packages"] if package["source"])
     packages = (package for package in libraries if (package["name"], f"v{package['version']}") in linked)
     return sorted(packages, key=lambda package: (package["name"], package["version"]))
@@ -52,11 +54,11 @@ def zig_runtime() -> dict[str, str]:
     return {name: (zig / path).read_text("utf-8").strip() for zig in packages for name, path in ZIG_RUNTIME.items()}
 
 
-def collect() -> str:
+def collect(targets: list[str]) -> str:
     """Each library with its licence, then each distinct text once."""
     users: dict[str, list[str]] = defaultdict(list)
     lines = []
-    for package in linked_packages():
+    for package in linked_packages(targets):
         name, texts = f"{package['name']} {package['version']}", texts_of(package)
         if not texts and not re.search(r"(^|OR |/)Apache-2\.0($| OR|/)", package["license"] or ""):
             sys.exit(f"error: {name} ({package['license']}) has no licence file, so its terms cannot be included")

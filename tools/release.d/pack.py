@@ -1,4 +1,4 @@
-"""Packs dotfill for this machine's platform: a release archive, a Python wheel, an npm package and a gem.
+"""Packs dotfill for this machine and each --target: a release archive, a Python wheel, an npm package and a gem.
 
 The archive contains the binary, man pages and shell completions, laid out like /usr/local. The other three
 have the binary and the package for their language. Each carries the licences of
@@ -13,7 +13,6 @@ import hashlib
 import io
 import json
 import os
-import platform
 import struct
 import subprocess
 import sys
@@ -25,7 +24,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import notices
-from toolchain import ROOT, build, newest_glibc, output_of
+from toolchain import ROOT, build, command_for, host, linux_target, machine_of, newest_glibc, output_of, target_of
 
 LICENSES = ["LICENSE-APACHE", "LICENSE-MIT"]
 COMPLETIONS = {
@@ -36,6 +35,10 @@ COMPLETIONS = {
 # 1980-01-01, the earliest time that a zip file can store.
 TIMESTAMP = 315_532_800
 COMPRESSION_LEVEL = 6
+NPM_PROCESSORS = {"x86_64": "x64", "aarch64": "arm64"}
+NPM_LAUNCHER = b'''#!/bin/sh
+exec "$(readlink -f "$0")-$(uname -m)" "$@"
+'''
 
 
 class Entry(NamedTuple):
@@ -71,7 +74,7 @@ def below(folder: str, entries: list[Entry]) -> list[Entry]:
 
 def wheel_platform(binary: bytes) -> str:
     """The wheel's platform tag, with the oldest system version that the binary can run on."""
-    machine = platform.machine()
+    machine = machine_of(binary)
     if sys.platform == "darwin":
         return f"macosx_{macos_minimum(binary)}_{machine}"
     minor = newest_glibc(binary)
@@ -93,13 +96,13 @@ def macos_minimum(binary: bytes) -> str:
     sys.exit("error: the binary names no minimum version of macOS")
 
 
-def shared_files(binary: Path) -> list[Entry]:
+def shared_files(command: list[str | Path]) -> list[Entry]:
     """Man pages and completions, which the binary generates itself."""
     entries = [
-        Entry(name, output_of(binary, "completions", shell)) for shell, name in COMPLETIONS.items()
+        Entry(name, output_of(*command, "completions", shell)) for shell, name in COMPLETIONS.items()
     ]
     with tempfile.TemporaryDirectory() as folder:
-        output_of(binary, "man", folder)
+        output_of(*command, "man", folder)
         pages = sorted(Path(folder).iterdir())
         return entries + [Entry(f"share/man/man1/{page.name}", page.read_bytes()) for page in pages]
 
@@ -129,15 +132,24 @@ def sources(language: str, pattern: str) -> list[Entry]:
 
 
 def write_archive(out: Path, contents: Contents) -> Path:
-    name = f"dotfill-{contents.version}-{platform.machine()}-{sys.platform}"
+    name = f"dotfill-{contents.version}-{machine_of(contents.binary)}-{sys.platform}"
     documents = below("share/doc/dotfill", files_of(ROOT, "README.md", "CHANGELOG.md") + contents.licenses)
     entries = [Entry("bin/dotfill", contents.binary, 0o755), *contents.shared, *documents]
     return write_tar(out / f"{name}.tar.gz", below(name, entries))
 
 
-def write_npm_package(out: Path, contents: Contents) -> Path:
-    """npm links the binary itself into node_modules/.bin, so no script runs at installation."""
-    cpu = {"x86_64": "x64", "aarch64": "arm64"}.get(platform.machine(), platform.machine())
+def npm_programs(binaries: dict[str, bytes]) -> list[Entry]:
+    """One binary is the command itself. Among several, a launcher chooses by the processor."""
+    if len(binaries) == 1:
+        return [Entry("bin/dotfill", binary, 0o755) for binary in binaries.values()]
+    each = (Entry(f"bin/dotfill-{machine}", binary, 0o755) for machine, binary in binaries.items())
+    return [Entry("bin/dotfill", NPM_LAUNCHER, 0o755), *each]
+
+
+def write_npm_package(out: Path, builds: list[Contents]) -> Path:
+    """A registry has one package for each name and version, so it holds all binaries. It runs no install script."""
+    contents, binaries = builds[0], {machine_of(one.binary): one.binary for one in builds}
+    cpus = [NPM_PROCESSORS.get(machine, machine) for machine in binaries]
     package = {
         **json.loads((ROOT / "src/node/package.json").read_text("utf-8")),
         "version": contents.version,
@@ -145,17 +157,18 @@ def write_npm_package(out: Path, contents: Contents) -> Path:
         "license": manifest()["license"],
         "bin": {"dotfill": "bin/dotfill"},
         "os": [sys.platform],
-        "cpu": [cpu],
+        "cpu": cpus,
         **({"libc": ["glibc"]} if newest_glibc(contents.binary) else {}),
     }
     entries = [
         Entry("package.json", json.dumps(package, indent=2).encode() + b"\n"),
-        Entry("bin/dotfill", contents.binary, 0o755),
+        *npm_programs(binaries),
         *sources("node", "*.c[jt]s"),
         *files_of(ROOT, "README.md"),
         *contents.licenses,
     ]
-    return write_tar(out / f"dotfill-{contents.version}-{sys.platform}-{cpu}.tgz", below("package", entries))
+    name = "-".join(["dotfill", contents.version, sys.platform, *cpus])
+    return write_tar(out / f"{name}.tgz", below("package", entries))
 
 
 def gem_specification(version: str, system: str, entries: list[Entry]) -> bytes:
@@ -195,7 +208,7 @@ def gem_specification(version: str, system: str, entries: list[Entry]) -> bytes:
 
 def write_gem(out: Path, contents: Contents) -> Path:
     """RubyGems loads an executable as Ruby, so exe/dotfill starts the binary."""
-    system = f"{platform.machine()}-{sys.platform}"
+    system = f"{machine_of(contents.binary)}-{sys.platform}"
     entries = [
         *sources("ruby", "lib/**/*.rb"),
         *(entry._replace(mode=0o755) for entry in sources("ruby", "exe/*")),
@@ -267,22 +280,50 @@ def write_checksums(out: Path, files: list[Path]) -> Path:
     return path
 
 
+def contents_of(paths: list[Path]) -> list[Contents]:
+    """One for each binary, with this machine's first. Only the first one is run."""
+    binaries = {path.resolve(): path.read_bytes() for path in paths}
+    targets = {path: target_of(binary) for path, binary in binaries.items()}
+    if len(set(targets.values())) < len(binaries):
+        sys.exit("error: two binaries are for the same processor")
+    paths = sorted(binaries, key=lambda path: targets[path] != host())
+    command = command_for(paths[0])
+    version = output_of(*command, "--version").decode().split()[1]
+    third_party = Entry("LICENSES-THIRD-PARTY", notices.collect(list(targets.values())).encode())
+    shared, licenses = shared_files(command), [*files_of(ROOT, *LICENSES), third_party]
+    return [Contents(version, binaries[path], shared, licenses) for path in paths]
+
+
+def binaries_for(arguments: argparse.Namespace) -> list[Path]:
+    if not arguments.binary:
+        targets = dict.fromkeys([host(), *arguments.target])
+        if arguments.own_glibc and len(targets) > 1:
+            sys.exit("error: another processor needs Zig; leave out --own-glibc")
+        return [build(arguments.own_glibc, target=target) for target in targets]
+    paths: list[Path] = arguments.binary
+    for target in set(arguments.target) - {target_of(path.read_bytes()) for path in paths}:
+        sys.exit(f"error: no --binary is for {target}")
+    return paths
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(prog="tools/release", description=__doc__)
-    parser.add_argument("--binary", type=Path, help="pack this binary instead of building one")
+    parser.add_argument(
+        "--target", type=linux_target, action="append", default=[], help="also pack for aarch64 or x86_64, on Linux"
+    )
+    parser.add_argument(
+        "--binary", type=Path, action="append", help="pack this binary instead of building; one for each processor"
+    )
     parser.add_argument("--own-glibc", action="store_true", help="build for this machine's glibc, without Zig")
     parser.add_argument(
         "--out", type=Path, default=ROOT / "target/dist", help="output folder (target/dist)"
     )
     arguments = parser.parse_args()
     try:
-        path = (arguments.binary or build(arguments.own_glibc)).resolve()
-        version = output_of(path, "--version").decode().split()[1]
-        licenses = [*files_of(ROOT, *LICENSES), Entry("LICENSES-THIRD-PARTY", notices.collect().encode())]
-        contents = Contents(version, path.read_bytes(), shared_files(path), licenses)
+        builds = contents_of(binaries_for(arguments))
         os.makedirs(arguments.out, exist_ok=True)
-        writers = (write_archive, write_wheel, write_npm_package, write_gem)
-        files = [write(arguments.out, contents) for write in writers]
+        files = [write(arguments.out, one) for one in builds for write in (write_archive, write_wheel, write_gem)]
+        files.append(write_npm_package(arguments.out, builds))
         print(*files, write_checksums(arguments.out, files), sep="\n")
     except (OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"error: {error}")
