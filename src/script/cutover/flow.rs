@@ -46,6 +46,8 @@ pub(super) struct Flow {
     pub ids: Ids,
     /// Whether each row has the key of its one root row, so that ranges of the source are ranges of the result.
     pub keeps_keys: bool,
+    /// Whether its assigned ids are the only record of an order across values of the facet. A new row must then be the last.
+    pub is_one_list: bool,
 }
 
 /// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
@@ -117,11 +119,18 @@ impl Flow {
         shape: &Shape,
         is_shared: bool,
     ) -> Result<Self, DbError> {
-        let mut flow =
-            Self { nodes: Vec::new(), facet: Vec::new(), ids: Ids::Given, keeps_keys: false };
+        let mut flow = Self {
+            nodes: Vec::new(),
+            facet: Vec::new(),
+            ids: Ids::Given,
+            keeps_keys: false,
+            is_one_list: false,
+        };
         let ids = ids(sources, &object.parts, shape).filter(|_| !is_shared);
         flow.ids = ids.unwrap_or(Ids::Given);
         flow.facet = ids.map(|ids| facet(sources, object, shape, ids)).unwrap_or_default();
+        flow.is_one_list = lists(sources, object, shape)
+            .any(|columns| !flow.facet.iter().all(|at| columns.contains(at)));
         for part in &object.parts {
             flow.add(part, shape);
         }
@@ -338,6 +347,14 @@ fn keeps_keys(sources: &[Source], part: &Part, shape: &Shape) -> bool {
         && shape.key().into_iter().zip(own).zip(theirs).all(is_same)
 }
 
+/// [`Part::list_columns`] of each part whose declared ids are assigned.
+fn lists(sources: &[Source], object: &Object, shape: &Shape) -> impl Iterator<Item = Vec<usize>> {
+    let id = shape.rowid().filter(|_| shape.table.key_kind == KeyKind::Integer);
+    let parts =
+        object.parts.iter().filter(move |part| id.is_some_and(|at| part.values[at].is_assigned));
+    parts.filter_map(|part| part.list_columns(sources))
+}
+
 /// The columns that cut a result into the smallest partitions; none if it cannot be cut.
 fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<usize> {
     let rooted: Vec<(usize, &Part)> =
@@ -388,6 +405,10 @@ fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<us
         _ => true,
     };
     if has_other_keys {
+        // A list is computed as a whole, so that its rows keep their order.
+        let lists: Vec<Vec<usize>> = lists(sources, object, shape).collect();
+        let names_list = |at: &usize| lists.iter().all(|columns| columns.contains(at));
+        choices.extend((!lists.is_empty()).then(|| some(&names_list)));
         let common = || candidates.iter().copied().filter(is_common);
         let naming = common().filter(names_root).chain(common().filter(names_displaced));
         choices.extend(naming.map(|at| vec![at]));

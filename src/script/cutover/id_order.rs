@@ -2,6 +2,7 @@
 //!
 //! # Invariants
 //! - The rows that one source row gives have the order that the file gives them: see [`super::placing`].
+//! - An order by something that the rows do not store is always kept: see [`super::lineage::Part::list_columns`].
 //! - Until the ids of a copy are *open*, they equal those of the file in one go. They become open, in the stored state,
 //!   before catching up adds or removes a row.
 //!
@@ -16,7 +17,7 @@ use rusqlite::Connection;
 
 use super::catch_up::SLICE_VALUES;
 use super::flow::{Flow, Ids, Selection, VALUES};
-use super::lineage::{Anchor, Reach, Role, Source, Use};
+use super::lineage::{Anchor, Reach, Role, Source};
 use super::numbers::counter;
 use super::placing::{Batch, Move, Row};
 use super::plan::{Copy, Layout, Plan};
@@ -76,12 +77,9 @@ impl Plan {
         self.operations.iter().any(|one| matches!(&one.role, Role::Rows(rows) if rows.ids_vary))
     }
 
-    /// Whether a query from which `copy` derives has an `ORDER BY`.
+    /// Whether an `ORDER BY` decides the order of the rows of `copy`.
     fn sorts(&self, copy: &Copy) -> bool {
-        self.objects[copy.object].uses.iter().any(|used| {
-            matches!(used, Use::Operation(at)
-                if matches!(&self.operations[*at].role, Role::Rows(rows) if !rows.sort_keys.is_empty()))
-        })
+        self.objects[copy.object].parts.iter().any(|part| !part.sorted_by.is_empty())
     }
 }
 
@@ -134,8 +132,11 @@ impl Site<'_> {
         let is_hidden = matches!(shadow.copy.kind, Layout::Table(_))
             && shadow.copy.shape.table.key_kind == KeyKind::Rowid;
         let is_exact = !is_hidden && self.id_order.exact.lock().contains(&at);
-        let neighbours =
-            if is_exact { shadow.neighbours(conn, values)? } else { Neighbours::default() };
+        let neighbours = if is_exact || shadow.copy.flow.is_one_list {
+            shadow.neighbours(conn, values)?
+        } else {
+            Neighbours::default()
+        };
         let wanted = values.iter().chain(neighbours.values.iter().map(Vec::as_slice)).collect();
         let Some(slice) = self.compute_with_logs(shop, shadow, &wanted, limit)? else {
             // This names the row that fails, if it is one of these.
@@ -168,8 +169,11 @@ impl Site<'_> {
         // The file's rows come after those that keep their ids.
         let given = given_source(shop.plan, shadow.copy).map(|at| &shop.plan.sources[at].table);
         let highest = given.map(|table| highest_id(conn, &table.sql(), table)).transpose()?;
-        let changes = batch.changes(&batch.place_freely(spent.max(highest.unwrap_or(0))));
-        Ok(if shadow.collides(conn, &changes)? {
+        let places = batch.place_freely(spent.max(highest.unwrap_or(0)));
+        let changes = batch.changes(&places);
+        Ok(if shadow.copy.flow.is_one_list && !batch.is_in_order(&places) {
+            Placement::Reordered
+        } else if shadow.collides(conn, &changes)? {
             Placement::Undecided
         } else if is_exact {
             Placement::Opening(changes)
@@ -262,7 +266,7 @@ impl Shadow<'_> {
         rows.iter().map(row).collect()
     }
 
-    /// The neighbours of its rows for `values`.
+    /// The neighbours of its rows for `values`; of one list also the last row, which new ones follow.
     fn neighbours(&self, conn: &Connection, values: &Rows) -> Result<Neighbours, DbError> {
         let shape = &self.copy.shape;
         let (key, facet) = (shape.table.scan.columns(), &self.copy.flow.facet);
@@ -283,6 +287,12 @@ impl Shadow<'_> {
                 let distant = id_of(row).filter(|other| *other != id.wrapping_add(step));
                 neighbours.before_gaps.extend(distant.map(|other| other.min(id)));
             }
+        }
+        if self.copy.flow.is_one_list {
+            let sql = format!("SELECT {facet} FROM {} ORDER BY {key} DESC LIMIT 1", self.name);
+            let mut last = Rows::default();
+            last.read(conn, &sql, [])?;
+            neighbours.values.extend(last.iter().map(<[u8]>::to_vec));
         }
         Ok(neighbours)
     }

@@ -86,10 +86,12 @@ impl Batch<'_> {
 
     /// Whether each assigned id is above the ids of all rows that the slice has before it.
     pub fn is_in_order(&self, places: &Places) -> bool {
-        let mut highest = None;
-        self.computed.iter().zip(places).all(|(row, id)| {
-            let is_above = *id > highest;
-            highest = highest.max(*id);
+        let mut highest = i128::MIN;
+        self.computed.iter().zip(places).zip(1..).all(|((row, id), n)| {
+            // New ids are the highest, and ascend.
+            let id = id.map_or(i128::from(i64::MAX) + n, i128::from);
+            let is_above = id > highest;
+            highest = highest.max(id);
             is_above || !row.is_assigned
         })
     }

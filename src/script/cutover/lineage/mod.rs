@@ -24,6 +24,7 @@ mod schema;
 mod scope;
 mod search;
 mod select;
+mod sorting;
 mod statement;
 mod subquery;
 mod value;
@@ -134,9 +135,6 @@ pub(crate) struct Rows {
     pub counters: Vec<Counter>,
     /// Whether the ids that it assigns may differ from one connection to another: by its query plan, or by a counter.
     pub ids_vary: bool,
-    /// The terms of its `ORDER BY` clauses as expressions over their root rows, each clause up to the key of that row.
-    /// `None` for any other term.
-    pub sort_keys: Vec<Option<String>>,
     /// The tables, each with its rowid as SQL, for which it gives ids that may be NULL. `SQLite` would assign those.
     pub nullable_ids: Vec<(String, String)>,
     /// The objects with rowids into which it inserts, each with its name and its rowid as SQL.

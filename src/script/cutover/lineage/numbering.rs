@@ -3,13 +3,9 @@
 //! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::script::cutover::numbers`]), it only
 //! depends on the columns that identify that row.
 
-use std::collections::BTreeSet;
-
-use sqlite3_parser::ast::Expr;
-
 use super::catalog::{Kind, Shape};
 use super::part::{Anchor, Link, Part, group};
-use super::scope::Scope;
+use super::sorting::SortKey;
 use super::value::Value;
 use super::{Role, Rows, Tracer, Use};
 use crate::db::KeyKind;
@@ -46,20 +42,6 @@ pub(crate) struct Numbering {
 }
 
 impl Tracer<'_> {
-    /// Notes by what a query sorts the rows of `part`. Terms after the key of the root only order the rows of one witness.
-    pub(super) fn note_sort_keys(&mut self, order: &[&Expr<'_>], scope: &Scope<'_>, part: &Part) {
-        let key = part.root().map(|root| self.sources[root].table.scan.columns());
-        for term in order {
-            let value = scope.value(term);
-            let sql = value.rooted().filter(|one| one.node.is_some()).map(|one| one.sql.clone());
-            let is_key = sql.is_some() && sql == key;
-            self.statement.rows.sort_keys.push(sql);
-            if is_key {
-                break;
-            }
-        }
-    }
-
     /// Notes that the running statement adds rows with assigned ids to `object`.
     pub(super) fn note_assigning(&mut self, object: usize, shape: &Shape, is_direct: bool) {
         let (at, object) = (self.operations.len(), &mut self.objects[object]);
@@ -92,7 +74,7 @@ impl Tracer<'_> {
             && assigned.iter().all(|part| part.values[rowid].is_assigned)
             && self.is_undisturbed(object, &assigning)
             && (given == 0 || self.stored_triggers(&one.name).ok()?.is_empty());
-        let key = Some(self.identifying(&shape, assigned, &one.uses))
+        let key = Some(self.identifying(&shape, assigned))
             .filter(|key| is_possible && !key.is_empty())?;
         group(&self.sources, assigned, &key, true).ok()?;
         for part in assigned {
@@ -154,9 +136,9 @@ impl Tracer<'_> {
 
     /// The columns by which rows keep their ids: as few as possible, so that a write to another one changes no id.
     ///
-    /// Two kinds are safe. One column names the source row, and the statements that `uses` has sort by nothing else that an
-    /// update can change. Or each row stands for a group of source rows, as in a lookup table. Otherwise there are none.
-    fn identifying(&self, shape: &Shape, parts: &[Part], uses: &BTreeSet<Use>) -> Vec<usize> {
+    /// Two kinds are safe. One column names the source row, and the rows are sorted by nothing but that column or the
+    /// source's key. Or each row stands for a group of source rows, as in a lookup table. Otherwise there are none.
+    fn identifying(&self, shape: &Shape, parts: &[Part]) -> Vec<usize> {
         let Some(first) = parts.first() else { return Vec::new() };
         let sql = |part: &Part, at: usize| Some(part.values[at].rooted()?.sql.clone());
         let is_constant = |value: &Value| value.rooted().is_some_and(|one| one.node.is_none());
@@ -175,14 +157,11 @@ impl Tracer<'_> {
         let is_own_key = |at: &&usize| parts.iter().all(|part| sql(part, **at) == own_key(part));
         let naming = || candidates.iter().filter(names_root);
         if let Some(&at) = naming().find(is_own_key).or_else(|| naming().next()) {
-            let is_fixed = |term: &Option<String>| {
-                term.is_some()
-                    && parts.iter().any(|part| *term == own_key(part) || *term == sql(part, at))
+            let is_stable = |part: &Part| {
+                let fixed = [own_key(part), sql(part, at)].map(|sql| sql.map(SortKey::Root));
+                part.sorted_by.iter().all(|term| fixed.iter().flatten().any(|one| one == term))
             };
-            let mut used =
-                self.statements_from(0).filter(|(n, _)| uses.contains(&Use::Operation(*n)));
-            let is_stable = used.all(|(_, rows)| rows.sort_keys.iter().all(is_fixed));
-            return Vec::from_iter(is_stable.then_some(at));
+            return Vec::from_iter(parts.iter().all(is_stable).then_some(at));
         }
         let groups = first.nodes.iter().filter(|node| node.anchor == Anchor::Node(0));
         let grouping: Vec<&String> = groups

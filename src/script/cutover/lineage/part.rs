@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::Source;
+use super::sorting::SortKey;
 use super::value::Value;
 
 /// The most nodes of one part. A chain of statements can double them at each step.
@@ -156,6 +157,8 @@ pub(crate) struct Part {
     /// Expressions over the root row. If there are any, all witnesses with the same values give the same rows, and one is
     /// enough for that.
     pub alike: Vec<String>,
+    /// What the last `ORDER BY` has sorted its rows by.
+    pub sorted_by: Vec<SortKey>,
 }
 
 impl Part {

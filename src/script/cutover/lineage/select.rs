@@ -11,6 +11,7 @@ use super::combining::{extreme, partition, terms};
 use super::join::Join;
 use super::part::{Anchor, Opaque, Part, group};
 use super::scope::{Scope, unquoted};
+use super::sorting::SortKey;
 use super::value::{Lineage, Value};
 use super::{Tracer, Use};
 use crate::db::Sql;
@@ -111,7 +112,9 @@ impl<'a> Tracer<'a> {
             }
             let operators = || select.body.compounds.iter().flat_map(|all| all.iter());
             if operators().next().is_some() {
-                this.statement.rows.sort_keys.extend(select.order_by.map(|_| None));
+                for part in relation.parts.iter_mut().filter(|_| select.order_by.is_some()) {
+                    part.sorted_by = vec![SortKey::Selected];
+                }
                 for at in 0..relation.names.len() {
                     let parts = relation.parts.iter_mut();
                     unite(&mut parts.filter_map(|one| one.values.get_mut(at)).collect::<Vec<_>>());
@@ -211,7 +214,7 @@ impl<'a> Tracer<'a> {
             let mut part = before.clone();
             let mut scope = self.join(join, Some(driver), &mut part, None)?;
             let (names, mut values) = self.outputs(arm, order, &mut scope, &mut part)?;
-            self.note_sort_keys(order, &scope, &part);
+            part.sort(&self.sources, (order, &scope), (&names, &values));
             for (at, term) in groups.iter().flat_map(|terms| terms.iter()).enumerate() {
                 // In a PARTITION BY, a number is a constant.
                 let numbered = match term {
