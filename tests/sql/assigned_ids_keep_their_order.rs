@@ -92,6 +92,26 @@ fn a_list_keeps_its_order_when_it_grows_and_shrinks() {
 }
 
 #[test]
+fn an_order_that_the_rows_do_not_store_outlasts_new_rows() {
+    let create = "CREATE TABLE r (id INTEGER PRIMARY KEY, kind TEXT, old INT)";
+    for (order, lists) in [("kind, n", "kind,"), ("n, id", "")] {
+        let sql =
+            format!("{create}; INSERT INTO r (kind, old) SELECT kind, id FROM t ORDER BY {order}");
+        let mut scene = scene("", &sql);
+        for writes in [
+            "INSERT INTO t VALUES (5, 9000, 'k7', NULL)",
+            "INSERT INTO t VALUES (7, -5, 'k8', NULL); UPDATE t SET n = -id WHERE id IN (618, 1218)",
+        ] {
+            prepare(&mut scene);
+            scene.write(writes);
+        }
+        scene.run();
+        let ours = scene.read(&format!("SELECT old FROM r ORDER BY {lists} id"));
+        assert!(ours == scene.read(&format!("SELECT id FROM t ORDER BY {order}")), "{order}");
+    }
+}
+
+#[test]
 fn other_rows_keep_their_ids_when_one_is_deleted() {
     let mut scene = scene("", COPY);
     prepare(&mut scene);
