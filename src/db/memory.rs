@@ -16,6 +16,20 @@ pub fn without_memory_statistics() {
     }
 }
 
+/// Returns freed memory to the system. glibc keeps it for the threads that have used it, so a stage on another thread would
+/// add to the size of the process.
+#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "only the C library can do this"))]
+pub(crate) fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    {
+        // SAFETY: this is glibc's declaration, and any thread may call it at any time.
+        unsafe extern "C" {
+            safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
+        }
+        malloc_trim(0);
+    }
+}
+
 /// Keeps statement journals of up to 8 MiB in memory. An `UPDATE` that calls a function copies every page that it
 /// changes there, and by default spills to a temporary file after 64 KiB.
 ///

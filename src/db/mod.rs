@@ -58,7 +58,7 @@ pub(crate) use file::{
     used_bytes,
 };
 pub(crate) use inserts::Inserts;
-pub(crate) use memory::PagesWritten;
+pub(crate) use memory::{PagesWritten, release_free_memory};
 pub use memory::{with_large_statement_journals, without_memory_statistics};
 pub(crate) use names::{NamedFile, PinnedFile, check_single};
 pub use open::{Access, open};

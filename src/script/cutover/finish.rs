@@ -45,7 +45,7 @@ impl Cutover<'_, '_, '_> {
         if is_settled {
             is_settled = self.prove()?;
         } else if prepares {
-            self.verify_all()?;
+            self.verify_rows()?;
         }
         if self.state().stage == Stage::Verifying {
             self.enter(Stage::CatchingUp)?;

@@ -10,8 +10,8 @@
 //! - Each column that it reads is stored, unchanged, and has an affinity under which its entries mean the same.
 //! - No earlier run has built that index for the copy.
 //!
-//! A wrong entry would corrupt the database, so the analysis only proposes. Each slice whose rows are not compared with
-//! their source in another way checks that it has left those columns alone, and an index that the file creates anew is
+//! A wrong entry would corrupt the database, so the analysis only proposes. The proof compares those columns with the
+//! source. Without one, each slice whose rows are not compared with their source in another way checks that it has left those columns alone, and an index that the file creates anew is
 //! compared with its table. If either fails, all indexes are built.
 
 use std::collections::BTreeSet;
@@ -25,6 +25,7 @@ use super::storage::{Index, Storage};
 use crate::db::quote::{ident, list};
 use crate::db::{Affinity, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
+use crate::script::proof::KeptColumns;
 
 const WHAT: &str = "compare the indexes of a table with those of its copy";
 
@@ -34,6 +35,8 @@ pub(super) struct Inheritance {
     pub indexes: Vec<Inherited>,
     /// The queries for the key and the indexed columns of the rows of a slice: in the application's table, and after the file.
     queries: [String; 2],
+    /// The same columns for the proof.
+    pub kept: Option<KeptColumns>,
 }
 
 #[derive(Clone, Debug)]
@@ -95,9 +98,17 @@ impl Inheritance {
                 }
             }
         }
-        let Some(before) = columns.iter().map(|at| pair.origins[*at]).collect() else {
+        let Some(before) = columns.iter().map(|at| pair.origins[*at]).collect::<Option<Vec<_>>>()
+        else {
             return Ok(Self::default());
         };
+        let names = |(from, to): (&usize, &usize)| {
+            (shape.columns[*from].name.clone(), copy.shape.columns[*to].name.clone())
+        };
+        let kept = (!indexes.is_empty()).then(|| KeptColumns {
+            source: source.table.name.clone(),
+            columns: before.iter().zip(&columns).map(names).collect(),
+        });
         let query = |shape: &Shape, columns: Vec<usize>, rows: String| {
             let columns = list(columns.iter().map(|at| shape.column_sql(*at)));
             format!("SELECT {columns} FROM {rows} ORDER BY {}", shape.table.scan.order())
@@ -108,7 +119,7 @@ impl Inheritance {
         let result = format!("main.{} NOT INDEXED", ident(&copy.name));
         let queries =
             [query(&shape, before, loaded), query(&copy.shape, Vec::from_iter(columns), result)];
-        Ok(Self { indexes, queries })
+        Ok(Self { indexes, queries, kept })
     }
 
     pub fn has(&self, index: usize) -> bool {

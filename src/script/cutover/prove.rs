@@ -7,6 +7,7 @@ use std::time::Instant;
 use super::copy::Failure;
 use super::plan::{Copy, Plan};
 use super::run::Cutover;
+use super::site::Site;
 use super::slice::Limit;
 use crate::db::{self, beside};
 use crate::job::Job;
@@ -33,11 +34,13 @@ enum Attempt {
 const WAL_IS_FULL: Stop = Stop::Window(String::new());
 
 impl Plan {
-    /// What the proof hears of the plan. The names of the copies begin with `prefix`.
-    pub(super) fn candidate(&self, prefix: &str) -> Candidate {
+    /// What the proof hears of the plan. Without a `site`, that only serves an estimate.
+    pub(super) fn candidate(&self, site: Option<&Site<'_>>) -> Candidate {
+        let prefix = site.map_or("", |site| &site.prefix);
         let copied = |(at, copy): (usize, &Copy)| CopiedTable {
             table: copy.name.clone(),
             stored_in: format!("{prefix}copy{at}"),
+            kept: copy.inheritance.kept.clone().filter(|_| site.is_some_and(|site| site.inherits)),
         };
         let computed = self.operations.iter().filter(|one| self.is_computed(one));
         Candidate {
@@ -55,12 +58,9 @@ impl Cutover<'_, '_, '_> {
         })
     }
 
-    /// Whether the verification waits for the outcome of the proof, which makes it needless if it passes. It still checks
-    /// the indexes that the copies inherit.
+    /// Whether the verification of rows waits for the outcome of the proof, which makes it needless if it passes.
     pub fn leaves_verification_to_proof(&self) -> bool {
-        !self.runner.job.options.sql.no_proof
-            && !self.state().may_lack_writes
-            && self.site.inherited(self.shop.plan).is_empty()
+        !self.runner.job.options.sql.no_proof && !self.state().may_lack_writes
     }
 
     /// Proves the copies, unless this run need not. Returns false if they never had every write.
@@ -97,7 +97,7 @@ impl Cutover<'_, '_, '_> {
         if record.outcome == Outcome::Passed {
             self.update(|state| state.is_verified = true)?;
         } else if is_settled || options.prepare {
-            self.verify_all()?;
+            self.verify_rows()?;
         }
         record.is_prepared = options.prepare && is_settled && record.outcome != Outcome::Skipped;
         let is_unproven = matches!(record.outcome, Outcome::Undecided | Outcome::Skipped);
@@ -182,6 +182,9 @@ impl Cutover<'_, '_, '_> {
                     return Ok(false);
                 }
                 Attempt::Skipped(why) => (Outcome::Skipped, why),
+                Attempt::Ended(Ok(Verdict::Equal { keeps_columns: false, .. })) => {
+                    return Err(self.shop.disinherit());
+                }
                 Attempt::Ended(Ok(Verdict::Equal { has_other_ids: true, .. }))
                     if !self.has_open_ids() =>
                 {
@@ -249,7 +252,8 @@ impl Cutover<'_, '_, '_> {
     fn attempt(&mut self, ids: Ids, record: &mut Record) -> Result<Attempt> {
         let (site, shop, watch) = (self.site, self.shop, Arc::<Watch>::default());
         let file = File { steps: shop.steps, equipment: shop.equipment, functions: shop.functions };
-        let candidate = shop.plan.candidate(&site.prefix);
+        let candidate = shop.plan.candidate(Some(site));
+        db::release_free_memory();
         let prepared = run_cancellable(self.runner.job, &watch.leave, &mut |_| Ok(()), |_| {
             shop.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, &watch)))
         })?;

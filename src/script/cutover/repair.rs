@@ -63,7 +63,8 @@ impl Cutover<'_, '_, '_> {
         }
         // A row that only the plain result has may have another hidden rowid in its source.
         self.update(|state| (state.is_verified, state.may_lack_writes) = (false, true))?;
-        self.verify_all()
+        self.verify_indexes()?;
+        self.verify_rows()
     }
 
     fn recompute_values(&mut self, at: usize, values: &BTreeSet<Vec<u8>>) -> Result<()> {

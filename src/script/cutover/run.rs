@@ -131,8 +131,9 @@ fn run_stages(
         cutover.copy_all()?;
         cutover.load_indexes()?;
         cutover.index_references()?;
+        cutover.verify_indexes()?;
         if !cutover.leaves_verification_to_proof() {
-            cutover.verify_all()?;
+            cutover.verify_rows()?;
         }
         cutover.assert_again(is_resumed)?;
         cutover.finish(around)

@@ -122,7 +122,7 @@ impl Survey {
         equipment: &Equipment,
     ) -> Option<Cost> {
         let file = File { steps, equipment, functions: &self.functions };
-        let candidate = Some(self.plan.candidate("")).filter(|one| !one.copies.is_empty())?;
+        let candidate = Some(self.plan.candidate(None)).filter(|one| !one.copies.is_empty())?;
         Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
     }
 

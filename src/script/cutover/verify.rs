@@ -1,4 +1,4 @@
-//! Compares every row of the copies with what it should hold.
+//! Compares every row of the copies with what it should hold, where no proof does: see [`super::prove`].
 //!
 //! A copy that was computed range by range is computed again: by one query over its source if each column is an expression
 //! of the source row, and else, or if that gives other rows, in slices with other bounds. A row may differ only if the
@@ -59,13 +59,31 @@ impl Cutover<'_, '_, '_> {
         check_same(self.runner.job.id(), shadow, &rows::difference(&stored, rows, shadow.key))
     }
 
-    pub fn verify_all(&mut self) -> Result<()> {
+    /// Checks that the indexes which the copies take over are sound, where the file would build them anew.
+    pub fn verify_indexes(&mut self) -> Result<()> {
         // What an index can inherit may differ between runs, as when a backup has a newer file format.
         for (_, _, heir) in self.site.inherited(self.shop.plan) {
             if db::definition(self.runner.job.conn(), "index", &heir.name)?.is_some() {
                 return Err(self.shop.disinherit());
             }
         }
+        for (one, table, _) in self.site.inherited(self.shop.plan) {
+            if self.state().is_verified || !one.is_new && !self.state().may_lack_writes {
+                continue;
+            }
+            self.enter(Stage::Verifying)?;
+            if !btree::is_sound(
+                self.runner.job,
+                &one.from.name,
+                &one.from.twin("_dotfill_same", table),
+            )? {
+                return Err(self.shop.disinherit());
+            }
+        }
+        Ok(())
+    }
+
+    pub fn verify_rows(&mut self) -> Result<()> {
         if self.state().is_verified {
             return Ok(());
         }
@@ -105,14 +123,6 @@ impl Cutover<'_, '_, '_> {
                 let wrong: Vec<Change> =
                     keys.iter().map(|key| Change::Delete(key.to_vec())).collect();
                 check_same(self.runner.job.id(), &self.site.shadows[at], &wrong)?;
-            }
-        }
-        for (one, table, _) in self.site.inherited(self.shop.plan) {
-            let same = one.from.twin("_dotfill_same", table);
-            if (one.is_new || may_lack_writes)
-                && !btree::is_sound(self.runner.job, &one.from.name, &same)?
-            {
-                return Err(self.shop.disinherit());
             }
         }
         self.update(|state| (state.is_verified, state.may_lack_writes) = (true, false))

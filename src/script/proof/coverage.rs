@@ -192,7 +192,7 @@ fn each_stored_row(
     each_result(conn, &format!("SELECT {columns} FROM main.{}", ident(table)), more)
 }
 
-fn each_result(
+pub(super) fn each_result(
     conn: &Connection,
     sql: &str,
     more: &mut dyn FnMut(&Cells) -> bool,

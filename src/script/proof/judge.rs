@@ -46,7 +46,16 @@ struct Variation {
     is_unstable: bool,
 }
 
-impl Judge<'_> {
+impl<'j> Judge<'j> {
+    pub fn new(
+        subjects: Vec<Subject>,
+        usage: &'j Usage,
+        plain: PlainRows<'j>,
+        switched: SwitchedRows<'j>,
+    ) -> Self {
+        Self { subjects, usage, plain, switched, has_other_ids: false, has_other_counters: false }
+    }
+
     /// Explains why the `differing` subjects differ after the first `run`, which it may replace by a later one. Returns the
     /// finding for each subject that it has compared again.
     pub fn explain(
@@ -56,6 +65,9 @@ impl Judge<'_> {
         differing: &[usize],
         ids: Ids,
     ) -> Result<Vec<(usize, Finding)>, Halt> {
+        if differing.is_empty() {
+            return Ok(Vec::new());
+        }
         let watched = if ids == Ids::MayDiffer { self.numbered_tables() } else { BTreeSet::new() };
         let is_renumbered = |at: &usize| {
             let subject = &self.subjects[*at];

@@ -129,7 +129,6 @@ pub(super) fn load<'s>(
         }
     }
     conn.execute_batch("COMMIT; DETACH live").doing(WHAT)?;
-    watch.set_holds_snapshot(false);
     // Virtual tables read their inner tables again when the schema is reloaded.
     conn.execute_batch("PRAGMA ignore_check_constraints = OFF; PRAGMA writable_schema = RESET")
         .doing(WHAT)?;

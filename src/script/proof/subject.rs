@@ -11,7 +11,7 @@ use super::usage::TableId;
 use super::watch::Watch;
 use super::{File, WHAT};
 use crate::db::quote::{ident, list};
-use crate::db::{self, Datum, Doing, Position, Range, ScanKey};
+use crate::db::{self, Datum, Doing, Position, Range, ScanKey, Sql};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::readers::Readers;
 
@@ -155,28 +155,24 @@ impl Source for PlainRows<'_> {
 
 /// The copies, which do not change during a proof, and so can be read in many short snapshots.
 pub(super) struct SwitchedRows<'s> {
-    conn: Connection,
-    readers: &'s Readers,
-    watch: &'s Watch,
+    /// From [`open_reader`].
+    pub conn: &'s Connection,
+    pub readers: &'s Readers,
+    pub watch: &'s Watch,
 }
 
-impl<'s> SwitchedRows<'s> {
-    pub fn open(
-        live: &Path,
-        encoding: &str,
-        file: &File<'_>,
-        readers: &'s Readers,
-        watch: &'s Watch,
-    ) -> Result<Self> {
-        let mut conn = db::open_private(":memory:").doing(WHAT)?;
-        conn.pragma_update(None, "encoding", encoding).doing(WHAT)?;
-        file.equipment.equip(&conn)?;
-        db::absent::imitate_collations(&conn).doing(WHAT)?;
-        db::attach_to_read(&mut conn, live, "live")?;
-        conn.execute_batch("PRAGMA live.cache_size = -2048").doing(WHAT)?;
-        Ok(Self { conn, readers, watch })
-    }
+/// A private connection that has the database of `live` under that name.
+pub(super) fn open_reader(live: &Connection, file: &File<'_>) -> Result<Connection> {
+    let mut conn = db::open_private(":memory:").doing(WHAT)?;
+    conn.pragma_update(None, "encoding", live.setting::<String>("encoding")?).doing(WHAT)?;
+    file.equipment.equip(&conn)?;
+    db::absent::imitate_collations(&conn).doing(WHAT)?;
+    db::attach_to_read(&mut conn, Path::new(live.path().unwrap_or_default()), "live")?;
+    conn.execute_batch("PRAGMA live.cache_size = -2048").doing(WHAT)?;
+    Ok(conn)
+}
 
+impl SwitchedRows<'_> {
     /// Reads the rows of `query`, which gets the position after which it continues. The values at `places` are a position.
     fn read_in_parts(
         &self,
@@ -207,8 +203,7 @@ impl<'s> SwitchedRows<'s> {
                 see(&cells).map(|()| true)
             };
             let (sql, bounds) = (query(&range), params_from_iter(range.parameters()));
-            self.readers
-                .read(|_| Ok(db::each_row(&self.conn, (WHAT, &sql), bounds, &mut more)?))?;
+            self.readers.read(|_| Ok(db::each_row(self.conn, (WHAT, &sql), bounds, &mut more)?))?;
         }
         Ok(())
     }
@@ -231,7 +226,7 @@ impl Source for SwitchedRows<'_> {
                 self.read_in_parts(&query, &places, count, see)
             }
             Stored::Search(table) => {
-                let entries = list_entries(&self.conn, "fts5", "live", table)?;
+                let entries = list_entries(self.conn, "fts5", "live", table)?;
                 // The entries come in the order of their terms. A term is a text in UTF-8, whatever the database has.
                 let query = |range: &Range| {
                     let rest =

@@ -65,6 +65,12 @@ impl Watch {
         self.leave.load(Relaxed)
     }
 
+    /// Has the statements of another connection end with the proof.
+    pub(super) fn end_with(&self, conn: &mut Connection) -> Result<(), DbError> {
+        let leave = Arc::clone(&self.leave);
+        conn.progress_handler(INSTRUCTIONS.into(), Some(move || leave.load(Relaxed))).doing(WHAT)
+    }
+
     /// Has the statements of the scratch database count, pause and end.
     pub(super) fn follow(self: &Arc<Self>, conn: &mut Connection) -> Result<(), DbError> {
         let watch = Arc::clone(self);

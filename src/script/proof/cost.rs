@@ -1,0 +1,76 @@
+//! What a proof costs: for `plan`, for its progress, and to tell whether the disk suffices.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use super::usage::{StepUsage, TableId};
+use super::{Ids, Proof, plain, scratch};
+use crate::db::{self, DbError};
+use crate::migration::script::Ddl;
+use crate::script::analyse::rehearse::Step;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cost {
+    /// The rows that it passes, each once for every time.
+    pub rows: u64,
+    /// The size of the snapshot, and of the scratch database at most, about.
+    pub snapshot_bytes: u64,
+    pub scratch_bytes: u64,
+}
+
+impl Cost {
+    /// The time on an idle server, about: that of the rows, and that of the pages.
+    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
+    pub fn seconds(&self) -> f64 {
+        self.rows as f64 * 0.5e-6 + self.scratch_bytes as f64 * 10e-9
+    }
+
+    /// What it writes, about. A small scratch database stays in its cache.
+    pub fn bytes_written(&self) -> u64 {
+        (self.scratch_bytes + self.snapshot_bytes).saturating_sub(u64::from(plain::CACHE_KIB) << 10)
+    }
+}
+
+impl Proof<'_> {
+    pub(super) fn estimate(
+        &self,
+        live: &Connection,
+        copied: &BTreeSet<TableId>,
+    ) -> Result<Cost, DbError> {
+        let mut trees = Vec::new();
+        for source in self.sources.values() {
+            trees.extend(scratch::trees(&self.scratch, source)?);
+        }
+        let snapshot_bytes: u64 = db::size::estimated(live, &trees)?.iter().sum();
+        // New tables take about as much as their sources, and so does a journal.
+        let grows = self.usage.steps.iter().any(|step| !step.numbers.is_empty())
+            || copied.iter().any(|id| self.usage.table(*id).before.is_none());
+        let factor = 1 + u64::from(grows) + u64::from(self.needs_journal(Ids::Exact));
+        let rows = self.sources.values().map(|source| source.rows).chain(self.step_rows());
+        Ok(Cost {
+            rows: rows.sum::<u64>() + self.result_rows(),
+            snapshot_bytes,
+            scratch_bytes: snapshot_bytes * factor,
+        })
+    }
+
+    /// For each step, about how many rows it goes through.
+    pub(super) fn step_rows(&self) -> Vec<u64> {
+        let largest = self.sources.values().map(|source| source.rows).max().unwrap_or(0);
+        let rows_of = |(step, used): (&Step, &StepUsage)| {
+            let own = used
+                .reads
+                .iter()
+                .map(|id| self.sources.get(id).map_or(largest, |source| source.rows));
+            let rewrites = matches!(step.ddl(), Some(Ddl::DropColumn { .. }));
+            if rewrites { largest } else { own.max().unwrap_or(0) }
+        };
+        self.file.steps.iter().zip(&self.usage.steps).map(rows_of).collect()
+    }
+
+    /// About how many rows are compared.
+    pub(super) fn result_rows(&self) -> u64 {
+        self.step_rows().into_iter().max().unwrap_or(0)
+    }
+}

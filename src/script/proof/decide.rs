@@ -1,0 +1,175 @@
+//! The long part of a proof: copies the snapshot, runs the file, and compares. One thread works on the scratch database,
+//! and a second one reads the copies meanwhile.
+
+use std::collections::BTreeSet;
+
+use super::coverage::{Contents, Coverage};
+use super::differences::Differences;
+use super::digest::Digest;
+use super::judge::{Finding, Judge};
+use super::plain::{Run, Runner};
+use super::subject::{PlainRows, References, Source, Subject, SwitchedRows};
+use super::usage::TableId;
+use super::{Halt, Ids, Proof, Verdict, WHAT, kept, scratch};
+use crate::db::quote::ident;
+use crate::db::{Doing, Sql, threads};
+use crate::job::error::{Result, RunError};
+use crate::job::readers::Readers;
+
+/// The instructions for each row that is read, besides one for each column.
+const READ_INSTRUCTIONS: u64 = 2;
+
+impl Proof<'_> {
+    /// Runs the file on the snapshot, and compares. The scratch database may take `room_bytes`.
+    pub fn decide(mut self, readers: &Readers, ids: Ids, room_bytes: u64) -> Result<Verdict, Halt> {
+        let kept_in_sources = self.load(ids, room_bytes)?;
+        let Coverage { subjects: others, untouched, gap } = std::mem::take(&mut self.coverage);
+        let of_copies = |live: &mut _| {
+            Ok(Coverage::of_copies(live, &self.usage, &self.results, self.candidate)?)
+        };
+        let mut subjects = readers.read(of_copies)?;
+        subjects.extend(others);
+        let before =
+            untouched.iter().map(|id| self.contents(*id, self.usage.table(*id).before.as_deref()));
+        let before = before.collect::<Result<Vec<_>>>()?;
+        let (rows, watch) = (self.step_rows(), &*self.watch);
+        let runner =
+            Runner { conn: &self.scratch, file: self.file, usage: &self.usage, watch, rows: &rows };
+        let (candidate, reader, all) = (self.candidate, &mut self.reader, &subjects);
+        let (of_copies, of_plain) = beside(
+            move || {
+                let copies = SwitchedRows { conn: reader, readers, watch };
+                Ok((digests(&copies, all)?, kept::of_copies(&copies, all, candidate)?))
+            },
+            || first_run(&runner, &subjects),
+        )?;
+        let ((switched, kept_in_copies), (mut run, plain)) = (of_copies, of_plain);
+        let differing: Vec<usize> =
+            (0..subjects.len()).filter(|at| plain[*at] != switched[*at]).collect();
+        let (mut differences, mut findings) =
+            (Differences::new()?, Vec::from_iter(gap.map(Finding::Undecided)));
+        for (id, before) in untouched.into_iter().zip(before) {
+            findings.push(self.compare_untouched(id, &before, &mut differences)?);
+        }
+        let switched = SwitchedRows { conn: &self.reader, readers, watch };
+        let mut judge = Judge::new(subjects, &self.usage, PlainRows(&self.scratch), switched);
+        for (at, finding) in judge.explain(&runner, &mut run, &differing, ids)? {
+            if matches!(finding, Finding::Differs | Finding::MayDiffer(_)) {
+                judge.list(at, &mut differences)?;
+            }
+            findings.push(self.doubted(&judge.subjects[at], finding));
+        }
+        runner.commit(&run)?;
+        let equal = Verdict::Equal {
+            left_out: judge.left_out(),
+            has_other_ids: judge.has_other_ids,
+            keeps_columns: kept_in_sources == kept_in_copies,
+        };
+        conclude(findings, differences, equal)
+    }
+
+    /// Copies the snapshot, and ends it. Returns the digests of [`kept::of_sources`].
+    fn load(&mut self, ids: Ids, room_bytes: u64) -> Result<Vec<Digest>, Halt> {
+        let pages = (room_bytes / self.scratch.setting::<u64>("page_size")?).min(u32::MAX.into());
+        self.scratch.pragma_update(Some("main"), "max_page_count", pages).doing(WHAT)?;
+        let (reader, candidate) = (&mut self.reader, self.candidate);
+        let (kept, ()) = beside(
+            move || Ok(kept::of_sources(reader, candidate)?),
+            || scratch::load(&mut self.scratch, self.sources.values(), &self.watch),
+        )?;
+        self.watch.set_holds_snapshot(false);
+        let journal = if self.needs_journal(ids) { "DELETE" } else { "OFF" };
+        self.scratch.execute_batch(&format!("PRAGMA main.journal_mode = {journal}")).doing(WHAT)?;
+        Ok(kept)
+    }
+
+    fn contents(&self, id: TableId, name: Option<&str>) -> Result<Contents> {
+        let read =
+            |name| Contents::read(&self.scratch, name, self.usage.table(id).module.as_deref());
+        Ok(name.map(read).transpose()?.unwrap_or_default())
+    }
+
+    /// Compares a table that the switch leaves as it is with its contents `before` the file.
+    fn compare_untouched(
+        &self,
+        id: TableId,
+        before: &Contents,
+        differences: &mut Differences,
+    ) -> Result<Finding> {
+        let table = self.usage.table(id);
+        let (after, name) = (
+            self.contents(id, table.after.as_deref())?,
+            table.after.as_deref().unwrap_or_default(),
+        );
+        if table.module.is_none() && before.width * after.width > 0 && before.width != after.width {
+            return Ok(Finding::Undecided(format!(
+                "the columns of table {} change without a copy",
+                ident(name)
+            )));
+        }
+        if *before == after {
+            return Ok(Finding::Equal);
+        }
+        differences.add_untouched(name).map(|()| Finding::Differs)
+    }
+
+    /// A private database has another schema, so what a statement has read there proves nothing.
+    fn doubted(&self, subject: &Subject, finding: Finding) -> Finding {
+        let readers = self.usage.steps.iter().filter(|step| step.reads_schema);
+        let derived =
+            self.usage.downstream(readers.flat_map(|step| &step.writes).copied().collect());
+        if finding == Finding::Differs
+            && subject.table.map_or(!derived.is_empty(), |id| derived.contains(&id))
+        {
+            let table = ident(&subject.name);
+            return Finding::MayDiffer(format!(
+                "table {table} derives from a description of the database"
+            ));
+        }
+        finding
+    }
+}
+
+/// Does `other` on a second thread while this one does `own`.
+fn beside<A: Send, B>(
+    other: impl FnOnce() -> Result<A> + Send,
+    own: impl FnOnce() -> Result<B, Halt>,
+) -> Result<(A, B), Halt> {
+    std::thread::scope(|scope| {
+        let (second, own) = (threads::spawn(scope, other)?, own());
+        let other = second.join().map_err(|_| RunError::Panicked { doing: "proving" })?;
+        own.and_then(|own| Ok((other?, own)))
+    })
+}
+
+fn digests(side: &dyn Source, subjects: &[Subject]) -> Result<Vec<Digest>> {
+    subjects.iter().map(|subject| side.digest(subject, &References::new())).collect()
+}
+
+fn first_run(runner: &Runner<'_>, subjects: &[Subject]) -> Result<(Run, Vec<Digest>), Halt> {
+    let run = runner.run(0, &BTreeSet::new())?;
+    let columns = subjects.iter().map(|one| one.layout.columns.len() as u64).sum::<u64>();
+    runner.watch.begin(runner.rows.iter().copied().max().unwrap_or(0), READ_INSTRUCTIONS + columns);
+    Ok((run, digests(&PlainRows(runner.conn), subjects)?))
+}
+
+fn conclude(
+    findings: Vec<Finding>,
+    differences: Differences,
+    equal: Verdict,
+) -> Result<Verdict, Halt> {
+    if findings.contains(&Finding::Differs) {
+        return Ok(Verdict::Differs { differences, doubt: None });
+    }
+    let mut undecided = None;
+    for finding in findings {
+        match finding {
+            Finding::MayDiffer(why) => {
+                return Ok(Verdict::Differs { differences, doubt: Some(why) });
+            }
+            Finding::Undecided(why) => undecided = undecided.or(Some(why)),
+            Finding::Equal | Finding::Differs => {}
+        }
+    }
+    undecided.map_or(Ok(equal), |why| Err(Halt::Undecided(why)))
+}
