@@ -65,7 +65,7 @@ pub fn verify(context: &Context) -> Result<Outcome, Failure> {
     let text = || {
         let line = proof.iter().filter(|_| report.reason.is_none()).filter_map(super::way::proof);
         front.verified(&report)
-            + &super::output::aligned(&Vec::from_iter(line.map(|line| ("proof", line))))
+            + &super::output::aligned(&line.map(|line| ("proof", line)).collect::<Vec<_>>())
     };
     context.tell(&ending, &Verified { report: &report, proof: proof.as_ref() }, text)
 }

@@ -219,7 +219,7 @@ impl Cutover<'_, '_, '_> {
                         ..record.clone()
                     };
                     self.update(|state| {
-                        (state.proof, state.stage) = (Some(failed), super::Stage::Verifying)
+                        (state.proof, state.stage) = (Some(failed), super::Stage::Verifying);
                     })?;
                     return Err(self.unproven(reason));
                 }

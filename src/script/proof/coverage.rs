@@ -154,7 +154,7 @@ impl Coverage {
                 }
                 None => {
                     coverage.gap =
-                        Some(format!("{COUNTERS} is too large to be read under the write lock"))
+                        Some(format!("{COUNTERS} is too large to be read under the write lock"));
                 }
             }
         }

@@ -60,7 +60,8 @@ impl Differences {
         let (references, layout) = (&subject.references, &subject.layout);
         let (plain, switched) =
             (sides[0].digest(subject, references)?, sides[1].digest(subject, references)?);
-        let (places, all) = (subject.compared(references), Vec::from_iter(0..layout.columns.len()));
+        let (places, all) =
+            (subject.compared(references), (0..layout.columns.len()).collect::<Vec<_>>());
         let mut buffers = [Vec::new(), Vec::new()];
         self.conn.execute_batch("BEGIN").doing(WHAT)?;
         let mut insert = self

@@ -46,7 +46,9 @@ impl Cells {
             return &self.bytes[..self.ends[last]];
         }
         buffer.clear();
-        places.iter().for_each(|at| buffer.extend_from_slice(self.get(*at)));
+        for at in places {
+            buffer.extend_from_slice(self.get(*at));
+        }
         buffer
     }
 }
