@@ -364,7 +364,9 @@ impl Cutover<'_, '_, '_> {
         let mark = |this: &mut Self, is_done: bool| {
             this.update(|state| {
                 state.is_distinct = is_done && was_distinct;
-                moving.iter().for_each(|at| state.copies[*at].is_copied = is_done);
+                for at in &moving {
+                    state.copies[*at].is_copied = is_done;
+                }
             })
         };
         mark(self, false)?;

@@ -59,7 +59,7 @@ impl Cutover<'_, '_, '_> {
             whole.extend((0..copies.len()).filter(|at| copies[*at].flow.is_whole()));
         }
         if !whole.is_empty() {
-            self.copy_whole(&Vec::from_iter(whole), false)?;
+            self.copy_again(&Vec::from_iter(whole))?;
         }
         // A row that only the plain result has may have another hidden rowid in its source.
         self.update(|state| (state.is_verified, state.may_lack_writes) = (false, true))?;
