@@ -1,5 +1,5 @@
-//! The part about a table with indexes. Each job runs three times on a fresh copy: in one transaction by this program's
-//! `SQLite`, which is the version that dotfill bundles; by dotfill alone; and by dotfill beside a writer.
+//! The part about a table with indexes. Each job runs four times on a fresh copy: in one transaction by this program's
+//! `SQLite`, which is the version that dotfill bundles; by dotfill alone, without and with the proof; and beside a writer.
 
 pub mod application;
 mod cache;
@@ -47,11 +47,12 @@ struct Standing {
     fate: Fate,
 }
 
-/// The three runs of one job.
+/// The four runs of one job.
 #[derive(Debug, Serialize)]
 struct Round {
     plain: Cost,
     alone: Cost,
+    unproven: Cost,
     live: Cost,
     /// From the start of the run after `--prepare --follow` until the application sees the new schema.
     switch_seconds: Option<f64>,
@@ -126,6 +127,8 @@ impl Trial<'_> {
         rival.arg("plain").arg("--db").arg(&self.plain).arg("--file").arg(&self.file);
         let plain = self.on_copy(&self.plain, || self.measure(rival, 0))?;
 
+        let unproven =
+            self.on_copy(&self.ours, || self.measure(self.dotfill(&["--no-proof"]), 0))?;
         let alone = self.on_copy(&self.ours, || self.measure(self.dotfill(&[]), 0))?;
         if let Some(what) = application::difference(&self.ours, &self.plain)? {
             return Ok(Fate::Wrong(what));
@@ -159,6 +162,7 @@ impl Trial<'_> {
         rounds.push(Round {
             plain,
             alone,
+            unproven,
             live,
             switch_seconds,
             longest_wait_after_seconds,
@@ -180,7 +184,8 @@ impl Trial<'_> {
         let before = application::schema(&conn, "main")?;
         let preparing = self.measure(self.dotfill(&["--prepare"]), PREPARED);
         let preparing = preparing.map_err(|Failed(why)| Failed(format!("--prepare: {why}")))?;
-        let _following = Running::start(self.dotfill(&["--prepare", "--follow"]))?;
+        // The proof of the first run stays valid.
+        let _following = Running::start(self.dotfill(&["--prepare", "--follow", "--no-proof"]))?;
         std::thread::sleep(FOLLOW_TIME);
         let mut switched = None;
         let last = measure(self.dotfill(&[]), (0, self.limit()), &mut |seconds| {

@@ -15,9 +15,9 @@ const WAIT_MS_MAX: f64 = 100.0;
 const MEMORY_MIB_MAX: f64 = 128.0;
 
 const HEADING: &str = "\
-| job | plain SQL | speed alone | speed beside a writer | its writes a second | its p99 | its longest wait \
+| job | plain SQL | speed alone | with `--no-proof` | speed beside a writer | its writes a second | its p99 | its longest wait \
 | written | written by plain SQL | memory | writer thread | last run to the switch | its p99 without dotfill |
-|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
+|---|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|--:|
 ";
 
 /// Medians of the rounds; waits and memory are of all rounds together.
@@ -25,6 +25,7 @@ const HEADING: &str = "\
 struct Figures {
     plain_seconds: f64,
     speed: f64,
+    unproven_speed: f64,
     live_speed: f64,
     p99_ms: f64,
     wait_ms_max: f64,
@@ -53,6 +54,7 @@ impl Standing {
         Some(Figures {
             plain_seconds: middle(|it| it.plain.seconds)?,
             speed: middle(|it| it.plain.seconds / it.alone.seconds)?,
+            unproven_speed: middle(|it| it.plain.seconds / it.unproven.seconds)?,
             live_speed: middle(|it| it.plain.seconds / it.live.seconds)?,
             p99_ms: percentile_ms(&waits, 0.99)?,
             wait_ms_max: percentile_ms(&waits, 1.0)?,
@@ -128,9 +130,10 @@ fn line(standing: &Standing, figures: Option<&Figures>) -> String {
     let name = job.flag.map_or(job.name.to_owned(), |flag| format!("{} (`{flag}`)", job.name));
     let Some(it) = figures else { return format!("| {name} | {} |\n", standing.problem()) };
     format!(
-        "| {name} | {:.2} s | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {:.0} % | {} | {} |\n",
+        "| {name} | {:.2} s | {:.2}x | {:.2}x | {:.2}x | {} | {:.1} ms | {:.0} ms | {:.1}x | {:.1}x | {:.0} MiB | {:.0} % | {} | {} |\n",
         it.plain_seconds,
         it.speed,
+        it.unproven_speed,
         it.live_speed,
         job.writes_per_second(),
         it.p99_ms,
