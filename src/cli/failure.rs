@@ -62,6 +62,11 @@ impl Failure {
     }
 }
 
+/// Runs a command, or its part for one database or file. A panic becomes its failure.
+pub(super) fn caught<T>(command: impl FnOnce() -> Result<T, Failure>) -> Result<T, Failure> {
+    crate::job::panics::caught("running the command", || Ok(command()))?
+}
+
 impl From<DbError> for Failure {
     fn from(error: DbError) -> Self {
         RunError::from(error).into()

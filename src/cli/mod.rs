@@ -84,7 +84,8 @@ pub fn parse() -> Result<Cli, u8> {
 pub fn run(cli: &Cli) -> u8 {
     let bars = MultiProgress::new();
     log::start(cli, &bars);
-    let result = signals::flags().and_then(|(cancel, terminate)| {
+    let result = failure::caught(|| {
+        let (cancel, terminate) = signals::flags()?;
         compat::cli::begin(&cli.verb)?;
         db::end_waits_with(&cancel);
         if let Some(folder) = cli.get::<PathBuf>("temp-dir") {

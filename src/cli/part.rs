@@ -90,7 +90,7 @@ impl Context {
     ) -> Option<Answer> {
         let (mut context, answer) = (self.clone(), Arc::default());
         context.part.answer = Some(Arc::clone(&answer));
-        match command(&context) {
+        match super::failure::caught(|| command(&context)) {
             Ok(_) => answer.lock().take(),
             Err(mut failure) => {
                 let name = Some(self.name()).filter(|name| !name.is_empty());

@@ -78,6 +78,11 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
             },
         ));
     }
+    // The switch of a small cut-over is not worth a line.
+    let is_locked = |lock: &f64| *lock > 0.1 || script.way.as_deref() != Some("cut-over");
+    if let Some(lock) = script.lock_seconds.filter(is_locked).map(units::seconds) {
+        lines.push(("lock", format!("other writers were blocked for {lock}")));
+    }
     if script.rows_left_matching > 0 || report.rows_skipped > 0 {
         let list = context.get::<PathBuf>("left").map_or_else(
             || format!("`{} --left FILE`", context.command("verify")),
@@ -104,6 +109,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         lines.push(super::run::written(script.bytes_written));
     }
     match script.dropped_at_line {
+        _ if script.only_maintains => {}
         _ if script.can_roll_back => lines.push(("undo", with_functions(context, "rollback"))),
         Some(line) => {
             let edits = |one: &StatementReport| {
@@ -130,7 +136,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
     );
     let is_closed = report.phase == "closed";
     match outcome {
-        Outcome::Done if is_closed => {}
+        Outcome::Done if is_closed || script.only_maintains => {}
         Outcome::Done if script.is_followed => lines.extend(output::next(
             with_functions(context, "close"),
             "when no client writes the old form any more",

@@ -30,6 +30,7 @@ mod open;
 pub(crate) mod output;
 pub(crate) mod quote;
 pub(crate) mod replace;
+pub(crate) mod reserved;
 pub(crate) mod scratch;
 pub(crate) mod series;
 pub(crate) mod size;
@@ -37,6 +38,7 @@ mod split;
 mod sql;
 pub(crate) mod sql_tokens;
 pub(crate) mod standing;
+pub(crate) mod statistics;
 mod table;
 pub(crate) mod temporary;
 pub(crate) mod threads;
@@ -71,6 +73,7 @@ pub(crate) use sql::{Sql, cells, each_row, encode_row, json_column};
 pub(crate) use sql_tokens::with_column;
 pub use table::{Affinity, Table};
 pub(crate) use table::{
-    Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table, relation, rows_of,
+    COLUMNS_MAX, Column, KeyColumn, KeyKind, ROWID, ScanKey, ScanTerm, definition, has_table,
+    relation, rows_of,
 };
 pub(crate) use vfs::{ShiftedClock, keep_checkpoint_lock};

@@ -12,7 +12,8 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use super::application::settings::Choice;
 use super::{
-    DbError, Doing, absent, application, begin, beside, clock, file, names, scratch, unlocked, vfs,
+    DbError, Doing, absent, application, begin, beside, clock, file, names, reserved, scratch,
+    unlocked, vfs,
 };
 
 /// The first bytes of every database.
@@ -78,10 +79,11 @@ pub fn open(path: &Path, access: Access) -> Result<Connection, DbError> {
 /// `is_guest` says that this user must not leave a WAL of its own beside the database.
 fn connect(path: &Path, access: Access, is_guest: bool) -> Result<Connection, DbError> {
     // A read-only connection creates the WAL file but cannot delete it, so open read-write with
-    // `query_only`.
+    // `query_only`. Closing it may be a checkpoint, which would not maintain reserved bytes.
     let tidies = access == Access::Read
         && is_in_wal_mode(path)
         && (is_guest || !beside(path, "-wal").exists())
+        && reserved::in_file(path) == 0
         && writable(path);
     let flags = match access {
         Access::Read if !tidies => OpenFlags::SQLITE_OPEN_READ_ONLY,
@@ -172,6 +174,9 @@ fn configure(mut conn: Connection, path: &Path, access: Access) -> Result<Connec
     }
     conn.set_prepared_statement_cache_capacity(64);
     absent::name_collations(&conn).doing(format!("read the schema of {}", path.display()))?;
+    if access == Access::Write {
+        reserved::check_connection(&conn, path)?;
+    }
     // With `auto_vacuum`, the root of a new table takes the place of a page that is in use. That page's rows would stay in
     // the root's free space, where no later `secure_delete` reaches them.
     if access == Access::Write && super::Sql::setting::<u8>(&conn, "auto_vacuum")? != 0 {
@@ -249,7 +254,7 @@ fn check_file(path: &Path, access: Access) -> Result<(), DbError> {
             "run dotfill as the user who owns the database, on a writable file system",
         );
     }
-    Ok(())
+    if access == Access::Write { reserved::check_file(path) } else { Ok(()) }
 }
 
 pub(super) fn head(path: &Path) -> io::Result<Vec<u8>> {

@@ -44,7 +44,21 @@ pub fn list<I: IntoIterator<Item = String>>(items: I) -> String {
 
 /// Conditions joined with AND.
 pub fn all<I: IntoIterator<Item = String>>(conditions: I) -> String {
-    conditions.into_iter().collect::<Vec<_>>().join(" AND ")
+    chain(conditions, " AND ")
+}
+
+/// Terms joined with an associative `operator`. `SQLite` allows an expression a depth of 1,000 and a table 2,000 columns, so
+/// many terms are put in groups.
+pub(crate) fn chain(terms: impl IntoIterator<Item = String>, operator: &str) -> String {
+    const FLAT_MAX: usize = 256;
+    const GROUP: usize = 64;
+    let terms: Vec<String> = terms.into_iter().collect();
+    if terms.len() <= FLAT_MAX {
+        return terms.join(operator);
+    }
+    let groups: Vec<String> =
+        terms.chunks(GROUP).map(|some| format!("({})", some.join(operator))).collect();
+    groups.join(operator)
 }
 
 #[cfg(test)]

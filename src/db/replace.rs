@@ -123,9 +123,14 @@ impl Collisions {
         // The index evaluates its expressions only for rows that match its WHERE, and so do we:
         // for other rows they may fail.
         let of_new_row = |expression: &str| {
-            let row = reads.iter().map(|name| format!("{} AS {}", new(table, name), ident(name)));
-            let filter = index.filter.as_ref().map(|filter| format!(" WHERE {filter}"));
-            let (row, name) = (list(row), table.sql());
+            let row =
+                reads.iter().map(|name| format!("{} AS {}", new(table, name), stand_in(name)));
+            let filter = index
+                .filter
+                .as_ref()
+                .map(|filter| format!(" WHERE {}", over_stand_ins(filter, &reads)));
+            let (row, name, expression) =
+                (list(row), table.sql(), over_stand_ins(expression, &reads));
             format!(
                 "(SELECT {expression} FROM (SELECT {row}) AS {name}{})",
                 filter.unwrap_or_default()
@@ -145,6 +150,24 @@ impl Collisions {
         self.conditions.push(all(index.filter.clone().into_iter().chain(terms).chain(bases)));
         self.columns.extend(reads);
     }
+}
+
+/// The quoted name that a subquery gives its copy of a column. `SQLite` renames a result column called `true` or `false`.
+pub(crate) fn stand_in(column: &str) -> String {
+    let is_keyword = ["true", "false"].iter().any(|word| word.eq_ignore_ascii_case(column));
+    if is_keyword { ident(&format!("_dotfill_{column}")) } else { ident(column) }
+}
+
+/// `sql`, which names the columns `reads`, for a subquery that has them under their [`stand_in`] names.
+pub(crate) fn over_stand_ins(sql: &str, reads: &[String]) -> String {
+    let mut edited = sql.to_owned();
+    for column in reads.iter().filter(|column| stand_in(column) != ident(column)) {
+        let name = spelling(&tokens(&ident(column)));
+        for (_, place) in tokens(&edited).into_iter().rev().filter(|(token, _)| *token == name) {
+            edited.replace_range(place, &stand_in(column));
+        }
+    }
+    edited
 }
 
 /// Returns the value that the write stores in a column: `REPLACE` turns a NULL in a NOT NULL
@@ -261,10 +284,16 @@ pub(crate) fn expression(
         let written = &create[place.clone()];
         let next = part.get(at + 1).map(|(next, _)| next.as_str());
         let is_value = !matches!(next, Some("(" | ".")) && (at == 0 || part[at - 1].0 != "collate");
-        let column = table.columns.iter().find(|c| spelling(&tokens(&ident(&c.name))) == *token);
+        // These two words are constants only if no column has their name.
+        let is_constant = token == "true" || token == "false";
+        let column = table.columns.iter().find(|c| {
+            spelling(&tokens(&ident(&c.name))) == *token
+                || is_constant && c.name.eq_ignore_ascii_case(token)
+        });
         let quoted = written.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
         words.push(match (column, quoted) {
             (None, Some(inner)) if is_value => text(&inner.replace("\"\"", "\"")),
+            (Some(column), _) if is_constant => ident(&column.name),
             _ => written.to_owned(),
         });
         reads.extend(column.filter(|_| is_value).map(|column| column.name.clone()));

@@ -7,7 +7,7 @@ use crate::db::datum::unhex;
 use rusqlite::types::ToSql;
 use rusqlite::{Connection, Row, params_from_iter};
 
-use super::quote::{ident, list};
+use super::quote::{chain, ident, list};
 use super::{Datum, DbError, KeyKind, Sql, Table, encoded, hex};
 
 /// A place in the order of a table: the values of its scan key.
@@ -172,9 +172,8 @@ impl Range {
     /// What the rows weigh; their text and BLOBs are not read for that.
     fn bytes(&self, conn: &Connection, table: &Table) -> Result<u64, DbError> {
         let stored = table.stored_columns();
-        let sums: Vec<String> =
-            stored.map(|c| format!("total(octet_length({}))", ident(&c.name))).collect();
-        let sql = format!("SELECT CAST({} AS INTEGER) FROM {}", sums.join(" + "), table.rows(self));
+        let sum = chain(stored.map(|c| format!("total(octet_length({}))", ident(&c.name))), " + ");
+        let sql = format!("SELECT CAST({sum} AS INTEGER) FROM {}", table.rows(self));
         conn.value("weigh a range of rows", &sql, params_from_iter(self.parameters()))
     }
 

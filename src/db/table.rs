@@ -9,6 +9,9 @@ use super::sql_tokens::{Token, items, spelling, tokens};
 use super::{DbError, Doing, Sql};
 use crate::migration::one_spelling;
 
+/// The most columns that `SQLite` allows a table, and also the result of a query.
+pub(crate) const COLUMNS_MAX: usize = 2000;
+
 /// A column as the schema declares it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {

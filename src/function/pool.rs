@@ -1,6 +1,7 @@
 //! The workers of one source of functions. Each has a thread, which takes batches from one queue;
 //! workers start as the queue needs them. What goes into a batch is decided in `ask.rs`.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::JoinHandle;
@@ -122,7 +123,12 @@ impl Shared {
         let first = self.first.lock().take();
         let mut worker = first.or_else(start);
         for batch in &self.queue {
-            let reply = self.run(&mut worker, &batch);
+            // Whoever waits for this batch would otherwise wait forever.
+            let reply = catch_unwind(AssertUnwindSafe(|| self.run(&mut worker, &batch)));
+            let reply = reply.unwrap_or_else(|_| {
+                worker = None;
+                Reply::Broken(Broken::Exited("dotfill panicked".to_owned()))
+            });
             self.unfinished.fetch_sub(1, Ordering::Relaxed);
             let _ = batch.reply.send((batch.span, reply));
         }

@@ -11,6 +11,7 @@ use super::progress::ReadProgress;
 use crate::db::threads;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Quiet, Stage};
+use crate::job::panics::caught;
 
 /// How often the job checks for requests of the operator, and for how long.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -37,7 +38,7 @@ pub(crate) fn run_cancellable<'a, E: AsMut<Job<'a>>, T: Send>(
             let _end = end;
             work(read_progress)
         })?;
-        let polled = poll_until_done(job, read_progress, &ended, meanwhile);
+        let polled = caught("verifying", || poll_until_done(job, read_progress, &ended, meanwhile));
         leave.store(polled.is_err(), Ordering::Relaxed);
         let verified = verifying.join().map_err(|_| RunError::Panicked { doing: "verifying" })?;
         polled.and(verified)

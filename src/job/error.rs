@@ -254,8 +254,12 @@ pub enum RunError {
         /// What would be lost, and what helps.
         problem: String,
     },
-    /// A thread of dotfill panicked: a bug. Committed batches are intact.
-    #[error("a thread of dotfill panicked while {doing}; please report this with the log")]
+    /// dotfill panicked: a bug. The open transaction was rolled back, and committed batches are intact.
+    #[error(
+        "internal error: dotfill panicked while {doing}; the database is consistent: the open transaction was \
+         rolled back, and what was committed stays; `dotfill status --db FILE` shows how far the work is, and the \
+         same command continues from there; please report this with the log"
+    )]
     Panicked {
         /// What it was doing.
         doing: &'static str,

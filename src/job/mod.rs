@@ -20,6 +20,7 @@ pub mod monitor;
 pub(crate) mod options;
 pub(crate) mod ordered;
 pub(crate) mod pace;
+pub(crate) mod panics;
 pub(crate) mod progress;
 pub(crate) mod readers;
 pub(crate) mod report;
@@ -129,6 +130,7 @@ impl<'a> Job<'a> {
         let (mut report, stop) = self.end(result)?;
         if let Some(script) = &mut report.script {
             script.bytes_written = self.pace.bytes_written();
+            script.lock_seconds = self.pace.longest_lock().map(|time| time.as_secs_f64());
         }
         let report = RunReport {
             outcome: match stop {
@@ -188,6 +190,17 @@ impl<'a> Job<'a> {
         self.journal.finish(self.session.conn(), self.monitor)?;
         // A reader can keep the WAL from being copied, and then nothing has synced it.
         Ok(db::make_durable(&self.db)?)
+    }
+}
+
+impl Drop for Job<'_> {
+    /// After a panic, gives the lease back. The process may live on, so the next run would have to wait for it to expire.
+    fn drop(&mut self) {
+        if std::thread::panicking() && self.conn().is_autocommit() {
+            // The panic is reported, and a lease that stays expires.
+            let _ = self.pulse.stop();
+            let _ = self.session.release();
+        }
     }
 }
 

@@ -5,11 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use crate::compat::Release;
 use crate::db::SqliteVersion;
 use crate::exchange::segment::SegmentSize;
 use crate::function::Functions;
 use crate::job::error::Result;
 use crate::job::throttle::{Limits, Tuning, TuningError};
+
+/// The default of [`SqlOptions::max_lock`].
+const MAX_LOCK: Duration = Duration::from_millis(100);
+/// The least that [`SqlOptions::statement_lock`] allows.
+const STATEMENT_LOCK_MIN: Duration = Duration::from_millis(25);
 
 /// How a job works.
 #[derive(Clone, Debug)]
@@ -112,7 +118,19 @@ impl SqlOptions {
 
     /// [`Self::max_lock`], or its default.
     pub fn effective_max_lock(&self) -> Duration {
-        self.max_lock.unwrap_or(Duration::from_millis(100))
+        self.max_lock.unwrap_or(MAX_LOCK)
+    }
+
+    /// The limit for a statement that has no online way and runs as written. Zero only rules out the locked way for a whole
+    /// file, and dotfill's own records need some milliseconds.
+    pub(crate) fn statement_lock(&self) -> Duration {
+        let given = self.max_lock.filter(|limit| !limit.is_zero());
+        given.map_or(MAX_LOCK, |limit| limit.max(STATEMENT_LOCK_MIN))
+    }
+
+    /// Whether such a statement is refused if it exceeds that limit. Otherwise it runs after a warning.
+    pub(crate) fn binds_every_lock(&self) -> bool {
+        self.max_lock.is_some() && !Release::Fourth.is_selected()
     }
 
     /// Only the choices that a TOML file has too.

@@ -1,14 +1,14 @@
 //! Work in parallel, results in order.
 
 use std::collections::HashMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread::Scope;
 use std::time::{Duration, Instant};
 
 use crossbeam::channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use crate::db::threads;
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
+use crate::job::panics::caught;
 
 type Numbered<T> = (usize, Result<T>);
 
@@ -33,7 +33,7 @@ pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
     threads::spawn(scope, move || {
         let worker = || {
             let send = send.clone();
-            move |(number, item)| send.send((number, caught(|| work(item)))).is_ok()
+            move |(number, item)| send.send((number, caught("reading rows", || work(item)))).is_ok()
         };
         let (mut number, mut has_workers, alone) = (0, false, worker());
         let mut hand_out = |item| {
@@ -46,7 +46,7 @@ pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
             tickets.recv().is_ok()
                 && if has_workers { send_item.send(item).is_ok() } else { alone(item) }
         };
-        if let Err(error) = caught(|| cut(&mut hand_out)) {
+        if let Err(error) = caught("reading rows", || cut(&mut hand_out)) {
             let _ = send.send((number, Err(error)));
         }
     })?;
@@ -57,12 +57,6 @@ pub fn ordered<'scope, I: Send + 'scope, T: Send + 'scope>(
 pub type HandOut<'h, I> = &'h mut dyn FnMut(I) -> bool;
 /// Hands out items, in order.
 pub type Cut<'c, I> = &'c (dyn Fn(HandOut<'_, I>) -> Result<()> + Sync);
-
-/// A panic as an error, so that nobody waits for what never comes.
-pub(super) fn caught<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
-    let panicked = |_| Err(RunError::Panicked { doing: "reading rows" });
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(panicked)
-}
 
 /// The results. Dropping it ends every thread.
 pub(crate) struct Ordered<T> {

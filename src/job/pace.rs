@@ -104,6 +104,9 @@ pub(crate) struct Pace<'a> {
     rate: RateMeter,
     /// The statement that stores the progress, and when and with how many rows it has last run.
     storing: Option<(String, Instant, u64)>,
+    /// Whether another process has had the database open at any look.
+    has_seen_neighbour: bool,
+    longest_lock: Option<Duration>,
 }
 
 impl<'a> Pace<'a> {
@@ -154,6 +157,8 @@ impl<'a> Pace<'a> {
             shown: Instant::now(),
             rate: RateMeter::new(),
             storing: None,
+            has_seen_neighbour: false,
+            longest_lock: None,
         })
     }
 
@@ -167,9 +172,21 @@ impl<'a> Pace<'a> {
         self.locks.neighbour().is_some()
     }
 
-    /// Whether others have the database open, or have used it a moment ago.
+    /// Whether others use the database. A process that has had it open during this job counts, because many applications
+    /// connect for each request.
     pub(crate) fn has_company(&self) -> bool {
-        self.has_neighbour() || self.politeness.company() != crate::job::throttle::Company::Alone
+        self.has_seen_neighbour
+            || self.has_neighbour()
+            || self.politeness.company() != crate::job::throttle::Company::Alone
+    }
+
+    /// Records that something without an online way has `held` the write lock.
+    pub(crate) fn note_lock(&mut self, held: Duration) {
+        self.longest_lock = self.longest_lock.max(Some(held));
+    }
+
+    pub(crate) fn longest_lock(&self) -> Option<Duration> {
+        self.longest_lock
     }
 
     /// Time spent in pauses that a signal or a limit asked for.
@@ -271,6 +288,7 @@ impl<'a> Pace<'a> {
         let (foreign, busy) = (false, false);
         let now = self.clock.now().monotonic;
         let has_neighbour = self.has_neighbour();
+        self.has_seen_neighbour |= has_neighbour;
         self.politeness.observe(now, has_neighbour, foreign, busy);
         let rows = self.politeness.batch_rows().min(self.throttles.batch_rows_max(&self.work));
         // The last batch may exceed a budget, and is written twice.
@@ -543,6 +561,7 @@ impl<'a> Pace<'a> {
         }
         let now = self.clock.now().monotonic;
         let neighbour = self.locks.neighbour().is_some();
+        self.has_seen_neighbour |= neighbour;
         self.politeness.observe(now, neighbour, done.foreign, done.was_busy);
         self.gap_ends = now + self.politeness.gap(done.hold);
         done.value

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crossbeam::channel::{Receiver, Sender, bounded, unbounded};
 
 use super::error::{Result, RunError};
-use super::ordered::caught;
+use super::panics::caught;
 use crate::db::threads;
 
 /// A pool of verifiers.
@@ -18,7 +18,7 @@ pub(crate) struct Verifiers<'v> {
 }
 
 impl Verifiers<'_> {
-    /// Runs `write`, which sends a task for everything that it commits and drops the sender before it returns. Other
+    /// Runs `write`, which sends a task for everything that it commits and drops the sender before it returns or panics. Other
     /// threads call `verify` for the tasks meanwhile, in any order, and the caller's thread helps with what is left.
     ///
     /// Each thread has a `State` of its own, for caches and findings. All of them are returned.
@@ -33,7 +33,7 @@ impl Verifiers<'_> {
             // A thread that has failed still empties the queue, so that the writer never waits for it.
             for task in tasks {
                 if result.is_ok() && !self.leave.load(Ordering::Relaxed) {
-                    result = caught(|| verify(task, &mut state));
+                    result = caught("verifying", || verify(task, &mut state));
                 }
             }
             result.map(|()| state)
@@ -43,7 +43,8 @@ impl Verifiers<'_> {
             let running: Vec<_> = (0..self.threads.max(1)).map_while(start).collect();
             // If the system allows no thread, nothing would make room in a full queue.
             let (send, rest) = if running.is_empty() { unbounded() } else { (send, tasks.clone()) };
-            let done = write(send).and_then(|value| Ok((value, vec![verify_all(&rest)?])));
+            let done = caught("writing rows", || write(send))
+                .and_then(|value| Ok((value, vec![verify_all(&rest)?])));
             self.leave.store(done.is_err(), Ordering::Relaxed);
             let panicked = |_| Err(RunError::Panicked { doing: "verifying" });
             let ended: Vec<_> =

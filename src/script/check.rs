@@ -110,6 +110,7 @@ pub(super) fn judge(
     if choice.way == super::way::Way::InPlace {
         super::in_place::unindexed::warn(conn, &mut steps, options)?;
     }
+    super::way::check_long_locks(conn, migration, (&mut steps, &choice), options)?;
     super::application::check(conn, (&before, schema), migration, (&mut steps, &choice), options)?;
     ledger.way = Some(choice.recorded());
     Ok((ledger, steps, choice))

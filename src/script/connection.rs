@@ -7,8 +7,12 @@ use rusqlite::{Connection, Error};
 
 use crate::db::application::quoted_text;
 use crate::db::application::settings::{Choice, set_real_digits};
+use crate::db::quote::list;
 use crate::db::{self, Datum, DbError, Doing, SqliteVersion};
 use crate::function::Functions;
+
+/// The most values that one call gets. `SQLite` allows 1,000 arguments, and a table 2,000 columns.
+pub(crate) const ARGUMENTS_MAX: usize = 500;
 
 /// What the statements of one file may call.
 #[derive(Clone, Debug, Default)]
@@ -65,6 +69,9 @@ impl Equipment {
             let value = call.get_raw(0).as_blob().ok().and_then(Datum::decode);
             value.map(|(value, _)| value).ok_or(Error::InvalidQuery)
         })?;
+        conn.create_scalar_function("_dotfill_join", -1, pure, |call| {
+            Ok(joined(call, 0..call.len()))
+        })?;
         conn.create_scalar_function("_dotfill_pack", -1, pure, |call| {
             Ok(packed(call, 0..call.len()))
         })
@@ -76,6 +83,20 @@ pub(crate) fn packed(call: &Context<'_>, arguments: std::ops::Range<usize>) -> V
     let mut bytes = Vec::new();
     arguments.for_each(|at| db::encode(call.get_raw(at), &mut bytes));
     bytes
+}
+
+/// Some arguments of a call, which are blobs, as one.
+fn joined(call: &Context<'_>, arguments: std::ops::Range<usize>) -> Vec<u8> {
+    arguments.flat_map(|at| call.get_raw(at).as_blob().unwrap_or_default()).copied().collect()
+}
+
+/// The SQL for a blob with `values` encoded one after another, however many they are.
+pub(crate) fn pack_sql(values: &[String]) -> String {
+    let pack = |some: &[String]| format!("_dotfill_pack({})", some.join(", "));
+    if values.len() <= ARGUMENTS_MAX {
+        return pack(values);
+    }
+    format!("_dotfill_join({})", list(values.chunks(ARGUMENTS_MAX).map(pack)))
 }
 
 /// Turns foreign keys on or off. `SQLite` ignores that inside a transaction.

@@ -5,7 +5,7 @@ use rusqlite::Connection;
 use super::analyse::rehearse::statements;
 use super::conflicts::checks::check_intact;
 use super::conflicts::rules::RowStates;
-use super::in_place::follow;
+use super::in_place::{follow, stale};
 use super::ledger::Ledger;
 use super::ledger::packed;
 use super::ledger::phase::not_finished;
@@ -92,6 +92,7 @@ pub(super) fn close_verified(runner: &mut Runner<'_, '_>) -> Result<()> {
             Ok(true)
         })?;
         if is_closed {
+            stale::warn(runner)?;
             purge_log(runner)?;
             return pack(runner);
         }

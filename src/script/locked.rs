@@ -4,12 +4,15 @@ pub(crate) mod afterwards;
 pub(crate) mod deadline;
 pub(crate) mod estimate;
 pub(crate) mod gaps;
+pub(crate) mod long;
 pub(crate) mod statement;
 
 use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
+pub(crate) use self::deadline::Limit;
+use self::deadline::Timer;
 pub(crate) use self::estimate::estimate;
 use super::analyse::counts::Counts;
 use super::analyse::rehearse::{Step, place, statements};
@@ -21,9 +24,8 @@ use super::replicated;
 use super::runner::Runner;
 use super::undo::capture;
 use crate::db::{self, DbError};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::monitor::Stage;
-use crate::job::options::RunOptions;
 use crate::job::state::{self, ChangeRow, Counters, Phase};
 
 /// How the locked way has ended.
@@ -51,11 +53,7 @@ pub(crate) fn can_run(conn: &Connection, ledger: &Ledger, steps: &[Step]) -> Res
 ///
 /// # Errors
 /// [`RunError::Statement`] if a statement fails; nothing of `steps` has happened then.
-pub(crate) fn run(
-    runner: &mut Runner<'_, '_>,
-    steps: &[Step],
-    limit: Option<Duration>,
-) -> Result<Locked> {
+pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], limit: Limit) -> Result<Locked> {
     let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
     if inside > 0
         && transact(runner, &steps[..inside], steps.len() - inside, limit)? == Locked::TooLong
@@ -70,7 +68,7 @@ fn transact(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
     trailing: usize,
-    limit: Option<Duration>,
+    limit: Limit,
 ) -> Result<Locked> {
     let (migration, options) = (runner.job.migration, runner.job.options);
     let completes =
@@ -80,26 +78,18 @@ fn transact(
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;
-    let (mut running, mut is_late, mut began) = (&steps[0], false, Instant::now());
+    let timer = Timer::new(limit, &runner.job.db);
+    let (mut running, mut began) = (&steps[0], Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
         began = Instant::now();
-        let is_over = || limit.is_some_and(|limit| began.elapsed() >= limit);
-        let must_end = || is_over() || deadline::is_cancelled(&options.cancel);
-        let (applied, _) = deadline::within(conn, limit, &options.cancel, || {
+        let applied = timer.run(conn, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {
                 running = step;
-                if must_end() {
-                    return Err(RunError::Interrupted { doing: "running a file" });
-                }
+                timer.check(&options.cancel)?;
                 statement::check_drop(conn, (migration, options), ledger, step)
             })
-        });
-        // An interruption may have cut dotfill's own records short, so late work is never committed.
-        if must_end() {
-            is_late = is_over();
-            return Err(RunError::Interrupted { doing: "running a file" });
-        }
-        let rows = record(conn, (migration.id.as_str(), steps), &mut changes, &applied?)?;
+        })?;
+        let rows = record(conn, (migration.id.as_str(), steps), &mut changes, &applied)?;
         if completes {
             history::complete(conn, migration, options)?;
         }
@@ -113,12 +103,13 @@ fn transact(
         attached::detach_all(runner.job.conn())?;
     }
     match done {
-        Err(_) if is_late => return Ok(Locked::TooLong),
+        Err(_) if timer.has_run_out() => return Ok(Locked::TooLong),
         Err(error) => return Err(statement::failure_of_all(migration, running, error)),
         Ok(rows) => runner.rows_written += rows,
     }
-    if let Some(warning) = overrun(held, options).filter(|_| limit.is_none()) {
-        runner.job.monitor.warn(&format!("{}: {warning}", place(migration, &steps[0].statement)));
+    runner.job.pace.note_lock(held);
+    if limit == Limit::None {
+        warn_of_overrun(runner, &steps[0], held);
     }
     Ok(Locked::Done)
 }
@@ -198,16 +189,18 @@ pub(super) fn record(
     Ok(changes.iter().map(|change| change.counters.rows_written).sum())
 }
 
-/// The warning for a lock that was `held` for longer than `--max-lock`.
-pub(crate) fn overrun(held: Duration, options: &RunOptions) -> Option<String> {
-    let limit = options.sql.effective_max_lock();
-    (held > limit && !limit.is_zero()).then(|| {
-        format!(
-            "other writers were blocked for {} ms, longer than --max-lock ({} ms), because this has no online way",
+/// Warns if `step` has `held` the lock for longer than `--max-lock`.
+pub(crate) fn warn_of_overrun(runner: &mut Runner<'_, '_>, step: &Step, held: Duration) {
+    let limit = runner.job.options.sql.effective_max_lock();
+    if held > limit && !limit.is_zero() {
+        runner.job.pace.note_lock(held);
+        runner.job.monitor.warn(&format!(
+            "{}: other writers were blocked for {} ms, longer than --max-lock ({} ms), because this has no online way",
+            place(runner.job.migration, &step.statement),
             held.as_millis(),
             limit.as_millis()
-        )
-    })
+        ));
+    }
 }
 
 /// Whether `steps`, which are estimated to take `needed`, may fit `limit`. The estimate errs on the slow side.

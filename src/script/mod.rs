@@ -41,6 +41,7 @@ pub(crate) use plan::plan_in_order;
 pub(crate) use rollback::rollback;
 pub(crate) use run::{report, run, take_over};
 pub use status::WayStatus;
+pub(crate) use status::stage_in_words;
 pub(crate) use status::why_unproven;
 pub(crate) use undo::kept::has_kept_records;
 pub(crate) use warning::Concern;

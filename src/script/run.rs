@@ -18,7 +18,7 @@ use super::plan::warning_if_wasteful;
 use super::replicated;
 use super::runner::Runner;
 use super::undo::schema_undo::Inverse;
-use super::way::{self, Way};
+use super::way;
 use super::{cutover, end};
 use crate::db::{self, DbError, Sql};
 use crate::job::error::{Result, RunError};
@@ -30,6 +30,7 @@ use crate::job::state::proof::Proof;
 use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
 use crate::job::{Job, btree};
 use crate::migration::Migration;
+use crate::migration::script::Action;
 
 impl Runner<'_, '_> {
     /// Runs the statements that are left, and records that the file is verified.
@@ -40,7 +41,10 @@ impl Runner<'_, '_> {
         check_intact(self.job.conn(), migration, ledger)?;
         let (conn, options) = (self.job.conn(), self.job.options);
         let choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
-        if !steps.is_empty() {
+        // Maintenance at the end of a file says nothing about the way that the file has taken.
+        let is_only_rest =
+            !self.ledger.done.is_empty() && steps.iter().all(|step| step.upkeep().is_some());
+        if !steps.is_empty() && !is_only_rest {
             self.ledger.way = self
                 .ledger
                 .way
@@ -55,9 +59,10 @@ impl Runner<'_, '_> {
             cutover::complete_log(self)?;
         }
         btree::finish_drops(self.job)?;
-        match choice.way {
-            Way::InPlace => self.run_in_place(&steps)?,
-            Way::CutOver | Way::Locked => way::run_at_one_moment(self, &steps, choice)?,
+        if choice.is_in_turn {
+            self.run_in_place(&steps)?;
+        } else {
+            way::run_at_one_moment(self, &steps, choice)?;
         }
         crate::compat::rebuilds::discard(self.job)?;
         btree::abandon(self.job)?;
@@ -242,6 +247,12 @@ fn summarise(
         can_roll_back: ledger.can_roll_back(),
         dropped_at_line: ledger.dropped_at,
         is_followed: ledger.follows,
+        only_maintains: statements(migration)
+            .iter()
+            .any(|one| matches!(one.action, Action::Afterwards(_)))
+            && statements(migration)
+                .iter()
+                .all(|one| matches!(one.action, Action::Afterwards(_) | Action::Other)),
         way: ledger.way.as_ref().map(|recorded| recorded.way.clone()),
         way_reason: ledger.way.as_ref().map(|recorded| recorded.reason.clone()),
         prepared: ledger

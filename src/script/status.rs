@@ -3,12 +3,14 @@
 use rusqlite::Connection;
 use serde::Serialize;
 
+use super::analyse::rehearse::statements;
 use super::cutover;
 use super::ledger::Ledger;
 use super::ledger::proof::{Outcome, Record};
 use crate::db::DbError;
 use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;
+use crate::migration::Migration;
 
 /// How a SQL file runs.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -120,4 +122,21 @@ pub(crate) fn why_unproven(conn: &Connection, id: &str) -> Result<Option<String>
             "its proof is {outcome}, because {reason}, and the former rows are not compared again"
         )
     }))
+}
+
+/// How far a file is, and what the application sees of it: a clause that follows "while".
+pub(crate) fn stage_in_words(
+    conn: &Connection,
+    migration: &Migration,
+) -> Result<&'static str, DbError> {
+    let all = statements(migration).len();
+    Ok(match Ledger::read(conn, migration.id.as_str())? {
+        Some(ledger) if ledger.done.len() == all => {
+            "finishing a file whose statements have all taken effect"
+        }
+        Some(ledger) if ledger.current.is_some() || !ledger.done.is_empty() => {
+            "running a file of which a part has taken effect"
+        }
+        _ => "preparing a file, so the application's tables are unchanged",
+    })
 }

@@ -38,6 +38,8 @@ words! {
         BlocksWriters = "blocks-writers",
         /// In place, a statement writes many times the size of its table.
         WriteAmplification = "write-amplification",
+        /// In place, a statement rewrites values from themselves, so old and new ones get mixed.
+        MixedValues = "mixed-values",
         /// A pragma has no effect.
         IgnoredPragma = "ignored-pragma",
         /// `rollback` does not undo a write.

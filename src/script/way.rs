@@ -6,14 +6,17 @@ use rusqlite::Connection;
 
 use super::analyse::Refusal;
 use super::analyse::counts;
-use super::analyse::rehearse::{Step, place, refused};
+use super::analyse::rehearse::{Step, cut, place, refused};
 use super::cutover::{self, Outcome, Survey};
 use super::ledger::Ledger;
-use super::locked::{self, Locked};
+use super::locked::afterwards::blocking_name;
+use super::locked::long::{self, LongLock};
+use super::locked::{self, Limit, Locked};
 use super::replicated;
 use super::runner::Runner;
 use crate::compat::{self, Release};
-use crate::db::DbError;
+use crate::db::quote::ident;
+use crate::db::{self, DbError};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -42,6 +45,8 @@ pub(crate) struct Choice {
     pub reason: String,
     /// The plan of a cut-over.
     pub survey: Option<Survey>,
+    /// Whether the statements run one after another, each with a lock of its own.
+    pub is_in_turn: bool,
 }
 
 impl Choice {
@@ -52,7 +57,7 @@ impl Choice {
     fn new(way: Way, step: Option<&Step>, reason: impl Into<String>) -> Self {
         let (line, reason) = (step.map(|step| step.statement.line), reason.into());
         let reason = line.map_or_else(|| reason.clone(), |line| format!("line {line} {reason}"));
-        Self { way, line, reason, survey: None }
+        Self { way, line, reason, survey: None, is_in_turn: way == Way::InPlace }
     }
 }
 
@@ -150,6 +155,11 @@ pub(crate) fn choose(
     let Some(first) = steps.first() else {
         return Ok(Choice::new(Way::InPlace, None, "nothing is left to run"));
     };
+    if let Some(choice) =
+        only_maintains(ledger, steps).filter(|_| !options.sql.prepare && !has_begun)
+    {
+        return Ok(choice);
+    }
     if !has_begun
         && let Some((step, reason)) =
             forced_in_place(conn, migration.id.as_str(), ledger, steps, options)?
@@ -224,6 +234,13 @@ pub(crate) fn choose(
         }
         survey => survey?,
     };
+    if let Some(table) = survey.plan.too_wide() {
+        let why = format!(
+            "table {} has as many columns as SQLite allows, and a hidden rowid",
+            ident(table)
+        );
+        return locks(first, why);
+    }
     let counting = steps
         .iter()
         .position(|step| counts::first_call(&step.sql).is_some())
@@ -241,8 +258,60 @@ pub(crate) fn choose(
         Some(why) => {
             refusal(steps.iter().find(|step| step.batched().is_some()).unwrap_or(first), why)
         }
-        None => Ok(Choice { survey: Some(survey), ..choice }),
+        None => {
+            let is_one_transaction = survey.plan.is_trivial() && !options.sql.prepare && !has_begun;
+            let is_inside = |at: usize| is_one_transaction && is_in_switch(&survey, steps, at);
+            let choice = LongLock::find(conn, steps, options, &is_inside)?.map_or(choice, |long| {
+                let why = "has no online way: it goes through all rows of a virtual table";
+                Choice::new(Way::Locked, Some(&steps[long.at]), why)
+            });
+            Ok(Choice { survey: Some(survey), ..choice })
+        }
     }
+}
+
+/// The way of a file that has nothing but maintenance, of which some blocks writers.
+fn only_maintains(ledger: &Ledger, steps: &[Step]) -> Option<Choice> {
+    let (step, name) = steps.iter().find_map(|step| Some((step, blocking_name(step)?)))?;
+    let changes_nothing = |step: &Step| {
+        step.upkeep().is_some()
+            || step.statement.action == Action::Other && step.not_in_place.is_none()
+    };
+    (ledger.done.is_empty() && steps.iter().all(changes_nothing)).then(|| Choice {
+        is_in_turn: true,
+        ..Choice::new(
+            Way::Locked,
+            Some(step),
+            format!("has no online way: {name} blocks other writers"),
+        )
+    })
+}
+
+/// Whether step number `at` writes rows in the switch, as it is written.
+fn is_in_switch(survey: &Survey, steps: &[Step], at: usize) -> bool {
+    steps[at].statement.action == Action::Rows && !survey.plan.computes_step(at)
+}
+
+/// Refuses a statement without an online way that cannot keep to the user's `--max-lock`. Adds a warning to one that
+/// lengthens the switch; the others are announced just before their lock.
+pub(super) fn check_long_locks(
+    conn: &Connection,
+    migration: &Migration,
+    (steps, choice): (&mut [Step], &Choice),
+    options: &RunOptions,
+) -> Result<()> {
+    let has_own_lock = |at: usize| choice.way == Way::InPlace || steps[at].upkeep().is_some();
+    if let Some(long) = LongLock::find(conn, steps, options, &has_own_lock)? {
+        long.check(migration, steps, options)?;
+    }
+    let Some(survey) = &choice.survey else { return Ok(()) };
+    if let Some(long) = LongLock::find(conn, steps, options, &|at| is_in_switch(survey, steps, at))?
+    {
+        long.check(migration, steps, options)?;
+        let warning = (choice.way == Way::CutOver).then(|| long.warning(steps));
+        steps[long.at].warnings.extend(warning);
+    }
+    Ok(())
 }
 
 /// Whether release 30d5802 ran all of these statements under the lock.
@@ -270,13 +339,13 @@ pub(super) fn run_at_one_moment(
     // Whether the copies are too small to be worth keeping after a failure.
     let mut is_cheap = false;
     if survey.plan.is_trivial() && !options.sql.prepare && !is_staged && !has_begun {
-        let error = match locked::run(runner, steps, None) {
+        let error = match run_trivial(runner, steps) {
             Err(error @ RunError::Statement { .. })
                 if runner.ledger.done.len() == steps[0].position =>
             {
                 error
             }
-            done => return done.map(drop),
+            done => return done,
         };
         // Slices can name the row, and skip it.
         survey = Survey::copying_all(runner.job.conn(), &runner.ledger, steps, options)?;
@@ -307,7 +376,24 @@ pub(super) fn run_at_one_moment(
     }
 }
 
-/// Runs `steps` under the lock if that is short enough, or if nobody would notice.
+/// Runs a cut-over that needs no copy in one transaction.
+fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
+    let inside = steps.iter().rposition(|step| step.upkeep().is_none()).map_or(0, |last| last + 1);
+    // The survey has measured ordinary tables, but cannot tell the size of a virtual one.
+    let mut writes_virtual_table = false;
+    for step in steps.iter().filter(|step| step.statement.action == Action::Rows) {
+        let target = db::relation(runner.job.conn(), &cut(&step.sql).table)?;
+        writes_virtual_table |= target.is_some_and(|[kind, ..]| kind == "virtual");
+    }
+    if !writes_virtual_table {
+        return locked::run(runner, steps, Limit::None).map(drop);
+    }
+    long::run(runner, &steps[..inside], "nothing has changed", &mut |runner, limit| {
+        locked::run(runner, steps, limit)
+    })
+}
+
+/// Runs `steps` under the lock if that is short enough, or for as long as nobody notices.
 fn run_locked(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -317,19 +403,29 @@ fn run_locked(
     // Until its first turn, a job assumes that others write.
     runner.job.turn()?;
     let (options, conn) = (&runner.job.options.sql, runner.job.conn());
-    let is_unlimited =
-        options.max_lock.is_none() && (has_run_locked(steps) || !runner.job.pace.has_company());
-    let (limit, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
+    let (most, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
     let can_run = locked::can_run(conn, &runner.ledger, steps)?;
-    if can_run && (is_unlimited || locked::is_worth_trying(steps, needed, limit)) {
+    let step = steps.iter().find(|step| Some(step.statement.line) == line).unwrap_or(&steps[0]);
+    let limit = long::limit_of_file(runner);
+    let runs_anyway = options.max_lock.is_none() && has_run_locked(steps);
+    let may_fit = limit != Limit::Total(most) || locked::is_worth_trying(steps, needed, most);
+    if can_run && (runs_anyway || may_fit) {
         runner.ledger.way =
             Some(Recorded { way: Way::Locked.to_string(), line, reason: reason.to_owned() });
-        if locked::run(runner, steps, Some(limit).filter(|_| !is_unlimited))? == Locked::Done {
+        if runs_anyway {
+            let expected = Some(needed).filter(|needed| *needed > most * 2);
+            return long::run_slow(
+                runner,
+                (step, expected),
+                "nothing has changed",
+                &mut |runner, limit| locked::run(runner, steps, limit),
+            );
+        }
+        if locked::run(runner, steps, limit)? == Locked::Done {
             return Ok(());
         }
-        needed = needed.max(limit * 2);
+        needed = needed.max(most * 2);
     }
-    let step = steps.iter().find(|step| Some(step.statement.line) == line).unwrap_or(&steps[0]);
     let needed = locked::sufficient(needed.max(Duration::from_millis(1)));
     let allow = if can_run {
         format!("allow a pause of the application's writes with --max-lock {needed}, ")

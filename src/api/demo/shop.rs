@@ -132,11 +132,12 @@ impl Shop {
             let done = &done;
             let application =
                 threads::spawn(scope, move || write_until(&conn, self.orders, began, done))?;
-            let result = backfill();
+            // The application must end after a panic too.
+            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(backfill));
             let seconds = began.elapsed().as_secs_f64();
             done.store(true, Ordering::Relaxed);
             let waits = application.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            result?;
+            result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
             Ok(Trial { seconds, waits: waits? })
         })
     }

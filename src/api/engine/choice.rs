@@ -13,6 +13,7 @@ use crate::job::claim::Claiming;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Quiet};
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::progress::LookOptions;
 use crate::job::report::RunReport;
 use crate::job::state::{MigrationRow, Phase};
@@ -73,6 +74,11 @@ pub(super) trait Engine {
     /// Adds what only this engine knows to the `report` of a migration that was closed before this run began.
     fn report_earlier_run(&self, _: &Connection, _: &Migration, _: &mut RunReport) -> Result<()> {
         Ok(())
+    }
+
+    /// What a run was doing when it panicked, with what that means for the application's tables.
+    fn stage_after_panic(&self, _: &Path, _: &Migration) -> Result<Option<&'static str>> {
+        Ok(None)
     }
 
     /// Whether `run` starts a migration again that was rolled back.
@@ -155,8 +161,11 @@ pub(crate) fn plan(
     options: &RunOptions,
     plan: &PlanOptions,
 ) -> Result<Plan> {
-    check_options(migration, options)?;
-    engine_of(migration).plan(Call { db, migration, options, monitor: &Quiet }, plan)
+    caught("planning, which writes nothing", || {
+        check_options(migration, options)?;
+        crate::db::reserved::check_file(db)?;
+        engine_of(migration).plan(Call { db, migration, options, monitor: &Quiet }, plan)
+    })
 }
 
 /// Compares every row with what it should hold. Writes nothing; a run may continue at the same time.
@@ -172,5 +181,7 @@ pub fn verify(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<VerifyReport> {
-    engine_of(migration).verify(Call { db, migration, options, monitor })
+    caught("verifying, which writes nothing", || {
+        engine_of(migration).verify(Call { db, migration, options, monitor })
+    })
 }

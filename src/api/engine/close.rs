@@ -10,6 +10,7 @@ use crate::job::Job;
 use crate::job::error::{Result, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::report::Outcome;
 use crate::migration::Migration;
 
@@ -43,8 +44,10 @@ pub fn close(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<CloseReport> {
-    let options = &RunOptions { close: true, ..options.clone() };
-    engine_of(migration).close(Call { db, migration, options, monitor })
+    caught("closing a migration", || {
+        let options = &RunOptions { close: true, ..options.clone() };
+        engine_of(migration).close(Call { db, migration, options, monitor })
+    })
 }
 
 /// Ends `job`, which has verified that many rows while it was closed with this `result`.

@@ -14,6 +14,7 @@ use crate::derived::pipeline::gone;
 use crate::job::claim::{held, held_by};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::session::connect;
 use crate::job::state::lease::{Attempt, Claim, Fence, Lease, acquire};
 use crate::job::state::{
@@ -57,45 +58,47 @@ pub struct ForgetReport {
 /// [`RunError::Held`] while another process is running, [`RunError::Refused`] while the migration is
 /// open or unfinished; nothing was changed then.
 pub fn forget_with(db: &Path, id: &str, options: &RunOptions) -> Result<ForgetReport> {
-    let mut conn = connect(db)?;
-    if !state::exists(&conn)? {
-        return Err(RunError::never_run(id, db));
-    }
-    let should_continue = || !options.cancel.load(Ordering::Relaxed);
-    wake_agent(&conn, db, options.agent.as_deref(), &should_continue)?;
-    track::drop_broken(&conn)?;
-    let mut unfit = None;
-    if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
-        let text = MigrationRow::read(&conn, id)?.map(|row| row.text).unwrap_or_default();
-        unfit = match Migration::parse(&text, Path::new(id)) {
-            Ok(file) => engine_of(&file).why_only_forget(&mut conn, &file)?,
-            // Another release has stored it.
-            Err(_) => None,
+    caught("forgetting a migration", || {
+        let mut conn = connect(db)?;
+        if !state::exists(&conn)? {
+            return Err(RunError::never_run(id, db));
+        }
+        let should_continue = || !options.cancel.load(Ordering::Relaxed);
+        wake_agent(&conn, db, options.agent.as_deref(), &should_continue)?;
+        track::drop_broken(&conn)?;
+        let mut unfit = None;
+        if matches!(check_forgettable(&conn, db, id, None), Err(RunError::Refused { .. })) {
+            let text = MigrationRow::read(&conn, id)?.map(|row| row.text).unwrap_or_default();
+            unfit = match Migration::parse(&text, Path::new(id)) {
+                Ok(file) => engine_of(&file).why_only_forget(&mut conn, &file)?,
+                // Another release has stored it.
+                Err(_) => None,
+            };
+        }
+        let unfit = unfit.as_deref();
+        let forgettable = check_forgettable(&conn, db, id, unfit);
+        match (held_by(&conn, id)?, &forgettable) {
+            (Some(holder), Err(RunError::Refused { .. })) => return Err(held(&conn, id, &holder)?),
+            (Some(holder), _) if options.no_wait => return Err(held(&conn, id, &holder)?),
+            _ => forgettable?,
+        }
+        let claim = Claim { migration: id, lease: options.lease, expired: None };
+        let clock = SystemClock::new();
+        let begin = |conn: &Connection| {
+            check_forgettable(conn, db, id, unfit)
+                .and_then(|()| Ok(state::create_parts(conn, &[Part::Job])?))
         };
-    }
-    let unfit = unfit.as_deref();
-    let forgettable = check_forgettable(&conn, db, id, unfit);
-    match (held_by(&conn, id)?, &forgettable) {
-        (Some(holder), Err(RunError::Refused { .. })) => return Err(held(&conn, id, &holder)?),
-        (Some(holder), _) if options.no_wait => return Err(held(&conn, id, &holder)?),
-        _ => forgettable?,
-    }
-    let claim = Claim { migration: id, lease: options.lease, expired: None };
-    let clock = SystemClock::new();
-    let begin = |conn: &Connection| {
-        check_forgettable(conn, db, id, unfit)
-            .and_then(|()| Ok(state::create_parts(conn, &[Part::Job])?))
-    };
-    let lease = match acquire(&mut conn, claim, &clock, &options.cancel, &begin)? {
-        Attempt::Taken(lease) => lease,
-        Attempt::Held(holder) => return Err(held(&conn, id, &holder)?),
-    };
-    let done = remove(&mut conn, (id, unfit), &lease, options);
-    if done.is_err() {
-        lease.release(&conn)?;
-    }
-    db::make_durable(db)?;
-    done
+        let lease = match acquire(&mut conn, claim, &clock, &options.cancel, &begin)? {
+            Attempt::Taken(lease) => lease,
+            Attempt::Held(holder) => return Err(held(&conn, id, &holder)?),
+        };
+        let done = remove(&mut conn, (id, unfit), &lease, options);
+        if done.is_err() {
+            lease.release(&conn)?;
+        }
+        db::make_durable(db)?;
+        done
+    })
 }
 
 fn check_forgettable(conn: &Connection, db: &Path, id: &str, unfit: Option<&str>) -> Result<()> {

@@ -13,6 +13,7 @@ use crate::job::Job;
 use crate::job::error::{Result, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::report::{Cleared, Outcome};
 use crate::job::state::ChangeRow;
 use crate::migration::Migration;
@@ -80,7 +81,9 @@ pub fn rollback(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RollbackReport> {
-    engine_of(migration).roll_back(Call { db, migration, options, monitor })
+    caught("rolling a migration back", || {
+        engine_of(migration).roll_back(Call { db, migration, options, monitor })
+    })
 }
 
 /// Ends `job`, which has rolled back what `cleared` says, with this `result`.

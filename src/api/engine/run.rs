@@ -14,6 +14,7 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::known::{check_same, rolled_back};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::report::RunReport;
 use crate::job::state::lease::Holder;
 use crate::job::state::{MigrationRow, Phase};
@@ -34,6 +35,21 @@ const MISSED_MAX: u32 = 5;
 /// [`RunError`]. What was committed stays, and the same call continues from there. An early end
 /// that was asked for is no error: see [`RunReport::outcome`].
 pub fn run(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+    monitor: &dyn Monitor,
+) -> Result<RunReport> {
+    match caught("running a migration", || run_or_wait(db, migration, options, monitor)) {
+        Err(RunError::Panicked { doing }) => {
+            let stage = caught(doing, || engine_of(migration).stage_after_panic(db, migration));
+            Err(RunError::Panicked { doing: stage.ok().flatten().unwrap_or(doing) })
+        }
+        done => done,
+    }
+}
+
+fn run_or_wait(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,

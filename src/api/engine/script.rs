@@ -95,6 +95,10 @@ impl Engine for ScriptEngine {
         Ok(())
     }
 
+    fn stage_after_panic(&self, db: &Path, migration: &Migration) -> Result<Option<&'static str>> {
+        Ok(Some(script::stage_in_words(&db::open(db, Access::Read)?, migration)?))
+    }
+
     fn keeps_values_after_rollback(&self, conn: &Connection, id: &str) -> Result<bool> {
         Ok(script::has_kept_records(conn, id)?)
     }

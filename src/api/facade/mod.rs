@@ -14,6 +14,7 @@ use crate::api::inspect::status::{MigrationStatus, StatusReader};
 use crate::db::DbError;
 use crate::derived::plan::Plan;
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::panics::caught;
 use crate::migration::Migration;
 
 /// Estimates what a migration will cost. Writes nothing.
@@ -64,7 +65,9 @@ pub fn verify(
 /// # Errors
 /// Fails if the database cannot be read.
 pub fn status(db: impl AsRef<Path>) -> Result<Vec<MigrationStatus>> {
-    Ok(StatusReader::open(db.as_ref())?.all()?)
+    caught("reading the status, which writes nothing", || {
+        Ok(StatusReader::open(db.as_ref())?.all()?)
+    })
 }
 
 /// Finishes a migration permanently. It cannot be rolled back afterwards.

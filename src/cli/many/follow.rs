@@ -13,6 +13,7 @@ use super::work::{Turn, Work, has_rate};
 use crate::api::engine;
 use crate::api::inspect::standing::Standing;
 use crate::cli::Failure;
+use crate::cli::failure::caught;
 use crate::cli::files::{self, File, Files, Identity};
 use crate::db::threads;
 use crate::job::state::Phase;
@@ -38,7 +39,7 @@ pub(super) fn run(work: &Work<'_>, files: &Files) {
         let mut last_error = None;
         while !work.is_over() {
             let began = Instant::now();
-            let error = follower.poll(files).err().map(|failure| failure.message);
+            let error = caught(|| follower.poll(files)).err().map(|failure| failure.message);
             if let Some(error) = error.as_ref().filter(|_| error != last_error) {
                 log::error!("{error}; retrying");
             }

@@ -22,11 +22,14 @@ use crate::db::{self, DbError, Doing, Sql, threads};
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
+use crate::job::panics::caught;
 
 const WHAT: &str = "build an index";
 
 /// The pages of a table whose index is built by its statement, in about the time of a batch.
 const SMALL_PAGES: u64 = 32;
+/// What `CREATE INDEX` takes for each row on a fast machine.
+const ENTRY_TIME_MIN: Duration = Duration::from_micros(1);
 /// Threads that sort, at most.
 const THREADS_MAX: usize = 8;
 /// Chunks that wait for the writer.
@@ -137,7 +140,7 @@ fn begin(
     }
     let Some(definition) = define(job, index)? else {
         if !is_small {
-            warn_of_lock(job, index);
+            announce_lock(job, index)?;
         }
         remove::discard(job, &is_its)?;
         return run_statement(job, index, record).map(|()| None);
@@ -169,12 +172,24 @@ fn is_small(conn: &Connection, table: &str) -> Result<bool, DbError> {
     Ok(batch::count_pages(conn, &table.name, SMALL_PAGES)? < SMALL_PAGES)
 }
 
-fn warn_of_lock(job: &Job<'_>, index: &NewIndex) {
-    job.monitor.warn(&format!(
-        "index {} cannot be built online, because it reads the rowid or needs a function or a collation that SQLite \
-         does not have: other connections cannot write until it is built",
-        ident(&index.name)
-    ));
+/// Warns that `index` will be built by its statement, or refuses that if it cannot keep to the user's `--max-lock`.
+fn announce_lock(job: &Job<'_>, index: &NewIndex) -> Result<()> {
+    let (at, options) = (format!("index {}", ident(&index.name)), &job.options.sql);
+    let why = "cannot be built online, because it reads the rowid or needs a function or a collation that SQLite does not have";
+    if options.binds_every_lock() {
+        let count = format!("SELECT count(*) FROM main.{}", ident(&index.table));
+        let rows: u64 = job.conn().value(WHAT, &count, [])?;
+        let needed = ENTRY_TIME_MIN.saturating_mul(u32::try_from(rows).unwrap_or(u32::MAX));
+        if needed > options.statement_lock() {
+            let problem = format!(
+                "it {why}, and would block other writers for longer than --max-lock allows; allow the pause with --max-lock {}s",
+                (needed * 4).as_secs() + 1
+            );
+            return Err(RunError::Blocked { at, problem });
+        }
+    }
+    job.monitor.warn(&format!("{at} {why}: other connections cannot write until it is built"));
+    Ok(())
 }
 
 /// Whether an index whose statement would hold the write lock for `lock` is to be built online.
@@ -201,7 +216,7 @@ pub(crate) fn takes_online_way(
     }
     let can_be_built = define(job, index)?.is_some();
     if !can_be_built {
-        warn_of_lock(job, index);
+        announce_lock(job, index)?;
     }
     Ok(can_be_built)
 }
@@ -274,7 +289,8 @@ fn build_all(
             for tasks in tasks.into_iter().filter(|tasks| !tasks.is_empty()) {
                 threads::spawn(scope, move || {
                     for (index, loaded, out) in tasks {
-                        if let Err(error) = sorter.sort(index, &loaded, &out) {
+                        if let Err(error) = caught("sorting", || sorter.sort(index, &loaded, &out))
+                        {
                             // Nobody listens if the writer has failed first.
                             let _ = out.send(Err(error));
                         }
@@ -288,7 +304,7 @@ fn build_all(
             }
             Ok(None)
         };
-        let done = work();
+        let done = caught("building an index", work);
         leave.store(true, Ordering::Relaxed);
         done
     })

@@ -8,6 +8,7 @@ use super::entry::{self, Encoding};
 use super::layout::Layout;
 use crate::db::application::settings::{real_digits, set_real_digits};
 use crate::db::quote::{all, ident, list, shown};
+use crate::db::replace::{over_stand_ins, stand_in};
 use crate::db::sql_tokens::{Token, items, tokens};
 use crate::db::{self, Affinity, DbError, Doing, Position, Range, Sql, Table, clock};
 use crate::job::error::{Result, RunError};
@@ -119,29 +120,30 @@ impl Definition {
 
     /// Whether `reader` has every function and collation that the entries need, and [`Self::reads`] every column.
     pub fn can_be_evaluated(&self, reader: &Connection) -> Result<bool, DbError> {
-        let table = self.table.sql();
         let key = self.table.scan.terms.iter().map(|term| term.sql.clone());
-        let rows = format!(
-            "(SELECT {} FROM {table}) AS {table}",
-            self.name_columns(key, |_, name| ident(name))
-        );
-        let sql = self.select(&rows, "1");
+        let sql = self.select_over(&self.table.sql(), key, |_, name| ident(name));
         match reader.prepare(&sql) {
             Err(error) if db::is_row_error(&error) => Ok(false),
             prepared => prepared.map(|_| true).doing(WHAT),
         }
     }
 
-    /// The result columns of a subquery that stands for the table, from the SQL for its `key` and for each of [`Self::reads`].
-    pub fn name_columns(
+    /// Selects the entries of `rows`, which stand for the table, from the SQL for their `key` and for each of [`Self::reads`].
+    pub fn select_over(
         &self,
+        rows: &str,
         key: impl Iterator<Item = String>,
         read: impl Fn(usize, &str) -> String,
     ) -> String {
-        let reads = self.reads.iter().enumerate().map(|(at, name)| (read(at, name), ident(name)));
+        let renamed = |sql: &str| over_stand_ins(sql, &self.reads);
+        let reads =
+            self.reads.iter().enumerate().map(|(at, name)| (read(at, name), stand_in(name)));
         let key = key.zip(self.table.scan.terms.iter().map(|term| term.sql.clone()));
         let key = key.filter(|(_, name)| !self.reads.iter().any(|read| ident(read) == *name));
-        list(reads.chain(key).map(|(value, name)| format!("{value} AS {name}")))
+        let columns = list(reads.chain(key).map(|(value, name)| format!("{value} AS {name}")));
+        let values = list(self.values.iter().map(|value| self.encoding.read(&renamed(value))));
+        let (table, filter) = (self.table.sql(), renamed(&self.filter));
+        format!("SELECT {values} FROM (SELECT {columns} FROM {rows}) AS {table} WHERE {filter}")
     }
 
     /// Selects the entries of the rows of `from` that meet `condition`.

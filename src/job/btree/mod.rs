@@ -26,6 +26,8 @@ mod remove;
 mod runs;
 pub(crate) mod schema;
 mod sort;
+#[cfg(test)]
+mod tests;
 mod write_log;
 
 pub(crate) use batch::transact;

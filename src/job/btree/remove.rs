@@ -5,7 +5,7 @@
 //! used as soon as it delays nobody.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rusqlite::{Connection, params_from_iter};
 
@@ -14,7 +14,7 @@ use super::holder::{Holder, Stage, has_orphans, remove_orphans};
 use super::layout::{Field, Layout, close_imposters};
 use super::schema::{self, Object};
 use crate::db::crdt::reader;
-use crate::db::quote::{all, ident, list};
+use crate::db::quote::{all, chain, ident, list};
 use crate::db::{self, Datum, DbError, Doing, Sql};
 use crate::job::Job;
 use crate::job::cancellable::run_cancellable;
@@ -27,8 +27,13 @@ const WHAT: &str = "drop a table or an index";
 const DROP_BYTES_PER_MS: u64 = 160 << 10;
 /// The bounds of `--max-lock` for that purpose, in milliseconds.
 const DROP_MS: (u128, u128) = (4, 100);
-/// The same with `secure_delete`, which writes every page that is freed.
-const SECURE_DROP_BYTES: u64 = 256 << 10;
+/// The bytes that one `DROP` may free if it writes a page for each: `secure_delete` clears it, and `auto_vacuum = FULL` moves
+/// a page from the end of the file into it.
+const WRITING_DROP_BYTES: u64 = 256 << 10;
+/// A `DROP` cannot be interrupted. In a database that is larger than this, the job therefore first works in batches for
+/// some time, to see whether an application connects.
+const LARGE_DATABASE_BYTES: u64 = 256 << 20;
+const WATCH: Duration = Duration::from_secs(1);
 
 /// Drops a table that only we use, if it exists. It may have indexes, but neither triggers nor foreign keys.
 pub(crate) fn drop_table(job: &mut Job<'_>, name: &str) -> Result<()> {
@@ -135,13 +140,16 @@ fn fit_one_drop<'n>(
     job: &Job<'_>,
     names: impl IntoIterator<Item = &'n str>,
 ) -> Result<Option<u64>, DbError> {
-    let is_secure = job.conn().setting::<i64>("secure_delete")? == 1;
-    if !is_secure && !job.pace.has_company() {
+    let conn = job.conn();
+    let writes_pages =
+        conn.setting::<i64>("secure_delete")? == 1 || conn.setting::<i64>("auto_vacuum")? == 1;
+    let is_watching = job.started.elapsed() < WATCH && db::used_bytes(conn)? > LARGE_DATABASE_BYTES;
+    if !writes_pages && !is_watching && !job.pace.has_company() {
         return Ok(None);
     }
     let lock_ms = job.options.sql.effective_max_lock().as_millis().clamp(DROP_MS.0, DROP_MS.1);
     let bytes = DROP_BYTES_PER_MS * u64::try_from(lock_ms).unwrap_or(1);
-    let limit = if is_secure { SECURE_DROP_BYTES } else { bytes } / job.pace.wal.bytes(1);
+    let limit = if writes_pages { WRITING_DROP_BYTES } else { bytes } / job.pace.wal.bytes(1);
     let mut left = limit;
     for name in names {
         left -= count_pages(job.conn(), name, left)?;
@@ -156,13 +164,8 @@ fn has_nulls(job: &mut Job<'_>, index: &str, layout: &Layout) -> Result<bool> {
         read_progress.guard(&mut conn)?;
         let conn = conn.transaction().doing("begin a snapshot")?;
         let Some(index) = Object::named(&conn, index)? else { return Err(RunError::SchemaChanged) };
-        let is_null: Vec<String> =
-            layout.columns().map(|name| format!("+{name} IS NULL")).collect();
-        let sql = format!(
-            "SELECT 1 FROM {} WHERE {}",
-            layout.open(&conn, index.root_page)?,
-            is_null.join(" OR ")
-        );
+        let is_null = chain(layout.columns().map(|name| format!("+{name} IS NULL")), " OR ");
+        let sql = format!("SELECT 1 FROM {} WHERE {is_null}", layout.open(&conn, index.root_page)?);
         Ok(conn.has(WHAT, &sql, [])?)
     })
 }
@@ -253,7 +256,7 @@ fn shrink(
 }
 
 /// Deletes the first `count` records of `table`. Returns how many it has deleted.
-fn delete_first(
+pub(super) fn delete_first(
     conn: &Connection,
     table: &str,
     layout: &Layout,

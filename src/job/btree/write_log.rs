@@ -133,18 +133,12 @@ impl<'l> WriteLog<'l> {
     pub fn new(index: &'l Definition, holder: &Holder) -> Self {
         let (name, table) = (holder.write_log(), &index.table);
         let key = (1..).map(|at| format!("k{at}"));
-        let columns = index.name_columns(key.clone(), |at, _| format!("v{at}"));
-        let old =
-            format!("(SELECT {columns} FROM {name} WHERE id = ?1 AND is_old) AS {}", table.sql());
+        let record = format!("{name} WHERE id = ?1 AND is_old");
+        let old = index.select_over(&record, key.clone(), |at, _| format!("v{at}"));
         let is_at = all(table.scan.terms.iter().zip(key).map(|(term, key)| {
             format!("{}{} = (SELECT {key} FROM {name} WHERE id = ?1)", term.sql, term.collate)
         }));
-        Self {
-            index,
-            old: index.select(&old, "1"),
-            current: index.select(&table.sql(), &is_at),
-            name,
-        }
+        Self { index, old, current: index.select(&table.sql(), &is_at), name }
     }
 
     /// The first record after number `after`.

@@ -40,6 +40,11 @@ pub struct ScriptReport {
     pub switched_at: Option<String>,
     /// Whether the file was finished before this run began, so that this run has changed no row.
     pub ran_earlier: bool,
+    /// The longest time for which this run alone has blocked other writers with something that has no online way.
+    pub lock_seconds: Option<f64>,
+    /// Whether the file has nothing but maintenance such as `VACUUM`, so that a rollback would change nothing.
+    #[serde(skip)]
+    pub(crate) only_maintains: bool,
     /// What the proof of its copies has shown.
     #[serde(flatten)]
     pub proof: CopyProof,

@@ -24,6 +24,7 @@ use crate::exchange::digest::compare::{Compared, compare_leaves};
 use crate::exchange::digest::tree::{Tree, leaves_of};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
+use crate::job::panics::caught;
 use crate::job::progress::ReadProgress;
 use crate::migration::Migration;
 
@@ -108,13 +109,15 @@ pub fn verify_against(
     options: &CompareOptions,
     monitor: &dyn Monitor,
 ) -> Result<VerifyReport> {
-    use crate::db::unlocked::repeat_if_changed;
-    let compare =
-        || repeat_if_changed(db, || compare_once(db, migration, against, options, monitor));
-    match against {
-        Against::Replica(other) => repeat_if_changed(other, compare),
-        Against::Digest { .. } => compare(),
-    }
+    caught("comparing replicas, which writes nothing", || {
+        use crate::db::unlocked::repeat_if_changed;
+        let compare =
+            || repeat_if_changed(db, || compare_once(db, migration, against, options, monitor));
+        match against {
+            Against::Replica(other) => repeat_if_changed(other, compare),
+            Against::Digest { .. } => compare(),
+        }
+    })
 }
 
 fn compare_once(

@@ -9,6 +9,7 @@ use crate::exchange::digest::tree::{leaves_of, root};
 use crate::exchange::digest::{ChangeDigest, DigestReport, Leaf, RangeDigest};
 use crate::job::error::Result;
 use crate::job::monitor::{Monitor, Stage};
+use crate::job::panics::caught;
 use crate::job::progress::{LookOptions, ReadProgress};
 use crate::migration::Migration;
 
@@ -23,7 +24,9 @@ pub fn digest(
     options: &LookOptions,
     monitor: &dyn Monitor,
 ) -> Result<DigestReport> {
-    crate::db::unlocked::repeat_if_changed(db, || digest_once(db, migration, options, monitor))
+    caught("computing a digest, which writes nothing", || {
+        crate::db::unlocked::repeat_if_changed(db, || digest_once(db, migration, options, monitor))
+    })
 }
 
 fn digest_once(

@@ -34,6 +34,7 @@ use crate::db::output::{NewFile, make_folder};
 use crate::db::{self, Datum, DbError, Doing};
 use crate::job::error::{Result, RunError};
 use crate::job::known::check_known;
+use crate::job::panics::caught;
 use crate::job::session::connect;
 use crate::job::state::{FleetRow, Mode, ModeRow};
 use crate::migration::Migration;
@@ -392,49 +393,51 @@ pub fn acknowledge(
     asked: &AckOptions,
     cancel: &AtomicBool,
 ) -> Result<AckReport> {
-    check_has_sets(migration)?;
-    let conn = reader(db)?;
-    check_known(&conn, db, migration)?;
-    let id = migration.id.as_str();
-    if let Some(oldest) = &asked.oldest_client {
-        version(oldest)
-            .map_err(|problem| RunError::refused(id, problem, "correct --oldest-client"))?;
-    }
-    let place = absolute(&asked.fleet);
-    let meeting = Meeting::at(db, &place)?;
-    let required = meeting.required(id)?;
-    let sets = sets_in(&conn, migration)?;
-    let own = Facts::read(&conn, db, migration, &sets, false, cancel)?.own;
-    let replica = asked.replica.clone().unwrap_or_else(|| own.replica.clone());
-    if replica.is_empty() && asked.replica.is_none() {
-        return Err(RunError::refused(
-            id,
-            "a plain database has no id of its own",
-            "name this replica with --replica ID, as the fleet's list does",
-        ));
-    }
-    let (oldest_client, readiness) = (asked.oldest_client.clone(), asked.readiness);
-    let mut ack = Ack { replica, oldest_client, readiness, ..own };
-    let before = meeting.read(id, &ack.replica)?;
-    if let Some(before) = before.filter(|before| before.is_closing && before.round == ack.round)
-        && ack.is_closing
-    {
-        // Old writes that have arrived since are not marked yet.
-        ack.sources_digest = before.sources_digest;
-    }
-    let fleet = FleetRow { place, replica: ack.replica.clone() };
-    let is_named = site(&conn, id)?.0.is_none_or(|site| site != ack.replica);
-    if is_named && FleetRow::read(&conn, id)?.as_ref() != Some(&fleet) {
-        let what = "remember the name of the replica";
-        let mut conn = connect(db)?;
-        let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
-        fleet.save(&tx, id)?;
-        tx.commit().doing(what)?;
-    }
-    db::make_durable(db)?;
-    let required = required.iter().any(|one| one.is(&ack.replica));
-    let path = meeting.write(&ack)?;
-    Ok(AckReport { path, required, ack })
+    caught("acknowledging a mode", || {
+        check_has_sets(migration)?;
+        let conn = reader(db)?;
+        check_known(&conn, db, migration)?;
+        let id = migration.id.as_str();
+        if let Some(oldest) = &asked.oldest_client {
+            version(oldest)
+                .map_err(|problem| RunError::refused(id, problem, "correct --oldest-client"))?;
+        }
+        let place = absolute(&asked.fleet);
+        let meeting = Meeting::at(db, &place)?;
+        let required = meeting.required(id)?;
+        let sets = sets_in(&conn, migration)?;
+        let own = Facts::read(&conn, db, migration, &sets, false, cancel)?.own;
+        let replica = asked.replica.clone().unwrap_or_else(|| own.replica.clone());
+        if replica.is_empty() && asked.replica.is_none() {
+            return Err(RunError::refused(
+                id,
+                "a plain database has no id of its own",
+                "name this replica with --replica ID, as the fleet's list does",
+            ));
+        }
+        let (oldest_client, readiness) = (asked.oldest_client.clone(), asked.readiness);
+        let mut ack = Ack { replica, oldest_client, readiness, ..own };
+        let before = meeting.read(id, &ack.replica)?;
+        if let Some(before) = before.filter(|before| before.is_closing && before.round == ack.round)
+            && ack.is_closing
+        {
+            // Old writes that have arrived since are not marked yet.
+            ack.sources_digest = before.sources_digest;
+        }
+        let fleet = FleetRow { place, replica: ack.replica.clone() };
+        let is_named = site(&conn, id)?.0.is_none_or(|site| site != ack.replica);
+        if is_named && FleetRow::read(&conn, id)?.as_ref() != Some(&fleet) {
+            let what = "remember the name of the replica";
+            let mut conn = connect(db)?;
+            let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
+            fleet.save(&tx, id)?;
+            tx.commit().doing(what)?;
+        }
+        db::make_durable(db)?;
+        let required = required.iter().any(|one| one.is(&ack.replica));
+        let path = meeting.write(&ack)?;
+        Ok(AckReport { path, required, ack })
+    })
 }
 
 /// The absolute path of a folder.

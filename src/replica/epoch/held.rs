@@ -20,6 +20,7 @@ use super::old_writes::Decider;
 use super::sets_in;
 use crate::db::{self, Datum, Doing, from_json};
 use crate::job::error::{Result, RunError};
+use crate::job::panics::caught;
 use crate::job::session::connect;
 use crate::job::state::{self, MigrationRow, QuarantineRow, QuarantineSource, QuarantineStatus};
 use crate::migration::{Migration, OldWrites};
@@ -54,31 +55,33 @@ pub enum HeldSettled {
 /// # Errors
 /// [`RunError`]; nothing was changed then.
 pub fn settle_held(db: &Path, id: i64, verdict: HeldVerdict) -> Result<HeldSettled> {
-    let what = "decide a write in quarantine";
-    let mut conn = connect(db)?;
-    if !state::exists(&conn)? {
-        return Ok(HeldSettled::NotAWrite);
-    }
-    let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
-    state::create_parts(&tx, &[])?;
-    let row = QuarantineRow::read(&tx, id)?;
-    let Some(row) = row.filter(|row| row.source == QuarantineSource::Write) else {
-        return Ok(HeldSettled::NotAWrite);
-    };
-    if row.status != QuarantineStatus::Waiting {
-        return Ok(HeldSettled::Before(row.status));
-    }
-    let (status, rows) = match verdict {
-        HeldVerdict::Replay => (QuarantineStatus::Replayed, publish(&tx, db, &row)?),
-        HeldVerdict::Drop => (QuarantineStatus::Dropped, 0),
-    };
-    QuarantineRow::settle(&tx, id, status)?;
-    if let Some(migration) = &row.migration {
-        let detail = format!("write {id} {status}; {rows} rows published");
-        state::event(&tx, migration, "quarantine", &detail)?;
-    }
-    tx.commit().doing(what)?;
-    Ok(HeldSettled::Done { rows })
+    caught("settling a held write", || {
+        let what = "decide a write in quarantine";
+        let mut conn = connect(db)?;
+        if !state::exists(&conn)? {
+            return Ok(HeldSettled::NotAWrite);
+        }
+        let tx = db::begin(&mut conn, TransactionBehavior::Immediate, what)?;
+        state::create_parts(&tx, &[])?;
+        let row = QuarantineRow::read(&tx, id)?;
+        let Some(row) = row.filter(|row| row.source == QuarantineSource::Write) else {
+            return Ok(HeldSettled::NotAWrite);
+        };
+        if row.status != QuarantineStatus::Waiting {
+            return Ok(HeldSettled::Before(row.status));
+        }
+        let (status, rows) = match verdict {
+            HeldVerdict::Replay => (QuarantineStatus::Replayed, publish(&tx, db, &row)?),
+            HeldVerdict::Drop => (QuarantineStatus::Dropped, 0),
+        };
+        QuarantineRow::settle(&tx, id, status)?;
+        if let Some(migration) = &row.migration {
+            let detail = format!("write {id} {status}; {rows} rows published");
+            state::event(&tx, migration, "quarantine", &detail)?;
+        }
+        tx.commit().doing(what)?;
+        Ok(HeldSettled::Done { rows })
+    })
 }
 
 /// Adds the new elements of a write, unless `translate` has done so.

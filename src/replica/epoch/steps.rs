@@ -29,6 +29,7 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::report::Outcome;
 use crate::job::state::{ClosedObjects, FleetRow, MigrationRow, Mode, ModeRow, Phase};
 use crate::job::track;
@@ -126,14 +127,16 @@ pub fn advance(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<AdvanceReport> {
-    check_options(migration, advance)?;
-    let (report, _) = walk(db, migration, advance.to, options, monitor, |walk| {
-        if advance.to.is_after(Mode::ReadNewWriteBoth) {
-            walk.check_may_close()?;
-        }
-        walk.forward(advance)
-    })?;
-    Ok(report)
+    caught("advancing a set", || {
+        check_options(migration, advance)?;
+        let (report, _) = walk(db, migration, advance.to, options, monitor, |walk| {
+            if advance.to.is_after(Mode::ReadNewWriteBoth) {
+                walk.check_may_close()?;
+            }
+            walk.forward(advance)
+        })?;
+        Ok(report)
+    })
 }
 
 /// Takes a migration back to an earlier mode, if nothing is lost by it.
@@ -147,10 +150,23 @@ pub fn roll_back_to(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<BackReport> {
-    let (report, triggers_kept) = walk(db, migration, to, options, monitor, |walk| walk.back(to))?;
-    let AdvanceReport { migration, from, mode, gate, outcome, reason, conditions, .. } = report;
-    let safe = gate;
-    Ok(BackReport { migration, from, to, mode, safe, outcome, reason, conditions, triggers_kept })
+    caught("returning a set to a mode", || {
+        let (report, triggers_kept) =
+            walk(db, migration, to, options, monitor, |walk| walk.back(to))?;
+        let AdvanceReport { migration, from, mode, gate, outcome, reason, conditions, .. } = report;
+        let safe = gate;
+        Ok(BackReport {
+            migration,
+            from,
+            to,
+            mode,
+            safe,
+            outcome,
+            reason,
+            conditions,
+            triggers_kept,
+        })
+    })
 }
 
 /// Takes a step, in whichever direction; also returns our triggers that stand afterwards.

@@ -37,6 +37,7 @@ use crate::exchange::segment::{ChainHeader, ChainReader, ChainStats, Rows, Scope
 use crate::job::error::{Result, RunError, split_stop};
 use crate::job::monitor::{Monitor, Stage};
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::report::Outcome;
 use crate::job::state::{
     self, AppliedRow, MigrationRow, Phase, any_dirty, is_noted, note_schema_drop, orphans,
@@ -73,25 +74,27 @@ pub fn apply(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<ApplyReport> {
-    let place = match &deltas {
-        Deltas::Folder(dir) => dir.display().to_string(),
-        Deltas::Stream(_) => "-".to_owned(),
-    };
-    let (mut chain, known) = open(deltas, &options.cancel)?;
-    chain.apply_to(db);
-    let header = chain.header().clone();
-    let migration = migration(&header)?;
-    let shipped: Vec<bool> = header.shapes.iter().map(shapes::is_shipped).collect();
-    check_shapes(db, &migration, &header)?;
+    caught("applying deltas", || {
+        let place = match &deltas {
+            Deltas::Folder(dir) => dir.display().to_string(),
+            Deltas::Stream(_) => "-".to_owned(),
+        };
+        let (mut chain, known) = open(deltas, &options.cancel)?;
+        chain.apply_to(db);
+        let header = chain.header().clone();
+        let migration = migration(&header)?;
+        let shipped: Vec<bool> = header.shapes.iter().map(shapes::is_shipped).collect();
+        check_shapes(db, &migration, &header)?;
 
-    let partial = header.scope == Scope::Some;
-    let purpose = Purpose::Apply(Applying { shipped: &shipped, partial });
-    let mut job = Planned::new(purpose, db, &migration, options)?.begin(monitor)?;
-    let result = Apply::begin(&mut job, &header, known.stats, place)
-        .and_then(|apply| apply.run(chain, known.again));
-    let mut report = job.end(result)?;
-    report.finish(&job)?;
-    Ok(report)
+        let partial = header.scope == Scope::Some;
+        let purpose = Purpose::Apply(Applying { shipped: &shipped, partial });
+        let mut job = Planned::new(purpose, db, &migration, options)?.begin(monitor)?;
+        let result = Apply::begin(&mut job, &header, known.stats, place)
+            .and_then(|apply| apply.run(chain, known.again));
+        let mut report = job.end(result)?;
+        report.finish(&job)?;
+        Ok(report)
+    })
 }
 
 /// What a replica is to the migration whose values it gets.

@@ -21,6 +21,7 @@ use crate::derived::pipeline::check::check_verified;
 use crate::exchange::segment::{ChainHeader, ChainWriter, Scope, SegmentSize, StreamSink};
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
+use crate::job::panics::caught;
 use crate::job::progress::ReadProgress;
 use crate::job::report::Outcome;
 use crate::job::state::Phase;
@@ -97,62 +98,68 @@ pub fn export(
     options: &ExportOptions,
     monitor: &dyn Monitor,
 ) -> Result<ExportReport> {
-    let (began, id) = (Instant::now(), migration.id.as_str());
-    let mut conn = reader(db)?;
-    let phase = check_verified(&conn, db, migration)?.phase;
-    let sources = sources(&mut conn, migration, phase)?;
-    let only = options.only.as_ref().map(|path| Only::open(path, id, &sources)).transpose()?;
-    let scope = if only.is_some() { Scope::Some } else { Scope::All };
-    let shapes = sources.iter().map(ExportedChange::shape).collect();
-    let header = ChainHeader::new(migration, rusqlite::version(), scope, shapes);
-    let mut writer = match destination {
-        Destination::Stream(stream) => begin_stream(stream, &header, &options.cancel)?,
-        Destination::Folder(dir) => begin_folder(&dir, &header, db)?,
-    };
-    // An export that was killed after its last file, and is repeated, is done if it would write this very
-    // chain. Its writer keeps others away meanwhile.
-    let whole = if writer.ends_in_manifest() {
-        let again = begin_stream(Box::new(std::io::sink()), &header, &options.cancel)?;
-        Some(std::mem::replace(&mut writer, again))
-    } else {
-        None
-    };
-    let mut chain = Chain::new(db, writer, EXPORTED, options.segments, monitor);
-    let read_progress = ReadProgress::new(Stage::Exporting, "exporting", &options.cancel, monitor);
-    let done = crate::db::unlocked::fail_if_changed(db, || match &only {
-        Some(only) => only.export(&sources, &mut chain),
-        None => chain.all(&sources, crate::job::readers(db, options.threads), &read_progress),
-    });
-    if let Err(RunError::Db(crate::db::DbError::Changed { .. })) = &done {
-        let problem = "another program wrote the database, and this user cannot lock it";
-        let remedy = "discard these deltas, and export again as the user who owns the database";
-        return Err(RunError::refused(id, problem, remedy));
-    }
-    // If somebody closed the migration meanwhile, its marks are gone.
-    if let Err(RunError::Db(_)) = &done
-        && Phase::of(&conn, id)? != Some(phase)
-    {
-        let remedy = "repeat the command: it continues";
-        return Err(RunError::refused(id, "its phase changed during the export", remedy));
-    }
-    let is_complete = done?;
-    if is_complete {
-        let mut facts = vec![("rows_dirty", chain.left_out.noted.to_string())];
-        facts.extend(fact(&conn, migration)?);
-        chain.finish(&facts)?;
-    }
-    let digest = is_complete.then(|| hex(&chain.writer.stats().digest));
-    if let (Some(whole), Some(digest)) = (&whole, &digest)
-        && hex(&whole.stats().digest) != *digest
-    {
-        let place = whole.place();
-        return Err(RunError::refused(
-            id,
-            format!("{}, and they are not those that this command would write", holds_all(&place)),
-            "export into another folder, or apply this one",
-        ));
-    }
-    Ok(chain.report(migration, digest, began))
+    caught("exporting deltas", || {
+        let (began, id) = (Instant::now(), migration.id.as_str());
+        let mut conn = reader(db)?;
+        let phase = check_verified(&conn, db, migration)?.phase;
+        let sources = sources(&mut conn, migration, phase)?;
+        let only = options.only.as_ref().map(|path| Only::open(path, id, &sources)).transpose()?;
+        let scope = if only.is_some() { Scope::Some } else { Scope::All };
+        let shapes = sources.iter().map(ExportedChange::shape).collect();
+        let header = ChainHeader::new(migration, rusqlite::version(), scope, shapes);
+        let mut writer = match destination {
+            Destination::Stream(stream) => begin_stream(stream, &header, &options.cancel)?,
+            Destination::Folder(dir) => begin_folder(&dir, &header, db)?,
+        };
+        // An export that was killed after its last file, and is repeated, is done if it would write this very
+        // chain. Its writer keeps others away meanwhile.
+        let whole = if writer.ends_in_manifest() {
+            let again = begin_stream(Box::new(std::io::sink()), &header, &options.cancel)?;
+            Some(std::mem::replace(&mut writer, again))
+        } else {
+            None
+        };
+        let mut chain = Chain::new(db, writer, EXPORTED, options.segments, monitor);
+        let read_progress =
+            ReadProgress::new(Stage::Exporting, "exporting", &options.cancel, monitor);
+        let done = crate::db::unlocked::fail_if_changed(db, || match &only {
+            Some(only) => only.export(&sources, &mut chain),
+            None => chain.all(&sources, crate::job::readers(db, options.threads), &read_progress),
+        });
+        if let Err(RunError::Db(crate::db::DbError::Changed { .. })) = &done {
+            let problem = "another program wrote the database, and this user cannot lock it";
+            let remedy = "discard these deltas, and export again as the user who owns the database";
+            return Err(RunError::refused(id, problem, remedy));
+        }
+        // If somebody closed the migration meanwhile, its marks are gone.
+        if let Err(RunError::Db(_)) = &done
+            && Phase::of(&conn, id)? != Some(phase)
+        {
+            let remedy = "repeat the command: it continues";
+            return Err(RunError::refused(id, "its phase changed during the export", remedy));
+        }
+        let is_complete = done?;
+        if is_complete {
+            let mut facts = vec![("rows_dirty", chain.left_out.noted.to_string())];
+            facts.extend(fact(&conn, migration)?);
+            chain.finish(&facts)?;
+        }
+        let digest = is_complete.then(|| hex(&chain.writer.stats().digest));
+        if let (Some(whole), Some(digest)) = (&whole, &digest)
+            && hex(&whole.stats().digest) != *digest
+        {
+            let place = whole.place();
+            return Err(RunError::refused(
+                id,
+                format!(
+                    "{}, and they are not those that this command would write",
+                    holds_all(&place)
+                ),
+                "export into another folder, or apply this one",
+            ));
+        }
+        Ok(chain.report(migration, digest, began))
+    })
 }
 
 /// What a folder that needs nothing more holds.

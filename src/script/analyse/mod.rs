@@ -62,6 +62,8 @@ pub(crate) struct Batched {
     pub effects: Effects,
     /// The columns that it reads of the driver's row.
     pub own_reads: BTreeSet<String>,
+    /// The columns of the driver, in any row, from which an `UPDATE` computes its values.
+    pub value_reads: BTreeSet<String>,
     /// What it reads of other rows, in any table.
     pub other_reads: Reads,
     /// Whether evaluating it again for the same rows is harmless, and gives the same result.
@@ -149,6 +151,7 @@ fn analyse_clauses(
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
         is_repeatable: !is_random(sql),
         own_reads: BTreeSet::new(),
+        value_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
         verb,
         clauses,
@@ -208,6 +211,20 @@ impl Batched {
         self.query.driver.as_ref().map(|driver| &driver.table)
     }
 
+    /// The columns of its table that get the values of a proposal, in their order.
+    pub fn written_columns(&self) -> Vec<String> {
+        let (Body::Insert { columns, .. }, Some(table)) = (&self.clauses.body, &self.target) else {
+            return self.query.sets.clone();
+        };
+        match Tokens::new(columns).ok().filter(|tokens| !tokens.all().is_empty()) {
+            Some(tokens) => {
+                let items = tokens.items(tokens.inside(0));
+                items.iter().map(|item| declared(table, &tokens.name(item.start))).collect()
+            }
+            None => table.stored_columns().map(|column| column.name.clone()).collect(),
+        }
+    }
+
     /// All that it reads.
     pub fn reads(&self) -> Reads {
         let mut reads = self.other_reads.clone();
@@ -224,7 +241,19 @@ impl Batched {
         scratch.execute_batch(&format!("CREATE TEMP TABLE {TWIN} ({columns})"))?;
         let over_twin = self.query.sql_over(TWIN).map(|sql| reads(scratch, &sql));
         let checked = super::analyse::order::check(self, &table, scratch);
+        let by_values = self.values_over_twin().map(|sql| reads(scratch, &sql));
         scratch.execute_batch(&format!("DROP TABLE temp.{TWIN}"))?;
+        self.value_reads = match by_values {
+            Some(Ok(reads)) => {
+                let own = reads.into_iter().filter(|(name, _)| name == TWIN || *name == table.name);
+                table
+                    .with_bases(&own.flat_map(|(_, columns)| columns).collect::<Vec<_>>())
+                    .into_iter()
+                    .collect()
+            }
+            Some(Err(_)) => self.other_reads.get(&table.name).cloned().unwrap_or_default(),
+            None => BTreeSet::new(),
+        };
         match over_twin {
             Some(Ok(mut reads)) => {
                 let own: Vec<String> = reads.remove(TWIN).unwrap_or_default().into_iter().collect();
@@ -235,6 +264,17 @@ impl Batched {
             _ => self.own_reads = self.other_reads.get(&table.name).cloned().unwrap_or_default(),
         }
         checked
+    }
+
+    /// A query that reads what the values of an `UPDATE` read.
+    fn values_over_twin(&self) -> Option<String> {
+        let Body::Update { sets, .. } = &self.clauses.body else { return None };
+        // A row of values can be compared, but not selected.
+        let values = list(sets.iter().map(|set| match set.columns.len() {
+            1 => format!("({})", set.value),
+            _ => format!("{0} IS {0}", set.value),
+        }));
+        self.query.expression_over(TWIN, &values)
     }
 
     /// Everything that it can write, by table: itself, by foreign key actions, and by triggers.

@@ -10,6 +10,7 @@ use crate::db::{Affinity, KeyKind, Pick, ScanKey, Table};
 use crate::function::Calls;
 use crate::migration::script::clauses::{Assignment, Body, Clauses, Filter, RowByRow};
 use crate::migration::script::tokens::Tokens;
+use crate::script::connection::pack_sql;
 
 /// The table whose rows a statement goes through, one by one.
 #[derive(Clone, Debug)]
@@ -109,24 +110,28 @@ impl Query {
     fn assign(&mut self, driver: &Driver, sets: &[Assignment]) {
         let table = &driver.table;
         let mut values = Vec::new();
-        for (at, Assignment { columns, value }) in sets.iter().enumerate() {
-            let columns: Vec<String> = columns.iter().map(|name| declared(table, name)).collect();
+        let declare =
+            |set: &Assignment| set.columns.iter().map(|name| declared(table, name)).collect();
+        let targets: Vec<Vec<String>> = sets.iter().map(declare).collect();
+        for (at, (Assignment { value, .. }, columns)) in sets.iter().zip(&targets).enumerate() {
             // Of several assignments to a column, SQLite evaluates the last.
-            let mut later = sets[at + 1..].iter().flat_map(|set| &set.columns);
-            if columns.len() == 1 && later.any(|name| declared(table, name) == columns[0]) {
+            let mut later = targets[at + 1..].iter().flatten();
+            if columns.len() == 1 && later.any(|name| *name == columns[0]) {
                 continue;
             }
-            let names = list((0..columns.len()).map(|i| format!("v{i}")));
+            let names: Vec<String> = (0..columns.len()).map(|i| format!("v{i}")).collect();
             values.push(match columns.len() {
                 1 => format!("({value})"),
                 _ => format!(
-                    "(WITH _dotfill_row({names}) AS {value} SELECT _dotfill_pack({names}) FROM _dotfill_row)"
+                    "(WITH _dotfill_row({}) AS {value} SELECT {} FROM _dotfill_row)",
+                    names.join(", "),
+                    pack_sql(&names)
                 ),
             });
             self.widths.push(columns.len());
             let own = if columns.len() == 1 { value.as_str() } else { "" };
             self.values.extend(columns.iter().map(|_| own.to_owned()));
-            self.sets.extend(columns);
+            self.sets.extend_from_slice(columns);
         }
         let affinity = |name: &String| {
             let column = table.column(name);

@@ -9,6 +9,7 @@ use super::dangling::Reference;
 use super::lineage::{self, Kind, Operation, Role, Rows, Use};
 use super::plan::{Input, Obstacle, Plan};
 use super::storage::may_fail;
+use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::migration::script::tokens::Tokens;
 
 impl Plan {
@@ -31,6 +32,21 @@ impl Plan {
 
     pub(super) fn is_computed(&self, operation: &Operation) -> bool {
         matches!(&operation.role, Role::Rows(rows) if !self.computed.is_disjoint(&rows.writes))
+    }
+
+    /// Whether copies stand in for step number `step`, so that the switch does not run it.
+    pub(crate) fn computes_step(&self, step: usize) -> bool {
+        self.operations.iter().any(|one| one.step == step && self.is_computed(one))
+    }
+
+    /// A table that slices would have to read, and whose columns and hidden rowid do not fit into the result of one query.
+    pub(crate) fn too_wide(&self) -> Option<&str> {
+        let nodes = self.copies.iter().flat_map(|copy| &copy.flow.nodes);
+        let read = nodes.map(|node| &self.sources[node.source].table);
+        let mut tables = read.chain(self.copies.iter().map(|copy| &copy.shape.table));
+        let wide = tables
+            .find(|table| table.key_kind == KeyKind::Rowid && table.columns.len() >= COLUMNS_MAX);
+        wide.map(|table| table.name.as_str())
     }
 
     /// Whether an operation of the switch must wait until the tables have the rows of their copies.

@@ -230,7 +230,7 @@ impl Cutover<'_, '_, '_> {
         if !whole.is_empty() || asserts {
             self.copy_whole(&whole, true)?;
         }
-        Ok(())
+        self.count_emptied_tables()
     }
 
     fn slice_rows(&self) -> u64 {

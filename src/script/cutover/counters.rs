@@ -12,11 +12,12 @@ use super::shadow::Applied;
 use super::site::Site;
 use super::skipped::Heading;
 use super::state::{Progress, State};
-use crate::db::{DbError, Sql};
+use crate::db::{DbError, Sql, Table};
 use crate::job::error::Result;
 use crate::job::session::Committed;
 use crate::job::state::{self, ChangeRow};
 use crate::migration::script::clauses::{Body, Filter};
+use crate::script::analyse::Verb;
 use crate::script::analyse::rebuild::REBUILD;
 use crate::script::analyse::rehearse::Step;
 use crate::script::ledger::Ledger;
@@ -70,7 +71,7 @@ impl Cutover<'_, '_, '_> {
         at: usize,
         body: impl FnOnce(&Connection, &Ledger, &mut Tally) -> Result<()>,
     ) -> Result<Committed<()>> {
-        let (steps, mut changes) = (self.shop.steps, self.changes.clone());
+        let (plan, steps, mut changes) = (self.shop.plan, self.shop.steps, self.changes.clone());
         let last = &steps[self.shop.plan.last_step(&self.shop.plan.copies[at])];
         let progress = self.state().copies[at].clone();
         let counters =
@@ -88,8 +89,11 @@ impl Cutover<'_, '_, '_> {
                 read_stored(conn, change)?;
                 let (step, counters) = (change.position - steps[0].position, &mut change.counters);
                 counters.rows_written += tally.written.get(step).copied().unwrap_or(0);
-                counters.rows_written =
-                    tally.total_written.as_ref().map_or(counters.rows_written, |all| all[step]);
+                let total = tally
+                    .total_written
+                    .as_ref()
+                    .filter(|_| emptied_table(plan, steps, step).is_none());
+                counters.rows_written = total.map_or(counters.rows_written, |all| all[step]);
 
                 (counters.rows_passed, change.rows_total) =
                     (tally.progress.rows_done, tally.progress.rows_total);
@@ -121,6 +125,25 @@ impl Cutover<'_, '_, '_> {
             Ok(())
         })?;
         self.runner.job.pace.after_transaction(done, 0);
+        Ok(())
+    }
+
+    /// Counts the rows of each table that a `DELETE` empties. No slice loads them, so none has counted them.
+    pub fn count_emptied_tables(&mut self) -> Result<()> {
+        let (plan, steps) = (self.shop.plan, self.shop.steps);
+        for (at, change) in self.changes.clone() {
+            let step = change.position - steps[0].position;
+            let Some(table) = emptied_table(plan, steps, step) else { continue };
+            if change.counters.rows_written == 0 {
+                let rows = table.count_rows(self.runner.job.conn())?;
+                let done = self.transact_copy(at, |_, _, tally| {
+                    tally.written = vec![0; steps.len()];
+                    tally.written[step] = rows;
+                    Ok(())
+                })?;
+                self.runner.job.pace.after_transaction(done, 0);
+            }
+        }
         Ok(())
     }
 
@@ -210,6 +233,21 @@ fn writes_every_row(plan: &Plan, steps: &[Step], object: usize, position: usize)
     writes_all
         && writers.clone().any(|(step, _)| step.position == position)
         && from_here.all(|later| later.is_some_and(|one| matches!(one.body, Body::Update { .. })))
+}
+
+/// The application's table whose rows step number `step` deletes without a condition, if earlier steps only update them.
+fn emptied_table<'p>(plan: &'p Plan, steps: &[Step], step: usize) -> Option<&'p Table> {
+    let batched = steps[step].batched()?;
+    if batched.clauses.body != Body::Delete(Filter::default()) {
+        return None;
+    }
+    let name = &batched.target.as_ref()?.name;
+    let only_updates = |earlier: &Step| {
+        !earlier.changes(name)
+            || earlier.batched().is_some_and(|one| one.verb == Verb::Update && !one.may_replace())
+    };
+    let mut sources = plan.sources.iter().map(|source| &source.table);
+    sources.find(|table| table.name == *name).filter(|_| steps[..step].iter().all(only_updates))
 }
 
 /// Reads the rows that a statement has written and skipped, which the last round counts only in the database.

@@ -289,13 +289,7 @@ impl Switch<'_> {
             ..index
         });
         statement::change_schema(self.conn, ledger, step, None, &|_| Ok(()))?;
-        if db::has_table(self.conn, "sqlite_stat1")? {
-            self.conn.run(
-                WHAT,
-                "DELETE FROM main.sqlite_stat1 WHERE idx = ?1 COLLATE NOCASE",
-                [from],
-            )?;
-        }
+        db::statistics::delete(self.conn, "idx = ?1 COLLATE NOCASE", from)?;
         Ok(schema::write(self.conn, &Vec::from_iter(index))?)
     }
 

@@ -1,18 +1,23 @@
 //! Runs the statements of a file that need no batches: neighbours in one transaction, with the checkpoint.
 
+use std::time::Instant;
+
 use super::subqueries;
 use crate::db;
 use crate::job::btree::{self, LargeIndexes};
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::migration::script::Ddl;
-use crate::script::analyse::rehearse::{How, Step, place};
+use crate::script::analyse::rehearse::{How, Step};
+use crate::script::analyse::settings;
 use crate::script::conflicts::rules::RowStates;
 use crate::script::conflicts::write_log;
-use crate::script::locked;
+use crate::script::locked::deadline::Timer;
 use crate::script::locked::statement::{check_drop, failure, run_one};
+use crate::script::locked::{self, Limit, Locked, long};
 use crate::script::replicated::{self, Route};
 use crate::script::runner::Runner;
+use crate::script::undo::capture;
 
 /// How many of the first `steps` share a transaction. An index takes long, so it gets its own, unless it belongs to a
 /// table that has just been replaced: the application must not see that table without its constraints.
@@ -53,30 +58,51 @@ pub(crate) fn run_neighbours(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Res
         evaluated = [subqueries::evaluated(runner, &group[0])?];
         group = &evaluated;
     }
-    let (migration, options) = (runner.job.migration, runner.job.options);
     let wanted = write_log::wanted(later);
     runner.job.turn()?;
     runner.job.pace.stage(Stage::Preparing, 0, 0);
     db::fire_triggers(runner.job.conn(), true)?;
     let dropped = group.iter().filter_map(super::index::dropped_index);
     let large = LargeIndexes::find(runner.job, dropped)?;
-    let (mut running, mut began) = (&group[0], std::time::Instant::now());
-    let done = runner.transact_drained(None, |conn, ledger| {
-        began = std::time::Instant::now();
-        locked::apply(conn, ledger, group, &mut |step, ledger| {
-            running = step;
-            check_drop(conn, (migration, options), ledger, step)?;
-            let dropped = super::index::dropped_index(step);
-            Ok(dropped
-                .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
-        })?;
-        Ok(ledger.track_writes(conn, &wanted)?)
-    });
-    done.map_err(|error| failure(migration, running, error))?;
-    if let Some(warning) = locked::overrun(began.elapsed(), options) {
-        runner.job.monitor.warn(&format!("{}: {warning}", place(migration, &group[0].statement)));
-    }
+    long::run(runner, group, "earlier statements are kept", &mut |runner, limit| {
+        transact(runner, group, (&large, &wanted), limit)
+    })?;
     btree::finish_drops(runner.job).map(|()| group.len())
+}
+
+/// Runs `group` in one transaction, after which the tables `wanted` are tracked.
+fn transact(
+    runner: &mut Runner<'_, '_>,
+    group: &[Step],
+    (large, wanted): (&LargeIndexes, &[(String, bool)]),
+    limit: Limit,
+) -> Result<Locked> {
+    let (migration, options) = (runner.job.migration, runner.job.options);
+    let timer = Timer::new(limit, &runner.job.db);
+    let (mut running, mut began) = (&group[0], Instant::now());
+    let done = runner.transact_drained(None, |conn, ledger| {
+        began = Instant::now();
+        timer.run(conn, &options.cancel, || {
+            locked::apply(conn, ledger, group, &mut |step, ledger| {
+                running = step;
+                check_drop(conn, (migration, options), ledger, step)?;
+                let dropped = super::index::dropped_index(step);
+                Ok(dropped
+                    .map_or(Ok(()), |name| large.take_entries(conn, migration.id.as_str(), name))?)
+            })
+        })?;
+        Ok(ledger.track_writes(conn, wanted)?)
+    });
+    if done.is_err() && timer.has_run_out() {
+        capture::take_events();
+        settings::restore(runner.job.conn(), &running.statement)?;
+        return Ok(Locked::TooLong);
+    }
+    done.map_err(|error| failure(migration, running, error))?;
+    if limit == Limit::None {
+        locked::warn_of_overrun(runner, &group[0], began.elapsed());
+    }
+    Ok(Locked::Done)
 }
 
 /// Runs one statement that writes a replicated table.

@@ -25,6 +25,8 @@ pub(crate) struct Proposals {
     /// Whether they must be stored one by one: `SQLite` may store another value than the one proposed, because of the
     /// column's affinity, or storing them together has failed.
     pub is_inexact: bool,
+    /// Whether each had its parents when it was made; see [`super::parents`].
+    pub had_parents: bool,
 }
 
 impl Proposals {

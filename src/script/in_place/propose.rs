@@ -171,7 +171,7 @@ impl Piece {
     /// Puts one of `answers` in the place of each proposal's new value number `column`, which is a placeholder. `None`
     /// unless there is exactly one for each, and `SQLite` would return it unchanged.
     pub fn with_answers(self, query: &Query, column: usize, answers: &[&Datum]) -> Option<Self> {
-        let Proposals { mut rows, bytes: old, mut is_inexact } = self.proposals;
+        let Proposals { mut rows, bytes: old, mut is_inexact, had_parents } = self.proposals;
         let is_nan = |answer: &&Datum| matches!(answer, Datum::Real(real) if real.is_nan());
         if rows.len() != answers.len() || !self.verdicts.is_empty() || answers.iter().any(is_nan) {
             return None;
@@ -187,7 +187,7 @@ impl Piece {
             bytes.extend_from_slice(rest);
             row.bounds = [moved, moved + guards - start, moved + new - start, bytes.len()];
         }
-        Some(Self { proposals: Proposals { rows, bytes, is_inexact }, ..self })
+        Some(Self { proposals: Proposals { rows, bytes, is_inexact, had_parents }, ..self })
     }
 }
 

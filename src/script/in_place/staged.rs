@@ -3,8 +3,9 @@
 //!
 //! One snapshot is evaluated into a temporary file, which keeps memory bounded and lets the WAL start again. The file is
 //! then copied into `_dotfill_staged_<n>`, at the job's pace. A row of that table is a zstd frame of values in the encoding
-//! of [`crate::db::encode`]: whether a proposal is inexact, then for each its key and three blobs (old values, guards, new
-//! values). `first` is the number of its first proposal.
+//! of [`crate::db::encode`]: flags, then for each proposal its key and three blobs (old values, guards, new
+//! values). Flag 1 says that a proposal is inexact, and flag 2, which release bcd8b598 never set, that all had their parents.
+//! `first` is the number of its first proposal.
 
 use std::io;
 use std::path::Path;
@@ -13,6 +14,7 @@ use rusqlite::Connection;
 use rusqlite::types::ValueRef;
 
 use super::calls;
+use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Proposal, Proposals, Verdict};
 use super::propose::{Evaluation, PIECE_BYTES};
@@ -53,7 +55,8 @@ impl Spill {
 
     fn push(&mut self, proposals: &mut Proposals) -> Result<(), DbError> {
         let (mut plain, mut previous) = (Vec::with_capacity(2 * proposals.size()), 0);
-        db::encode(ValueRef::Integer(proposals.is_inexact.into()), &mut plain);
+        let flags = i64::from(proposals.is_inexact) | i64::from(proposals.had_parents) << 1;
+        db::encode(ValueRef::Integer(flags), &mut plain);
         for row in &proposals.rows {
             row.key.write(&mut previous, &mut plain);
             for part in row.bounds.windows(2) {
@@ -80,8 +83,12 @@ fn failed(source: io::Error) -> DbError {
 fn decode(frame: &[u8]) -> Option<Proposals> {
     let plain = decompress(frame)?;
     let (mut rest, mut previous) = (plain.as_slice(), 0);
-    let mut proposals =
-        Proposals { is_inexact: take(&mut rest)? != ValueRef::Integer(0), ..Proposals::default() };
+    let flags = take(&mut rest)?.as_i64().ok()?;
+    let mut proposals = Proposals {
+        is_inexact: flags & 1 != 0,
+        had_parents: flags & 2 != 0,
+        ..Proposals::default()
+    };
     while !rest.is_empty() {
         let (key, mut bounds) = (Key::read(&mut previous, &mut rest)?, [proposals.bytes.len(); 4]);
         for bound in &mut bounds[1..] {
@@ -239,12 +246,19 @@ fn evaluate(
         .zip(writer.pass.as_ref())
         .map(|(marks, pass)| marks.skipped(conn, pass, &Range::beyond(None)));
     let (mut skipped, mut failures) = (skipped.transpose()?.unwrap_or_default(), Vec::new());
+    let parents =
+        writer.step.statement.foreign_keys.then(|| Parents::of(conn, batched)).transpose()?;
+    let push = |spill: &mut Spill, proposals: &mut Proposals| {
+        proposals.had_parents =
+            parents.as_ref().map_or(Ok(false), |all| all.exist_for_all(conn, proposals))?;
+        spill.push(proposals)
+    };
     loop {
         let (mut spill, mut proposals) = (Spill::beside(db)?, Proposals::default());
         let evaluation = Evaluation { query: &batched.query, skipped: &skipped };
         let between = &mut |so_far: &mut Proposals| {
             if so_far.rows.len() >= FRAME_ROWS || so_far.size() >= PIECE_BYTES / 2 {
-                spill.push(so_far).map(|()| true)
+                push(&mut spill, so_far).map(|()| true)
             } else {
                 Ok(true)
             }
@@ -252,7 +266,7 @@ fn evaluate(
         let message = match evaluation.run(conn, Rows::All, &mut proposals, between) {
             Ok(_) => {
                 return Ok(Evaluated {
-                    spill: spill.push(&mut proposals).map(|()| spill)?,
+                    spill: push(&mut spill, &mut proposals).map(|()| spill)?,
                     seen,
                     failures,
                 });

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 
 use super::feed::{Feed, Written};
+use super::parents::Parents;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
 use super::write::Source;
@@ -26,6 +27,7 @@ use crate::script::ledger::Ledger;
 use crate::script::undo::capture::{Capture, Event, SideEffect, take_events};
 
 const CHANGED_SINCE: &str = "changed after the statement read it";
+const PARENT_GONE: &str = "the application has deleted the row that it would refer to";
 const KEEPS_CHANGING: &str = "the application keeps changing it";
 const OVERWRITES: &str =
     "storing it would overwrite or delete a row that the application has written";
@@ -147,6 +149,7 @@ impl Batch<'_> {
                 .map(|checked| end = checked)?;
         }
         self.pins.leave_uncopied(conn, self.marks, piece, end)?;
+        self.leave_orphaned(conn, piece)?;
         let has_failed = |at: &usize| {
             matches!(piece.verdicts.get(&piece.proposals.rows[*at].key), Some(Verdict::Failed(_)))
         };
@@ -154,6 +157,23 @@ impl Batch<'_> {
             .filter(|_| !self.skips_errors && !piece.verdicts.is_empty())
             .find(has_failed);
         Ok(failed.unwrap_or(end))
+    }
+
+    /// Leaves the proposals that have failed because the application has deleted their parent.
+    fn leave_orphaned(&self, conn: &Connection, piece: &mut Piece) -> Result<(), DbError> {
+        let lacks_parent = |verdict: &Verdict| matches!(verdict, Verdict::Failed(message) if message.starts_with("FOREIGN KEY"));
+        if !piece.proposals.had_parents || !piece.verdicts.values().any(lacks_parent) {
+            return Ok(());
+        }
+        let parents = Parents::of(conn, self.batched)?;
+        for row in &piece.proposals.rows[piece.next..] {
+            if piece.verdicts.get(&row.key).is_some_and(lacks_parent)
+                && parents.lacks_one(conn, &piece.proposals, row)?
+            {
+                piece.verdicts.insert(row.key.clone(), Verdict::Left(PARENT_GONE));
+            }
+        }
+        Ok(())
     }
 
     /// Looks up the mark of each proposal before `end`.

@@ -20,6 +20,7 @@ use super::write::Writer;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Doing};
 use crate::job::error::{Result, RunError};
+use crate::job::panics::caught;
 use crate::job::progress::LookOptions;
 use crate::job::readers::Readers;
 use crate::job::state::Phase;
@@ -227,7 +228,8 @@ pub(crate) fn verifying<T>(
     let (value, states) = verifiers.run(&verify, |to_verify| {
         unverified.for_each(|record| _ = to_verify.send(record));
         writer.to_verify = Some(to_verify);
-        let done = work(runner, writer);
+        // The verifiers end only once the sender is gone.
+        let done = caught("writing rows", || work(runner, writer));
         writer.to_verify = None;
         runner.job.pace.wal.copy_now();
         done

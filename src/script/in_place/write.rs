@@ -10,6 +10,7 @@ use super::calls::Balance;
 use super::feed::Feed;
 use super::pins::Pins;
 use super::proposal::{Piece, Verdict};
+use super::rewrites;
 use super::store::{Batch, Stored};
 use crate::db::quote::ident;
 use crate::db::{self, Sql};
@@ -69,6 +70,7 @@ pub(crate) struct Writer<'w> {
     finds_collisions: bool,
     /// The most rows of the next transaction, while the row that makes one fail is looked for.
     suspects: u64,
+    rewrite_warning: rewrites::Pending,
 }
 
 impl<'w> Writer<'w> {
@@ -92,6 +94,7 @@ impl<'w> Writer<'w> {
             queue: VecDeque::new(),
             capture: None,
             suspects: u64::MAX,
+            rewrite_warning: rewrites::Pending::new(runner, step),
             pins: Pins::default(),
             step,
             batched,
@@ -147,6 +150,7 @@ impl<'w> Writer<'w> {
                 .turn()?
                 .min(self.suspects)
                 .min(runner.route.rows_max(runner.job, records_per_row(self.batched)));
+            self.rewrite_warning.warn_beside_writer(runner, self.step)?;
             runner.job.options.functions.limit(runner.job.pace.tuning().rows_per_second);
             let (began, passed_max) = (Instant::now(), self.range_rows_max(runner, u64::MAX));
             while !has_ended

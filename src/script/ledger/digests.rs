@@ -24,6 +24,10 @@ impl Digests {
         self.count += 1;
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     pub fn len(&self) -> usize {
         self.count
     }

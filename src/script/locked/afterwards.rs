@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 
-use super::deadline;
+use super::deadline::{self, Timer};
 use super::statement::failure;
+use super::{Limit, Locked, long};
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
@@ -73,7 +74,9 @@ fn run_one(runner: &mut Runner<'_, '_>, step: &Step, upkeep: &Upkeep) -> Result<
     match upkeep {
         Upkeep::CheckForeignKeys => check_foreign_keys(runner, &step.sql),
         Upkeep::CheckIntegrity => check_integrity(runner, &step.sql),
-        Upkeep::Optimize | Upkeep::Analyze | Upkeep::Reindex => run_locked(runner, step),
+        Upkeep::Optimize | Upkeep::Analyze | Upkeep::Reindex => {
+            run_locked(runner, step).map(|()| None)
+        }
         Upkeep::FreePages(pages) => free_pages(runner, *pages).map(|()| None),
         Upkeep::Vacuum => vacuum(runner, step).map(|()| None),
         Upkeep::Checkpoint => {
@@ -131,20 +134,43 @@ fn check_integrity(runner: &mut Runner<'_, '_>, sql: &str) -> Result<Option<Stri
 }
 
 /// Runs a statement that has no online way in a transaction of its own.
-fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<Option<String>> {
-    let done = runner.transact(|conn, _| {
-        settings::with(conn, &step.statement, || run_to_end(conn, &step.sql).doing(WHAT))?;
-        // dotfill's tables change in size too much for statistics to help.
-        for table in ["sqlite_stat1", "sqlite_stat4"] {
-            if db::has_table(conn, table)? {
-                conn.run(WHAT, &format!("DELETE FROM {table} WHERE tbl GLOB '_dotfill*'"), [])?;
-            }
+fn run_locked(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
+    let state = if step.position < runner.ledger.done.len() {
+        "the file's changes have taken effect, and this statement now needs a file of its own"
+    } else {
+        "the statements before it are done"
+    };
+    long::run(runner, std::slice::from_ref(step), state, &mut |runner, limit| {
+        let (timer, cancel) = (Timer::new(limit, &runner.job.db), &runner.job.options.cancel);
+        let done = runner.transact(|conn, _| timer.run(conn, cancel, || Ok(maintain(conn, step)?)));
+        if done.is_err() && timer.has_run_out() {
+            settings::restore(runner.job.conn(), &step.statement)?;
+            return Ok(Locked::TooLong);
         }
-        Ok(())
-    })?;
-    let warning = locked::overrun(done.hold, runner.job.options);
-    runner.job.pace.after_transaction(done, 0);
-    Ok(warning)
+        let done = done?;
+        runner.job.pace.note_lock(done.hold);
+        if limit == Limit::None {
+            locked::warn_of_overrun(runner, step, done.hold);
+        }
+        runner.job.pace.after_transaction(done, 0);
+        Ok(Locked::Done)
+    })
+}
+
+fn maintain(conn: &Connection, step: &Step) -> Result<(), DbError> {
+    settings::with(conn, &step.statement, || run_to_end(conn, &step.sql).doing(WHAT))?;
+    // dotfill's tables change in size too much for statistics to help.
+    db::statistics::delete(conn, "tbl GLOB ?1", "_dotfill*")
+}
+
+/// The name of a statement of maintenance that blocks writers for a time that grows with the database.
+pub(crate) fn blocking_name(step: &Step) -> Option<&'static str> {
+    match step.upkeep()? {
+        Upkeep::Vacuum => Some("VACUUM"),
+        Upkeep::Reindex => Some("REINDEX"),
+        Upkeep::Analyze if !step.statement.settings.is_on("analysis_limit") => Some("ANALYZE"),
+        _ => None,
+    }
 }
 
 /// `PRAGMA incremental_vacuum`, in short transactions.
@@ -195,13 +221,14 @@ fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         conn.pragma_update(None, "auto_vacuum", mode).doing(WHAT)?;
     }
     let (cancel, began) = (&runner.job.options.cancel, Instant::now());
-    let (done, is_late) = loop {
+    let (done, is_late, held) = loop {
+        let tried = Instant::now();
         let (done, is_late) = deadline::within(conn, Some(limit), cancel, || {
             without_waiting(|| conn.execute_batch(&step.sql).doing(WHAT))
         });
         let gives_up = deadline::is_cancelled(cancel) || began.elapsed() > LOCK_WAIT_MAX;
         if gives_up || !done.as_ref().is_err_and(DbError::is_busy) {
-            break (done, is_late);
+            break (done, is_late, tried.elapsed());
         }
         std::thread::sleep(Duration::from_millis(1));
     };
@@ -213,5 +240,6 @@ fn vacuum(runner: &mut Runner<'_, '_>, step: &Step) -> Result<()> {
         });
     }
     done?;
+    runner.job.pace.note_lock(held);
     Ok(runner.job.session.accept_schema()?)
 }

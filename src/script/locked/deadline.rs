@@ -1,11 +1,14 @@
 //! Interrupts the statements of a connection once they have taken too long, or at a signal.
 
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use rusqlite::Connection;
 
+use crate::db::locks::LockWatch;
 use crate::job::error::{Result, RunError};
 
 /// How often the watching thread looks at the flag, and repeats an interruption: `SQLite` forgets one that arrives
@@ -14,6 +17,67 @@ const PERIOD: Duration = Duration::from_millis(2);
 
 pub(crate) fn is_cancelled(cancel: &AtomicBool) -> bool {
     cancel.load(Ordering::Relaxed)
+}
+
+/// How long a transaction may hold the write lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Limit {
+    None,
+    Total(Duration),
+    /// Only the time counts during which another process has the database open. An application that connects for each
+    /// request cannot be seen between two of them, but it can while it waits for the lock.
+    BesideOthers(Duration),
+}
+
+/// Measures a transaction against its [`Limit`].
+pub(crate) struct Timer {
+    limit: Limit,
+    locks: LockWatch,
+    /// When it has last looked, and the time that has counted until then.
+    counted: Mutex<(Instant, Duration)>,
+}
+
+impl Timer {
+    pub fn new(limit: Limit, db: &Path) -> Self {
+        let counted = Mutex::new((Instant::now(), Duration::ZERO));
+        Self { limit, locks: LockWatch::new(db), counted }
+    }
+
+    /// Does `work` in the caller's transaction. Fails with [`RunError::Interrupted`] if the time runs out or `cancel` is
+    /// set: an interruption may have cut dotfill's own records short, so late work must never be committed.
+    pub fn run<T>(
+        &self,
+        conn: &Connection,
+        cancel: &AtomicBool,
+        work: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        *self.counted.lock() = (Instant::now(), Duration::ZERO);
+        if self.limit == Limit::None {
+            return work();
+        }
+        let done = interrupting(conn, &|| self.check(cancel).is_err(), work);
+        self.check(cancel).and(done)
+    }
+
+    /// Fails as [`Self::run`] does, between two statements.
+    pub fn check(&self, cancel: &AtomicBool) -> Result<()> {
+        let counts = matches!(self.limit, Limit::Total(_)) || self.locks.neighbour().is_some();
+        let mut counted = self.counted.lock();
+        let passed = std::mem::replace(&mut counted.0, Instant::now()).elapsed();
+        counted.1 += if counts { passed } else { Duration::ZERO };
+        drop(counted);
+        if self.has_run_out() || is_cancelled(cancel) {
+            return Err(RunError::Interrupted { doing: "running a file" });
+        }
+        Ok(())
+    }
+
+    pub fn has_run_out(&self) -> bool {
+        match self.limit {
+            Limit::None => false,
+            Limit::Total(limit) | Limit::BesideOthers(limit) => self.counted.lock().1 >= limit,
+        }
+    }
 }
 
 /// Does `work`, whose statements fail after `limit` or once `cancel` is set. Also returns whether the time ran out.
@@ -25,13 +89,24 @@ pub(crate) fn within<T>(
     work: impl FnOnce() -> T,
 ) -> (T, bool) {
     let Some(limit) = limit else { return (work(), false) };
-    let (began, handle) = (Instant::now(), conn.get_interrupt_handle());
-    let done = std::thread::scope(|scope| {
+    let began = Instant::now();
+    let done = interrupting(conn, &|| began.elapsed() >= limit || is_cancelled(cancel), work);
+    (done, began.elapsed() >= limit)
+}
+
+/// Does `work`, whose statements fail while `must_end` says so.
+fn interrupting<T>(
+    conn: &Connection,
+    must_end: &(dyn Fn() -> bool + Sync),
+    work: impl FnOnce() -> T,
+) -> T {
+    let handle = conn.get_interrupt_handle();
+    std::thread::scope(|scope| {
         let (working, ended) = mpsc::channel::<()>();
         // If no thread can be started, the caller still looks at the time between statements.
         let _ = std::thread::Builder::new().spawn_scoped(scope, move || {
             while ended.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
-                if began.elapsed() >= limit || is_cancelled(cancel) {
+                if must_end() {
                     handle.interrupt();
                 }
             }
@@ -39,8 +114,7 @@ pub(crate) fn within<T>(
         let done = work();
         drop(working);
         done
-    });
-    (done, began.elapsed() >= limit)
+    })
 }
 
 /// Does `work`, which only reads. Once `cancel` is set, its statements fail and the result is [`RunError::Interrupted`].

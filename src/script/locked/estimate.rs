@@ -23,6 +23,9 @@ const BYTE_READ: f64 = 1e-9;
 const BYTE_WRITTEN: f64 = 10e-9;
 const BYTE_TOKENISED: f64 = 60e-9;
 
+/// The suffixes of the tables in which virtual tables keep one row for each of theirs.
+const ROW_TABLES: [&str; 4] = ["content", "docsize", "rowid", "rowids"];
+
 /// The rows whose mean size is taken for all.
 const ROWS_MEASURED: u32 = 32;
 
@@ -36,6 +39,10 @@ struct Size {
 impl Size {
     fn read(self) -> f64 {
         self.rows * ROW_READ + self.bytes * BYTE_READ
+    }
+
+    fn entries(self) -> f64 {
+        self.rows * self.indexes
     }
 
     fn write(self) -> f64 {
@@ -88,11 +95,21 @@ fn duration(seconds: f64) -> Duration {
 
 impl Sizes<'_> {
     fn seconds(&mut self, step: &Step) -> Result<f64, DbError> {
-        let all_bytes = || db::used_bytes(self.conn).map(|bytes| ratio(bytes, 1));
         match &step.statement.action {
             Action::Afterwards(Upkeep::Vacuum) => Ok(vacuum(self.conn)?.as_secs_f64()),
-            Action::Afterwards(Upkeep::Analyze) => Ok(all_bytes()? * BYTE_READ),
-            Action::Afterwards(Upkeep::Reindex) => Ok(all_bytes()? * BYTE_WRITTEN),
+            Action::Afterwards(Upkeep::Analyze)
+                if !step.statement.settings.is_on("analysis_limit") =>
+            {
+                Ok(self
+                    .maintained(step)?
+                    .iter()
+                    .map(|size| size.read() + size.entries() * ROW_READ)
+                    .sum())
+            }
+            Action::Afterwards(Upkeep::Reindex) => {
+                let build = |size: &Size| size.indexes * size.read() + size.entries() * INDEX_ENTRY;
+                Ok(self.maintained(step)?.iter().map(build).sum())
+            }
             Action::Afterwards(_) | Action::Header(_) | Action::Detach(_) => Ok(0.0),
             Action::Attach(attachment) => {
                 let other =
@@ -113,6 +130,24 @@ impl Sizes<'_> {
             Action::Schema(ddl) => self.change_schema(step, ddl),
             Action::Rows | Action::Other => self.write_rows(step),
         }
+    }
+
+    /// The tables that an `ANALYZE` or a `REINDEX` goes through, each with only the indexes that it is about.
+    fn maintained(&mut self, step: &Step) -> Result<Vec<Size>, DbError> {
+        let named = Tokens::new(&step.sql).ok().and_then(|tokens| {
+            Some(tokens.name(tokens.all().skip(1).rfind(|at| !tokens.is(*at, ";"))?))
+        });
+        let sql = "SELECT t.name, count(i.name) FROM sqlite_schema AS t LEFT JOIN pragma_index_list(t.name) AS i \
+                   WHERE t.type = 'table' AND t.rootpage > 0 AND (?1 COLLATE NOCASE IN ('main', t.name, i.name) \
+                   OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key)) GROUP BY t.name";
+        let tables: Vec<(String, f64)> =
+            self.conn.all("read the schema", sql, [named.as_deref().unwrap_or("main")], |row| {
+                row.try_into()
+            })?;
+        tables
+            .into_iter()
+            .map(|(table, indexes)| Ok(Size { indexes, ..*self.of(&table)? }))
+            .collect()
     }
 
     fn change_schema(&mut self, step: &Step, ddl: &Ddl) -> Result<f64, DbError> {
@@ -171,7 +206,7 @@ impl Sizes<'_> {
             return Ok(seconds);
         }
         let target = cut(&step.sql).table;
-        if let Some(content) = self.reindexed(step, &target)? {
+        if let Some(content) = self.reindexed(step, &target) {
             let size = *self.of(&content)?;
             return Ok(size.write() + size.bytes * BYTE_TOKENISED);
         }
@@ -191,14 +226,12 @@ impl Sizes<'_> {
     }
 
     /// The table whose rows `step` indexes, if it is a command to a full-text table that goes through all of them.
-    fn reindexed(&self, step: &Step, target: &str) -> Result<Option<String>, DbError> {
+    fn reindexed(&self, step: &Step, target: &str) -> Option<String> {
         if !is_search_command(&step.sql) {
-            return Ok(None);
+            return None;
         }
-        let definition = db::relation(self.conn, target)?.map(|[.., sql]| sql);
-        let content = self.contents.get(&target.to_ascii_lowercase()).cloned();
-        let content = content.or_else(|| content_table(&definition?));
-        Ok(Some(content.unwrap_or_else(|| format!("{target}_content"))))
+        let content = self.contents.get(&target.to_ascii_lowercase());
+        Some(content.map_or(target, String::as_str).to_owned())
     }
 
     fn of(&mut self, table: &str) -> Result<&mut Size, DbError> {
@@ -208,12 +241,22 @@ impl Sizes<'_> {
     }
 }
 
-/// The size of a table; zero if there is no ordinary table of that name.
+/// The size of a table; zero if there is none of that name.
 fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
     let what = "measure a table";
-    let Some([kind, name, _]) = db::relation(conn, name)? else { return Ok(Size::default()) };
+    let Some([kind, name, definition]) = db::relation(conn, name)? else {
+        return Ok(Size::default());
+    };
     if kind == "virtual" {
-        return measure(conn, &format!("{name}_content"));
+        let own = ROW_TABLES.map(|suffix| format!("{name}_{suffix}"));
+        for table in content_table(&definition).into_iter().chain(own) {
+            if db::relation(conn, &table)?
+                .is_some_and(|[kind, ..]| kind == "table" || kind == "shadow")
+            {
+                return measure(conn, &table);
+            }
+        }
+        return Ok(Size::default());
     }
     let rows: u64 = match Table::read_to_index(conn, &name) {
         Ok(table) => table.count_rows(conn)?,
@@ -237,7 +280,7 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
 }
 
 /// Whether `ADD COLUMN` makes `SQLite` check the existing rows.
-fn checks_rows(sql: &str) -> bool {
+pub(super) fn checks_rows(sql: &str) -> bool {
     Tokens::new(sql).is_ok_and(|tokens| tokens.find(tokens.all(), "check as").is_some())
 }
 

@@ -109,7 +109,7 @@ pub(super) fn charge_fingerprints(
     for (name, at, _) in survey.copied() {
         let Ok(table) = Table::read_to_index(&sample.conn, name) else { continue };
         let key = table.scan.terms.iter().map(|term| format!("octet_length({})", term.sql));
-        let key = key.collect::<Vec<_>>().join(" + ");
+        let key = crate::db::quote::chain(key, " + ");
         let sql =
             format!("SELECT coalesce(sum({key} + {FINGERPRINT_BYTES}), 0) FROM {}", table.sql());
         let scale = sample.scale(name) * surviving(steps, planned, name);

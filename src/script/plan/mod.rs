@@ -35,6 +35,7 @@ use crate::db::{self, DbError, Table, used_bytes};
 use crate::derived::plan::{SampleRow, ScriptPlan, StatementPlan, Warning};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::progress::listen;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement, Temporary};
@@ -61,9 +62,12 @@ pub(crate) fn plan_in_order(
     options: &RunOptions,
     is_exact: bool,
 ) -> Result<Vec<Result<ScriptPlan>>> {
-    let conn = reader(db)?;
-    until_cancelled(&conn, &options.cancel, "planning", || {
-        plan_each(&conn, db, migrations, options, is_exact)
+    caught("planning, which writes nothing", || {
+        let conn = reader(db)?;
+        db::reserved::check_file(db)?;
+        until_cancelled(&conn, &options.cancel, "planning", || {
+            plan_each(&conn, db, migrations, options, is_exact)
+        })
     })
 }
 

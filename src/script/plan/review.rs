@@ -17,6 +17,7 @@ use crate::script::analyse::rehearse::{How, Step, run_to_end, split_creation};
 use crate::script::analyse::schema_edits::SchemaEdits;
 use crate::script::analyse::{attached, settings};
 use crate::script::connection::enforce_foreign_keys;
+use crate::script::locked::afterwards::blocking_name;
 use crate::script::warning::Concern;
 
 const WHAT: &str = "review the file";
@@ -157,15 +158,11 @@ fn fails_with_rows<'s>(
 }
 
 fn blocks_writers(step: &Step) -> Option<Finding<'_>> {
-    let (what, remedy) = match step.upkeep()? {
-        Upkeep::Vacuum => {
-            ("VACUUM", "pass a --max-lock that allows it, or use PRAGMA incremental_vacuum")
-        }
-        Upkeep::Reindex => ("REINDEX", "drop the index and create it again, which is done online"),
-        Upkeep::Analyze if !step.statement.settings.is_on("analysis_limit") => {
-            ("ANALYZE", "use PRAGMA optimize, or set PRAGMA analysis_limit first")
-        }
-        _ => return None,
+    let what = blocking_name(step)?;
+    let remedy = match step.upkeep()? {
+        Upkeep::Vacuum => "pass a --max-lock that allows it, or use PRAGMA incremental_vacuum",
+        Upkeep::Reindex => "drop the index and create it again, which is done online",
+        _ => "use PRAGMA optimize, or set PRAGMA analysis_limit first",
     };
     let message = format!(
         "{what} has no online way, and blocks writers for a time that grows with the database"

@@ -137,8 +137,8 @@ impl Sample {
     ) -> Result<u64, DbError> {
         let stored = table.stored_columns().map(|column| ident(&column.name));
         let rowid = &table.scan.terms[0].sql;
-        let names: Vec<String> =
-            stored.chain((table.key_kind == KeyKind::Rowid).then(|| rowid.clone())).collect();
+        let hidden = (table.key_kind == KeyKind::Rowid).then(|| rowid.clone());
+        let names: Vec<String> = stored.chain(hidden).take(db::COLUMNS_MAX).collect();
         let (columns, name) = (list(names.iter().cloned()), table.sql());
         let insert = format!(
             "INSERT OR IGNORE INTO {name} ({columns}) VALUES ({})",

@@ -10,6 +10,7 @@ use super::written::indexes;
 use crate::db::{self, Access, Doing, KeyKind, threads};
 use crate::derived::plan::StatementPlan;
 use crate::job::error::Result;
+use crate::job::panics::caught;
 use crate::job::state::ChangeRow;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::analyse::{Batched, Verb};
@@ -53,7 +54,7 @@ pub(crate) fn warning_if_wasteful(
     };
     std::thread::scope(|scope| {
         // The run does not depend on the estimate, and reports by itself what fails for it too.
-        let _estimating = threads::spawn(scope, estimate);
+        let _estimating = threads::spawn(scope, || caught("estimating", estimate));
         work(runner)
     })
 }

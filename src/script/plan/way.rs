@@ -12,7 +12,10 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::check::intermediate_states;
 use crate::script::connection::Equipment;
 use crate::script::cutover::Survey;
+use crate::script::in_place::rewrites;
 use crate::script::locked;
+use crate::script::locked::long::LongLock;
+use crate::script::replicated;
 use crate::script::warning::Concern;
 use crate::script::way::{Choice, Way};
 
@@ -33,14 +36,14 @@ impl Tried<'_> {
         (plan.way, plan.way_line) = (choice.way.to_string(), choice.line);
         plan.way_reason.clone_from(&choice.reason);
         match (choice.way, &choice.survey) {
-            (Way::InPlace, _) => self.in_place(plan),
+            _ if choice.is_in_turn => self.in_place(plan)?,
             (Way::CutOver, Some(survey)) => self.cut_over(survey, plan)?,
             _ => self.locked(choice, plan)?,
         }
         Ok(())
     }
 
-    fn in_place(&self, plan: &mut ScriptPlan) {
+    fn in_place(&self, plan: &mut ScriptPlan) -> Result<()> {
         let bytes = plan.statements.iter().map(|one| {
             let index = one.index_ways.as_ref();
             one.copy_bytes
@@ -51,6 +54,16 @@ impl Tried<'_> {
         });
         plan.disk_bytes = plan.undo_bytes + bytes.sum::<u64>();
         plan.warnings.extend(intermediate_states(self.steps));
+        // The review warns of maintenance.
+        let is_other = |at: usize| self.steps[at].upkeep().is_none();
+        let long = LongLock::find(self.conn, self.steps, self.options, &is_other)?;
+        plan.warnings.extend(long.map(|long| long.warning(self.steps)));
+        for step in self.steps.iter().filter(|_| !self.options.follows_rows()) {
+            if replicated::written(self.conn, step)?.is_none() {
+                plan.warnings.extend(rewrites::warning(self.migration, step));
+            }
+        }
+        Ok(())
     }
 
     fn cut_over(&self, survey: &Survey, plan: &mut ScriptPlan) -> Result<()> {

@@ -291,6 +291,29 @@ pub(crate) fn read_rows(
     see: &mut dyn FnMut(usize, &[u8]),
 ) -> rusqlite::Result<()> {
     let names: Vec<&String> = shape.guards.iter().chain(&shape.columns).collect();
+    if names.len() < db::COLUMNS_MAX {
+        return read_columns(conn, table, &names, keys, see);
+    }
+    // One query cannot have the key and all columns of the widest table.
+    let mut rows = std::collections::BTreeMap::<usize, Vec<u8>>::new();
+    for some in names.chunks(db::COLUMNS_MAX / 2) {
+        read_columns(conn, table, some, keys, &mut |at, values| {
+            rows.entry(at).or_default().extend(values)
+        })?;
+    }
+    for (at, values) in &rows {
+        see(*at, values);
+    }
+    Ok(())
+}
+
+fn read_columns(
+    conn: &Connection,
+    table: &Table,
+    names: &[&String],
+    keys: &[&Key],
+    see: &mut dyn FnMut(usize, &[u8]),
+) -> rusqlite::Result<()> {
     let first = &table.scan.terms[0].sql;
     let select = format!(
         "SELECT {first}, {} FROM main.{}",

@@ -8,7 +8,7 @@ mod side_effects;
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 
-use rusqlite::functions::FunctionFlags;
+use rusqlite::functions::{Context, FunctionFlags};
 use rusqlite::{Connection, Error, params_from_iter};
 
 pub(crate) use self::side_effects::{SideEffect, is_filled_by_triggers};
@@ -19,8 +19,7 @@ use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::analyse::query::{declared, guards};
-use crate::script::connection::packed;
-use crate::script::connection::register_once;
+use crate::script::connection::{ARGUMENTS_MAX, pack_sql, packed, register_once};
 use crate::script::key::{Key, values};
 
 /// What happened to one row.
@@ -41,19 +40,31 @@ thread_local! {
 }
 
 fn register(conn: &Connection) -> rusqlite::Result<()> {
-    // The arguments are the shape, whether it is a collision, the width of a key, two keys, and old values.
-    conn.create_scalar_function("_dotfill_capture", -1, FunctionFlags::SQLITE_UTF8, |call| {
-        let width: usize = if call.len() > 2 { call.get(2)? } else { call.len() };
-        if call.len() < 3 + 2 * width {
-            return Err(Error::InvalidQuery);
-        }
-        let key = |first: usize| Key::of((first..first + width).map(|at| call.get_raw(at)));
-        let (shape, is_collision, old) =
-            (call.get(0)?, call.get(1)?, packed(call, 3 + 2 * width..call.len()));
-        let event = Event { shape, key: key(3), former_key: key(3 + width), old, is_collision };
-        EVENTS.with_borrow_mut(|events| events.push(event));
-        Ok(0)
+    let flags = FunctionFlags::SQLITE_UTF8;
+    conn.create_scalar_function("_dotfill_capture", -1, flags, |call| {
+        report(call, |first| Ok(packed(call, first..call.len())))
+    })?;
+    // For wide rows, whose old values come in one blob.
+    conn.create_scalar_function("_dotfill_capture_packed", -1, flags, |call| {
+        report(call, |_| call.get(call.len() - 1))
     })
+}
+
+/// The arguments are the shape, whether it is a collision, the width of a key, two keys, and what `old` reads from that
+/// number on.
+fn report(
+    call: &Context<'_>,
+    old: impl Fn(usize) -> rusqlite::Result<Vec<u8>>,
+) -> rusqlite::Result<i64> {
+    let width: usize = if call.len() > 2 { call.get(2)? } else { call.len() };
+    if call.len() < 3 + 2 * width {
+        return Err(Error::InvalidQuery);
+    }
+    let key = |first: usize| Key::of((first..first + width).map(|at| call.get_raw(at)));
+    let (shape, is_collision, old) = (call.get(0)?, call.get(1)?, old(3 + 2 * width)?);
+    let event = Event { shape, key: key(3), former_key: key(3 + width), old, is_collision };
+    EVENTS.with_borrow_mut(|events| events.push(event));
+    Ok(0)
 }
 
 /// The events that our statements have caused since the last call.
@@ -166,11 +177,17 @@ impl Capture {
         let keys = [new, old]
             .into_iter()
             .flat_map(|row| terms.iter().map(move |term| format!("{row}{}", term.sql)));
-        let arguments =
-            list(keys.chain(columns.iter().map(|name| format!("{old}{}", ident(name)))));
+        let values: Vec<String> =
+            columns.iter().map(|name| format!("{old}{}", ident(name))).collect();
+        let (function, values) = if values.len() > ARGUMENTS_MAX {
+            ("_dotfill_capture_packed", vec![pack_sql(&values)])
+        } else {
+            ("_dotfill_capture", values)
+        };
+        let arguments = list(keys.chain(values));
         let (shape, is_collision) = (self.shapes.len(), u8::from(old.is_empty()));
         self.shapes.push(Shape { table: table.name.clone(), verb, columns, guards });
-        format!("_dotfill_capture({shape}, {is_collision}, {}, {arguments})", terms.len())
+        format!("{function}({shape}, {is_collision}, {}, {arguments})", terms.len())
     }
 
     /// Takes the events of the last statement. A collision becomes a deletion if its row was replaced, and stands

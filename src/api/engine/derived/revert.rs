@@ -106,7 +106,7 @@ pub(super) fn revert(job: &mut DerivedJob<'_>) -> Result<()> {
         if change.phase != Phase::RolledBack || subject.is_none() {
             take_back(job, change.position, &mut cleared)?;
         }
-        let (id, is_alone) = (job.id(), !job.pace.has_neighbour());
+        let (id, is_alone) = (job.id(), !job.pace.has_company());
         job.session.transact_again(|conn| {
             let what = match &mut subject {
                 Some(subject) => {

@@ -23,6 +23,7 @@ use crate::derived::pipeline::{index, seed};
 use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::job::report::{ChangeReport, IndexReport, RunReport};
 use crate::job::state::{self, ChangeRow, MigrationRow, ModeRow, Phase, ShippedRow};
 use crate::migration::Migration;
@@ -47,12 +48,14 @@ pub fn run_with_deltas(
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RunReport> {
-    check_has_changes(migration)?;
-    super::preflight::check_options(migration, options)?;
-    let options = &begin_again_after_rollback(db, migration, options)?;
-    let planned = Planned::new(Purpose::Derive, db, migration, options)?;
-    let ship = ship::open(&planned, destination, monitor)?;
-    run_job(planned.begin(monitor)?, Some(ship))
+    caught("running a migration", || {
+        check_has_changes(migration)?;
+        super::preflight::check_options(migration, options)?;
+        let options = &begin_again_after_rollback(db, migration, options)?;
+        let planned = Planned::new(Purpose::Derive, db, migration, options)?;
+        let ship = ship::open(&planned, destination, monitor)?;
+        run_job(planned.begin(monitor)?, Some(ship))
+    })
 }
 
 /// Runs a migration as the one who has its lease: fills, verifies, and leaves it open or closed.

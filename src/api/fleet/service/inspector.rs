@@ -17,6 +17,7 @@ use crate::db::crdt::corrosion::Backlog;
 use crate::db::crdt::positions::Position;
 use crate::db::threads;
 use crate::job::error::Result;
+use crate::job::panics::caught;
 use crate::job::state::{Mode, Phase};
 use crate::migration::Migration;
 
@@ -97,8 +98,9 @@ impl Node<'_> {
         };
         let mut logged = None;
         while !job.is_over.load(Ordering::Relaxed) {
-            let trouble =
-                self.inspect_once(job, &mut memory).err().and_then(|error| self.trouble_of(&error));
+            let trouble = caught("inspecting a node", || self.inspect_once(job, &mut memory))
+                .err()
+                .and_then(|error| self.trouble_of(&error));
             let message = trouble.map(|trouble| trouble.message);
             if let Some(message) = message.as_ref().filter(|_| message != logged) {
                 self.monitor.warn(message);

@@ -31,6 +31,7 @@ use crate::db::threads;
 use crate::job::error::Result;
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
+use crate::job::panics::caught;
 use crate::replica::epoch::site;
 
 /// The interval at which orders and reports are read.
@@ -50,8 +51,8 @@ pub fn serve(db: &Path, node: &str, options: &RunOptions, monitor: &dyn Monitor)
         let mut jobs = HashMap::new();
         let mut logged = Vec::new();
         while !options.cancel.load(Ordering::Relaxed) {
-            let problems =
-                node.poll(scope, &mut jobs).unwrap_or_else(|error| vec![error.to_string()]);
+            let problems = caught("reading orders", || node.poll(scope, &mut jobs))
+                .unwrap_or_else(|error| vec![error.to_string()]);
             for problem in problems.iter().filter(|problem| !logged.contains(*problem)) {
                 monitor.warn(problem);
             }

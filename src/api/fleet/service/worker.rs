@@ -16,6 +16,7 @@ use crate::compat::Release;
 use crate::db::threads;
 use crate::db::{Datum, DbError};
 use crate::job::error::{Result, RunError, Stop};
+use crate::job::panics::caught;
 use crate::job::state::{Mode, Phase};
 use crate::migration::Migration;
 
@@ -49,7 +50,7 @@ impl Node<'_> {
             if state.attempt.is_due {
                 self.act_and_record(job, &state);
             }
-            let followed = self.follow(job, &state);
+            let followed = caught("following a migration", || self.follow(job, &state));
             let trouble = followed.err().and_then(|error| self.trouble_of(&error));
             let mut rest = RETRY_LATER;
             job.update(&state, |attempt| {
@@ -66,7 +67,8 @@ impl Node<'_> {
 
     fn act_and_record(&self, job: &Job, state: &State) {
         let began = Instant::now();
-        let trouble = self.act(job, state).unwrap_or_else(|error| self.trouble_of(&error));
+        let trouble = caught("carrying out an order", || self.act(job, state))
+            .unwrap_or_else(|error| self.trouble_of(&error));
         job.update(state, |attempt| {
             let has_failed = trouble.is_some();
             let rest = self.replace_trouble(&mut attempt.action_trouble, trouble);

@@ -24,6 +24,7 @@ use crate::db::{Doing, make_durable};
 use crate::exchange::segment::DeltaError;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::{Monitor, Stage};
+use crate::job::panics::caught;
 use crate::job::progress::ReadProgress;
 use crate::job::report::Outcome;
 use crate::job::state::{Mode, ModeRow};
@@ -78,35 +79,38 @@ pub fn snapshot(
     cancel: &Arc<AtomicBool>,
     monitor: &dyn Monitor,
 ) -> Result<SnapshotReport> {
-    check_has_sets(migration)?;
-    if let SnapshotTo::File(path) = &to {
-        check_output(path, "--snapshot", |head| head.contains(lines::FORMAT))?;
-    }
-    let began = Instant::now();
-    let read_progress =
-        ReadProgress::new(Stage::Exporting, "writing the snapshot", cancel, monitor);
-    // Refuses what is not verified, or was another file.
-    drop(Replica::open(db, migration, &read_progress)?);
-    let (path, result) = match to {
-        SnapshotTo::Stream(out) => {
-            (None, write(db, migration, out, &read_progress).map_err(|e| e.at("standard output")))
+    caught("writing a snapshot", || {
+        check_has_sets(migration)?;
+        if let SnapshotTo::File(path) = &to {
+            check_output(path, "--snapshot", |head| head.contains(lines::FORMAT))?;
         }
-        SnapshotTo::File(path) => {
-            let result = to_file(db, migration, &path, &read_progress);
-            (Some(path), result)
-        }
-    };
-    let (mode, whole) = read_progress.unless_cancelled(result)?;
-    read_progress.end();
-    Ok(SnapshotReport {
-        migration: migration.id.to_string(),
-        outcome: Outcome::Complete,
-        mode,
-        path,
-        counts: whole.counts,
-        digest: whole.digest,
-        bytes: whole.bytes,
-        seconds: began.elapsed().as_secs_f64(),
+        let began = Instant::now();
+        let read_progress =
+            ReadProgress::new(Stage::Exporting, "writing the snapshot", cancel, monitor);
+        // Refuses what is not verified, or was another file.
+        drop(Replica::open(db, migration, &read_progress)?);
+        let (path, result) = match to {
+            SnapshotTo::Stream(out) => (
+                None,
+                write(db, migration, out, &read_progress).map_err(|e| e.at("standard output")),
+            ),
+            SnapshotTo::File(path) => {
+                let result = to_file(db, migration, &path, &read_progress);
+                (Some(path), result)
+            }
+        };
+        let (mode, whole) = read_progress.unless_cancelled(result)?;
+        read_progress.end();
+        Ok(SnapshotReport {
+            migration: migration.id.to_string(),
+            outcome: Outcome::Complete,
+            mode,
+            path,
+            counts: whole.counts,
+            digest: whole.digest,
+            bytes: whole.bytes,
+            seconds: began.elapsed().as_secs_f64(),
+        })
     })
 }
 

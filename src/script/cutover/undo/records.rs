@@ -102,6 +102,20 @@ impl Pass {
         (former, origins): (Option<&Table>, &[Option<String>]),
         range: &Range,
     ) -> Result<Rows, DbError> {
+        // One query cannot have all that of the widest tables. Both halves have the same rows.
+        let before = prints.scan.terms.len() + 2;
+        if origins.len() > 1 && before + origins.len() > db::COLUMNS_MAX {
+            let (first, second) = origins.split_at(origins.len() / 2);
+            let [first, second] =
+                [first, second].map(|half| self.read(conn, prints, (former, half), range));
+            let second = second?;
+            let rest: HashMap<_, _> = second.iter().map(|row| rows::split(row, before)).collect();
+            let mut whole = Rows::default();
+            for row in first?.iter() {
+                whole.push(&[row, rest[rows::split(row, before).0]].concat());
+            }
+            return Ok(whole);
+        }
         let same = |former: &Table| {
             let pairs = prints.scan.terms.iter().zip(&former.scan.terms);
             all(pairs.map(|(new, old)| format!("new.{} = old.{}{}", new.sql, old.sql, old.collate)))

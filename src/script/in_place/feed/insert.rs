@@ -10,8 +10,6 @@ use super::{COLUMNS_MAX, Written};
 use crate::db::quote::list;
 use crate::db::{Affinity, DbError, Doing, KeyKind, Table};
 use crate::migration::script::clauses::Body;
-use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::query::declared;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::in_place::proposal::{Piece, Proposals};
 use crate::script::in_place::propose::encode_as_stored;
@@ -53,13 +51,7 @@ impl Insert {
     pub(super) fn of(table: &Table, batched: &Batched) -> Option<Self> {
         let Body::Insert { columns, upsert, .. } = &batched.clauses.body else { return None };
         let stored: Vec<String> = table.stored_columns().map(|it| it.name.clone()).collect();
-        let tokens = Tokens::new(columns).ok()?;
-        let names: Vec<String> = if tokens.all().is_empty() {
-            stored.clone()
-        } else {
-            let items = tokens.items(tokens.inside(0));
-            items.iter().map(|item| declared(table, &tokens.name(item.start))).collect()
-        };
+        let names = batched.written_columns();
         let has_duplicate = names.iter().enumerate().any(|(at, name)| names[..at].contains(name));
         if !upsert.is_empty() || has_duplicate || names.len() > COLUMNS_MAX {
             return None;

@@ -11,6 +11,7 @@ use crate::job::state::ChangeRow;
 use crate::script::conflicts::left::{LeftRow, shown};
 use crate::script::conflicts::rules::RowState;
 use crate::script::in_place::proposal::{Piece, Verdict};
+use crate::script::in_place::stale::Unmatched;
 use crate::script::in_place::write::Source;
 
 impl Batch<'_> {
@@ -102,7 +103,14 @@ impl Batch<'_> {
                 Some(pass) => (mark.done_by, mark.todo_by) = (Some(pass.position), None),
                 None => {
                     mark.follow_from = self.step.position + 1;
-                    if !is_left {
+                    let is_stale = !is_left
+                        && piece.verdicts.contains_key(key)
+                        && Unmatched { marks, key, mark: &mark }.note_if_stale(
+                            conn,
+                            self.ledger,
+                            (self.step, self.batched),
+                        )?;
+                    if !is_left && !is_stale {
                         let key = shown(conn, Some(&marks.table), key)?;
                         self.ledger.unlist(conn, self.step.position, &marks.table.name, &key)?;
                     }

@@ -1,0 +1,78 @@
+//! Databases that reserve bytes at the end of each page for an extension, such as `SQLite`'s checksum VFS. A connection
+//! without that extension writes pages which the application can no longer read.
+
+use std::path::Path;
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ffi};
+
+use super::{DbError, Doing, Sql, open, vfs};
+use crate::compat::Release;
+
+/// Where the header says how many bytes are reserved.
+const HEADER_BYTE: usize = 20;
+/// The checksum VFS is active if exactly so many are.
+const CHECKSUM_BYTES: i32 = 8;
+
+const WHAT: &str = "read the reserved bytes of a page";
+
+/// The bytes that the header in the file itself reserves.
+pub(super) fn in_file(path: &Path) -> u8 {
+    open::head(path).ok().and_then(|head| head.get(HEADER_BYTE).copied()).unwrap_or(0)
+}
+
+/// Refuses a database that this process must not write, by its header. An extension that uses reserved bytes makes its VFS
+/// the default one when it is loaded.
+pub(crate) fn check_file(path: &Path) -> Result<(), DbError> {
+    judge(path, in_file(path).into(), |_| vfs::name().is_none())
+}
+
+/// The same for an open connection, which also sees a header in the WAL, and can tell which VFS it has.
+#[expect(unsafe_code, reason = "SQLite tells the reserved bytes through its C interface only")]
+pub(super) fn check_connection(conn: &Connection, path: &Path) -> Result<(), DbError> {
+    let mut bytes: std::ffi::c_int = -1;
+    // SAFETY: this operation takes an open connection, the name of a schema and a pointer to an int. A negative value
+    // changes nothing.
+    unsafe {
+        let operation = ffi::SQLITE_FCNTL_RESERVE_BYTES;
+        ffi::sqlite3_file_control(
+            conn.handle(),
+            c"main".as_ptr(),
+            operation,
+            (&raw mut bytes).cast(),
+        );
+    }
+    let is_loaded = |bytes| match bytes {
+        CHECKSUM_BYTES => conn.has(WHAT, "PRAGMA checksum_verification", []).unwrap_or(false),
+        _ => vfs::name().is_none(),
+    };
+    let judged = judge(path, bytes, is_loaded);
+    if judged.is_err() {
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true).doing(WHAT)?;
+    }
+    judged
+}
+
+fn judge(path: &Path, bytes: i32, is_loaded: impl Fn(i32) -> bool) -> Result<(), DbError> {
+    if bytes <= 0 || is_loaded(bytes) {
+        return Ok(());
+    }
+    let load = "load it with --load-extension PATH, which `run`, `rollback` and `close` take";
+    if bytes == CHECKSUM_BYTES {
+        let problem = "each page reserves 8 bytes for the checksum of SQLite's cksumvfs extension, which is not loaded: the \
+                       application could not read what dotfill writes";
+        return Err(DbError::unusable(path, problem, load));
+    }
+    if Release::Fourth.is_selected() {
+        return Ok(());
+    }
+    let problem = format!(
+        "each page reserves {bytes} bytes for an extension that is not loaded: the application may not be able to read what \
+         dotfill writes"
+    );
+    let remedy = format!(
+        "{load}; if nothing uses those bytes, set DOTFILL_COMPAT={}",
+        Release::Fourth.name()
+    );
+    Err(DbError::unusable(path, problem, remedy))
+}

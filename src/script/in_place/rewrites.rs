@@ -1,0 +1,82 @@
+//! Warns of a statement that computes values from themselves, such as `SET n = n * 100`.
+//!
+//! In place, the column holds both forms until the statement ends, and what the application writes meanwhile keeps the old
+//! form. Nothing tells the two apart afterwards, and the statement cannot be run again for the rest.
+
+use crate::db::quote::{ident, list};
+use crate::derived::plan::Warning;
+use crate::job::error::Result;
+use crate::migration::Migration;
+use crate::migration::script::clauses::Body;
+use crate::migration::script::{Action, Ddl};
+use crate::script::analyse::Verb;
+use crate::script::analyse::rehearse::{Step, place, statements};
+use crate::script::conflicts::rules::RowStates;
+use crate::script::replicated::Route;
+use crate::script::runner::Runner;
+use crate::script::warning::{self, Concern};
+
+/// The warning for `step` if it runs in place, unless the file allows that.
+pub(crate) fn warning(migration: &Migration, step: &Step) -> Option<Warning> {
+    let batched = step.batched().filter(|_| step.rebuild.is_none())?;
+    let table = &batched.target.as_ref()?.name;
+    let earlier = &statements(migration)[..step.position];
+    // The running version of the application knows nothing of what the file has added.
+    let is_new = |column: &str| {
+        earlier.iter().any(|one| match &one.action {
+            Action::Schema(Ddl::Create { name, .. }) => name.eq_ignore_ascii_case(table),
+            Action::Schema(Ddl::AddColumn { table: to, column: added }) => {
+                to.eq_ignore_ascii_case(table) && added.eq_ignore_ascii_case(column)
+            }
+            _ => false,
+        })
+    };
+    let what = if batched.verb == Verb::Update {
+        let sets = batched.query.sets.iter();
+        let own = sets.filter(|column| batched.value_reads.contains(*column) && !is_new(column));
+        list(own.map(|column| format!("{}.{}", ident(table), ident(column))))
+    } else {
+        let overwrites = matches!(&batched.clauses.body, Body::Insert { upsert, .. }
+            if batched.may_replace() || upsert.to_ascii_lowercase().contains("update"));
+        let reads_itself = batched.driver().is_some_and(|driver| driver.name == *table);
+        (overwrites && reads_itself && !is_new(""))
+            .then(|| format!("the rows of {}", ident(table)))?
+    };
+    let concern = Concern::MixedValues;
+    if what.is_empty() || warning::allowed(migration).contains(&concern.as_str()) {
+        return None;
+    }
+    let message = format!(
+        "this rewrites {what} from the old values, in place: the application reads old and new values side by side, \
+         and what it writes meanwhile is not converted"
+    );
+    let remedy =
+        "pass --atomic, which converts those writes too and shows the result at one moment";
+    Some(concern.warning(step.statement.line, message, remedy))
+}
+
+/// The warning of a running statement, which is given once the application shows itself.
+pub(super) struct Pending(Option<Warning>);
+
+impl Pending {
+    /// A followed statement converts later writes too, and a replicated table has no other way.
+    pub fn new(runner: &Runner<'_, '_>, step: &Step) -> Self {
+        let has_choice = !runner.ledger.follows && matches!(runner.route, Route::Local);
+        Self(warning(runner.job.migration, step).filter(|_| has_choice))
+    }
+
+    /// Warns if others use the database, or have written the statement's table since the file began.
+    pub fn warn_beside_writer(&mut self, runner: &Runner<'_, '_>, step: &Step) -> Result<()> {
+        let Some(warning) = &self.0 else { return Ok(()) };
+        let marks = step.batched().and_then(|batched| RowStates::of_driver(&runner.marks, batched));
+        let notes = marks.map(|marks| marks.write_log.last_notes(runner.job.conn())).transpose()?;
+        if runner.job.pace.has_company() || notes.is_some_and(|(last, _)| last > 0) {
+            let at = place(runner.job.migration, &step.statement);
+            runner.job.monitor.warn(&format!(
+                "{at}: mixed-values: {warning}. To change over, use `dotfill rollback` first"
+            ));
+            self.0 = None;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,92 @@
+//! Finds the rows of a followed `UPDATE` whose values are out of date.
+//!
+//! A converted row no longer matches the statement's `WHERE`. If an old client then changes a cell from which the values were
+//! computed, `--follow` does not convert the row again. Such rows are listed among those that were left alone.
+
+use rusqlite::{Connection, params_from_iter};
+
+use crate::db::quote::{chain, ident, shown};
+use crate::db::{DbError, Sql};
+use crate::job::error::Result;
+use crate::script::analyse::Batched;
+use crate::script::analyse::rehearse::Step;
+use crate::script::conflicts::left::{self, LeftRow};
+use crate::script::conflicts::rules::{RowState, RowStates};
+use crate::script::conflicts::write_log::label;
+use crate::script::key::Key;
+use crate::script::ledger::Ledger;
+use crate::script::runner::Runner;
+
+const REASON: &str = "stale: a cell that the statement reads has changed since, and the row no longer matches the WHERE";
+const WHAT: &str = "look for stale rows";
+
+/// A row that the application has written, and that does not match a followed statement.
+pub(super) struct Unmatched<'u> {
+    pub marks: &'u RowStates,
+    pub key: &'u Key,
+    pub mark: &'u RowState,
+}
+
+impl Unmatched<'_> {
+    /// Lists the row if it has become stale. Returns whether it is stale, also by an earlier write.
+    pub fn note_if_stale(
+        &self,
+        conn: &Connection,
+        ledger: &Ledger,
+        (step, batched): (&Step, &Batched),
+    ) -> Result<bool, DbError> {
+        let Self { marks: RowStates { table, .. }, key, mark } = self;
+        let sets = &batched.query.sets;
+        if mark.is_gone || sets.iter().any(|column| mark.changed.contains(&label(column))) {
+            return Ok(false);
+        }
+        // A row that the statement was never meant for has nothing that could be out of date.
+        let has_value =
+            chain(sets.iter().map(|column| format!("{} NOT NULL", ident(column))), " OR ");
+        let sql = format!(
+            "SELECT 1 FROM main.{} WHERE {} AND ({has_value})",
+            table.sql(),
+            table.scan.is_at()
+        );
+        let is_overtaken =
+            batched.value_reads.iter().any(|column| mark.unread.contains(&label(column)));
+        let is_stale = is_overtaken && conn.has(WHAT, &sql, params_from_iter(key.position().0))?;
+        let key = left::shown(conn, Some(table), key)?;
+        if !is_stale {
+            let sql = format!(
+                "SELECT 1 FROM {} WHERE position = ?1 AND table_name = ?2 AND key = ?3 AND reason = ?4",
+                ledger.table("left")
+            );
+            return Ok(!mark.is_inserted
+                && conn.has(WHAT, &sql, (step.position, &table.name, key, REASON))?);
+        }
+        let (line, table, reason) = (step.statement.line, table.name.clone(), REASON.to_owned());
+        ledger.leave(
+            conn,
+            step.position,
+            &LeftRow { line, table, key, reason, matches: Some(true) },
+        )?;
+        Ok(true)
+    }
+}
+
+/// Warns if the file has stale rows. Returns whether it has.
+pub(crate) fn warn(runner: &Runner<'_, '_>) -> Result<bool> {
+    let sql = format!(
+        "SELECT count(*), line, table_name, key FROM {} WHERE reason = ?1 HAVING count(*) > 0",
+        runner.ledger.table("left")
+    );
+    let found: Option<(u64, usize, String, String)> =
+        runner.job.conn().first(WHAT, &sql, [REASON], |row| row.try_into())?;
+    let Some((rows, line, table, key)) = found else { return Ok(false) };
+    runner.job.monitor.warn(&format!(
+        "{}:{line}: {} stale, for example row ({}) of table {}: the application changed what the statement reads after the \
+         row was converted, and --follow converts only rows that match the WHERE; `dotfill verify --left FILE` lists them; \
+         convert them again before you drop the old column, by a WHERE that compares the new column with its expression",
+        runner.job.migration.path.display(),
+        if rows == 1 { "1 row is".to_owned() } else { format!("{rows} rows are") },
+        shown(&key),
+        ident(&table)
+    ));
+    Ok(true)
+}

@@ -1,0 +1,169 @@
+//! Statements that have no online way and that released versions have run under the lock, however long that took:
+//! `REINDEX`, `ANALYZE`, commands to a full-text index, and what `--in-place` runs as written.
+//!
+//! They still run, after a warning. If the user has given `--max-lock`, they keep to it or are refused.
+
+use std::time::Duration;
+
+use rusqlite::Connection;
+
+use super::{Limit, Locked, estimate, sufficient};
+use crate::compat::Release;
+use crate::db::DbError;
+use crate::derived::plan::Warning;
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::clauses::Body;
+use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
+use crate::script::analyse::rehearse::{Step, cut, place};
+use crate::script::runner::Runner;
+use crate::script::warning::Concern;
+
+/// The longest sleep of `SQLite`'s busy handler: after this time, every writer that was waiting has tried again.
+const BUSY_SLEEP_MAX: Duration = Duration::from_millis(100);
+
+/// A statement that is expected to exceed the limit.
+pub(crate) struct LongLock {
+    /// Its number among the steps.
+    pub at: usize,
+    needed: Duration,
+}
+
+impl LongLock {
+    /// The longest of those `steps` that go through all rows of a table, and for whose number `runs_as_written` holds.
+    pub fn find(
+        conn: &Connection,
+        steps: &[Step],
+        options: &RunOptions,
+        runs_as_written: &dyn Fn(usize) -> bool,
+    ) -> Result<Option<Self>, DbError> {
+        let counts = |at: &usize| visits_all_rows(&steps[*at]) && runs_as_written(*at);
+        let candidates: Vec<usize> = (0..steps.len()).filter(counts).collect();
+        if candidates.is_empty() {
+            return Ok(None);
+        }
+        let times = estimate::each(conn, steps)?;
+        let all = candidates.into_iter().map(|at| Self { at, needed: times[at] });
+        Ok(all.max_by_key(|one| one.needed).filter(|one| one.needed > options.sql.statement_lock()))
+    }
+
+    pub fn warning(&self, steps: &[Step]) -> Warning {
+        warning(&steps[self.at], Some(self.needed))
+    }
+
+    /// Refuses the file before its first write if the statement has no chance to keep to a limit that the user has given.
+    pub fn check(&self, migration: &Migration, steps: &[Step], options: &RunOptions) -> Result<()> {
+        if options.sql.binds_every_lock() && self.needed >= options.sql.statement_lock() * 2 {
+            return Err(refusal(migration, &steps[self.at], self.needed, "nothing has changed"));
+        }
+        Ok(())
+    }
+}
+
+/// Whether `step`, run as written, takes a time that grows with its table whatever the rows are. Indexes are left to
+/// [`crate::job::btree`], and `VACUUM` always keeps to the limit.
+fn visits_all_rows(step: &Step) -> bool {
+    if step.rebuild.is_some() || step.ddl().is_some() && !step.is_effective {
+        return false;
+    }
+    match (&step.statement.action, step.ddl()) {
+        (Action::Afterwards(upkeep), _) => matches!(upkeep, Upkeep::Analyze | Upkeep::Reindex),
+        (Action::Rows, _) if step.batched().is_none() => match cut(&step.sql).body {
+            _ if step.statement.temporary == Temporary::Target => false,
+            Body::Update { filter, from: None, .. } | Body::Delete(filter) => {
+                filter.condition.is_none()
+            }
+            _ => estimate::is_search_command(&step.sql),
+        },
+        (_, Some(Ddl::DropColumn { .. } | Ddl::Alter { .. })) => true,
+        (_, Some(Ddl::AddColumn { .. })) => estimate::checks_rows(&step.sql),
+        _ => step.dropped_table().is_some(),
+    }
+}
+
+/// Whether the time of `step`, run as written, may grow with a table.
+fn may_visit_many_rows(step: &Step) -> bool {
+    let step = step.as_run();
+    visits_all_rows(step)
+        || !step.reads().is_empty()
+        || step.statement.action == Action::Rows && cut(&step.sql).body != Body::Values
+}
+
+/// One try of a transaction.
+pub(crate) type Attempt<'f, 'r, 'a> =
+    &'f mut dyn FnMut(&mut Runner<'r, 'a>, Limit) -> Result<Locked>;
+
+/// Has `attempt` run `steps`, which share a transaction. `state` tells the user what has happened if they are refused.
+pub(crate) fn run<'r, 'a>(
+    runner: &mut Runner<'r, 'a>,
+    steps: &[Step],
+    state: &str,
+    attempt: Attempt<'_, 'r, 'a>,
+) -> Result<()> {
+    let (options, conn) = (runner.job.options, runner.job.conn());
+    let limit = options.sql.statement_lock();
+    let suspects: Vec<usize> =
+        (0..steps.len()).filter(|at| may_visit_many_rows(&steps[*at])).collect();
+    let times = if suspects.is_empty() { Vec::new() } else { estimate::each(conn, steps)? };
+    // The estimates ignore conditions, so they are upper bounds. A busy machine is no reason to refuse a short statement.
+    let at_most: Duration = suspects.iter().map(|at| times[*at]).sum();
+    let slowest = suspects.into_iter().max_by_key(|at| times[*at]).filter(|_| at_most > limit / 4);
+    let Some(at) = slowest else { return attempt(runner, Limit::None).map(drop) };
+    let expected = Some(times[at]).filter(|time| *time > limit && visits_all_rows(&steps[at]));
+    run_slow(runner, (&steps[at], expected), state, attempt)
+}
+
+/// As [`run`], once `step` is known to be the slow one. `expected` is its time if that is likely to exceed the limit.
+pub(crate) fn run_slow<'r, 'a>(
+    runner: &mut Runner<'r, 'a>,
+    (step, expected): (&Step, Option<Duration>),
+    state: &str,
+    attempt: Attempt<'_, 'r, 'a>,
+) -> Result<()> {
+    let (migration, sql) = (runner.job.migration, &runner.job.options.sql);
+    let limit = sql.statement_lock();
+    if expected.is_none_or(|time| sql.binds_every_lock() && time < limit * 2) {
+        if attempt(runner, Limit::Total(limit))? == Locked::Done {
+            return Ok(());
+        }
+        runner.job.idle(BUSY_SLEEP_MAX)?;
+    }
+    if sql.binds_every_lock() {
+        return Err(refusal(migration, step, expected.unwrap_or_default().max(limit * 2), state));
+    }
+    let at = place(migration, &step.statement);
+    runner.job.monitor.warn(&format!("{at}: {}", warning(step, expected)));
+    attempt(runner, Limit::None).map(drop)
+}
+
+/// The limit for a file that no released version has run locked beside an application.
+pub(crate) fn limit_of_file(runner: &Runner<'_, '_>) -> Limit {
+    let sql = &runner.job.options.sql;
+    match sql.effective_max_lock() {
+        limit if sql.max_lock.is_some() || runner.job.pace.has_company() => Limit::Total(limit),
+        _ if Release::Fourth.is_selected() => Limit::None,
+        limit => Limit::BesideOthers(limit),
+    }
+}
+
+fn warning(step: &Step, expected: Option<Duration>) -> Warning {
+    let time = expected.map_or_else(
+        || "longer than --max-lock".to_owned(),
+        |time| format!("up to about {} ms", time.as_millis()),
+    );
+    let message = format!("this has no online way, and will block other writers for {time}");
+    let remedy = "run it when the application can wait; with an explicit --max-lock, dotfill refuses a longer lock";
+    Concern::BlocksWriters.warning(step.statement.line, message, remedy)
+}
+
+fn refusal(migration: &Migration, step: &Step, needed: Duration, state: &str) -> RunError {
+    RunError::Blocked {
+        at: place(migration, &step.statement),
+        problem: format!(
+            "this has no online way, and blocks other writers for longer than --max-lock allows; {state}: allow the \
+             pause with --max-lock {}, or remove the statement",
+            sufficient(needed)
+        ),
+    }
+}

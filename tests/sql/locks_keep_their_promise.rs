@@ -1,0 +1,174 @@
+//! What has no online way keeps to `--max-lock`, or is announced before its lock.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use dotfill::engine::{self, RunError};
+use dotfill::monitor::{Monitor, Progress};
+use parking_lot::Mutex;
+
+use crate::program::Program;
+use crate::scene::{HUNDRED, Scene, connect};
+
+/// `t` has 40,000 rows, three indexes and a search index of FTS4.
+const LARGE: &str = "CREATE TABLE t (id INTEGER PRIMARY KEY, n, note); CREATE VIEW v AS SELECT 1;
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 40000) INSERT INTO t SELECT x, x, 'w' || x FROM c;
+    CREATE INDEX a ON t (n); CREATE INDEX b ON t (note); CREATE INDEX c ON t (n, id);
+    CREATE VIRTUAL TABLE s USING fts4(note, content='t'); CREATE TABLE small (x); CREATE INDEX small_x ON small (x);";
+const REBUILD: &str = "INSERT INTO s (s) VALUES ('rebuild')";
+const ENDLESS: &str =
+    "(WITH RECURSIVE e(x) AS (SELECT 1 UNION ALL SELECT x FROM e) SELECT count(*) FROM e)";
+
+/// Records each warning with the answer that a query has at that moment.
+struct Witness<'w>(&'w Scene, &'w str, Mutex<Vec<(String, String)>>);
+
+impl Monitor for Witness<'_> {
+    fn progress(&self, _: &Progress) {}
+
+    fn note(&self, _: &str) {}
+
+    fn warn(&self, warning: &str) {
+        self.2.lock().push((warning.to_owned(), self.0.read(self.1)));
+    }
+}
+
+#[test]
+fn a_long_lock_is_announced_before_it_is_taken() {
+    let found = "SELECT count(*) FROM s WHERE s MATCH 'w7'";
+    for in_place in [false, true] {
+        let mut scene = Scene::new(LARGE, REBUILD);
+        scene.options.sql.in_place = in_place;
+        let witness = Witness(&scene, found, Mutex::default());
+        let report = engine::run(&scene.db, &scene.migration(), &scene.options, &witness).unwrap();
+        let (warning, then) = witness.2.into_inner().remove(0);
+        assert!(warning.contains("will block other writers"), "{warning}");
+        assert_eq!((then.as_str(), scene.read(found).as_str()), ("0", "1"));
+        assert_eq!(
+            report.script.unwrap().way.unwrap(),
+            if in_place { "in place" } else { "locked" }
+        );
+    }
+}
+
+#[test]
+fn an_explicit_limit_refuses_it_before_the_first_write() {
+    let mut scene = Scene::new(LARGE, "");
+    scene.options.sql.max_lock = Some(Duration::from_millis(25));
+    let before = std::fs::read(&scene.db).unwrap();
+    for (sql, in_place) in [
+        (REBUILD, false),
+        (REBUILD, true),
+        (&format!("{REBUILD}; DROP INDEX a"), false),
+        ("INSERT INTO s (s) VALUES ('optimize')", false),
+        ("DELETE FROM s; DROP VIEW v", false),
+        ("UPDATE t SET n = 0; REINDEX", false),
+        ("REINDEX t; DROP VIEW v", false),
+        ("REINDEX binary", false),
+    ] {
+        scene.edit(sql);
+        scene.options.sql.in_place = in_place;
+        let planned = engine::plan_script(&scene.db, &scene.migration(), &scene.options, false);
+        assert!(matches!(planned, Err(RunError::Blocked { .. })), "{sql}");
+        let error = scene.fails(&["nothing has changed", "--max-lock"]);
+        assert!(matches!(error, RunError::Blocked { .. }), "{sql}");
+        assert!(before == std::fs::read(&scene.db).unwrap(), "{sql}");
+    }
+    scene.options.sql.in_place = false;
+    scene.edit("REINDEX small_x; ANALYZE small; PRAGMA analysis_limit = 10; ANALYZE");
+    scene.run();
+}
+
+#[test]
+fn a_statement_that_turns_out_to_be_slow_is_rolled_back() {
+    let mut scene = Scene::new(
+        LARGE,
+        &format!("INSERT INTO small VALUES (1); DELETE FROM s WHERE docid < {ENDLESS}"),
+    );
+    scene.options.sql.max_lock = Some(Duration::from_millis(25));
+    assert!(matches!(scene.fails(&["no online way", "--max-lock"]), RunError::Blocked { .. }));
+    assert_eq!(scene.read("SELECT count(*) FROM small"), "0");
+}
+
+#[test]
+fn an_application_that_connects_during_the_lock_ends_it() {
+    let program = Program::new(&format!("PRAGMA journal_mode = WAL; {HUNDRED} CREATE TABLE k (a)"));
+    // A temporary table hides `k`, so the file has no online way.
+    program.write(
+        "m.sql",
+        &format!("CREATE TEMP TABLE k (a); UPDATE t SET n = 0; UPDATE t SET n = {ENDLESS}"),
+    );
+    let mut run = program.command("run m.sql").spawn().unwrap();
+    let mut requests = 0;
+    while run.try_wait().unwrap().is_none() {
+        std::thread::sleep(Duration::from_millis(500));
+        program.ask("INSERT INTO k VALUES (1)");
+        requests += 1;
+    }
+    assert_eq!(run.wait().unwrap().code(), Some(6));
+    assert_eq!(
+        program.ask("SELECT sum(n), (SELECT count(*) FROM k) FROM t"),
+        format!("5050|{requests}")
+    );
+}
+
+#[test]
+fn maintenance_is_reported_as_a_lock() {
+    let program = Program::new(HUNDRED);
+    program.write("m.sql", "VACUUM");
+    assert_eq!(program.ends(0, "plan m.sql --json --max-lock 1m").json()["way"], "locked");
+    let ran = program.ends(0, "run m.sql --max-lock 1m");
+    ran.says(&["locked, because line 1 has no online way", "other writers were blocked for"]);
+    assert!(!ran.text.contains("rollback"), "{ran:?}");
+    program.write("n.sql", "DELETE FROM t; VACUUM");
+    let ran = program.ends(0, "run n.sql --json --max-lock 1m").json();
+    assert!(ran["way"] == "in place" && ran["lock_seconds"].is_f64(), "{ran}");
+}
+
+#[test]
+fn reserved_bytes_are_refused_by_every_command_that_writes() {
+    for (bytes, words) in [(8, "cksumvfs"), (12, "reserves 12 bytes")] {
+        let program = Program::new(HUNDRED);
+        program.write("m.sql", "UPDATE t SET n = 0");
+        program.write("n.sql", "UPDATE t SET n = 1");
+        program.ends(0, "run m.sql");
+        let mut shell = Command::new("sqlite3");
+        shell.arg(program.path("a.db")).stdin(Stdio::piped()).stdout(Stdio::null());
+        let mut shell = shell.spawn().unwrap();
+        writeln!(shell.stdin.take().unwrap(), ".filectrl reserve_bytes {bytes}\nVACUUM;").unwrap();
+        assert!(shell.wait().unwrap().success());
+        let before = std::fs::read(program.path("a.db")).unwrap();
+        for command in ["plan n.sql", "run n.sql", "rollback m", "close m", "forget m", "pause m"] {
+            program.ends(2, command).says(&[words, "--load-extension"]);
+        }
+        program.ends(0, "status");
+        assert!(before == std::fs::read(program.path("a.db")).unwrap());
+        let earlier = program.command("run n.sql").env("DOTFILL_COMPAT", "2026-12.3").output();
+        assert_eq!(earlier.unwrap().status.success(), bytes != 8);
+    }
+}
+
+#[test]
+fn full_auto_vacuum_frees_a_table_in_small_transactions() {
+    let schema = format!(
+        "{HUNDRED} INSERT INTO t (note) SELECT zeroblob(3000) FROM t, (SELECT 1 FROM t LIMIT 15);
+         PRAGMA auto_vacuum = FULL; VACUUM"
+    );
+    let mut scene = Scene::new(&schema, "ALTER TABLE t DROP COLUMN n");
+    scene.options.tuning.batch_rows_max = 100;
+    let (conn, sizes) = (connect(&scene.db), Mutex::new(Vec::new()));
+    let measure = crate::scene::AfterCommit(Mutex::new({
+        let sizes = &sizes;
+        move || {
+            sizes
+                .lock()
+                .push(conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0)).unwrap())
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &measure).unwrap();
+    let freed: Vec<i64> = sizes.lock().windows(2).map(|pair| (pair[0] - pair[1]).max(0)).collect();
+    assert!(
+        freed.iter().sum::<i64>() > 1400 && freed.iter().all(|pages| *pages < 1000),
+        "{freed:?}"
+    );
+}
