@@ -40,12 +40,14 @@ macro_rules! pages {
 
 /// The headings of the list of pages, each with the name of its first page.
 #[cfg(feature = "cli")]
-pub(crate) const GROUPS: [(&str, &str); 5] = [
+pub(crate) const GROUPS: [(&str, &str); 7] = [
     ("Start", "application"),
     ("SQL files", "sql"),
-    ("Derived values and replicas", "columns"),
+    ("Tasks", "review"),
     ("Operating", "tuning"),
-    ("Reference", "commands"),
+    ("Reference", "constructs"),
+    ("Derived values, replicas and PostgreSQL", "replicas"),
+    ("Contributors", "design"),
 ];
 
 pages! {
@@ -53,17 +55,39 @@ pages! {
     tools: "keep dbmate, Drizzle, goose, Prisma or another migration tool, and run its folder online",
     django: "one app makes `manage.py migrate` run online",
     alembic: "one call makes `alembic upgrade` run online",
-    deploy: "prepare a migration ahead, and switch during the deploy",
     recipes: "call dotfill from a deploy script or from Node.js",
 
-    sql: "run a SQL file online: statements, guarantees, rollback",
-    cutover: "how a whole file takes effect at one moment, and which files cannot",
+    sql: "run a SQL file online: the three ways, long locks, and how a file is read",
+    guarantees: "what you can rely on, and the limits that can cost data",
+    inplace: "a file runs in batches: what happens to rows that the application writes meanwhile",
+    cutover: "a file takes effect at one moment: stages, disk, catching up, and assigned ids",
+    proof: "how SQLite confirms a cut-over before it switches",
+    rollback: "undo a file: what is restored, and what stays",
+
+    review: "preview a file with `plan`, and check it in CI",
+    deploy: "prepare a migration ahead, and switch during the deploy",
+    rolling: "rename a column while two versions of the application run",
     rebuilds: "change a type, key or constraint without locking writers out",
     search: "add full-text search to a live table",
     purging: "delete old rows, and get the space back",
     functions: "call your own Python, JavaScript or other code from a SQL file, on all cores",
-    versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
 
+    tuning: "throttle, pause and monitor a migration; several processes at once",
+    files: "migrate thousands of databases, such as one per customer, with one command",
+    backups: "backups and Litestream during a migration",
+    state: "the tables that dotfill keeps, and schema tools; when to `close` or `forget`",
+    troubleshooting: "messages and symptoms, with cause and remedy",
+    upgrading: "move to a new release; scripts and programs written for an earlier one",
+
+    constructs: "which SQL runs online: each construct with its way, the reason and a remedy",
+    versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
+    commands: "every command with all its flags",
+    results: "exit codes and JSON output",
+    python: "the Python package: commands as functions, results and exceptions",
+    measurements: "benchmark results, with commands and hardware",
+    glossary: "the terms used in the output and in this guide",
+
+    replicas: "where this part begins; SQL files on replicated tables",
     columns: "keep a column derived from its row: the TOML file, which cells are written, how it ends",
     indexes: "build and verify an index, online if it is large",
     fleets: "replicated tables on cr-sqlite and Corrosion",
@@ -72,21 +96,10 @@ pages! {
     sets: "convert a list column into a replicated set: a complete example",
     modes: "the five rollout stages of a set, and late writes from old clients",
     operations: "admit: for systems that replicate operations instead of rows",
-    trust: "what is guaranteed for derived values, and the limits of all guarantees",
-
-    tuning: "throttle, pause and monitor a migration; several processes at once",
-    files: "migrate thousands of databases, such as one per customer, with one command",
+    trust: "what is guaranteed for derived values, and why they work as they do",
     servers: "migrate at service startup; indexes and constraints on PostgreSQL and CockroachDB",
-    backups: "backups and Litestream during a migration",
-    state: "the tables that dotfill keeps; when to `close` or `forget`",
-    troubleshooting: "messages and symptoms, with cause and remedy",
-    upgrading: "move to a new release; scripts and programs written for an earlier one",
 
-    commands: "every command with all its flags",
-    results: "exit codes and JSON output",
-    python: "the Python package: commands as functions, results and exceptions",
-    measurements: "benchmark results, with commands and hardware",
     design: "why dotfill works the way it does",
-    glossary: "the terms used in the output and in this guide",
+    lineage: "a worked example of how a cut-over finds the rows of a slice",
     development: "tests, tools, releases and the layout of the source",
 }

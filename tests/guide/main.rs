@@ -54,10 +54,11 @@ macro_rules! pages {
 }
 
 pages! {
-    alembic application backups clusters columns commands cutover deltas deploy design development
-    django files fleets functions glossary indexes measurements modes operations purging python
-    rebuilds recipes results search servers sets sql state tools troubleshooting trust tuning
-    upgrading versions
+    alembic application backups clusters columns commands constructs cutover deltas deploy design
+    development django files fleets functions glossary guarantees indexes inplace lineage
+    measurements modes operations proof purging python rebuilds recipes replicas results review
+    rollback rolling search servers sets sql state tools troubleshooting trust tuning upgrading
+    versions
 }
 
 #[test]
