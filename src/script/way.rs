@@ -300,7 +300,9 @@ pub(super) fn check_long_locks(
     (steps, choice): (&mut [Step], &Choice),
     options: &RunOptions,
 ) -> Result<()> {
-    let has_own_lock = |at: usize| choice.way == Way::InPlace || steps[at].upkeep().is_some();
+    let runs_as_written =
+        choice.way == Way::InPlace || choice.way == Way::Locked && has_run_locked(steps);
+    let has_own_lock = |at: usize| runs_as_written || steps[at].upkeep().is_some();
     if let Some(long) = LongLock::find(conn, steps, options, &has_own_lock)? {
         long.check(migration, steps, options)?;
     }

@@ -155,14 +155,14 @@ fn full_auto_vacuum_frees_a_table_in_small_transactions() {
          PRAGMA auto_vacuum = FULL; VACUUM"
     );
     let mut scene = Scene::new(&schema, "ALTER TABLE t DROP COLUMN n");
-    scene.options.tuning.batch_rows_max = 100;
+    (scene.options.tuning.batch_rows_max, scene.options.tuning.wal_bytes_max) = (100, 4 << 20);
     let (conn, sizes) = (connect(&scene.db), Mutex::new(Vec::new()));
     let measure = crate::scene::AfterCommit(Mutex::new({
         let sizes = &sizes;
         move || {
             sizes
                 .lock()
-                .push(conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0)).unwrap())
+                .push(conn.query_row("PRAGMA page_count", [], |row| row.get::<_, i64>(0)).unwrap());
         }
     }));
     engine::run(&scene.db, &scene.migration(), &scene.options, &measure).unwrap();
