@@ -1,6 +1,6 @@
 //! What a database keeps of a SQL file.
 //!
-//! # Tables (version 2)
+//! # Tables (version 3)
 //! - `_dotfill_scripts(n, migration, state)`: one row for each file; `state` is a [`Ledger`] as JSON, and `n` names the
 //!   tables below. A statement that runs in batches also has a row in `_dotfill_changes`, with its checkpoint.
 //! - `_dotfill_undo_<n>(id, position, kind, foreign_keys, undone, hash, data)`: what each transaction did, numbered from 1
@@ -16,6 +16,8 @@
 //! - `_dotfill_rowids_<n>` and `_dotfill_indexed_rowids_<n>`: notice a `VACUUM` ([`crate::db::witness`]).
 //!
 //! A file that is closed, or finished as part of a history, gives these tables up ([`super::ledger::packed`]).
+//!
+//! Version 3 adds version 2 of a [`cutover`], and a flag of staged proposals. Earlier versions are read as they are.
 
 pub(crate) mod cutover;
 mod digests;
@@ -38,7 +40,7 @@ use crate::job::options::RunOptions;
 use crate::job::triggers;
 use crate::migration::script::Ddl;
 
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 /// The tables that every file has, without their number.
 const TABLES: [&str; 6] = ["undo", "staged", "answers", "left", "rowids", "indexed_rowids"];
