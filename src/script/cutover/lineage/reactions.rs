@@ -151,7 +151,7 @@ impl<'a> Tracer<'a> {
         Ok(true)
     }
 
-    /// Whether deleting rows, or setting `columns`, fires triggers or concerns children.
+    /// Whether a conflict clause that deletes rows, or sets `columns`, fires triggers or concerns children.
     pub(super) fn has_reactions(
         &mut self,
         object: usize,
@@ -161,7 +161,10 @@ impl<'a> Tracer<'a> {
     ) -> Result<bool, Opaque> {
         let event = Event::Update(columns.to_vec());
         let is_concerned = |reference: &Reference| event.sets_any(&reference.own);
+        // A row that `REPLACE` deletes fires triggers only with this pragma.
+        let fires_on_delete = deletes && self.scratch.setting("recursive_triggers").unwrap_or(true);
         Ok(!columns.is_empty() && !self.triggers(object, shape, &event)?.is_empty()
+            || fires_on_delete && !self.triggers(object, shape, &Event::Delete)?.is_empty()
             || self
                 .references(object, shape, false)?
                 .iter()
