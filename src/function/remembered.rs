@@ -175,10 +175,11 @@ impl Remembered {
         result
     }
 
-    /// Whether `sql` has a call that is not remembered, and so may store other values each time.
-    pub fn is_volatile(&self, sql: &str) -> Result<bool, FunctionError> {
-        let found = self.find_calls(sql)?;
-        Ok(found.is_some_and(|(_, calls)| calls.0.sites.iter().any(|site| site.is_constant)))
+    /// The functions of the calls in `sql` that are not remembered, and so may store other values each time.
+    pub fn volatile_calls(&self, sql: &str) -> Result<Vec<String>, FunctionError> {
+        let Some((_, calls)) = self.find_calls(sql)? else { return Ok(Vec::new()) };
+        let sites = calls.0.sites.iter().filter(|site| site.is_constant);
+        Ok(sites.map(|site| self.functions.get(site.function).signature.name.clone()).collect())
     }
 
     fn find_calls(&self, sql: &str) -> Result<Option<(Arc<str>, Calls)>, FunctionError> {

@@ -258,5 +258,5 @@ fn remembered_statements_pay_once_for_each_distinct_call() {
         assert_eq!(log.lock().len(), 61);
         assert_eq!(conn.is_autocommit(), begin.is_empty());
     }
-    assert!(remembered.is_volatile("UPDATE t SET n = g(1)").expect("a call"));
+    assert_eq!(remembered.volatile_calls("UPDATE t SET n = g(1)").expect("a call"), ["g"]);
 }

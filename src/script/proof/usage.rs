@@ -119,8 +119,8 @@ impl Usage {
                 usage.draws |= functions.iter().any(|name| super::chance::may_draw(name));
                 let is_volatile =
                     |name: &String| volatile.contains(name) && !super::chance::may_draw(name);
-                usage.calls_volatile |=
-                    functions.iter().any(is_volatile) || file.functions.is_volatile(sql)?;
+                usage.calls_volatile |= functions.iter().any(is_volatile)
+                    || !file.functions.volatile_calls(sql)?.is_empty();
             }
             usage.steps.push(used);
         }

@@ -172,6 +172,9 @@ impl<'a> Tracer<'a> {
                 terms.iter().map(value).collect()
             })?);
         }
+        if linking > 0 {
+            self.share_volatile(parts);
+        }
         if linking > 1 {
             return Err(Opaque("its conflict clause concerns several unique keys"));
         }

@@ -186,6 +186,7 @@ impl<'a> Tracer<'a> {
             parts.push(Part { values: part.values[width..].to_vec(), ..part.clone() });
         }
         let older = parts.len() - added.len();
+        self.share_repeated(&added, &parts);
         if resolves {
             self.check_assigned(target, (&parts, older), upsert)?;
             self.resolve_conflicts(target, (&mut parts, older), columns, upsert)?;

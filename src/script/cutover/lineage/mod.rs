@@ -193,6 +193,7 @@ pub(crate) fn trace(
     let sql = "SELECT lower(name), narg, type <> 's', flags & 0x800 FROM pragma_function_list";
     let mut tracer = Tracer {
         functions: scratch.all("list functions", sql, [], |row| row.try_into())?,
+        volatile_calls: Vec::new(),
         arena: &arena,
         live,
         later: steps,
@@ -255,6 +256,8 @@ struct Tracer<'a> {
     sizes: &'a mut Sizes,
     /// Name, number of arguments, whether it is an aggregate, and whether it is deterministic.
     functions: Vec<(String, i64, bool, bool)>,
+    /// The user's functions whose answers to this statement are not remembered.
+    volatile_calls: Vec<String>,
     sources: Vec<Source>,
     objects: Vec<Object>,
     operations: Vec<Operation>,

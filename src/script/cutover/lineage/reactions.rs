@@ -187,7 +187,7 @@ impl<'a> Tracer<'a> {
             if raises("raise ( ignore") {
                 return Err(Opaque("a trigger can skip rows"));
             }
-            self.statement.is_volatile |= self.is_volatile(&trigger.sql, true);
+            self.note_random_trigger(&trigger.sql, trigger.commands)?;
             let is_own = |command: &TriggerCmd<'_>| matches!(command, TriggerCmd::Select(_));
             if raises("raise") && !trigger.commands.iter().all(is_own) {
                 return Err(Opaque("a trigger both checks and writes rows"));

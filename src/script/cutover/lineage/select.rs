@@ -83,6 +83,7 @@ impl<'a> Tracer<'a> {
         let Stmt::CreateView { select, .. } = self.parse(&sql)? else {
             return Err(Opaque("a view is not understood"));
         };
+        self.check_random(&sql, Vec::new())?;
         self.used.insert(Use::View(name.to_ascii_lowercase()));
         let relation = self.with_only(0, |this| this.relation(select))?;
         let sql = "SELECT name FROM pragma_table_info(?1)";
@@ -127,10 +128,12 @@ impl<'a> Tracer<'a> {
                         part.merge_equal(&this.sources, &part.values.clone());
                     }
                 }
+                this.share_volatile(&relation.parts);
                 group(&this.sources, &mut relation.parts, &all, true)?;
                 relation.parts.iter_mut().for_each(|part| part.is_exact = false);
             }
             if let Some(limit) = select.limit {
+                this.share_volatile(&relation.parts);
                 let mut all = this.combined(&relation)?;
                 for term in std::iter::once(&limit.expr).chain(&limit.offset) {
                     this.visit(term, &Scope::default(), &mut all, false)?;
@@ -236,6 +239,9 @@ impl<'a> Tracer<'a> {
             part.is_exact &= having.is_none();
             relation.names = names;
             relation.parts.push(Part { values, ..part });
+        }
+        if combining.has_aggregate || is_distinct || !groups.is_empty() {
+            self.share_volatile(&relation.parts);
         }
         if combining.has_aggregate && group_by.is_none() {
             return Ok(Relation::new(relation.names.clone(), vec![self.combined(&relation)?]));

@@ -118,7 +118,8 @@ impl Tracer<'_> {
             _ => Vec::new(),
         };
         for sql in statements {
-            let is_volatile = functions.is_volatile(&sql)? || self.is_volatile(&sql, false);
+            self.volatile_calls = functions.volatile_calls(&sql)?;
+            let is_volatile = self.is_volatile(&sql, false);
             let last = || steps.iter().rposition(|step| mentions(&step.sql, &ROWID));
             let may_keep_rowids = *self.last_rowid_reader.get_or_init(last) <= Some(at);
             self.rows(at, &|| Current { may_keep_rowids, is_volatile, ..new(sql.clone()) })?;
@@ -185,6 +186,7 @@ impl Tracer<'_> {
         };
         if opaque.is_some() {
             self.statement = begin();
+            self.share_random_values(&writes, &accesses.through)?;
             self.depend_on_all(&reads, &writes, &accesses.through)?;
         }
         let (at, Current { sql, mut rows, is_pinpoint, has_query, is_volatile, .. }) =

@@ -130,7 +130,7 @@ impl<'a> Tracer<'a> {
             if raises || commands.iter().any(|one| matches!(one, TriggerCmd::Select(_))) {
                 return Err(Opaque("a trigger of a view checks rows"));
             }
-            self.statement.is_volatile |= self.is_volatile(&sql, true);
+            self.note_random_trigger(&sql, commands)?;
             self.statement.instead.push(name.clone());
             self.within(name, |this| {
                 let items = vec![Item::new(String::new(), rows.clone())];

@@ -44,6 +44,7 @@ impl Tracer<'_> {
 
     pub(super) fn write_statement(&mut self) -> Result<(), Opaque> {
         let statement = self.parse(&self.statement.sql)?;
+        self.check_random_statement(statement)?;
         if self.write_view(statement)? {
             return Ok(());
         }
