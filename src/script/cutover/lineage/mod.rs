@@ -20,6 +20,7 @@ mod order;
 mod part;
 mod reactions;
 mod recursion;
+mod reindex;
 mod schema;
 mod scope;
 mod search;

@@ -6,13 +6,13 @@ use rusqlite::config::DbConfig;
 use sqlite3_parser::ast::{Expr, Stmt, TriggerCmd, TriggerEvent, TriggerTime};
 
 use super::assigned::is_from_assigned;
-use super::catalog::{Kind, Shape};
+use super::catalog::Shape;
 use super::foreign_keys::Reference;
 use super::join::{Item, Join};
 use super::part::{Opaque, Part};
 use super::scope::{ROWID, unquoted};
 use super::select::Relation;
-use super::{Search, Tracer, Use};
+use super::{Tracer, Use};
 use crate::db::Sql;
 use crate::migration::script::tokens::Tokens;
 
@@ -28,17 +28,17 @@ impl Event {
     }
 }
 
-struct Trigger<'a> {
+pub(super) struct Trigger<'a> {
     /// In lower case.
     name: String,
     sql: String,
-    is_before: bool,
-    when: Option<&'a Expr<'a>>,
-    commands: &'a [TriggerCmd<'a>],
+    pub is_before: bool,
+    pub when: Option<&'a Expr<'a>>,
+    pub commands: &'a [TriggerCmd<'a>],
 }
 
 /// Written rows as a trigger names them.
-fn fired(shape: &Shape, rows: &[Part]) -> Relation {
+pub(super) fn fired(shape: &Shape, rows: &[Part]) -> Relation {
     let mut columns: Vec<(&str, usize)> =
         shape.table.columns.iter().map(|one| one.name.as_str()).zip(0..).collect();
     columns.extend(shape.rowid().into_iter().flat_map(|at| ROWID.map(|name| (name, at))));
@@ -98,57 +98,17 @@ impl<'a> Tracer<'a> {
             };
             let is_before = *time != Some(TriggerTime::After);
             let trigger = Trigger { name, sql, is_before, when: when_clause.as_ref(), commands };
-            if !fires || self.only_reindexes(&trigger, shape, event)? {
-                continue;
-            }
-            if !self.statement.firing.contains(&trigger.name) {
-                all.push(trigger);
-            } else if self.scratch.setting("recursive_triggers").unwrap_or(true) {
-                return Err(Opaque("it fires a recursive trigger"));
-            }
+            all.extend(fires.then_some(trigger));
+        }
+        if let Event::Update(columns) = event {
+            self.leave_out_reindexing(object, shape, columns, &mut all)?;
+        }
+        let firing = all.len();
+        all.retain(|trigger| !self.statement.firing.contains(&trigger.name));
+        if all.len() < firing && self.scratch.setting("recursive_triggers").unwrap_or(true) {
+            return Err(Opaque("it fires a recursive trigger"));
         }
         Ok(all)
-    }
-
-    /// Whether a trigger only passes values that an `UPDATE` leaves as they are to an existing FTS5 index.
-    fn only_reindexes(
-        &mut self,
-        trigger: &Trigger<'_>,
-        shape: &Shape,
-        event: &Event,
-    ) -> Result<bool, Opaque> {
-        let (Event::Update(_), Ok(tokens)) = (event, Tokens::new(&trigger.sql)) else {
-            return Ok(false);
-        };
-        let named: Vec<usize> = tokens
-            .all()
-            .filter(|at| tokens.is(at.wrapping_sub(1), "."))
-            .filter_map(|at| shape.position(&tokens.name(at)))
-            .collect();
-        if event.sets_any(&named) || tokens.all().any(|at| tokens.is(at, "select")) {
-            return Ok(false);
-        }
-        let mut indexes = Vec::new();
-        for command in trigger.commands {
-            let (TriggerCmd::Insert { tbl_name, .. }
-            | TriggerCmd::Update { tbl_name, .. }
-            | TriggerCmd::Delete { tbl_name, .. }) = command
-            else {
-                return Ok(false);
-            };
-            let name = unquoted(tbl_name.name.0);
-            let is_index =
-                self.definition("table", &name)?.is_some_and(|sql| Search::read(&sql).is_some());
-            let found = self.object(&name);
-            match self.checked(found)? {
-                Some(at) if is_index && matches!(self.objects[at].kind, Kind::Foreign) => {
-                    indexes.push(at);
-                }
-                _ => return Ok(false),
-            }
-        }
-        self.statement.unaffected.extend(indexes);
-        Ok(true)
     }
 
     /// Whether a conflict clause that deletes rows, or sets `columns`, fires triggers or concerns children.

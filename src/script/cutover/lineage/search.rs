@@ -17,9 +17,9 @@ const OTHER_OPTIONS: [&str; 7] =
 
 #[derive(Clone, Debug)]
 pub(crate) struct Search {
-    columns: Vec<String>,
+    pub(super) columns: Vec<String>,
     /// The table that has its content, and that table's key.
-    content: Option<(String, String)>,
+    pub(super) content: Option<(String, String)>,
     /// Whether it stores its content. If not, only the rowid ties an entry to a row of the application.
     pub has_content: bool,
     /// Its arguments, without those that say where the content is.
