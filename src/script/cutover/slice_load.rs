@@ -11,12 +11,11 @@ use super::plan::{Copy, Definition};
 use super::rows::{self, Rows};
 use super::slice::{Input, Slice, WHAT, Workshop};
 use super::slice_table::{Loading, RowTally, SliceTable};
-use super::unused::filler;
+use super::unused::{filler, first_column};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
-use crate::migration::script::tokens::Tokens;
 
 impl Workshop<'_> {
     /// Copies the source rows, from one snapshot of the application's database.
@@ -136,13 +135,11 @@ impl Workshop<'_> {
 
     /// Whether an index begins with a column that no statement can search by.
     fn is_on_unused_column(&self, index: &Definition) -> bool {
-        let Ok(tokens) = Tokens::new(&index.sql) else { return false };
-        let first = tokens.name(tokens.find(tokens.all(), "(").map_or(0, |open| open + 1));
         let mut sources = self.plan.sources.iter().zip(&self.plan.unused);
         !self.loads_all
             && sources.any(|(source, unused)| {
                 source.table.name.eq_ignore_ascii_case(&index.table)
-                    && unused.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(&first))
+                    && first_column(source, index).is_some_and(|at| unused.contains(&at))
             })
     }
 }

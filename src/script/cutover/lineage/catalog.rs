@@ -339,6 +339,9 @@ impl Tracer<'_> {
             self.statement.ids_of = binding.object;
             return Err(Opaque("it reads ids that SQLite assigns in this file"));
         }
+        // The authorizer reports no column of a table that `SQLite` copies record by record.
+        let name = binding.names.get(column).map(|name| name.to_ascii_lowercase());
+        self.statement.rows.columns.extend(binding.object.zip(name));
         if binding.values[column].is_random {
             self.unread.clear();
         }

@@ -130,6 +130,8 @@ pub(crate) enum Role {
 pub(crate) struct Rows {
     pub reads: BTreeSet<usize>,
     pub writes: BTreeSet<usize>,
+    /// The columns that it reads, each by its object and its name in lower case.
+    pub columns: BTreeSet<(usize, String)>,
     /// The most rows of a source that it goes through.
     pub size: u64,
     /// The tables with `AUTOINCREMENT` into which it inserts.

@@ -65,6 +65,8 @@ pub(super) struct Current {
 struct Accesses {
     reads: BTreeSet<String>,
     writes: BTreeSet<String>,
+    /// Tables, each with a column that is read.
+    columns: BTreeSet<(String, String)>,
     /// Triggers, views and common table expressions.
     through: BTreeSet<String>,
 }
@@ -197,6 +199,9 @@ impl Tracer<'_> {
         } else if opaque.is_some() && mentions(&sql, &["recursive", "generate_series"]) {
             rows.size = u64::MAX;
         }
+        for (table, column) in &accesses.columns {
+            rows.columns.extend(self.object(table)?.map(|at| (at, column.to_ascii_lowercase())));
+        }
         let rows = Rows { opaque, uses: std::mem::take(&mut self.used), ..rows };
         self.operations.push(Operation { step, sql, role: Role::Rows(rows) });
         Ok(())
@@ -319,10 +324,12 @@ impl Tracer<'_> {
         let (sender, seen) = mpsc::channel();
         let authorizer = move |context: AuthContext<'_>| {
             let table = match context.action {
-                AuthAction::Read { table_name, .. } => Some((table_name.to_owned(), false)),
+                AuthAction::Read { table_name, column_name } => {
+                    Some((table_name.to_owned(), Some(column_name.to_owned())))
+                }
                 AuthAction::Insert { table_name }
                 | AuthAction::Delete { table_name }
-                | AuthAction::Update { table_name, .. } => Some((table_name.to_owned(), true)),
+                | AuthAction::Update { table_name, .. } => Some((table_name.to_owned(), None)),
                 _ => None,
             };
             sender
@@ -337,12 +344,15 @@ impl Tracer<'_> {
             .doing(WHAT)?;
         for (table, accessor) in seen.try_iter() {
             accesses.through.extend(accessor);
-            if let Some((table, is_write)) = table {
-                if is_write { &mut accesses.writes } else { &mut accesses.reads }.insert(table);
+            match table {
+                Some((table, Some(column))) => _ = accesses.columns.insert((table, column)),
+                Some((table, None)) => _ = accesses.writes.insert(table),
+                None => {}
             }
         }
         let joined = Joined::of(&self.scratch, &sql, &accesses.through)?;
-        accesses.reads.extend(joined.reads.into_iter().map(|(table, _)| table));
+        accesses.columns.extend(joined.reads);
+        accesses.reads.extend(accesses.columns.iter().map(|(table, _)| table.clone()));
         accesses.through.extend(joined.through);
         self.add_contents(&sql, &mut accesses)?;
         Ok(accesses)
