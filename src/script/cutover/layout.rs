@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::flow::Flow;
+use super::flow::{Flow, Ids};
 use super::inherit::Inheritance;
 use super::lineage::{Kind, Operation, Role, Shape, Sizes, Use, mentions};
 use super::plan::{Copy, Layout, Plan, Prebuilt};
@@ -37,23 +37,25 @@ impl Plan {
         for object in lasting {
             let one = &self.objects[object];
             let Some(shape) = one.shape.clone() else { continue };
-            let kind = match &one.kind {
-                Kind::Search(search) => Layout::Search(search.clone()),
-                _ => Layout::Table(Storage::read(scratch, &shape)?),
-            };
             let operations = || {
                 one.uses
                     .iter()
                     .filter_map(|used| if let Use::Operation(at) = used { Some(*at) } else { None })
             };
             let last = operations().next_back().map_or(0, |at| self.operations[at].step);
+            let is_shared = operations().any(|at| shared.contains(&at));
+            let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
+            let keeps_stored = one.source.is_some() && !may_follow_new_ids(&shape, &flow);
+            let kind = match &one.kind {
+                Kind::Search(search) => Layout::Search(search.clone()),
+                _ if keeps_stored => Layout::Table(Storage::read_verbatim(scratch, &shape)?),
+                _ => Layout::Table(Storage::read(scratch, &shape)?),
+            };
             let why = match &kind {
                 Layout::Table(storage) => why_no_copy(scratch, storage, &shape),
                 Layout::Search(_) => self.why_no_search_copy(scratch, &one.name)?,
             };
             self.obstacle = self.obstacle.take().or(why.map(|why| (last, why)));
-            let is_shared = operations().any(|at| shared.contains(&at));
-            let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
             let opaque = operations().find_map(|at| match &self.operations[at] {
                 Operation { step, role: Role::Rows(rows), .. } => Some((*step, rows.opaque?)),
                 _ => None,
@@ -66,10 +68,12 @@ impl Plan {
             let why_whole = (flow.is_whole() && !flow.nodes.is_empty())
                 .then(|| opaque.unwrap_or((last, other)));
             let mut columns = shape.key();
-            columns.extend(
-                (0..shape.columns.len())
-                    .filter(|at| !shape.columns[*at].is_generated && !shape.key().contains(at)),
-            );
+            let is_copied = |at: &usize| {
+                let column = &shape.columns[*at];
+                (!column.is_generated || keeps_stored && column.is_stored)
+                    && !shape.key().contains(at)
+            };
+            columns.extend((0..shape.columns.len()).filter(is_copied));
             self.copies.push(Copy {
                 object,
                 name: one.name.clone(),
@@ -128,6 +132,12 @@ impl Plan {
         }
         Ok(())
     }
+}
+
+/// Whether a generated column may read an id that differs between a slice and the copy. The copy must then compute it.
+fn may_follow_new_ids(shape: &Shape, flow: &Flow) -> bool {
+    let mut read = shape.table.columns.iter().flat_map(|column| &column.reads);
+    flow.ids != Ids::Given && read.any(|name| shape.position(name) == shape.rowid())
 }
 
 /// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.

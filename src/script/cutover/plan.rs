@@ -41,6 +41,13 @@ pub(crate) struct Copy {
     pub why_whole: Option<(usize, &'static str)>,
 }
 
+impl Copy {
+    /// Whether it takes the values of `STORED` columns from its slices, instead of computing them.
+    fn keeps_stored(&self) -> bool {
+        self.columns.iter().any(|at| self.shape.columns[*at].is_stored)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub(super) enum Layout {
     Table(Storage),
@@ -294,6 +301,12 @@ impl Plan {
             .chain(kept)
             .chain(options)
             .chain(self.settings(steps, equipment))
+            .chain(
+                self.copies
+                    .iter()
+                    .filter(|copy| copy.keeps_stored())
+                    .map(|copy| format!("{} stored", copy.name)),
+            )
             .collect();
         blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()
     }

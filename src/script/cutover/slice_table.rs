@@ -1,7 +1,8 @@
 //! Stores source rows in a table of a slice. Every selected row arrives there, or the slice fails.
 //!
 //! A table may hold rows that its own constraints would refuse, after an edit of its definition or damage to an index.
-//! Those go into a twin without constraints, whose b-trees the table then gets.
+//! Those go into a twin without constraints, whose b-trees the table then gets. So do rows with `STORED` columns, which an
+//! `INSERT` would compute again.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -75,11 +76,13 @@ impl<'p> SliceTable<'p> {
     ) -> Result<Self, DbError> {
         let source = &plan.sources[number];
         let twin = match loading {
-            Loading::Direct => None,
-            Loading::ThroughTwin => create_twin(conn, plan, number)?,
+            Loading::Direct if !source.columns.iter().any(|column| column.is_stored) => None,
+            _ => create_twin(conn, plan, number)?,
         };
-        let stored: Vec<usize> =
-            (0..source.columns.len()).filter(|at| !source.columns[*at].is_generated).collect();
+        let is_loaded = |at: &usize| {
+            !source.columns[*at].is_generated || twin.is_some() && source.columns[*at].is_stored
+        };
+        let stored: Vec<usize> = (0..source.columns.len()).filter(is_loaded).collect();
         let names: Vec<String> = stored.iter().map(|at| source.column_sql(*at)).collect();
         let mut values: Vec<String> = stored.into_iter().map(value).collect();
         let terms = &source.table.scan.terms;
@@ -147,7 +150,7 @@ fn create_twin(
         db::absent::naming_functions(conn, || conn.execute_batch(&index.sql)).doing(WHAT)?;
     }
     let (shape, twin) = (Shape::read(conn, table)?, format!("_dotfill_twin{number}"));
-    let storage = Storage::read(conn, &shape)?;
+    let storage = Storage::read_verbatim(conn, &shape)?;
     if !storage.has_twin(&shape) {
         return Ok(None);
     }

@@ -3,7 +3,7 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{SAFE_TEXT, Shape};
+use super::lineage::{Column, SAFE_TEXT, Shape};
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
@@ -118,6 +118,20 @@ pub(super) struct Storage {
 
 impl Storage {
     pub fn read(conn: &Connection, shape: &Shape) -> Result<Self, DbError> {
+        Self::read_with(conn, shape, |column| column.is_generated)
+    }
+
+    /// The same for a twin in which a `STORED` column is an ordinary one. It keeps a value that another version of `SQLite`
+    /// has computed.
+    pub fn read_verbatim(conn: &Connection, shape: &Shape) -> Result<Self, DbError> {
+        Self::read_with(conn, shape, |column| column.is_generated && !column.is_stored)
+    }
+
+    fn read_with(
+        conn: &Connection,
+        shape: &Shape,
+        is_computed: fn(&Column) -> bool,
+    ) -> Result<Self, DbError> {
         let table = &shape.table;
         let sql = db::definition(conn, "table", &table.name)?.unwrap_or_default();
         let tokens = Tokens::new(&sql)
@@ -131,7 +145,7 @@ impl Storage {
             let declared =
                 if is_rowid { "INTEGER PRIMARY KEY" } else { column.affinity.declaration() };
             let generated =
-                tokens.find(definition, "as").filter(|_| column.is_generated).map(|at| {
+                tokens.find(definition, "as").filter(|_| is_computed(column)).map(|at| {
                     let close = tokens.close(at + 1);
                     format!(
                         "{}{}",
@@ -306,9 +320,9 @@ pub(super) fn drop_search_copy(conn: &Connection, name: &str) -> Result<(), DbEr
     conn.execute_batch(&format!("DROP TABLE {name}")).doing(WHAT)
 }
 
-/// How a table or an index lays its records out.
+/// How a table or an index lays its records out. Only a `VIRTUAL` column has no place there.
 fn layout(conn: &Connection, name: &str) -> Result<Vec<Vec<db::Datum>>, DbError> {
-    let sql = "SELECT name, cid, hidden, NULL FROM pragma_table_xinfo(?1, 'main') \
+    let sql = "SELECT name, cid, hidden = 2, NULL FROM pragma_table_xinfo(?1, 'main') \
                UNION ALL SELECT name, cid, \"desc\", upper(coll) FROM pragma_index_xinfo(?1, 'main')";
     conn.all(WHAT, sql, [name], db::cells)
 }

@@ -123,7 +123,11 @@ pub(crate) struct Shape {
 impl Shape {
     pub fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
         let (what, table) = ("read the definition of a table", Table::read_to_index(conn, name)?);
-        let mut columns = Vec::new();
+        let (mut columns, mut stored) = (Vec::new(), Vec::<usize>::new());
+        if table.columns.iter().any(|column| column.generated) {
+            let sql = "SELECT cid FROM pragma_table_xinfo(?1, 'main') WHERE hidden = 3";
+            stored = conn.all(what, sql, [&table.name], |row| row.get(0))?;
+        }
         for (at, column) in table.columns.iter().enumerate() {
             let described = conn.column_metadata(Some("main"), &*table.name, &*column.name);
             let collation = described.doing(what)?.1.unwrap_or(c"BINARY").to_string_lossy();
@@ -133,6 +137,7 @@ impl Shape {
                 affinity: Affinity::of(&column.type_name, table.strict),
                 collation: collation.to_ascii_uppercase(),
                 is_generated: column.generated,
+                is_stored: stored.contains(&at),
                 is_not_null: column.not_null || is_key,
                 default: column.default.clone(),
             });

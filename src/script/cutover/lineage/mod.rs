@@ -48,6 +48,7 @@ pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
 pub(crate) use self::scope::SAFE_TEXT;
 pub(crate) use self::search::Search;
 pub(crate) use self::statement::mentions;
+pub(crate) use self::value::Column;
 use crate::db::{DbError, Sql};
 use crate::function::Remembered;
 use crate::job::error::Result;

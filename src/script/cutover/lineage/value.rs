@@ -135,6 +135,8 @@ pub(crate) struct Column {
     /// Upper case.
     pub collation: String,
     pub is_generated: bool,
+    /// Whether it is generated, and `STORED`.
+    pub is_stored: bool,
     pub is_not_null: bool,
     pub default: Option<String>,
 }
@@ -151,6 +153,7 @@ impl Column {
             affinity: Affinity::Integer,
             collation: "BINARY".to_owned(),
             is_generated: false,
+            is_stored: false,
             is_not_null: true,
             default: None,
         }
