@@ -24,7 +24,7 @@ use super::state::prefix;
 use super::unique::FOUND_MAX;
 use super::write_log::{self, Dirty, WriteLog};
 use crate::db::quote::ident;
-use crate::db::{self, Doing};
+use crate::db::{self, Doing, Sql};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -216,6 +216,9 @@ impl Workshop<'_> {
                 slice => slice?,
             };
             let rows = shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?;
+            if has_strays(&slice, shadow, self.plan.objects[copy.object].parts.len(), &rows)? {
+                return Ok(None);
+            }
             rows.iter().for_each(|row| computed.rows.push(row));
         }
         Ok(Some(computed))
@@ -250,6 +253,14 @@ impl Workshop<'_> {
         }
         Ok(None)
     }
+}
+
+/// Whether the result in a slice has more than the `rows` that its values find. Without look-ups every row has one of the
+/// values, so those others would be lost.
+fn has_strays(slice: &Slice, shadow: &Shadow<'_>, parts: usize, rows: &Rows) -> Result<bool> {
+    let is_alone = parts == 1 && shadow.copy.flow.nodes.len() == 1;
+    let sql = format!("SELECT count(*) FROM main.{}", shadow.in_slice());
+    Ok(is_alone && slice.conn.value::<usize>("count rows", &sql, [])? != rows.len())
 }
 
 /// A value of a facet, for people.

@@ -59,7 +59,7 @@ impl Plan {
         rows.writes.iter().any(|at| self.holds_counters(*at))
     }
 
-    fn holds_counters(&self, object: usize) -> bool {
+    pub(super) fn holds_counters(&self, object: usize) -> bool {
         self.objects[object].name.eq_ignore_ascii_case("sqlite_sequence")
     }
 

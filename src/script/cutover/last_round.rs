@@ -118,10 +118,15 @@ impl Site<'_> {
             }
         }
         for at in 0..self.shadows.len() {
-            let newest = newest_blobs(conn, shop, self.shadows[at].copy)?;
-            // No round could do more for these rows: the log does not have them.
+            let (all, mut newest) =
+                (newest_blobs(conn, shop, self.shadows[at].copy)?, Rows::default());
+            let skipped = self.skipped.among(conn, at, Some(&all))?;
+            all.iter()
+                .filter(|key| !skipped.iter().any(|one| one == key))
+                .for_each(|key| newest.push(key));
+            // No round could do more for these rows, or skip one: the log does not have them.
             if !newest.is_empty() {
-                self.replace(conn, shop, (at, &newest), skips, &Limit::default())?;
+                self.replace(conn, shop, (at, &newest), false, &Limit::default())?;
             }
         }
         self.retry_collisions(conn, shop, skips)?;

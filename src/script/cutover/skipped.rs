@@ -111,7 +111,8 @@ impl SkippedRows {
         Ok(rows)
     }
 
-    fn among(
+    /// The keys of the skipped rows of copy number `at` among `keys`, or else of all.
+    pub fn among(
         &self,
         conn: &Connection,
         at: usize,

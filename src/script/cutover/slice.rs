@@ -262,9 +262,13 @@ impl Workshop<'_> {
             let runs = match &operation.role {
                 Role::Rows(rows) if self.plan.is_internal(rows) => {
                     // A counter that the file sets decides the ids of later rows. Nothing else of it shows here.
-                    let _ = (at < last && rows.reads.is_subset(&rows.writes))
-                        .then(|| run_to_end(conn, &operation.sql));
-                    false
+                    // A slice has that table only if one of its own needs it.
+                    let mut exists = true;
+                    for object in &rows.writes {
+                        exists &= db::has_table(conn, &self.plan.objects[*object].name)?;
+                    }
+                    let is_own = |object: &usize| self.plan.holds_counters(*object);
+                    at < last && exists && rows.reads.union(&rows.writes).all(is_own)
                 }
                 Role::Rows(_) => is_used(at),
                 Role::CreateIndex { object, is_unique, .. } => {

@@ -114,9 +114,13 @@ impl Workshop<'_> {
                 "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
                 // An index that needs a function or a collation of the application only makes a search faster.
                 "index" if searches && !self.is_on_unused_column(one) => {
-                    if conn.execute_batch(&one.sql).is_ok() && db::absent::has_compared() {
-                        conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
-                            .doing(WHAT)?;
+                    match conn.execute_batch(&one.sql).doing(WHAT) {
+                        Ok(()) if db::absent::has_compared() => {
+                            conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
+                                .doing(WHAT)?;
+                        }
+                        Err(error) if !error.is_row_error() => return Err(error),
+                        _ => {}
                     }
                     false
                 }
