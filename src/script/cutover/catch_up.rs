@@ -207,6 +207,9 @@ impl Workshop<'_> {
                     };
                     let failure =
                         Failure { at, table: table.clone(), key: Some(key), message: problem };
+                    if !self.is_caused_by_a_root(copy, &failure, limit)? {
+                        return Ok(None);
+                    }
                     if !skips || !copy.flow.keeps_keys {
                         return Err(failure.into());
                     }

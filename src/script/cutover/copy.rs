@@ -78,10 +78,12 @@ impl Workshop<'_> {
                         waiting.extend([second, first]);
                         continue;
                     }
-                    let key =
-                        rows.first().map(|row| self.shown(table, &row.through)).transpose()?;
-                    let failure = Failure { at, table: table.name.clone(), key, message: problem };
-                    let Some(row) = rows.first().filter(|_| skips) else {
+                    let mut failure =
+                        Failure { at, table: table.name.clone(), key: None, message: problem };
+                    let is_own = self.is_caused_by_a_root(shadow.copy, &failure, limit)?;
+                    let row = rows.first().filter(|_| is_own);
+                    failure.key = row.map(|row| self.shown(table, &row.through)).transpose()?;
+                    let Some(row) = row.filter(|_| skips) else {
                         piece.failure = Some(failure);
                         break;
                     };
@@ -127,7 +129,7 @@ impl Workshop<'_> {
     }
 
     /// The two halves of a range; or its row, if it has no two.
-    fn halves(&self, table: &Table, range: &Range) -> Result<(Vec<Range>, Option<Halves>)> {
+    pub fn halves(&self, table: &Table, range: &Range) -> Result<(Vec<Range>, Option<Halves>)> {
         self.readers.read(|conn| {
             let rows = range.count(conn, table)?;
             if rows > 1
@@ -156,57 +158,6 @@ impl Workshop<'_> {
         copy.flow.nodes.iter().any(|node| {
             node.anchor != Anchor::Root && (is_root(node.source) || is_written(node.source))
         }) || self.plan.objects[copy.object].uses.iter().any(gives_null)
-    }
-
-    /// Looks for the first source row with which computing `copies` fails as the whole has.
-    pub fn blame(&self, copies: &[&Copy], mut failure: Failure, limit: &Limit) -> Result<Failure> {
-        if failure.message.starts_with("FOREIGN KEY")
-            && copies.iter().any(|copy| copy.flow.is_whole() || self.may_fail_falsely(copy))
-            && let Some(failure) = self.blame_orphan(copies, &failure, limit)?
-        {
-            return Ok(failure);
-        }
-        let none = Rows::default();
-        for (copy, root) in
-            copies.iter().flat_map(|copy| copy.flow.roots().map(move |root| (*copy, root)))
-        {
-            let table = &self.plan.sources[copy.flow.nodes[root].source].table;
-            let copy = &Copy { flow: copy.flow.with_all_witnesses(), ..copy.clone() };
-            let fails = |range: &Range| match self.compute(
-                Input::Part(copy, Selection::Range(root, range), &none),
-                false,
-                limit,
-            ) {
-                Err(RunError::Statement { at, problem }) => {
-                    Ok((&at, &problem) == (&failure.at, &failure.message))
-                }
-                slice => slice.map(|_| false),
-            };
-            let all = self
-                .readers
-                .read(|conn| Ok(Range::all_of(conn, table, table.count_rows(conn)?)?))?;
-            let Some(mut range) = all.filter(|_| !copy.flow.is_whole()) else { continue };
-            if !fails(&range)? {
-                continue;
-            }
-            // Duplicates fail only together, so from then on each try begins where the last failing one did.
-            let mut start = None;
-            let row = loop {
-                let (mut rows, halves) = self.halves(table, &range)?;
-                let Some((first, second)) = halves else { break rows.pop() };
-                let after = start.clone().unwrap_or_else(|| first.after.clone());
-                if fails(&Range { after: after.clone(), ..first.clone() })? {
-                    range = first;
-                } else {
-                    start = (start.is_some() || !fails(&second)?).then_some(after);
-                    range = second;
-                }
-            };
-            failure.key = row.map(|row| self.shown(table, &row.through)).transpose()?;
-            failure.table.clone_from(&table.name);
-            break;
-        }
-        Ok(failure)
     }
 }
 

@@ -35,6 +35,8 @@ pub(super) enum Selection<'s> {
     Range(usize, &'s Range),
     /// Those with the values in [`VALUES`].
     Values,
+    /// None. The slice has only the rows on which all others depend.
+    Nothing,
 }
 
 #[derive(Clone, Debug)]
@@ -234,6 +236,7 @@ impl Flow {
         let table = format!("{schema}.{}", source.sql());
         let rows = match (node.anchor, selection) {
             _ if node.reach == Reach::Veto => return None,
+            (Anchor::Root, Selection::Nothing) => return None,
             (Anchor::Root, Selection::Range(root, range)) => {
                 return (root == at)
                     .then(|| format!("{table} WHERE {}", source.scan.within(range)));

@@ -21,7 +21,7 @@
 //! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
 //! | [`drift`] | notices changes of the schema that leave its text as it was |
 //! | [`utf16`] | refuses texts that a copy would change |
-//! | [`orphans`] | names the row that violates a deferred foreign key |
+//! | [`blame`], [`orphans`] | name the row for which a statement fails, or that violates a deferred foreign key |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
 //!
@@ -29,6 +29,7 @@
 
 mod activity;
 mod answers;
+mod blame;
 mod catch_up;
 mod computed;
 mod copy;
