@@ -9,7 +9,7 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::copy::Failure;
-use super::flow::{Ids, Selection, is_indexed};
+use super::flow::{Flow, Ids, Selection, is_indexed};
 use super::last_round::LAST_IMAGES;
 use super::lineage::SHARED_ROWS_MAX;
 use super::plan::Copy;
@@ -71,7 +71,7 @@ impl<'p> Site<'p> {
         let dirty = self
             .shadows
             .iter()
-            .map(|shadow| write_log::dirty(conn, &shop.plan.sources, shadow.copy, &logs));
+            .map(|shadow| write_log::dirty(conn, &shop.plan.sources, &shadow.copy.flow, &logs));
         let mut dirty = dirty.collect::<Result<Vec<_>, _>>()?;
         let spent = self.spent(conn)?;
         self.add_spent(conn, &spent, &mut dirty)?;
@@ -282,7 +282,7 @@ impl Cutover<'_, '_, '_> {
         self.read_open_ids();
         let mut round = Round { backlog: site.backlog(self.runner.job.conn())?, was_whole: false };
         if round.backlog == 0 && site.spent(self.runner.job.conn())?.is_empty() {
-            return Ok(round);
+            return self.check_again().map(|()| round);
         }
         self.build_helpers()?;
         let takes_all = site.shadows.iter().map(|shadow| &shadow.copy.flow).any(|flow| {
@@ -305,6 +305,7 @@ impl Cutover<'_, '_, '_> {
             self.copy_again(&whole)?;
         }
         self.note_spent(&spent)?;
+        self.check_writes(&logs)?;
         for log in logs {
             let is_probed =
                 site.uniques.iter().any(|unique| unique.stored_in == log.0.source.table.name);
@@ -319,6 +320,9 @@ impl Cutover<'_, '_, '_> {
             && left > round.backlog.saturating_sub(images.min(round.backlog) / 3);
         self.urgency =
             if is_losing { (self.urgency * 2).min(URGENCY_MAX) } else { self.urgency.div_ceil(2) };
+        if round.backlog <= images {
+            self.check_again()?;
+        }
         Ok(round)
     }
 
@@ -414,16 +418,23 @@ impl Cutover<'_, '_, '_> {
         let is_large = |source: usize| sources[source].rows > SHARED_ROWS_MAX;
         for shadow in self.site.shadows.iter().filter(|shadow| !shadow.copy.flow.is_whole()) {
             let flow = &shadow.copy.flow;
-            for (source, terms, _) in
-                flow.searches().into_iter().filter(|(source, ..)| is_large(*source))
-            {
-                self.build_helper(&sources[source].table.name, &terms, Writers::Application)?;
-            }
+            self.build_search_helpers(flow)?;
             if flow.facet != shadow.copy.shape.key()
                 && flow.nodes.iter().any(|node| is_large(node.source))
             {
                 let table = shadow.finder.as_ref().unwrap_or(&shadow.name);
                 self.build_helper(table, &shadow.facet(), Writers::Nobody)?;
+            }
+        }
+        let checked = self.shop.plan.checks().flat_map(|check| &check.flows);
+        checked.filter(|flow| !flow.is_whole()).try_for_each(|flow| self.build_search_helpers(flow))
+    }
+
+    fn build_search_helpers(&mut self, flow: &Flow) -> Result<()> {
+        for (source, terms, _) in flow.searches() {
+            let source = &self.shop.plan.sources[source];
+            if source.rows > SHARED_ROWS_MAX {
+                self.build_helper(&source.table.name, &terms, Writers::Application)?;
             }
         }
         Ok(())

@@ -188,21 +188,4 @@ impl Plan {
     pub(super) fn is_needed(&self, at: usize) -> bool {
         self.copies.iter().any(|copy| self.objects[copy.object].uses.contains(&Use::Operation(at)))
     }
-
-    /// The statements that insert rows of which no result needs any, or whose duplicates no copy would show. They run with
-    /// all rows: one may be there to fail.
-    pub(super) fn assertions(&self) -> impl Iterator<Item = &Rows> {
-        self.operations.iter().enumerate().filter_map(|(at, operation)| {
-            let Role::Rows(rows) = &operation.role else { return None };
-            let inserts = Tokens::new(&operation.sql)
-                .is_ok_and(|tokens| tokens.find(tokens.all(), "insert replace").is_some());
-            let is_kept = |object: &usize| {
-                let writes = |later: &Operation| matches!(&later.role, Role::Rows(other) if other.writes.contains(object));
-                self.copies.iter().any(|copy| copy.object == *object)
-                    && !self.operations[at + 1..].iter().any(writes)
-            };
-            let is_checked = self.is_needed(at) && (!rows.may_collide || rows.writes.iter().all(is_kept));
-            (self.is_computed(operation) && !is_checked && inserts).then_some(rows)
-        })
-    }
 }

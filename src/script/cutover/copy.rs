@@ -177,11 +177,11 @@ impl Cutover<'_, '_, '_> {
             self.copy_ranges(at)?;
         }
         let whole = waiting(self, false);
-        let asserts = !self.state().has_asserted && self.shop.plan.assertions().next().is_some();
-        if !whole.is_empty() || asserts {
+        if !whole.is_empty() {
             self.copy_whole(&whole, true)?;
         }
-        self.count_emptied_tables()
+        self.count_emptied_tables()?;
+        self.check_first()
     }
 
     fn slice_rows(&self) -> u64 {
@@ -308,7 +308,7 @@ impl Cutover<'_, '_, '_> {
         let all: Vec<&Copy> = copies.iter().map(|at| &shop.plan.copies[*at]).collect();
         let limit = Limit::default();
         let compute = |_: &crate::job::progress::ReadProgress<'_>| match shop.compute(
-            Input::All(&all, is_first),
+            Input::All(&all, false),
             false,
             &limit,
         ) {
@@ -328,7 +328,6 @@ impl Cutover<'_, '_, '_> {
         }
         if is_first {
             self.update(|state| {
-                state.has_asserted = true;
                 for at in copies {
                     state.copies[*at].is_copied = true;
                 }

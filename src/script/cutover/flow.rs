@@ -136,7 +136,54 @@ impl Flow {
         for part in &object.parts {
             flow.add(part, shape);
         }
-        for node in flow.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
+        flow.limit_shared_rows((live, sizes), sources)?;
+        flow.keeps_keys = matches!(&object.parts[..], [part] if flow.facet == shape.key() && keeps_keys(sources, part, shape));
+        Ok(flow)
+    }
+
+    /// The flow of a check, which stores nothing. Its slices are cut by the key of the root.
+    pub fn of_check(
+        (live, sizes): (&Connection, &mut Sizes),
+        sources: &[Source],
+        part: &Part,
+    ) -> Result<Self, DbError> {
+        // Rows without a root need no slices. A write that their filters leave out does not concern them.
+        let mut flow = Self {
+            nodes: part.nodes.clone(),
+            facet: vec![0],
+            ids: Ids::Given,
+            keeps_keys: false,
+            is_one_list: false,
+        };
+        if let Some(source) = part.root().map(|root| &sources[root]) {
+            let is_rowid = source.table.key_kind != KeyKind::WithoutRowid;
+            let key = |(at, own): (usize, Key)| {
+                let collation =
+                    if is_rowid { own.collation } else { ident(&source.table.key[at].collation) };
+                Key { from: format!("v{}", at + 1), collation, ..own }
+            };
+            let root = &mut flow.nodes[0];
+            root.keys = source.own_key().into_iter().enumerate().map(key).collect();
+            root.filter.clone_from(&part.filter);
+            flow.facet = (0..root.keys.len()).collect();
+            flow.limit_shared_rows((live, sizes), sources)?;
+        }
+        let scans = |(source, terms, _): &(usize, Vec<String>, bool)| {
+            terms.is_empty() && sources[*source].rows > SHARED_ROWS_MAX
+        };
+        if flow.searches().iter().any(scans) {
+            flow.facet.clear();
+        }
+        Ok(flow)
+    }
+
+    /// Makes it whole if every slice would load many rows in addition to its own.
+    fn limit_shared_rows(
+        &mut self,
+        (live, sizes): (&Connection, &mut Sizes),
+        sources: &[Source],
+    ) -> Result<(), DbError> {
+        for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
             let source = &sources[node.source];
             if node.reach == Reach::Any || source.rows <= SHARED_ROWS_MAX {
                 continue;
@@ -151,11 +198,10 @@ impl Flow {
             };
             sizes.insert(sql, SHARED_ROWS_MAX + u64::from(is_many));
             if is_many {
-                flow.facet.clear();
+                self.facet.clear();
             }
         }
-        flow.keeps_keys = matches!(&object.parts[..], [part] if flow.facet == shape.key() && keeps_keys(sources, part, shape));
-        Ok(flow)
+        Ok(())
     }
 
     fn add(&mut self, part: &Part, shape: &Shape) {

@@ -4,10 +4,8 @@ use std::collections::BTreeSet;
 
 use super::lineage::{Kind, Operation, Role};
 use super::plan::{Obstacle, Plan};
-use super::run::Cutover;
 use crate::db::quote::ident;
-use crate::job::error::Result;
-use crate::script::analyse::rehearse::{Step, place};
+use crate::script::analyse::rehearse::Step;
 
 /// The pragmas whose tables read the rows of the application's tables.
 const CHECKS: [&str; 3] =
@@ -67,28 +65,5 @@ impl Plan {
             });
             Some((at, hides.or(checks)?))
         })
-    }
-}
-
-impl Cutover<'_, '_, '_> {
-    /// Runs the statements whose failure no copy would show once more, if the application may have written since they ran.
-    /// One of them may be there to fail. `is_resumed` if an earlier run has run them.
-    pub fn assert_again(&mut self, is_resumed: bool) -> Result<()> {
-        let plan = self.shop.plan;
-        let Some(first) = plan.assertions().next() else { return Ok(()) };
-        let has_company = self.runner.job.pace.has_company();
-        if is_resumed || has_company || self.site.backlog(self.runner.job.conn())? > 0 {
-            self.copy_whole(&[], true)?;
-        }
-        let is_first =
-            |one: &&Operation| matches!(&one.role, Role::Rows(rows) if std::ptr::eq(rows, first));
-        if let Some(operation) = plan.operations.iter().find(is_first).filter(|_| has_company) {
-            let at = place(self.shop.migration, &self.shop.steps[operation.step].statement);
-            self.runner.job.monitor.warn(&format!(
-                "{at}: the copies cannot show whether this statement fails, so it has run with all rows shortly before the \
-                 switch; if it is a check, it does not see the application's last writes"
-            ));
-        }
-        Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! The last round of catching up, which runs under the write lock and is therefore bounded.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rusqlite::Connection;
 
@@ -35,18 +35,12 @@ impl Site<'_> {
     /// # Errors
     /// [`RunError::Statement`] for a row that the file refuses.
     pub fn settle(&self, conn: &Connection, shop: &Workshop<'_>, skips: bool) -> Result<bool> {
-        if self.backlog(conn)? > LAST_IMAGES {
+        if self.backlog(conn)? > LAST_IMAGES || !self.passes_checks(conn, shop)? {
             return Ok(false);
         }
-        let limit = Limit { deadline: Some(Instant::now() + LAST_TIME), ..Limit::default() };
+        let limit = Limit::within(LAST_TIME);
         let is_settled = match self.last_round(conn, shop, skips, &limit) {
-            Err(RunError::Db(db::DbError::Sql { source, .. }))
-                if limit.is_over()
-                    && source.sqlite_error_code()
-                        == Some(rusqlite::ErrorCode::OperationInterrupted) =>
-            {
-                false
-            }
+            Err(error) if limit.has_caused(&error) => false,
             settled => settled?,
         };
         self.numbers.save(conn)?;

@@ -18,7 +18,8 @@
 //! | [`copy`], [`verify`], [`catch_up`], [`last_round`], [`unique`] | fill the copies, and keep them right |
 //! | [`prove`], [`repair`], [`answers`] | have [`super::proof`] compare the copies with the file in one go, and act on its verdict |
 //! | [`mod@run`], [`site`], [`activity`], [`counters`], [`skipped`], [`finish`] | join the stages, and keep their state |
-//! | [`dangling`], [`guards`] | check references to a dropped table, and run the file's own checks |
+//! | [`checks`], [`checking`] | run the statements whose failure no copy would show |
+//! | [`dangling`], [`guards`] | check references to a dropped table, and find what a private database would misread |
 //! | [`drift`] | notices changes of the schema that leave its text as it was |
 //! | [`utf16`] | refuses texts that a copy would change |
 //! | [`blame`], [`orphans`] | name the row for which a statement fails, or that violates a deferred foreign key |
@@ -31,6 +32,8 @@ mod activity;
 mod answers;
 mod blame;
 mod catch_up;
+mod checking;
+mod checks;
 mod computed;
 mod copy;
 mod counters;

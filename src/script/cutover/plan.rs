@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
+use super::checks::Check;
 use super::dangling::Reference;
 use super::flow::Flow;
 use super::inherit::Inheritance;
@@ -90,6 +91,8 @@ pub(crate) struct Plan {
     /// The computed objects.
     pub(super) computed: BTreeSet<usize>,
     pub copies: Vec<Copy>,
+    pub(super) all_checks: Vec<Check>,
+    pub(super) skips_errors: bool,
     pub(super) prebuilt: Vec<Prebuilt>,
     pub(super) references: Vec<Reference>,
     /// The definitions of the objects before the file, and of all views and triggers.
@@ -111,6 +114,7 @@ pub(crate) struct Input<'i> {
     pub functions: &'i Remembered,
     /// Whether the switch may be long in coming.
     pub waits: bool,
+    pub skips_errors: bool,
 }
 
 impl Plan {
@@ -146,6 +150,7 @@ impl Plan {
             shared,
             unread,
             numberings,
+            risks,
             trials,
             scratch,
         } = lineage::trace((input.live, empty), input.steps, input.functions, sizes, keeps_ids)?;
@@ -164,6 +169,8 @@ impl Plan {
             numberings,
             computed,
             copies,
+            all_checks: Vec::new(),
+            skips_errors: input.skips_errors,
             prebuilt,
             references: Vec::new(),
             definitions,
@@ -177,6 +184,7 @@ impl Plan {
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
         plan.add_copies((input.live, sizes), &scratch, (shared, &unread))?;
+        plan.add_checks((input.live, sizes), input.steps, risks)?;
         for at in 0..plan.copies.len() {
             plan.copies[at].inheritance =
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
@@ -232,7 +240,9 @@ impl Plan {
             .iter()
             .filter(|one| one.index.is_unique)
             .map(|one| (one.source, Vec::new()));
-        let nodes = self.copies.iter().flat_map(|copy| &copy.flow.nodes).map(|node| {
+        let checked = self.all_checks.iter().flat_map(|check| &check.flows);
+        let flows = self.copies.iter().map(|copy| &copy.flow).chain(checked);
+        let nodes = flows.flat_map(|flow| &flow.nodes).map(|node| {
             let filter = node.filter.iter().filter(|_| node.anchor == lineage::Anchor::Everywhere);
             (
                 node.source,
@@ -301,6 +311,7 @@ impl Plan {
             .chain(kept)
             .chain(options)
             .chain(self.settings(steps, equipment))
+            .chain(self.all_checks.iter().map(|check| format!("check {}", check.operation)))
             .chain(
                 self.copies
                     .iter()

@@ -125,7 +125,6 @@ fn run_stages(
         cutover.announce_stage(false)?;
         cutover.runner.job.pace.store_progress_by(Some(site.activity.progress_sql()));
         cutover.count_rows_of_copies();
-        let is_resumed = cutover.state().has_asserted;
         cutover.note_spent(&[])?;
         cutover.keep_ids()?;
         cutover.copy_all()?;
@@ -135,7 +134,6 @@ fn run_stages(
         if !cutover.leaves_verification_to_proof() {
             cutover.verify_rows()?;
         }
-        cutover.assert_again(is_resumed)?;
         cutover.finish(around)
     });
     cutover.runner.job.pace.store_progress_by(None);

@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use super::activity::Activity;
+use super::checking::Following;
 use super::counters::RowCounts;
 use super::id_order::IdOrder;
 use super::inherit::Inherited;
@@ -30,6 +31,7 @@ pub(super) struct Site<'p> {
     pub prebuilt: Vec<NewIndex>,
     pub uniques: Vec<Unique<'p>>,
     pub suspects: Suspects,
+    pub checks: Following,
     pub row_counts: RowCounts,
     pub spent_ids: SpentIds,
     pub id_order: IdOrder,
@@ -99,6 +101,7 @@ impl<'p> Site<'p> {
             prebuilt,
             uniques,
             suspects,
+            checks: Following::default(),
             row_counts: RowCounts::default(),
             spent_ids: SpentIds::default(),
             id_order: IdOrder::default(),

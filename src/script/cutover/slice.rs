@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::flow::{Ids, Selection};
+use super::checks::Check;
+use super::flow::{Flow, Ids, Selection};
 use super::lineage::{Operation, Role, Use};
 use super::new_ids;
 use super::numbers::Numbers;
@@ -64,6 +65,17 @@ pub(super) struct Limit {
 }
 
 impl Limit {
+    /// Ends statements after `time`.
+    pub fn within(time: Duration) -> Self {
+        Self { deadline: Some(Instant::now() + time), ..Self::default() }
+    }
+
+    pub fn has_caused(&self, error: &RunError) -> bool {
+        let RunError::Db(DbError::Sql { source, .. }) = error else { return false };
+        self.is_over()
+            && source.sqlite_error_code() == Some(rusqlite::ErrorCode::OperationInterrupted)
+    }
+
     pub fn is_over(&self) -> bool {
         self.leave.load(Ordering::Relaxed) || self.deadline.is_some_and(|at| Instant::now() > at)
     }
@@ -74,15 +86,35 @@ impl Limit {
 pub(super) enum Input<'i> {
     /// The rows that a copy reaches from some roots. The rows have the values of the facet, if that selects them.
     Part(&'i Copy, Selection<'i>, &'i Rows),
-    /// All rows that these copies depend on, and those of the statements that no copy needs if the flag is set.
+    /// The same for one flow of a check.
+    Check(&'i Check, &'i Flow, Selection<'i>, &'i Rows),
+    /// All rows that these copies depend on, and those of the checks if the flag is set.
     All(&'i [&'i Copy], bool),
 }
 
 impl<'i> Input<'i> {
-    fn copies(&self) -> &[&'i Copy] {
+    pub fn copies(&self) -> &[&'i Copy] {
         match self {
             Self::Part(copy, ..) => std::slice::from_ref(copy),
+            Self::Check(..) => &[],
             Self::All(copies, _) => copies,
+        }
+    }
+
+    /// The flow of a slice that has only some rows, with its roots.
+    pub fn part(self) -> Option<(&'i Flow, Selection<'i>, &'i Rows)> {
+        match self {
+            Self::Part(Copy { flow, .. }, selection, values)
+            | Self::Check(_, flow, selection, values) => Some((flow, selection, values)),
+            Self::All(..) => None,
+        }
+    }
+
+    pub fn checks(self, plan: &'i Plan) -> Vec<&'i Check> {
+        match self {
+            Self::Check(check, ..) => vec![check],
+            Self::All(_, true) => plan.checks().collect(),
+            Self::Part(..) | Self::All(_, false) => Vec::new(),
         }
     }
 
@@ -104,6 +136,8 @@ pub(super) struct Slice {
     pub inherited: Vec<u128>,
     /// Whether it has only some of the rows.
     is_part: bool,
+    /// The operations that it runs to see whether they fail. It ends with the last of them.
+    checked: BTreeSet<usize>,
 }
 
 /// A statement's failure.
@@ -143,15 +177,11 @@ impl Workshop<'_> {
         limit: &Limit,
     ) -> Result<(Slice, BTreeSet<&'s Use>)> {
         let objects = &self.plan.objects;
-        let mut uses: BTreeSet<&Use> = match input {
-            Input::Part(copy, ..) => objects[copy.object].uses.iter().collect(),
-            Input::All(copies, _) => {
-                copies.iter().flat_map(|copy| &objects[copy.object].uses).collect()
-            }
-        };
-        if let Input::All(_, true) = input {
-            uses.extend(self.plan.assertions().flat_map(|rows| &rows.uses));
-        }
+        let mut uses: BTreeSet<&Use> =
+            input.copies().iter().flat_map(|copy| &objects[copy.object].uses).collect();
+        let checks = input.checks(self.plan);
+        let is_checked = |own: &&Check| checks.iter().any(|check| std::ptr::eq(*check, *own));
+        uses.extend(self.plan.checks().filter(is_checked).flat_map(|check| &check.uses));
         uses.retain(|used| !only_schema || !matches!(used, Use::Operation(at) if matches!(self.plan.operations[*at].role, Role::Rows(_))));
         let slice = match self.open_loaded(input, &uses, Loading::Direct, limit) {
             Err(RunError::Db(error)) if error.is_refusal() => {
@@ -180,10 +210,13 @@ impl Workshop<'_> {
             assigned: HashSet::new(),
             inherited: Vec::new(),
             is_part: matches!(input, Input::Part(..)),
+            checked: input.checks(self.plan).iter().map(|check| check.operation).collect(),
         };
         let _ = db::absent::has_compared();
         match input {
-            Input::Part(..) => self.readers.read(|_| self.load(&mut slice, input, loading)),
+            Input::Part(..) | Input::Check(..) => {
+                self.readers.read(|_| self.load(&mut slice, input, loading))
+            }
             Input::All(..) => self.load(&mut slice, input, loading),
         }?;
         self.complete_schema(&slice.conn, uses, input.searches())?;
@@ -241,7 +274,8 @@ impl Workshop<'_> {
         .doing(WHAT)
     }
 
-    /// Runs the file up to its commit. Returns the last step that has written rows; `None` if it has ended early, for its ids.
+    /// Runs the file up to its commit. Returns the last step that has written rows; `None` if it has ended early, for its ids
+    /// or after a check.
     pub fn run(
         &self,
         slice: &mut Slice,
@@ -270,6 +304,7 @@ impl Workshop<'_> {
                     let is_own = |object: &usize| self.plan.holds_counters(*object);
                     at < last && exists && rows.reads.union(&rows.writes).all(is_own)
                 }
+                _ if slice.checked.contains(&at) => true,
                 Role::Rows(_) => is_used(at),
                 Role::CreateIndex { object, is_unique, .. } => {
                     let is_lookup = self.plan.numberings.iter().any(|one| one.object == *object);
@@ -297,6 +332,9 @@ impl Workshop<'_> {
                 slice.written[operation.step] +=
                     new_ids::noting(conn, noted, &mut slice.assigned, execute)
                         .map_err(|error| self.failure(operation.step, error))?;
+            }
+            if slice.checked.last() == Some(&at) {
+                return Ok(None);
             }
         }
         Ok(Some(operations.get(last).map_or(0, |operation| operation.step)))

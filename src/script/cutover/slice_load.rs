@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
-use super::flow::{Selection, VALUES};
+use super::flow::{Flow, Selection, VALUES};
 use super::lineage::{Reach, Use};
-use super::plan::{Copy, Definition};
+use super::plan::Definition;
 use super::rows::{self, Rows};
 use super::slice::{Input, Slice, WHAT, Workshop};
 use super::slice_table::{Loading, RowTally, SliceTable};
@@ -50,8 +50,8 @@ impl Workshop<'_> {
         loading: Loading,
     ) -> Result<(), DbError> {
         let mut range = None;
-        if let Input::Part(copy, selection, values) = input {
-            fill_values(conn, copy, values).doing(WHAT)?;
+        if let Some((flow, selection, values)) = input.part() {
+            fill_values(conn, flow, values).doing(WHAT)?;
             conn.execute_batch(self.adds_values).doing(WHAT)?;
             if let Selection::Range(_, bounds) = selection {
                 range = Some(bounds);
@@ -74,27 +74,19 @@ impl Workshop<'_> {
     /// For each source of `input`, the texts that follow `FROM` for its rows.
     fn selections(&self, input: Input<'_>) -> BTreeMap<usize, Vec<String>> {
         let (sources, mut all) = (&self.plan.sources, BTreeMap::<_, Vec<_>>::new());
-        match input {
-            Input::All(copies, has_assertions) => {
-                let asserted =
-                    self.plan.assertions().filter(|_| has_assertions).flat_map(|rows| &rows.writes);
-                let nodes = asserted
-                    .flat_map(|at| &self.plan.objects[*at].parts)
-                    .flat_map(|part| &part.nodes);
-                for node in copies.iter().flat_map(|copy| &copy.flow.nodes).chain(nodes) {
-                    let table = sources[node.source].table.sql();
-                    all.insert(node.source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
-                }
+        if let Some((flow, selection, _)) = input.part() {
+            for (at, node) in flow.nodes.iter().enumerate() {
+                let Some(rows) = flow.rows(sources, "live", at, selection) else { continue };
+                let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
+                all.entry(node.source).or_default().push(rows + limit);
             }
-            Input::Part(copy, selection, _) => {
-                for (at, node) in copy.flow.nodes.iter().enumerate() {
-                    let Some(rows) = copy.flow.rows(sources, "live", at, selection) else {
-                        continue;
-                    };
-                    let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
-                    all.entry(node.source).or_default().push(rows + limit);
-                }
-            }
+            return all;
+        }
+        let checked = input.checks(self.plan).into_iter().flat_map(|check| &check.sources);
+        let nodes = input.copies().iter().flat_map(|copy| &copy.flow.nodes);
+        for source in nodes.map(|node| node.source).chain(checked.copied()) {
+            let table = sources[source].table.sql();
+            all.insert(source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
         }
         all
     }
@@ -148,11 +140,11 @@ impl Workshop<'_> {
     }
 }
 
-fn fill_values(conn: &Connection, copy: &Copy, values: &Rows) -> rusqlite::Result<()> {
+fn fill_values(conn: &Connection, flow: &Flow, values: &Rows) -> rusqlite::Result<()> {
     if values.is_empty() {
         return Ok(());
     }
-    let count = copy.flow.facet.len();
+    let count = flow.facet.len();
     conn.execute_batch(&format!(
         "CREATE TABLE {VALUES} ({})",
         list((1..=count).map(|n| format!("v{n}")))

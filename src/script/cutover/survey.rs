@@ -182,8 +182,15 @@ impl Survey {
         }
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
         let waits = begun.map_or(options.sql.prepare, |state| state.waits);
-        let input =
-            Input { live, schema, steps, equipment: &equipment, functions: &functions, waits };
+        let input = Input {
+            live,
+            schema,
+            steps,
+            equipment: &equipment,
+            functions: &functions,
+            waits,
+            skips_errors: options.sql.skip_errors,
+        };
         let plan = Plan::new(&input, small, &mut sizes)?;
         let inherits = inherits(ledger, options);
         Ok(Self {

@@ -48,7 +48,10 @@ fn of_source(plan: &Plan, number: usize) -> Option<BTreeSet<usize>> {
     let is_read = |at: usize| read.contains(&source.columns[at].name.to_ascii_lowercase());
     // A table whose rows are only found by equality is searched, so no index is scanned for its order.
     let others = plan.computed.iter().flat_map(|at| &plan.objects[*at].parts);
-    let mut nodes = others.flat_map(|part| &part.nodes).filter(|node| node.source == number);
+    let checked =
+        plan.all_checks.iter().flat_map(|check| &check.flows).flat_map(|flow| &flow.nodes);
+    let mut nodes =
+        others.flat_map(|part| &part.nodes).chain(checked).filter(|node| node.source == number);
     let is_searched = nodes.all(|node| matches!(node.anchor, Anchor::Node(_)));
     let may_be_used = |index: &&Definition| {
         index.is_unique_index() || !is_searched || first_column(source, index).is_none_or(is_read)

@@ -169,7 +169,7 @@ impl Cutover<'_, '_, '_> {
             Ok(write_log::dirty(
                 &snapshot,
                 &self.shop.plan.sources,
-                self.site.shadows[at].copy,
+                &self.site.shadows[at].copy.flow,
                 &logs,
             )?)
         })?;

@@ -7,9 +7,8 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::flow::{Dependents, compared, filter};
+use super::flow::{Dependents, Flow, compared, filter};
 use super::lineage::{Anchor, Key, Node, Reach, Source};
-use super::plan::Copy;
 use super::rows::Rows;
 use super::utf16;
 use crate::db::quote::{all, ident, list};
@@ -159,16 +158,15 @@ pub(super) enum Dirty {
     All,
 }
 
-/// The rows of `copy` that the images of each log affect, up to its number. Only while the caller holds one snapshot.
+/// The rows of `flow` that the images of each log affect, up to its number. Only while the caller holds one snapshot.
 pub(super) fn dirty(
     conn: &Connection,
     sources: &[Source],
-    copy: &Copy,
+    flow: &Flow,
     logs: &[(&WriteLog<'_>, i64)],
 ) -> Result<Dirty, DbError> {
     let (mut values, mut queries) = (Rows::default(), 0);
-    let mut concerned = copy
-        .flow
+    let mut concerned = flow
         .nodes
         .iter()
         .enumerate()
@@ -179,13 +177,11 @@ pub(super) fn dirty(
     if concerned.peek().is_none() {
         return Ok(Dirty::Values(values));
     }
-    if copy.flow.is_vetoed(conn, sources)? {
+    if flow.is_vetoed(conn, sources)? {
         return Ok(Dirty::All);
     }
     for (at, node, (log, last)) in concerned {
-        if copy.flow.is_whole()
-            || node.reach == Reach::Any && log.may_have_been_empty(conn, node)?
-        {
+        if flow.is_whole() || node.reach == Reach::Any && log.may_have_been_empty(conn, node)? {
             return Ok(Dirty::All);
         }
         let matters = match node.reach {
@@ -194,7 +190,7 @@ pub(super) fn dirty(
             _ => "1".to_owned(),
         };
         let images = format!("main.{} WHERE {} <= ?1 AND {matters}", log.name, log.id);
-        let is_all = match copy.flow.dependents(sources, at, &images) {
+        let is_all = match flow.dependents(sources, at, &images) {
             _ if node.reach == Reach::Any => Ok(false),
             Dependents::All(sql) => conn.has(WHAT, &sql, [last]),
             Dependents::Values(sql) => {
@@ -202,7 +198,7 @@ pub(super) fn dirty(
                 // A value that has changed on its way here would select no row.
                 values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last]).and_then(|()| {
                     Ok(values.len() >= DIRTY_MAX
-                        || utf16::returns_invalid(conn, (&sql, copy.flow.facet.len()), *last)?)
+                        || utf16::returns_invalid(conn, (&sql, flow.facet.len()), *last)?)
                 })
             }
         };

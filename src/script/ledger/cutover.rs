@@ -84,7 +84,7 @@ pub(crate) struct State {
     /// for all of them, as earlier releases have not recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_ids: Option<BTreeSet<usize>>,
-    /// Whether the statements have run that no copy needs.
+    /// Whether the checks have passed with all rows, and with every write that has left the logs since.
     pub has_asserted: bool,
     /// Whether the copies are verified. A change of the schema by another connection makes it false again.
     pub is_verified: bool,

@@ -162,7 +162,7 @@ fn is_function_of<'e>(sql: &str, expressions: impl Iterator<Item = &'e String>) 
 }
 
 /// The arguments of a lineage that trims a text or changes its case. It is NULL if one of them is.
-fn text_argument(sql: &str) -> Option<&str> {
+pub(super) fn text_argument(sql: &str) -> Option<&str> {
     let (name, rest) = sql.strip_prefix('"')?.split_once("\"(")?;
     rest.strip_suffix(')').filter(|_| SAFE_TEXT.split(' ').any(|one| one == name))
 }

@@ -95,6 +95,7 @@ impl<'a> Tracer<'a> {
             if deletes_all && !is_guarded { Vec::new() } else { kept.collect() },
         );
         self.objects[object].changes_rows |= self.is_direct();
+        self.hide_duplicates(object);
         self.react(object, shape, &Event::Delete, &deleted)
     }
 
@@ -214,6 +215,7 @@ impl<'a> Tracer<'a> {
             }
             parts.push(part);
         }
+        self.note_updated_keys((object, shape), &columns, &updated, &parts)?;
         self.store(object, shape, parts);
         self.react(object, shape, &event, &updated)
     }

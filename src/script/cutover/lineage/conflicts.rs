@@ -140,6 +140,9 @@ impl<'a> Tracer<'a> {
             self.link_former_parents(target.object, shape, &Event::Delete, parts)?;
         }
         let only_ignores = !is_deleting && upsert.is_none_or(ignores);
+        if !only_ignores {
+            self.hide_duplicates(target.object);
+        }
         let unchanged = if only_ignores { parts[..older].to_vec() } else { Vec::new() };
         for part in parts[older..].iter_mut().filter(|_| only_ignores) {
             if drops_repeats(shape, part, given, upsert) {
@@ -196,20 +199,8 @@ impl<'a> Tracer<'a> {
         Ok(())
     }
 
-    /// Whether rows of `parts` may have the same unique key although no slice has them together.
-    pub(super) fn may_collide(&self, shape: &Shape, parts: &[Part]) -> bool {
-        const COMPARED_MAX: usize = 16;
-        let reaches_more = |key: &Vec<(usize, String)>| {
-            let mut linked = parts.to_vec();
-            self.link_equal(&mut linked, &|part| key_of(key, &part.values)).is_err()
-                || linked.iter().zip(parts).any(|(after, before)| after.nodes != before.nodes)
-        };
-        let mut keys = shape.unique_keys.iter();
-        keys.any(|key| parts.len() > COMPARED_MAX || key.as_ref().is_none_or(reaches_more))
-    }
-
     /// Makes rows depend on those with the same `key`. Returns whether that links a row to others.
-    fn link_equal(
+    pub(super) fn link_equal(
         &self,
         parts: &mut [Part],
         key: &dyn Fn(&Part) -> Vec<Value>,

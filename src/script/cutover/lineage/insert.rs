@@ -194,7 +194,7 @@ impl<'a> Tracer<'a> {
                 added.nodes.clone_from(&part.nodes);
             }
         } else if added.iter().any(|part| !part.nodes.is_empty()) {
-            self.statement.rows.may_collide |= self.may_collide(shape, &parts);
+            self.note_inserted_keys(object, shape, &parts)?;
         }
         let copied = self.copied_source(shape, &added);
         let noted = self.note_counter(object, copied, assigns);

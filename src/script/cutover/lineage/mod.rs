@@ -21,6 +21,7 @@ mod part;
 mod reactions;
 mod recursion;
 mod reindex;
+mod risks;
 mod schema;
 mod scope;
 mod search;
@@ -45,6 +46,7 @@ pub(crate) use self::catalog::{Kind, Object, Shape, Source};
 pub(crate) use self::numbering::Numbering;
 use self::part::Opaque;
 pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
+pub(crate) use self::risks::{Cause, Risk};
 pub(crate) use self::scope::SAFE_TEXT;
 pub(crate) use self::search::Search;
 pub(crate) use self::statement::mentions;
@@ -143,14 +145,10 @@ pub(crate) struct Rows {
     pub nullable_ids: Vec<(String, String)>,
     /// The objects with rowids into which it inserts, each with its name and its rowid as SQL.
     pub inserted: BTreeSet<(usize, String, String)>,
-    /// Whether rows that no slice has together may violate a unique key.
-    pub may_collide: bool,
     /// Why it depends on all rows that it can read, if it does.
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.
     pub obstacle: Option<String>,
-    /// What it needs, for a statement whose rows are in no result.
-    pub uses: BTreeSet<Use>,
 }
 
 /// A row of `sqlite_sequence` that an `INSERT` raises.
@@ -178,6 +176,7 @@ pub(crate) struct Trace {
     /// Operations whose only such values are defaults that no statement reads.
     pub unread: BTreeSet<usize>,
     pub numberings: Vec<Numbering>,
+    pub risks: Vec<Risk>,
     /// The steps that the file rolls back, each with the objects that it uses if they are known.
     pub trials: Vec<(usize, Option<BTreeSet<usize>>)>,
     /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.
@@ -211,6 +210,7 @@ pub(crate) fn trace(
         shared: BTreeSet::new(),
         unread: BTreeSet::new(),
         numberings: Vec::new(),
+        risks: Vec::new(),
         keeps_ids,
         orphaned: BTreeSet::new(),
         failure: None,
@@ -234,7 +234,16 @@ pub(crate) fn trace(
     }
     tracer.link_deferred_keys(steps)?;
     let Tracer {
-        sources, objects, operations, volatile, shared, unread, numberings, scratch, ..
+        sources,
+        objects,
+        operations,
+        volatile,
+        shared,
+        unread,
+        numberings,
+        risks,
+        scratch,
+        ..
     } = tracer;
     Ok(Trace {
         sources,
@@ -244,6 +253,7 @@ pub(crate) fn trace(
         shared,
         unread,
         numberings,
+        risks,
         trials,
         scratch,
     })
@@ -269,6 +279,7 @@ struct Tracer<'a> {
     shared: BTreeSet<usize>,
     unread: BTreeSet<usize>,
     numberings: Vec<Numbering>,
+    risks: Vec<Risk>,
     keeps_ids: bool,
     /// A parent, its child, and an operation that may leave rows of the child without their parent.
     orphaned: BTreeSet<(usize, usize, usize)>,

@@ -107,7 +107,14 @@ impl Tracer<'_> {
                 (sql.to_owned(), Role::Create(used(name.to_ascii_lowercase())))
             }
             (Ddl::Drop { kind, name }, Some(object)) if kind == "index" => {
+                let keys = |this: &Self| {
+                    this.objects[object].shape.as_ref().map(|one| one.unique_keys.len())
+                };
+                let before = keys(self);
                 self.reshape(object, false)?;
+                if keys(self) != before {
+                    self.hide_duplicates(object);
+                }
                 (drop(kind, name), Role::DropIndex { object, name: name.clone() })
             }
             (Ddl::Drop { kind, name }, Some(object)) => {
@@ -118,6 +125,7 @@ impl Tracer<'_> {
             (_, Some(object)) => (sql.to_owned(), self.alter(object, ddl, sql)?),
             (_, None) => return Ok(()),
         };
+        self.note_schema_risks(ddl, &role)?;
         self.operations.push(Operation { step, sql, role });
         Ok(())
     }

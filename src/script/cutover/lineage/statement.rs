@@ -42,6 +42,8 @@ pub(super) struct Current {
     /// The triggers that run in its place, if it writes a view.
     pub instead: Vec<String>,
     pub order: Order,
+    /// The duplicates for which it may fail.
+    pub duplicates: Vec<super::Risk>,
     /// The table whose new ids it has tried to read.
     pub ids_of: Option<usize>,
     pub foreign_keys: Option<Vec<ForeignKey>>,
@@ -191,7 +193,7 @@ impl Tracer<'_> {
             self.share_random_values(&writes, &accesses.through)?;
             self.depend_on_all(&reads, &writes, &accesses.through)?;
         }
-        let (at, Current { sql, mut rows, is_pinpoint, has_query, is_volatile, .. }) =
+        let (at, Current { sql, mut rows, is_pinpoint, has_query, is_volatile, duplicates, .. }) =
             (self.operations.len(), std::mem::take(&mut self.statement));
         self.volatile.extend(is_volatile.then_some(at));
         if is_pinpoint && !has_query && rows.writes.len() == 1 {
@@ -202,7 +204,8 @@ impl Tracer<'_> {
         for (table, column) in &accesses.columns {
             rows.columns.extend(self.object(table)?.map(|at| (at, column.to_ascii_lowercase())));
         }
-        let rows = Rows { opaque, uses: std::mem::take(&mut self.used), ..rows };
+        let rows = Rows { opaque, ..rows };
+        self.note_risks(&sql, &rows, &accesses.through, duplicates)?;
         self.operations.push(Operation { step, sql, role: Role::Rows(rows) });
         Ok(())
     }
@@ -286,6 +289,7 @@ impl Tracer<'_> {
         }
         for &at in writes {
             let Some(shape) = self.objects[at].shape.clone() else { continue };
+            self.hide_duplicates(at);
             let object = &mut self.objects[at];
             let values =
                 shape.columns.iter().map(|column| Value::default().stored_in(column)).collect();
