@@ -29,6 +29,7 @@ pub(crate) mod session;
 pub(crate) mod settings;
 #[doc(hidden)]
 pub mod state;
+pub(crate) mod thresholds;
 #[doc(hidden)]
 pub mod throttle;
 pub(crate) mod track;

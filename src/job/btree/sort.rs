@@ -13,12 +13,10 @@ use super::runs::{Merge, PushKey, Runs, SortedRuns};
 use crate::db::{DbError, Doing, Splitter, threads};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::readers::Readers;
+use crate::job::thresholds::thresholds;
 
-/// The rows of one snapshot.
-const RANGE_ROWS: u64 = 8192;
-/// The memory of the runs that all threads are filling, and of one of them at most.
+/// The memory of the runs that all threads are filling.
 const SORT_BYTES: usize = 24 << 20;
-const RUN_BYTES_MAX: usize = 8 << 20;
 /// The limits of a [`Chunk`].
 pub(super) const CHUNK_ENTRIES: usize = 512;
 const CHUNK_BYTES: usize = 64 << 10;
@@ -115,7 +113,8 @@ impl Sorter<'_> {
         index: &Definition,
         push_key: PushKey<'_>,
     ) -> Result<(Vec<SortedRuns>, Checksum)> {
-        let ranges = Mutex::new(Some(Splitter::new(&index.table, RANGE_ROWS, None)));
+        let ranges =
+            Mutex::new(Some(Splitter::new(&index.table, thresholds().snapshot_rows, None)));
         let scan = || self.scan(index, &ranges, push_key).inspect_err(|_| *ranges.lock() = None);
         std::thread::scope(|scope| {
             // Where the system allows no more threads, fewer do the work.
@@ -140,7 +139,7 @@ impl Sorter<'_> {
         push_key: PushKey<'_>,
     ) -> Result<(SortedRuns, Checksum)> {
         let failed = DbError::io(self.folder, "write the sorted entries of an index");
-        let run_bytes = (SORT_BYTES / self.threads).min(RUN_BYTES_MAX);
+        let run_bytes = (SORT_BYTES / self.threads).min(thresholds().run_bytes);
         let (mut runs, mut checksum) = (Runs::new(self.folder, push_key), Checksum::default());
         let mut has_more = true;
         while has_more {

@@ -11,7 +11,6 @@ use rusqlite::Connection;
 use super::copy::Failure;
 use super::flow::{Flow, Ids, Selection, is_indexed};
 use super::last_round::LAST_IMAGES;
-use super::lineage::SHARED_ROWS_MAX;
 use super::plan::Copy;
 use super::rows::{self, Change, Rows};
 use super::run::Cutover;
@@ -28,10 +27,8 @@ use crate::db::{self, Doing, Sql};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
 
-/// The images of one log in a round, and the values of a facet in a slice.
-const ROUND_IMAGES: u64 = 4096;
-pub(super) const SLICE_VALUES: usize = 512;
 /// How far a slice follows the look-ups of the rows that it looks up, and how many values it may then have.
 const CLOSURE_LEVELS: usize = 64;
 const CLOSURE_VALUES: usize = 16_384;
@@ -288,7 +285,7 @@ impl Cutover<'_, '_, '_> {
         let takes_all = site.shadows.iter().map(|shadow| &shadow.copy.flow).any(|flow| {
             flow.is_whole() && !flow.nodes.is_empty() || flow.passes_ids(&shop.plan.sources)
         });
-        let images = if takes_all { round.backlog } else { ROUND_IMAGES };
+        let images = if takes_all { round.backlog } else { thresholds().round_images };
         let (logs, spent, dirty) =
             shop.read_within(&Limit::default(), |conn| site.affected(conn, shop, images))?;
         let mut whole = Vec::new();
@@ -336,8 +333,8 @@ impl Cutover<'_, '_, '_> {
         if shadow.copy.flow.ids != Ids::Given {
             return self.try_place(at, values);
         }
-        for first in (0..values.len()).step_by(SLICE_VALUES) {
-            let values: Rows = values.iter().skip(first).take(SLICE_VALUES).collect();
+        for first in (0..values.len()).step_by(thresholds().slice_values) {
+            let values: Rows = values.iter().skip(first).take(thresholds().slice_values).collect();
             let Some(computed) = self.shop.rows_for(shadow, &values, skips, &Limit::default())?
             else {
                 return Ok(false);
@@ -415,7 +412,7 @@ impl Cutover<'_, '_, '_> {
             return Ok(());
         }
         let sources = &self.shop.plan.sources;
-        let is_large = |source: usize| sources[source].rows > SHARED_ROWS_MAX;
+        let is_large = |source: usize| sources[source].rows > thresholds().shared_rows;
         for shadow in self.site.shadows.iter().filter(|shadow| !shadow.copy.flow.is_whole()) {
             let flow = &shadow.copy.flow;
             self.build_search_helpers(flow)?;
@@ -433,7 +430,7 @@ impl Cutover<'_, '_, '_> {
     fn build_search_helpers(&mut self, flow: &Flow) -> Result<()> {
         for (source, terms, _) in flow.searches() {
             let source = &self.shop.plan.sources[source];
-            if source.rows > SHARED_ROWS_MAX {
+            if source.rows > thresholds().shared_rows {
                 self.build_helper(&source.table.name, &terms, Writers::Application)?;
             }
         }

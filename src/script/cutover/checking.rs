@@ -9,7 +9,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::catch_up::SLICE_VALUES;
 use super::checks::Check;
 use super::copy::Failure;
 use super::flow::{Flow, Selection};
@@ -22,6 +21,7 @@ use super::write_log::{self, Dirty, WriteLog};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::ReadProgress;
+use crate::job::thresholds::thresholds;
 use crate::script::analyse::rehearse::place;
 
 /// How long the slices of one check may take in a round, and those of all checks under the lock.
@@ -70,11 +70,12 @@ impl Workshop<'_> {
                 Ok(write_log::dirty(conn, &self.plan.sources, flow, logs)?)
             })?;
             let Dirty::Values(values) = dirty else { return Ok(Verdict::Undecided) };
-            for first in (0..values.len()).step_by(SLICE_VALUES) {
+            for first in (0..values.len()).step_by(thresholds().slice_values) {
                 if limit.is_over() {
                     return Ok(Verdict::Undecided);
                 }
-                let values: Rows = values.iter().skip(first).take(SLICE_VALUES).collect();
+                let values: Rows =
+                    values.iter().skip(first).take(thresholds().slice_values).collect();
                 self.compute(Input::Check(check, flow, Selection::Values, &values), false, limit)?;
             }
             Ok(Verdict::Passed)

@@ -16,12 +16,10 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor;
 use crate::job::ordered::{HandOut, ordered};
+use crate::job::thresholds::thresholds;
 use crate::script::analyse::Verb;
 
 type Halves = (Range, Range);
-
-/// The most rows of a slice. The splitter also bounds their bytes.
-const SLICE_ROWS: u64 = 8192;
 
 /// A row for which a statement fails.
 #[derive(Clone, Debug)]
@@ -185,7 +183,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     fn slice_rows(&self) -> u64 {
-        self.runner.job.pace.tuning().batch_rows_max.clamp(16, SLICE_ROWS)
+        self.runner.job.pace.tuning().batch_rows_max.clamp(16, thresholds().slice_rows)
     }
 
     /// The root rows of a slice of `copy`. With the rows that they reach they make a slice of the usual size, so it
@@ -193,7 +191,7 @@ impl Cutover<'_, '_, '_> {
     pub fn root_rows(&self, copy: &Copy) -> Result<u64> {
         let (roots, reached) = self.sample_reach(copy)?;
         let all = reached.iter().fold(roots, |all, (_, rows)| all.saturating_add(*rows));
-        Ok((SLICE_ROWS * roots / all).clamp(16, self.slice_rows()))
+        Ok((thresholds().slice_rows * roots / all).clamp(16, self.slice_rows()))
     }
 
     fn copy_ranges(&mut self, at: usize) -> Result<()> {

@@ -5,7 +5,6 @@
 
 use rusqlite::Connection;
 
-use super::lineage::SHARED_ROWS_MAX;
 use super::plan::Plan;
 use super::run::Cutover;
 use super::site::Site;
@@ -14,6 +13,7 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, Doing, Sql};
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
 use crate::script::analyse::references::{Dangling, refers};
 use crate::script::analyse::rehearse::{Step, place};
 
@@ -89,8 +89,10 @@ impl Child {
         // In a preview of a folder, an earlier file may create the table or the column.
         let is_large = |(table, columns): &(String, Vec<String>)| {
             let (table, refers) = (ident(table), refers(columns, "t."));
-            let sql =
-                format!("SELECT {refers} FROM main.{table} AS t LIMIT 1 OFFSET {SHARED_ROWS_MAX}");
+            let sql = format!(
+                "SELECT {refers} FROM main.{table} AS t LIMIT 1 OFFSET {}",
+                thresholds().shared_rows
+            );
             live.has(WHAT, &sql, []).unwrap_or(false)
         };
         former

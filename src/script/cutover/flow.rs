@@ -5,12 +5,11 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{
-    Anchor, Key, Kind, Node, Object, Part, Reach, SHARED_ROWS_MAX, Shape, Sizes, Source,
-};
+use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Shape, Sizes, Source};
 use super::rows::Rows;
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql, Table};
+use crate::job::thresholds::thresholds;
 
 /// The table that holds the values of the facet in a slice.
 pub(super) const VALUES: &str = "temp._dotfill_values";
@@ -169,7 +168,7 @@ impl Flow {
             flow.limit_shared_rows((live, sizes), sources)?;
         }
         let scans = |(source, terms, _): &(usize, Vec<String>, bool)| {
-            terms.is_empty() && sources[*source].rows > SHARED_ROWS_MAX
+            terms.is_empty() && sources[*source].rows > thresholds().shared_rows
         };
         if flow.searches().iter().any(scans) {
             flow.facet.clear();
@@ -185,18 +184,18 @@ impl Flow {
     ) -> Result<(), DbError> {
         for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
             let source = &sources[node.source];
-            if node.reach == Reach::Any || source.rows <= SHARED_ROWS_MAX {
+            if node.reach == Reach::Any || source.rows <= thresholds().shared_rows {
                 continue;
             }
             let rows =
                 format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
             // The search may read the whole table, so later runs get its result from `sizes`.
-            let sql = format!("{rows} LIMIT 1 OFFSET {SHARED_ROWS_MAX}");
+            let sql = format!("{rows} LIMIT 1 OFFSET {}", thresholds().shared_rows);
             let is_many = match sizes.get(&sql) {
-                Some(rows) => *rows > SHARED_ROWS_MAX,
+                Some(rows) => *rows > thresholds().shared_rows,
                 None => node.filter.is_empty() || live.has("count rows", &sql, [])?,
             };
-            sizes.insert(sql, SHARED_ROWS_MAX + u64::from(is_many));
+            sizes.insert(sql, thresholds().shared_rows + u64::from(is_many));
             if is_many {
                 self.facet.clear();
             }

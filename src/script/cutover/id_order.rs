@@ -15,7 +15,6 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::catch_up::SLICE_VALUES;
 use super::flow::{Flow, Ids, Selection, VALUES};
 use super::lineage::{Anchor, Reach, Role, Source};
 use super::numbers::counter;
@@ -31,6 +30,7 @@ use super::write_log::{Dirty, WriteLog};
 use crate::db::quote::list;
 use crate::db::{self, DbError, KeyKind, Sql};
 use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
 
 const WHAT: &str = "keep the order of new ids";
 
@@ -329,7 +329,11 @@ impl Cutover<'_, '_, '_> {
     /// Computes the rows for `values` again in a copy with assigned ids. Returns false if it must be computed whole.
     pub fn try_place(&mut self, at: usize, values: &Rows) -> Result<bool> {
         let (site, shop, copy) = (self.site, self.shop, self.site.shadows[at].copy);
-        let size = if copy.flow.passes_ids(&shop.plan.sources) { usize::MAX } else { SLICE_VALUES };
+        let size = if copy.flow.passes_ids(&shop.plan.sources) {
+            usize::MAX
+        } else {
+            thresholds().slice_values
+        };
         let mut first = 0;
         while first < values.len() {
             let some: Rows = values.iter().skip(first).take(size).collect();

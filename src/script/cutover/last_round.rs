@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use super::catch_up::{SLICE_VALUES, described};
+use super::catch_up::described;
 use super::copy::Failure;
 use super::flow::Ids;
 use super::id_order::Placement;
-use super::lineage::SHARED_ROWS_MAX;
 use super::plan::Copy;
 use super::rows::{self, Rows};
 use super::shadow::Shadow;
@@ -18,6 +17,7 @@ use super::write_log::Dirty;
 use crate::db::quote::ident;
 use crate::db::{self, Datum, Range};
 use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
 use crate::script::analyse::rehearse::place;
 
 /// What the last round may take on, which runs under the write lock.
@@ -61,11 +61,11 @@ impl Site<'_> {
             shop.read_within(limit, |reader| self.affected(reader, shop, LAST_IMAGES))?;
         let is_small = |shadow: &Shadow<'_>| {
             let mut nodes = shadow.copy.flow.nodes.iter();
-            nodes.all(|node| shop.plan.sources[node.source].rows <= SHARED_ROWS_MAX)
+            nodes.all(|node| shop.plan.sources[node.source].rows <= thresholds().shared_rows)
         };
         let is_light = |(at, dirty): (usize, &Dirty)| match dirty {
             _ if self.opens_kept_ids(shop.plan, at, dirty) => false,
-            Dirty::Values(values) => values.len() <= SLICE_VALUES,
+            Dirty::Values(values) => values.len() <= thresholds().slice_values,
             Dirty::All => is_small(&self.shadows[at]),
         };
         if !dirty.iter().enumerate().all(is_light) {

@@ -22,7 +22,7 @@ use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
 
 /// The most rows of a table that a statement may go through in the switch.
-pub(crate) const SMALL_ROWS_MAX: u64 = 100;
+pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL.small_rows;
 
 /// A table that the file leaves, and that is built beside the application's.
 #[derive(Clone, Debug)]

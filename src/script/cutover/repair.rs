@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use super::catch_up::SLICE_VALUES;
 use super::flow::Ids;
 use super::plan::{Copy, Layout};
 use super::rows::Rows;
@@ -11,6 +10,7 @@ use super::run::Cutover;
 use crate::db::{self, Datum, Doing, Sql};
 use crate::job::btree;
 use crate::job::error::Result;
+use crate::job::thresholds::thresholds;
 use crate::script::ledger::cutover::differences_table;
 use crate::script::proof::{Difference, Differences};
 
@@ -46,7 +46,7 @@ impl Cutover<'_, '_, '_> {
                 Some(facets) => waiting[at].extend(facets),
                 None => _ = whole.insert(at),
             }
-            if waiting[at].len() >= SLICE_VALUES {
+            if waiting[at].len() >= thresholds().slice_values {
                 self.recompute_values(at, &std::mem::take(&mut waiting[at]))?;
             }
             Ok(())

@@ -8,7 +8,7 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::copy::Failure;
 use super::flow::{Selection, is_indexed};
-use super::lineage::{Anchor, SHARED_ROWS_MAX};
+use super::lineage::Anchor;
 use super::numbers::counter;
 use super::plan::Copy;
 use super::site::Site;
@@ -22,6 +22,7 @@ use crate::job::btree::NewIndex;
 use crate::job::error::{Result, RunError};
 use crate::job::ordered::Ordered;
 use crate::job::state::{self, ChangeRow};
+use crate::job::thresholds::thresholds;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
@@ -259,7 +260,7 @@ impl Cutover<'_, '_, '_> {
         let mut by_ranges = flow.keeps_keys
             && flow.nodes.iter().all(|node| node.reach != super::lineage::Reach::Veto);
         for (source, terms, _) in flow.searches().iter().filter(|(source, _, is_forward)| {
-            *is_forward && plan.sources[*source].rows > SHARED_ROWS_MAX
+            *is_forward && plan.sources[*source].rows > thresholds().shared_rows
         }) {
             by_ranges = by_ranges
                 && !terms.is_empty()

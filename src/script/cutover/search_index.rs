@@ -25,14 +25,13 @@ use crate::job::btree::schema::{self, Object};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::ReadProgress;
+use crate::job::thresholds::thresholds;
 use crate::job::{btree, monitor};
 
 const WHAT: &str = "build a search index";
 
 /// The name of the index in the private database.
 const PRIVATE: &str = "search";
-/// The rows of one snapshot.
-const RANGE_ROWS: u64 = 8192;
 /// The bytes of one step of a transaction that loads pages, and the steps that are read ahead.
 const STEP_BYTES: usize = 16 << 10;
 const STEPS_AHEAD: usize = 256;
@@ -185,8 +184,10 @@ impl Workshop<'_> {
             ))
             .doing(WHAT)?;
         let table = self.readers.read(|conn| Ok(Table::read_to_index(conn, &shadow.name)?))?;
-        let (mut ranges, insert) =
-            (Splitter::new(&table, RANGE_ROWS, None).weighing(8), shadow.insert_into(PRIVATE));
+        let (mut ranges, insert) = (
+            Splitter::new(&table, thresholds().snapshot_rows, None).weighing(8),
+            shadow.insert_into(PRIVATE),
+        );
         let mut next = |conn: &mut Connection| {
             Ok(ranges
                 .next_range(conn)?

@@ -24,6 +24,7 @@ use crate::db::{self, DbError, Doing};
 use crate::function::{FunctionError, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::readers::Readers;
+use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
 use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
@@ -245,7 +246,8 @@ impl Workshop<'_> {
         let mut conn = db::open_private("").doing(WHAT)?;
         let journal =
             if self.steps.iter().any(|step| step.calls_functions) { "DELETE" } else { "OFF" };
-        let cache = if is_large { 32 << 10 } else { 12 << 10 };
+        let cache =
+            if is_large { thresholds().whole_cache_kib } else { thresholds().slice_cache_kib };
         conn.pragma_update(None, "encoding", &self.encoding).doing(WHAT)?;
         conn.execute_batch(&format!("PRAGMA cache_size = -{cache}; PRAGMA journal_mode = {journal}; PRAGMA foreign_keys = OFF")).doing(WHAT)?;
         self.equipment.equip(&conn)?;

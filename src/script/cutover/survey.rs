@@ -18,6 +18,7 @@ use crate::function::{AskOptions, Remembered};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::readers::Readers;
+use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
@@ -86,8 +87,10 @@ impl Survey {
     ) -> Result<Self> {
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
         let mut sizes = begun.map(|state| state.sizes.clone()).unwrap_or_default();
-        let small =
-            begun.map_or(SMALL_ROWS_MAX.min(options.tuning.batch_rows_max), |state| state.small);
+        let small = begun
+            .map_or(thresholds().small_rows.min(options.tuning.batch_rows_max), |state| {
+                state.small
+            });
         // A table that was small when it was counted may be too large for the switch by now.
         let is_current = |table: &String, rows: u64| {
             let sql =

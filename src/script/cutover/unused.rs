@@ -9,9 +9,10 @@
 
 use std::collections::BTreeSet;
 
-use super::lineage::{Anchor, Role, SHARED_ROWS_MAX, Source, mentions};
+use super::lineage::{Anchor, Role, Source, mentions};
 use super::plan::{Definition, Plan};
 use crate::db::Affinity;
+use crate::job::thresholds::thresholds;
 use crate::migration::script::tokens::Tokens;
 
 /// For each source, the numbers of its unused columns.
@@ -41,7 +42,7 @@ fn of_source(plan: &Plan, number: usize) -> Option<BTreeSet<usize>> {
     let source = &plan.sources[number];
     let object = plan.objects.iter().position(|one| one.source == Some(number))?;
     let has_generated = source.columns.iter().any(|column| column.is_generated);
-    if source.rows <= SHARED_ROWS_MAX || has_generated || plan.computed.contains(&object) {
+    if source.rows <= thresholds().shared_rows || has_generated || plan.computed.contains(&object) {
         return None;
     }
     let read = read_columns(plan, object)?;

@@ -57,8 +57,6 @@ use crate::job::error::Result;
 use crate::script::analyse::rehearse::Step;
 pub(crate) use crate::script::ledger::cutover::Sizes;
 
-/// The most rows that every slice may load in addition to its own.
-pub(crate) const SHARED_ROWS_MAX: u64 = 2000;
 /// The most queries and triggers that are traced for one statement.
 const EFFORT_MAX: u32 = 2000;
 

@@ -15,6 +15,7 @@ use super::sorting::SortKey;
 use super::value::{Lineage, Value};
 use super::{Tracer, Use};
 use crate::db::Sql;
+use crate::job::thresholds::thresholds;
 
 /// How deep views, subqueries and triggers may be nested.
 const DEPTH_MAX: usize = 12;
@@ -182,7 +183,7 @@ impl<'a> Tracer<'a> {
             if best.as_ref().is_none_or(|(least, _)| cost < *least) {
                 best = Some((cost, relation));
             }
-            if cost <= super::SHARED_ROWS_MAX {
+            if cost <= thresholds().shared_rows {
                 break;
             }
         }

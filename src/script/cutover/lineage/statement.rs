@@ -11,12 +11,13 @@ use super::part::{Opaque, Part};
 use super::scope::ROWID;
 use super::search::Command;
 use super::value::Value;
-use super::{Operation, Role, Rows, SHARED_ROWS_MAX, Tracer, Use};
+use super::{Operation, Role, Rows, Tracer, Use};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::function::Remembered;
 use crate::job::error::Result;
+use crate::job::thresholds::thresholds;
 use crate::migration::script::Action;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
@@ -230,7 +231,7 @@ impl Tracer<'_> {
         let has_new_ids =
             parts.iter().any(|part| part.values.iter().any(|value| value.is_assigned));
         match Part::of_all(&self.sources, parts, values.collect()) {
-            Ok(all) if has_new_ids && self.size(parts) <= SHARED_ROWS_MAX => {
+            Ok(all) if has_new_ids && self.size(parts) <= thresholds().shared_rows => {
                 self.objects[object].parts = vec![all];
             }
             _ => return false,

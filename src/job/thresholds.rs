@@ -1,0 +1,59 @@
+//! The sizes at which a cut-over or an index takes other code. None of them changes a result.
+//!
+//! Tests have small tables. So that they also run the code for large ones, `DOTFILL_TEST_THRESHOLDS=low` lowers all of these
+//! for a process. That variable is no part of the interface.
+
+use std::sync::LazyLock;
+
+pub(crate) struct Thresholds {
+    /// The most rows of a table that a statement may go through in the switch.
+    pub small_rows: u64,
+    /// The most rows that every slice may load in addition to its own.
+    pub shared_rows: u64,
+    /// The most rows of a slice of the first copy. The splitter also bounds their bytes.
+    pub slice_rows: u64,
+    /// The most values of a facet in a slice that catches up, and the most images of one log in a round.
+    pub slice_values: usize,
+    pub round_images: u64,
+    /// The cache of a slice, and of a database with all rows. Beyond it they move to a file.
+    pub slice_cache_kib: u64,
+    pub whole_cache_kib: u64,
+    /// The rows that an index reads in one snapshot.
+    pub snapshot_rows: u64,
+    /// The most memory of one sorted run of index entries. Beyond it the run is written to a file.
+    pub run_bytes: usize,
+}
+
+impl Thresholds {
+    pub const USUAL: Self = Self {
+        small_rows: 100,
+        shared_rows: 2000,
+        slice_rows: 8192,
+        slice_values: 512,
+        round_images: 4096,
+        slice_cache_kib: 12 << 10,
+        whole_cache_kib: 32 << 10,
+        snapshot_rows: 8192,
+        run_bytes: 8 << 20,
+    };
+
+    const LOW: Self = Self {
+        small_rows: 5,
+        shared_rows: 20,
+        slice_rows: 64,
+        slice_values: 16,
+        round_images: 32,
+        slice_cache_kib: 16,
+        whole_cache_kib: 16,
+        snapshot_rows: 50,
+        run_bytes: 1 << 10,
+    };
+}
+
+/// The thresholds of this process.
+pub(crate) fn thresholds() -> &'static Thresholds {
+    static ARE_LOW: LazyLock<bool> = LazyLock::new(|| {
+        std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some_and(|value| value == "low")
+    });
+    if *ARE_LOW { &Thresholds::LOW } else { &Thresholds::USUAL }
+}
