@@ -225,11 +225,13 @@ pub fn check_file_by(
     let before = visible(&plain);
     let in_one_go = connect(&plain).execute_batch(sql);
     match ran {
-        Ok(report) => assert_eq!(
-            report.script.and_then(|script| script.way).as_deref(),
-            Some("cut-over"),
-            "{about}"
-        ),
+        Ok(report) => {
+            // A large result that is computed whole cannot catch up.
+            let may_lock =
+                sql.contains("random") || std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some();
+            let way = report.script.and_then(|script| script.way).unwrap_or_default();
+            assert!(way == "cut-over" || may_lock && way == "locked", "{way}: {about}");
+        }
         // The application has written a row that the file refuses, and may have corrected it since.
         Err(error) => {
             assert_eq!(visible(&scene.db), before, "{error}: {about}");
