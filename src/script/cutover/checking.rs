@@ -93,7 +93,7 @@ impl Workshop<'_> {
 
     /// Runs all checks with all rows.
     fn check_whole(&self, limit: &Limit) -> Result<()> {
-        let (at, message) = match self.compute(Input::All(&[], true), false, limit) {
+        let (at, message) = match self.compute(Input::AllChecks, false, limit) {
             Err(RunError::Statement { at, problem }) => (at, problem),
             slice => return slice.map(drop),
         };

@@ -306,7 +306,7 @@ impl Cutover<'_, '_, '_> {
         let all: Vec<&Copy> = copies.iter().map(|at| &shop.plan.copies[*at]).collect();
         let limit = Limit::default();
         let compute = |_: &crate::job::progress::ReadProgress<'_>| match shop.compute(
-            Input::All(&all, false),
+            Input::All(&all),
             false,
             &limit,
         ) {

@@ -94,7 +94,7 @@ impl Site<'_> {
         }
         if !whole.is_empty() {
             let copies: Vec<_> = whole.iter().map(|at| self.shadows[*at].copy).collect();
-            let slice = match shop.compute(Input::All(&copies, false), false, limit) {
+            let slice = match shop.compute(Input::All(&copies), false, limit) {
                 // The next round names the row.
                 Err(RunError::Statement { .. }) => return Ok(false),
                 slice => slice?,

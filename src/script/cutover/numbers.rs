@@ -313,14 +313,14 @@ impl Cutover<'_, '_, '_> {
     fn compute_ids(&mut self, n: usize) -> Result<Connection> {
         let (shop, limit) = (self.shop, Limit::default());
         let copies = shop.numbered(n);
-        let compute =
-            |_: &ReadProgress<'_>| match shop.compute(Input::All(&copies, false), false, &limit) {
-                Err(RunError::Statement { at, problem }) => {
-                    let failure = Failure { at, table: String::new(), key: None, message: problem };
-                    Err(shop.blame(&copies, failure, &limit)?.into())
-                }
-                slice => slice.map(|slice| slice.conn),
-            };
+        let compute = |_: &ReadProgress<'_>| match shop.compute(Input::All(&copies), false, &limit)
+        {
+            Err(RunError::Statement { at, problem }) => {
+                let failure = Failure { at, table: String::new(), key: None, message: problem };
+                Err(shop.blame(&copies, failure, &limit)?.into())
+            }
+            slice => slice.map(|slice| slice.conn),
+        };
         run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), compute)
     }
 

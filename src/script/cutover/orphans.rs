@@ -29,7 +29,7 @@ impl Workshop<'_> {
         limit: &Limit,
     ) -> Result<Option<Failure>> {
         let shop = Workshop { loads_all: true, checks_indexes: false, ..self.clone() };
-        let (mut slice, uses) = shop.prepare(Input::All(copies, false), false, limit)?;
+        let (mut slice, uses) = shop.prepare(Input::All(copies), false, limit)?;
         note_former(&slice.conn)?;
         match shop.run(&mut slice, &uses, true) {
             Ok(Some(_)) => {}

@@ -89,16 +89,18 @@ pub(super) enum Input<'i> {
     Part(&'i Copy, Selection<'i>, &'i Rows),
     /// The same for one flow of a check.
     Check(&'i Check, &'i Flow, Selection<'i>, &'i Rows),
-    /// All rows that these copies depend on, and those of the checks if the flag is set.
-    All(&'i [&'i Copy], bool),
+    /// All rows that these copies depend on.
+    All(&'i [&'i Copy]),
+    /// All rows that the checks depend on.
+    AllChecks,
 }
 
 impl<'i> Input<'i> {
     pub fn copies(&self) -> &[&'i Copy] {
         match self {
             Self::Part(copy, ..) => std::slice::from_ref(copy),
-            Self::Check(..) => &[],
-            Self::All(copies, _) => copies,
+            Self::Check(..) | Self::AllChecks => &[],
+            Self::All(copies) => copies,
         }
     }
 
@@ -107,15 +109,15 @@ impl<'i> Input<'i> {
         match self {
             Self::Part(Copy { flow, .. }, selection, values)
             | Self::Check(_, flow, selection, values) => Some((flow, selection, values)),
-            Self::All(..) => None,
+            Self::All(_) | Self::AllChecks => None,
         }
     }
 
     pub fn checks(self, plan: &'i Plan) -> Vec<&'i Check> {
         match self {
             Self::Check(check, ..) => vec![check],
-            Self::All(_, true) => plan.checks().collect(),
-            Self::Part(..) | Self::All(_, false) => Vec::new(),
+            Self::AllChecks => plan.checks().collect(),
+            Self::Part(..) | Self::All(_) => Vec::new(),
         }
     }
 
@@ -200,7 +202,7 @@ impl Workshop<'_> {
         loading: Loading,
         limit: &Limit,
     ) -> Result<Slice> {
-        let conn = self.open(matches!(input, Input::All(..)), limit)?;
+        let conn = self.open(input.part().is_none(), limit)?;
         let mut slice = Slice {
             conn,
             written: vec![0; self.steps.len()],
@@ -218,7 +220,7 @@ impl Workshop<'_> {
             Input::Part(..) | Input::Check(..) => {
                 self.readers.read(|_| self.load(&mut slice, input, loading))
             }
-            Input::All(..) => self.load(&mut slice, input, loading),
+            Input::All(_) | Input::AllChecks => self.load(&mut slice, input, loading),
         }?;
         self.complete_schema(&slice.conn, uses, input.searches())?;
         Ok(slice)
