@@ -391,7 +391,7 @@ fn begin() -> Vec<Command> {
             .args(functions::args())
             .args(application_sqlite())
             .after_help(PLAN_HELP),
-        run(),
+        super::flag_groups::group_by_task(run()),
         Command::new("status")
             .about("Show the progress and speed of migrations, and why they are paused")
             .args([

@@ -10,6 +10,7 @@ mod end;
 pub mod ensure;
 mod failure;
 mod files;
+mod flag_groups;
 mod fleet;
 mod front;
 mod functions;

@@ -1,0 +1,41 @@
+//! The order and the headings of the flags in `run --help`.
+//!
+//! Other commands share most of these flags, but have few enough for the headings that [`super::args`] gives them.
+
+use clap::Command;
+
+/// Each task with its flags, the common tasks first.
+const TASKS: [(&str, &str); 13] = [
+    ("SQL files", "atomic prepare in-place max-lock foreign-keys double-quoted-text user-triggers"),
+    ("The proof", "prove no-proof"),
+    ("Keeping or discarding old values", "no-undo drop-anyway"),
+    ("After a failure", "skip-errors left retry run-again"),
+    ("Your migration tool", "tool baseline create record unrecord recorded-if"),
+    (
+        "Your own functions, in .sql files",
+        "functions function load-extension workers function-timeout function-batch",
+    ),
+    ("The application's SQLite", "sqlite-version ignore-sqlite-version"),
+    (
+        "Speed and pauses",
+        "threads hold-ms batch-rows-max rows-per-second bytes-per-second pause-when window stage",
+    ),
+    ("Disk", "temp-dir wal-bytes-max bytes-written-max linked"),
+    ("Monitoring", "listen on-event"),
+    ("Several processes", "no-wait lease-seconds"),
+    ("Several databases", "first max-failures recheck"),
+    ("Replicas", "node deltas crsqlite agent records-per-transaction nodes-percent"),
+];
+
+/// Flags that remain for old scripts: `plan` previews a run, and a large index is built online without being asked.
+const SUPERSEDED: [&str; 2] = ["dry-run", "online-indexes"];
+
+/// Groups the flags of `run` by task, and hides the superseded ones.
+pub(super) fn group_by_task(mut run: Command) -> Command {
+    let flags = TASKS.iter().flat_map(|(task, flags)| flags.split(' ').map(|flag| (*task, flag)));
+    // `mut_arg` moves its argument to the end, and headings appear in the order of the arguments.
+    for (place, (task, flag)) in flags.enumerate() {
+        run = run.mut_arg(flag, |arg| arg.help_heading(task).display_order(place));
+    }
+    SUPERSEDED.into_iter().fold(run, |run, flag| run.mut_arg(flag, |arg| arg.hide(true)))
+}
