@@ -153,7 +153,7 @@ const GROUPS: [Group; 8] = [
     (Some("replicas"), replicas),
     (None, || vec![fleet()]),
     (Some("sets"), sets),
-    (Some("other"), || vec![ensure()]),
+    (Some("other"), || vec![ensure(), super::adapter::command(run())]),
     (None, help),
 ];
 

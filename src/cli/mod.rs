@@ -1,5 +1,6 @@
 //! The command line. The only place that prints, draws or exits; it holds no logic of migrations.
 
+mod adapter;
 mod admit;
 pub mod args;
 mod compare;
@@ -153,6 +154,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
         "quarantine list" => quarantine::list(context),
         "quarantine export" => quarantine::export(context),
         "quarantine replay" | "quarantine drop" => quarantine::settle(context),
+        "adapter" => adapter::run(context),
         "admit" => admit::run(context),
         "demo" => demo::run(context),
         "guide" => help::guide(context),

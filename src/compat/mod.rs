@@ -10,6 +10,8 @@
 //! The guide's page `upgrading` describes the result for users.
 
 #[cfg(feature = "cli")]
+pub(crate) mod adapters;
+#[cfg(feature = "cli")]
 pub(crate) mod cli;
 pub(crate) mod deltas;
 pub(crate) mod documents;

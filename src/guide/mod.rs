@@ -55,6 +55,8 @@ pages! {
     tools: "keep dbmate, Drizzle, goose, Prisma or another migration tool, and run its folder online",
     django: "one app makes `manage.py migrate` run online",
     alembic: "one call makes `alembic upgrade` run online",
+    rails: "one gem makes `db:migrate` run online",
+    node: "run migrations from Node.js at startup, and make Knex run online",
     recipes: "call dotfill from a deploy script or from Node.js",
 
     sql: "run a SQL file online: the three ways, long locks, and how a file is read",
@@ -84,6 +86,7 @@ pages! {
     commands: "every command with all its flags",
     results: "exit codes and JSON output",
     python: "the Python package: commands as functions, results and exceptions",
+    adapters: "what every framework's adapter guarantees, and the protocol for writing one",
     measurements: "benchmark results, with commands and hardware",
     glossary: "the terms used in the output and in this guide",
 

@@ -35,6 +35,8 @@ pub(crate) use end::{close, forget, record_as_closed, why_only_forget};
 pub(crate) use in_place::calls::bottleneck;
 pub(crate) use in_place::follow::has_pending_rows;
 pub(crate) use in_place::verify::verify_record;
+#[cfg(feature = "cli")]
+pub(crate) use ledger::phase::has_begun_in_place;
 pub(crate) use ledger::phase::{is_prepared, not_finished, shown_phase};
 pub use plan::plan;
 pub(crate) use plan::plan_in_order;

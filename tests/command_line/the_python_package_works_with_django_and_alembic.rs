@@ -37,3 +37,13 @@ fn django() {
 fn alembic() {
     unittest("test_alembic");
 }
+
+#[test]
+fn knex() {
+    unittest("test_knex");
+}
+
+#[test]
+fn rails() {
+    unittest("test_rails");
+}

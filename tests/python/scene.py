@@ -27,7 +27,7 @@ class Scene(unittest.TestCase):
         path.write_text(textwrap.dedent(text))
 
     def start(self, *words, **variables):
-        """As `python WORDS`, in a fork: that saves importing the tools for each command."""
+        """Runs `node ..` or `ruby ..`; or else `python WORDS`, in a fork, which saves importing the tools each time."""
         process = multiprocessing.get_context("fork").Process(target=self.main, args=(words, variables))
         process.start()
         return process
@@ -39,6 +39,8 @@ class Scene(unittest.TestCase):
         log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         for descriptor in (1, 2):
             os.dup2(log, descriptor)
+        if words[0] in ("node", "ruby"):
+            os.execvp(words[0], words)
         sys.path.insert(0, str(self.folder))
         sys.dont_write_bytecode = True
         dotfill.binary.cache_clear()
@@ -61,7 +63,7 @@ class Scene(unittest.TestCase):
             self.assertLess(time.monotonic(), deadline)
             if not process.is_alive():
                 self.fail((self.folder / "log").read_text())
-            time.sleep(0.05)
+            time.sleep(0.01)
         os.killpg(process.pid, signal.SIGKILL)
         process.join()
 
@@ -75,20 +77,14 @@ class Scene(unittest.TestCase):
 
     def dump(self, db):
         schema = self.rows("SELECT type, name, sql FROM sqlite_master ORDER BY name", db)
-        columns = {"django_migrations": "app, name"}
+        columns = {
+            "django_migrations": "app, name",
+            "knex_migrations": "name, batch, typeof(migration_time)",
+            "ar_internal_metadata": "key, value",
+        }
         tables = [name for kind, name, _ in schema if kind == "table" and name != "sqlite_sequence"]
         return schema, {t: self.rows(f'SELECT {columns.get(t, "*")} FROM "{t}" ORDER BY 1', db) for t in tables}
 
     def assert_same_as_alone(self):
         self.maxDiff = None
         self.assertEqual(self.dump("online.db"), self.dump("alone.db"))
-
-    def spy(self):
-        """Variables with which every file that dotfill is given is appended to `files`."""
-        script = f'for last; do :; done; [ ! -f "$last" ] || cat "$last" >>files; exec {shutil.which("dotfill")} "$@"'
-        self.write("spy/dotfill", f"#!/bin/sh\n{script}\n")
-        (self.folder / "spy/dotfill").chmod(0o755)
-        return {"PATH": f"{self.folder / 'spy'}:{os.environ['PATH']}"}
-
-    def files(self):
-        return (self.folder / "files").read_text()

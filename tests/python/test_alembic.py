@@ -1,9 +1,11 @@
 """`alembic upgrade` with dotfill ends as it does without."""
 
+import json
 import textwrap
 
 import alembic.config  # noqa: F401 (for the forks)
 import sqlalchemy.dialects.sqlite  # noqa: F401
+from promise import ROWS, WARNING, Promise
 from scene import Scene
 
 ENV = """
@@ -14,82 +16,106 @@ ENV = """
 
     if os.environ["DB"] != "alone.db":
         dotfill.alembic.install(**json.loads(os.environ.get("OPTIONS", "{}")))
-    with sa.create_engine("sqlite:///" + os.environ["DB"]).connect() as connection:
+    engine = sa.create_engine("sqlite:///" + os.environ["DB"])
+    if not os.path.exists("driver-begins"):
+        sa.event.listen(engine, "connect", lambda driver, _: setattr(driver, "isolation_level", None))
+        sa.event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN IMMEDIATE"))
+    with engine.connect() as connection:
         context.configure(connection=connection, target_metadata=sa.MetaData())
         with context.begin_transaction():
             context.run_migrations()
 """
 FIRST = """
-    items = op.create_table("item", sa.Column("id", sa.Integer, primary_key=True), sa.Column("name", sa.Text),
-                            sa.Column("price", sa.Integer), sa.Column("old", sa.Text))
-    op.bulk_insert(items, [{"name": f"n{n}", "price": n} for n in range(1, 51)])
+op.create_table("item", sa.Column("id", sa.Integer, primary_key=True), sa.Column("name", sa.Text),
+                sa.Column("price", sa.Integer), sa.Column("old", sa.Text))
 """
-DOUBLE, HALVE = (f'op.execute("UPDATE item SET price = price {sign} 2")' for sign in "*/")
+ALEMBIC = ("-m", "alembic")
+BATCH = 'with op.batch_alter_table("item") as batch: batch.'
 
 
-class Alembic(Scene):
+class Alembic(Promise, Scene):
+    UP, DOWN = (*ALEMBIC, "upgrade", "head"), (*ALEMBIC, "downgrade", "r1")
+    FILE, NAME = "versions/r2.py", "r2 upgrade"
+    CHANGE = tuple(f'{BATCH}alter_column("name", nullable={value})' for value in (False, True))
+    INDEX = 'op.create_index("by_price", "item", ["price"])', 'op.drop_index("by_price")'
+    REMOVE = f'{BATCH}drop_column("old")', 'op.add_column("item", sa.Column("old", sa.Text))'
+    DOUBLE = tuple(f'op.execute("UPDATE item SET price = price {sign} 2")' for sign in "*/")
+    COUNTED = f'assert op.get_bind().execute(sa.text("UPDATE item SET price = price * 2")).rowcount == {ROWS}', ""
+    RAISE = 'assert "FAIL" not in os.environ, "on " + "purpose"', ""
+
     def setUp(self):
         super().setUp()
         self.write("alembic.ini", "[alembic]\nscript_location = .")
         self.write("env.py", ENV)
         self.revision(1, FIRST)
-        self.alembic("upgrade", "head")
-        self.make_twin()
+        self.fill()
 
-    def revision(self, number, up, down="pass", more=""):
-        up, down = (textwrap.indent(textwrap.dedent(body), " ") for body in (up, down))
+    def revision(self, number, up, down="", more=""):
+        up, down = (textwrap.indent(textwrap.dedent(body) + "\npass", " ") for body in (up, down))
         before = repr(f"r{number - 1}") if number > 1 else None
         head = f"import os, sqlalchemy as sa\nfrom alembic import op\nrevision, down_revision = 'r{number}', {before}"
         self.write(f"versions/r{number}.py", f"{head}\n{more}\ndef upgrade():\n{up}\ndef downgrade():\n{down}\n")
 
-    def alembic(self, *words, **variables):
-        return self.python("-m", "alembic", *words, **variables)
+    def change(self, *operations):
+        self.revision(2, "\n".join(one[0] for one in operations), "\n".join(one[1] for one in reversed(operations)))
 
-    def both(self, *words):
-        self.alembic(*words, **self.spy())
-        self.alembic(*words, DB="alone.db")
+    def test_only_revisions_that_need_the_connection_run_on_it(self):
+        self.write("driver-begins", "")
+        self.revision(2, *self.DOUBLE, "online = False")
+        self.revision(3, f"""
+            total = op.get_bind().scalar(sa.text("SELECT sum(price) FROM item"))
+            op.add_column("item", sa.Column("note", sa.Text))
+            note = dict(note=f"a\\r\\n-- down\\n?'{{total}}")
+            op.get_bind().execute(sa.text("UPDATE item SET note = :note -- :) why"), note)
+            {BATCH}alter_column("note", nullable=False)
+        """)
+        needing = [
+            'for n, in op.get_bind().exec_driver_sql("SELECT id FROM item LIMIT 3").all():\n'
+            ' op.execute(f"UPDATE item SET price = {n} WHERE id = {n}")',
+            'try: op.execute("INSERT INTO item (id, note) VALUES (1, 1)")\nexcept sa.exc.IntegrityError: pass',
+            'op.execute("ALTER TABLE item ADD a")\nop.get_bind().connection.cursor().execute("UPDATE item SET a = 1")',
+            'op.execute("ALTER TABLE item ADD b")\n'
+            'with op.get_bind().engine.connect() as other: other.exec_driver_sql("SELECT b FROM item").all()',
+            f'{self.DOUBLE[0]}\nwith op.get_context().autocommit_block(): op.execute("VACUUM")',
+        ]
+        for number, body in enumerate(needing, 4):
+            self.revision(number, body)
+        output = self.both(*self.UP)
+        warned = [line.split()[1] for line in output.splitlines() if WARNING in line]
+        self.assertEqual(warned, ["r4", "r5", "r6", "r7", "r8"], output)
+
+    def test_the_error_of_an_earlier_statement_cannot_be_caught_at_a_later_one(self):
+        caught = 'try: op.execute("DELETE FROM item WHERE 0")\nexcept Exception: pass', ""
+        self.change(self.DOUBLE, ('op.execute("UPDATE item SET id = 1")', ""), caught)
+        self.assertIn("UNIQUE", self.python(*self.UP, code=1))
         self.assert_same_as_alone()
 
-    def test_upgrade_downgrade_and_upgrade_again(self):
-        self.revision(2, DOUBLE, HALVE)
-        self.revision(3, DOUBLE, HALVE, "online = False")
-        self.revision(4, f"""
-            op.add_column("item", sa.Column("note", sa.Text))
-            op.create_index("by_price", "item", ["price"])
-            op.get_bind().execute(sa.text("UPDATE item SET note = :note -- :) why"), dict(note="a\\r\\n-- down\\n?'"))
-            with op.batch_alter_table("item") as batch:
-                batch.alter_column("note", nullable=False)
-            with op.batch_alter_table("item") as batch:
-                batch.drop_column("old")
-            {DOUBLE}
-        """)
-        self.revision(5, """
-            assert op.get_bind().execute(sa.text("UPDATE item SET name = 'x' WHERE id < 4")).rowcount == 3
-        """)
-        self.both("upgrade", "r3")
-        self.both("downgrade", "r1")
-        self.both("upgrade", "head")
-        self.assertEqual(self.files().count("price * 2"), 3)
-        self.assertEqual(self.files().count("CREATE TABLE _alembic_tmp_item"), 2)
-        self.assertIn("SET note", self.files())
+    def test_a_pragma_inside_the_callers_transaction_does_nothing(self):
+        self.rows("CREATE TABLE child AS SELECT 1 AS id")
+        self.rows("ALTER TABLE child ADD item REFERENCES item ON DELETE CASCADE DEFAULT 1")
+        self.make_twin()
+        self.change(self.INDEX, ('op.execute("PRAGMA foreign_keys = ON")', ""))
+        self.revision(3, f"{self.COUNTED[0]}\n{self.CHANGE[0]}")
+        self.both(*self.UP)
+        self.assertEqual(self.rows("SELECT * FROM child"), [(1, 1)])
 
-    def test_a_failed_or_killed_command_is_repeated(self):
-        self.revision(2, f"""
-            op.add_column("item", sa.Column("note", sa.Text))
-            {DOUBLE}
-            total = op.get_bind().scalar(sa.text("SELECT sum(price) FROM item"))
-            assert "FAIL" not in os.environ
-            op.execute(f"UPDATE item SET note = {{total}}")
-        """)
-        slow = self.start("-m", "alembic", "upgrade", "head", OPTIONS='{"rows_per_second": 10, "batch_rows_max": 5}')
-        self.kill_when("SELECT 1 FROM item WHERE id = 1 AND price = 2", slow)
-        self.assertIn("AssertionError", self.alembic("upgrade", "head", code=1, FAIL="1"))
-        self.both("upgrade", "head")
-        self.assertEqual(self.rows("SELECT DISTINCT note FROM item"), [("2550",)])
+    def test_a_part_that_release_2026_12_3_has_applied_is_skipped(self):
+        update = 'op.get_bind().execute(sa.text("UPDATE item SET price = price * :n, old = :t"), dict(n=-2, t="é"))'
+        read = 'op.get_bind().scalar(sa.text("SELECT sum(price) FROM item"))'
+        schema = self.rows("SELECT tbl_name, sql FROM sqlite_master WHERE sql IS NOT NULL")
+        self.rows("CREATE INDEX by_price ON item (price)")
+        self.rows("UPDATE item SET price = price * -2, old = 'é'")
+        state = json.dumps({"statements": 2, "digest": "d80c52542e", "schema": schema})
+        self.rows("CREATE TABLE dotfill_progress (migration TEXT, is_done INTEGER, file TEXT, state TEXT)")
+        self.rows(f"INSERT INTO dotfill_progress VALUES ('r2 upgrade', 1, NULL, '{state}')")
+        self.change(self.INDEX, self.DOUBLE, (read, ""))
+        self.assertIn("now begins with others", self.python(*self.UP, code=1))
+        self.change(self.INDEX, (update, ""), (read, ""), self.DOUBLE)
+        self.both(*self.UP)
 
     def test_autogenerate_ignores_our_tables(self):
-        self.write("m.sql", "UPDATE item SET price = 1;")
+        self.write("m.sql", "UPDATE item SET price = 1 WHERE id = 1;")
         self.python("-m", "dotfill", "run", "m.sql", "--db", "online.db")
-        proposed = self.alembic("check", code=255)
+        proposed = self.python(*ALEMBIC, "check", code=255)
         self.assertIn("remove_table", proposed)
         self.assertNotIn("_dotfill", proposed)

@@ -1,11 +1,12 @@
 """`manage.py migrate` with dotfill ends as it does without."""
 
 import django.core.management.commands.migrate  # noqa: F401 (for the forks)
+from promise import ROWS, WARNING, Promise
 from scene import Scene
 
 SETTINGS = """
     import json, os
-    SECRET_KEY = "x"
+    SECRET_KEY, DEBUG = "x", True
     INSTALLED_APPS = ["django.contrib.contenttypes", "shop"] + ["dotfill.django"] * (os.environ["DB"] != "alone.db")
     options = {"transaction_mode": os.environ.get("MODE", "IMMEDIATE")}
     DATABASES = {
@@ -17,95 +18,102 @@ SETTINGS = """
 FIRST = """
     CreateModel("Shelf", [("id", AutoField(primary_key=True))]),
     CreateModel("Item", [("id", AutoField(primary_key=True)), ("name", TextField(null=True)),
-        ("price", IntegerField()), ("old", TextField(null=True))], options={"unique_together": {("id", "name")}}),
-    RunSQL("WITH c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 50) "
-           "INSERT INTO shop_item (name, price) SELECT nullif('n' || x, 'n7'), x FROM c", RunSQL.noop),
+        ("price", IntegerField()), ("old", TextField(null=True))], options={"db_table": "item"})
 """
-HEAD = """
-import os, uuid
+HEAD = f"""
+import os
 from django.db.migrations import *
 from django.db.models import *
+from django.db.models.functions import *
 from dotfill.django import Backfill
 
 def shout(name): return name and [name.upper()]
 
-def bulk(apps, editor):
-    items = apps.get_model("shop", "Item").objects.using(editor.connection.alias)
-    items.filter(name="n1").update(price=F("price") - -7)
+def items(apps, editor): return apps.get_model("shop", "Item").objects.using(editor.connection.alias)
 
-def loop(apps, editor):
-    items = apps.get_model("shop", "Item").objects.using(editor.connection.alias)
-    assert items.filter(id__lt=4).update(price=F("price") + 1) == 3
-    for item in items.filter(name__regex="2$"):
-        item.price += 1
-        item.save()
-    assert "FAIL" not in os.environ
+def bulk(*both):
+    items(*both).filter(name="n1").update(price=F("price") - -7)
+
+def counted(*both):
+    assert items(*both).update(price=F("price") * 2) == {ROWS}
+
+def fail(*_):
+    assert "FAIL" not in os.environ, "on " + "purpose"
+
+def script(_, editor):
+    editor.connection.connection.execute("UPDATE item SET price = price + 1")
+
+def unicode(_, editor):
+    editor.connection.connection.create_function("upper", 1, lambda text: text + "!", deterministic=True)
+    editor.connection.connection.create_collation("NOCASE", lambda a, b: (a < b) - (a > b))
 """
-DOUBLE = 'RunSQL("UPDATE shop_item SET price = price * 2", "UPDATE shop_item SET price = price / 2"),'
+MIGRATE = ("-m", "django", "migrate", "--settings=settings", "--database=live")
+PROGRESS = "CREATE TABLE dotfill_progress (migration TEXT, is_done INTEGER, file TEXT, state TEXT)"
 
 
-class Django(Scene):
+class Django(Promise, Scene):
+    UP, DOWN = MIGRATE, (*MIGRATE, "shop", "m1")
+    FILE, NAME = "shop/migrations/m2.py", "shop.m2"
+    CHANGE = 'AlterField("item", "name", TextField())'
+    INDEX = 'AddIndex("item", Index(fields=["price"], name="by_price"))'
+    REMOVE = 'RemoveField("item", "old")'
+    DOUBLE = 'RunSQL("UPDATE item SET price = price * 2", "UPDATE item SET price = price / 2")'
+    COUNTED, RAISE = "RunPython(counted)", "RunPython(fail)"
+
     def setUp(self):
         super().setUp()
         self.write("settings.py", SETTINGS)
         self.write("shop/migrations/__init__.py", "")
         self.migration(1, FIRST)
-        self.migrate()
-        self.make_twin()
+        self.fill()
 
     def migration(self, number, operations, more=""):
         before = [("shop", f"m{number - 1}")] if number > 1 else []
         body = f"class Migration(Migration):\n dependencies = {before}\n {more}\n operations = [{operations}]"
         self.write(f"shop/migrations/m{number}.py", HEAD + body)
 
-    WORDS = ("-m", "django", "migrate", "--settings=settings", "--database=live")
+    def change(self, *operations):
+        self.migration(2, ", ".join(operations))
 
-    def migrate(self, *words, **variables):
-        return self.python(*self.WORDS, *words, **variables)
+    def test_only_migrations_that_need_the_connection_run_on_it(self):
+        self.migration(2, self.DOUBLE, "online = False")
+        self.migration(3, """
+            AlterField("item", "name", TextField(default="it's 100%")), RunPython(bulk),
+            AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, null=True)),
+            Backfill([("UPDATE item SET name = shout(name) WHERE price-%s < 11", [-1])], functions=shout),""")
+        self.migration(4, f"{self.INDEX}, RunPython(script)")
+        self.migration(5, 'RunPython(unicode), AddIndex("item", Index(Upper("name"), name="loud"))')
+        self.migration(6, 'RunSQL("CREATE TABLE t AS SELECT max(\'a\' COLLATE NOCASE, \'b\') AS a")')
+        output = self.both(*self.UP)
+        warned = [line.split("dotfill: ")[1].split()[0] for line in output.splitlines() if WARNING in line]
+        self.assertEqual(warned, ["shop.m4", "shop.m5", "shop.m6"], output)
+        self.assertEqual(self.rows("SELECT name, price FROM item WHERE id = 1"), [('["N1"]', 10)])
 
-    def both(self, *words):
-        self.migrate(*words, **self.spy())
-        self.migrate(*words, DB="alone.db")
-        self.assert_same_as_alone()
+    def test_foreign_keys_are_checked_before_the_migration_takes_effect(self):
+        key = 'AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, {}))'
+        orphans = 'RunSQL("UPDATE item SET shelf_id = 9")'
+        for operations in ([key.format("default=9")], [key.format("null=True"), orphans, self.REMOVE]):
+            self.change(*operations)
+            self.assertRegex(self.python(*self.UP, code=1), "(?i)foreign key")
+            self.assert_same_as_alone()
+        self.change(key.format("default=9"), 'RunSQL("INSERT INTO shop_shelf VALUES (9)")')
+        self.assertNotIn(WARNING, self.both(*self.UP))
 
-    def test_forwards_backwards_and_forwards_again(self):
-        self.migration(2, DOUBLE)
-        self.migration(3, DOUBLE, "online = False")
-        self.migration(4, DOUBLE + """
-            AlterField("item", "name", TextField(default="it's 100%")), AlterUniqueTogether("item", set()),
-            AddIndex("item", Index("price", name="by_price")), RemoveField("item", "old"),
-            AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, null=True)),""")
-        self.migration(5, """
-            RunPython(loop, RunPython.noop), RunPython(bulk, RunPython.noop),
-            Backfill([("UPDATE shop_item SET name = shout(name) WHERE price-%s > 9", [-1])], [], functions=shout),""")
-        self.both()
-        self.assertEqual(self.rows("SELECT name, price FROM shop_item WHERE id = 1"), [('["N1"]', 16)])
-        self.assertEqual(self.files().count("price * 2"), 2)
-        for online in ("new__shop_item", "by_price", "DROP INDEX", "(-7)", "shout("):
-            self.assertIn(online, self.files())
-        self.both("shop", "m1")
-        self.both("shop", "m2")
+    def test_progress_of_release_2026_12_3_is_finished(self):
+        self.change(self.DOUBLE, self.COUNTED)
+        self.rows(PROGRESS)
+        self.rows("INSERT INTO dotfill_progress VALUES ('shop.m2', 0, 'shop-m2-0', '[]')")
+        done = "INSERT INTO dotfill_progress VALUES ('shop.m2', 1, 'shop-m2-0', '[\"Raw SQL operation\"]')"
+        self.write("shop-m2-0.sql", f"UPDATE item SET price = price * 2; {done};")
+        half = ("shop-m2-0.sql", "--db=online.db", "--stage=50", "--batch-rows-max=1000")
+        self.python("-m", "dotfill", "run", *half, code=4)
+        for db, price in (("online.db", 14), ("alone.db", 7)):
+            self.rows(f"UPDATE item SET price = {price} WHERE id = 1", db)
+        self.both(*self.UP)
 
-    def test_a_failed_or_killed_command_is_repeated(self):
-        self.migration(2, f'AddField("item", "a", TextField(null=True)), {DOUBLE} RunPython(loop), {DOUBLE}')
-        slow = self.start(*self.WORDS, OPTIONS='{"rows_per_second": 10, "batch_rows_max": 5}')
-        self.kill_when("SELECT 1 FROM shop_item WHERE id = 1 AND price = 2", slow)
-        self.assertIn("AssertionError", self.migrate(code=1, FAIL="1"))
-        self.both()
-
-    def test_a_failed_migration_is_edited(self):
-        self.migration(2, f'{DOUBLE} AddConstraint("item", CheckConstraint(condition=Q(price__lt=99), name="cheap"))')
-        self.assertIn("cheap", self.migrate(code=1))
-        self.migration(2, 'AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, default=9))')
-        self.assertRegex(self.migrate(code=1), "(?i)foreign key")
-        self.migration(2, 'AddField("item", "shelf", ForeignKey("shop.Shelf", CASCADE, null=True))')
-        self.migration(3, 'RunSQL("UPDATE shop_item SET shelf_id = 9")')
-        self.assertIn("invalid foreign key", self.migrate(code=1))
-        self.migration(3, DOUBLE)
-        self.both()
-
-    def test_memory_and_the_system_check(self):
-        self.migration(2, 'Backfill("UPDATE shop_item SET name = shout(name)", functions=[shout])')
-        output = self.migrate("--database=default", MODE="DEFERRED")
+    def test_memory_faking_and_the_system_check(self):
+        self.change('Backfill("UPDATE item SET name = shout(name)", functions=[shout])')
+        output = self.python(*self.UP, "--database=default", MODE="DEFERRED")
         self.assertIn("shop.m2... OK", output)
         self.assertEqual(output.count("dotfill.W001"), 1)
+        self.assertIn("shop.m2... FAKED", self.both(*self.UP, "--fake"))

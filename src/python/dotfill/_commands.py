@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import functools
 import json
@@ -46,18 +47,8 @@ def command(name: str, *arguments: Path, functions: Functions = (), **options: O
 
 def execute(name: str, arguments: tuple[Path, ...], functions: Functions, options: Mapping[str, Option]) -> Result:
     """As `command`, for options that are in a mapping."""
-    if IN_WORKER in os.environ:
-        raise Refused(
-            "a module calls dotfill while a worker imports its functions; "
-            'put that call below `if __name__ == "__main__":`'
-        )
-    words = [binary(), *name.split(), "--json", *flags(options)]
-    with tempfile.TemporaryDirectory(prefix="dotfill-") as folder:
-        files = write_files(functions, folder)
-        words += [*(f"--functions={file}" for file in files), "--", *(os.fspath(word) for word in arguments)]
-        # Workers use the first Python on PATH, which has to be this one.
-        path = os.pathsep.join([os.path.dirname(sys.executable), os.environ.get("PATH", os.defpath)])
-        code, output = communicate(words, {**os.environ, "PATH": path} if files else None)
+    with command_line(name, functions, options) as (words, environment):
+        code, output = communicate([*words, "--", *(os.fspath(word) for word in arguments)], environment)
     results = [Result(json.loads(line)) for line in output.splitlines() if line.startswith(b"{")]
     if not results or code < 0:
         ending = f"signal {-code}" if code < 0 else f"exit code {code}"
@@ -67,6 +58,24 @@ def execute(name: str, arguments: tuple[Path, ...], functions: Functions, option
     if code:
         raise ERRORS.get(code, Failed)(result.get("reason") or result.outcome, result)
     return result
+
+
+@contextlib.contextmanager
+def command_line(
+    name: str, functions: Functions, options: Mapping[str, Option]
+) -> Iterator[tuple[list[str], dict[str, str] | None]]:
+    """The words and the environment of a command. They name files that exist until the block ends."""
+    if IN_WORKER in os.environ:
+        raise Refused(
+            "a module calls dotfill while a worker imports its functions; "
+            'put that call below `if __name__ == "__main__":`'
+        )
+    words = [binary(), *name.split(), "--json", *flags(options)]
+    with tempfile.TemporaryDirectory(prefix="dotfill-") as folder:
+        files = write_files(functions, folder)
+        # Workers use the first Python on PATH, which has to be this one.
+        path = os.pathsep.join([os.path.dirname(sys.executable), os.environ.get("PATH", os.defpath)])
+        yield [*words, *(f"--functions={file}" for file in files)], {**os.environ, "PATH": path} if files else None
 
 
 def flags(options: Mapping[str, Option]) -> Iterator[str]:

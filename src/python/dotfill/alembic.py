@@ -1,9 +1,8 @@
 """Runs Alembic's revisions online: call `dotfill.alembic.install()` in `env.py`. See `dotfill guide alembic`.
 
-A revision's statements are held back, and run as one file together with the change of `alembic_version`. If the
-revision reads rows, the statements before that read run first, as a part of their own. They depend on no row, so a
-repeated command makes the same ones, and skips them. From the first write whose result is needed, the rest of the
-revision runs on Alembic's connection.
+Each statement of a revision is offered to dotfill, which runs all of them together with the change of
+`alembic_version`. Meanwhile the driver's transaction is closed. It is opened again, in the caller's own way, before
+anything runs on Alembic's connection.
 """
 
 # mypy: disable-error-code="import-not-found, import-untyped"
@@ -12,21 +11,24 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import sqlite3
+import threading
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from alembic import context as environment
 from sqlalchemy import event
+from sqlalchemy.engine import Engine
 
-from ._caller import ignores_result
+from ._adapter import Attempt, Bypassed, Session, is_ours, log, path_of, query, quote, session
+from ._caller import ignores_result, may_catch_error
 from ._commands import Option
-from ._database import TABLE, Database, Part, digest, is_ours, log
-from ._results import Blocked
-from ._script import Kind, Script
 
 __all__ = ["install"]
 
 WRITERS = ("sqlalchemy.engine.base.execute", "sqlalchemy.engine.base.exec_driver_sql")
+#: The `sqlite3` module begins a transaction before these, unless its `isolation_level` is None.
+IMPLICIT_BEGIN = ("INSERT", "UPDATE", "DELETE", "REPLACE")
 
 
 def install(**options: Option) -> None:
@@ -54,201 +56,231 @@ def hide_our_tables(opts: dict[str, Any]) -> None:
 
 @contextlib.contextmanager
 def online(context: Any, options: Mapping[str, Option]) -> Iterator[None]:
-    if context.as_sql or context.dialect.name != "sqlite" or context.opts.get("dont_mutate"):
+    only_reads = context.opts.get("dont_mutate") or "revision_context" in context.opts
+    if context.as_sql or context.dialect.name != "sqlite" or only_reads:
         yield
         return
     # The usual env.py calls `fileConfig`, which disables every logger that exists by then.
     log.disabled = False
-    pooled = context.connection.connection
-    database, driver = Database(pooled.dbapi_connection, options), pooled.driver_connection
-    if not database.path or database.is_new(context.version_table):
+    transaction = Transaction(context.connection)
+    path, driver = path_of(transaction.dbapi), transaction.driver
+    is_callers = driver.in_transaction and (driver.total_changes or context._in_external_transaction)
+    if not path or is_callers:
+        if path:
+            log.warning(
+                "dotfill: the revisions run under the write lock, because the caller has begun their transaction; "
+                "connect with `engine.connect()`, and let `context.begin_transaction()` begin it"
+            )
         yield
-    elif driver.in_transaction or context.connection.dispatch.begin:
-        log.warning("dotfill: the revisions run under the write lock, because the caller begins its own transactions")
-        yield
-    else:
-        database.tidy()
-        with Revisions(context, database).attached():
+        return
+    with contextlib.ExitStack() as stack:
+        with transaction.suspended():
+            started = stack.enter_context(session(path, context.version_table, options))
+        if started.is_new:
             yield
+            return
+        revisions = Revisions(context, started, transaction)
+        with revisions.attached():
+            yield
+        if "destination_rev" in context.opts and not (revisions.has_run and driver.in_transaction):
+            # What is still unfinished belongs to a revision that has been withdrawn.
+            with transaction.suspended():
+                started.abandon()
+
+
+class Transaction:
+    """The driver's transaction. SQLAlchemy does not know of it: the driver, an event or `env.py` begins it."""
+
+    def __init__(self, connection: Any) -> None:
+        self.connection = connection
+        self.dbapi, self.driver = connection.connection.dbapi_connection, connection.connection.driver_connection
+        #: Whether it was open before `suspend`.
+        self.was_open = False
+
+    def suspend(self) -> None:
+        self.was_open = self.driver.in_transaction
+        if self.was_open:
+            query(self.dbapi, "COMMIT")
+
+    def resume(self, begin: str = "BEGIN IMMEDIATE") -> None:
+        """Opens it again if it was open. `begin` is used unless an event of the caller begins it."""
+        if self.was_open and not self.driver.in_transaction:
+            self.connection.dispatch.begin(self.connection)
+            if not self.driver.in_transaction:
+                query(self.dbapi, begin)
+
+    def release(self) -> None:
+        """Ends one that has only read."""
+        if self.driver.in_transaction:
+            query(self.dbapi, "ROLLBACK")
+
+    @contextlib.contextmanager
+    def suspended(self) -> Iterator[None]:
+        self.suspend()
+        try:
+            yield
+        finally:
+            self.resume("BEGIN")
+
+    def begins_before(self, sql: str) -> bool:
+        """Whether the driver would begin a transaction for this statement."""
+        is_legacy = getattr(self.driver, "autocommit", -1) == -1 and self.driver.isolation_level is not None
+        return is_legacy and sql.lstrip()[:7].upper().startswith(IMPLICIT_BEGIN)
 
 
 class Revisions:
-    """Passes the statements of Alembic's connection to the revision that is running."""
+    """Runs the steps of one command, and offers the statements of Alembic's connection."""
 
-    def __init__(self, context: Any, database: Database) -> None:
-        self.context = context
-        self.database = database
-        self.current: Revision | None = None
+    def __init__(self, context: Any, session: Session, transaction: Transaction) -> None:
+        self.context, self.session, self.transaction = context, session, transaction
+        self.thread = threading.current_thread()
+        self.has_run = False
+        self.heads: list[str] = []
+        self.attempt: Attempt | None = None
+        #: Whether a transaction would be open without dotfill.
+        self.in_transaction = False
         #: Whether the statement comes from an `op` function, which returns nothing.
         self.is_operation = False
+        #: Whether the statement comes from `Transaction.resume`.
+        self.is_resuming = False
+        #: The statements on Alembic's history, once the revision's function has returned.
+        self.history: list[Any] | None = None
 
     @contextlib.contextmanager
     def attached(self) -> Iterator[None]:
-        context, engine = self.context, self.context.connection.engine
+        context = self.context
         steps, callbacks = context._migrations_fn, context.on_version_apply_callbacks
-        listeners: dict[str, Callable[..., bool]] = {
-            "do_execute": lambda cursor, sql, row, execution: self.intercept(cursor, sql, [row], execution),
-            "do_execute_no_params": lambda cursor, sql, execution: self.intercept(cursor, sql, [()], execution),
-            "do_executemany": self.intercept,
-        }
+        listeners: list[tuple[Any, str, Callable[..., object]]] = [
+            (Engine, "do_execute", lambda cursor, sql, row, running: self.intercept(cursor, sql, [row], running)),
+            (Engine, "do_execute_no_params", lambda cursor, sql, running: self.intercept(cursor, sql, [()], running)),
+            (Engine, "do_executemany", self.intercept),
+            (context.connection, "commit", lambda _: self.leave("it commits the transaction itself")),
+            (context.connection, "rollback", lambda _: self.leave("it rolls the transaction back itself")),
+        ]
+
+        def wrapped_steps(heads: Any, *arguments: Any) -> Iterator[Any]:
+            self.heads = list(heads)
+            return map(self.wrap, steps(heads, *arguments))
+
         with contextlib.ExitStack() as stack:
-            for name, listener in listeners.items():
-                event.listen(engine, name, listener)
-                stack.callback(event.remove, engine, name, listener)
+            for listener in listeners:
+                event.listen(*listener)
+                stack.callback(event.remove, *listener)
             stack.callback(vars(context).update, _migrations_fn=steps, on_version_apply_callbacks=callbacks)
             stack.callback(delattr, context.impl, "_exec")
-            context._migrations_fn = lambda *arguments: map(self.wrap, steps(*arguments))
+            context._migrations_fn = wrapped_steps
             context.on_version_apply_callbacks = (self.end, *callbacks)
             context.impl._exec = functools.partial(self.operate, context.impl._exec)
             yield
 
     def wrap(self, step: Any) -> Any:
-        function = step.migration_fn
-        names = getattr(function, "__globals__", {})
-        info = step.info
-        revision, ways = "-".join(info.up_revision_ids), ("upgrade", "downgrade")
-        name, opposite = (f"{revision} {way}" for way in (ways if info.is_upgrade else reversed(ways)))
+        function, info = step.migration_fn, step.info
+        name = f"{'-'.join(info.up_revision_ids)} {'upgrade' if info.is_upgrade else 'downgrade'}"
+        is_offline = info.is_stamp or getattr(function, "__globals__", {}).get("online", True) is False
 
         @functools.wraps(function)
         def run(**arguments: Any) -> None:
-            self.database.connection.commit()
-            self.database.abandon(unless_of="" if info.is_stamp else name)
-            for stale in (opposite, name) if info.is_stamp else (opposite,):
-                self.database.save(stale, None)
-            self.database.connection.commit()
-            if not info.is_stamp:
-                self.current = Revision(self.database, name, is_online=names.get("online", True) is not False)
-            function(**arguments)
-            if self.current:
-                self.current.begin_history()
+            call = functools.partial(function, **arguments)
+            is_first, self.has_run = not self.has_run, True
+            if is_offline and not is_first:
+                call()
+                return
+            try:
+                self.run(name, call, is_offline)
+            except Bypassed:
+                call()
 
         step.migration_fn = run
         return step
 
-    def end(self, **_: object) -> None:
-        revision, self.current = self.current, None
-        if revision:
-            revision.end()
+    def run(self, name: str, call: Callable[[], None], is_offline: bool) -> None:
+        transaction = self.transaction
+        transaction.suspend()
+        self.in_transaction = transaction.was_open
+        self.attempt = attempt = Attempt(self.session, name, transaction.dbapi, self.resume, transaction.release)
+        try:
+            attempt.start(is_offline)
+            # aiosqlite keeps the connection in an attribute.
+            driver = getattr(transaction.driver, "_conn", transaction.driver)
+            if not attempt.earlier.get("is_recorded"):
+                with attempt.guarding(driver if is_usable(driver) else None):
+                    call()
+        except BaseException:
+            self.attempt = None
+            transaction.resume("BEGIN")
+            raise
+        self.history = []
 
-    def operate(self, execute: Callable[..., object], *arguments: object, **options: object) -> object:
+    def end(self, heads: Any, **_: object) -> None:
+        attempt, history, heads_before = self.attempt, self.history, self.heads
+        self.attempt, self.history, self.heads = None, None, list(heads)
+        if attempt is None or history is None:
+            return
+        impl = self.context.impl
+        table = impl.dialect.identifier_preparer.format_table(self.context._version)
+        same = f"total(version_num IN ({', '.join(map(quote, heads_before))}))"
+        changed = f"SELECT 1 FROM (SELECT count(*) AS n, {same} AS same FROM {table}) WHERE n <> same OR n <> "
+        try:
+            is_done = attempt.commit([literal_sql(one, impl) for one in history], f"{changed}{len(heads_before)}")
+            # The caller's transaction outlasts the revision, and the driver would have begun it for the history.
+            self.transaction.was_open |= is_done and self.transaction.begins_before("UPDATE")
+        finally:
+            self.transaction.resume("BEGIN")
+        for statement in [] if is_done or attempt.earlier.get("is_recorded") else history:
+            impl._exec(statement)
+
+    def resume(self) -> None:
+        self.is_resuming = True
+        try:
+            self.transaction.resume()
+        finally:
+            self.is_resuming = False
+
+    def leave(self, reason: str) -> None:
+        if self.attempt and self.attempt.is_online:
+            self.attempt.leave(reason)
+
+    def operate(self, execute: Callable[..., object], statement: Any, *arguments: object, **options: object) -> object:
+        if self.history is not None:
+            # Alembic counts the rows that it has changed in its history, unless there is no result.
+            self.history.append(statement)
+            return None
         self.is_operation = True
         try:
-            result = execute(*arguments, **options)
+            return execute(statement, *arguments, **options)
         finally:
             self.is_operation = False
-        # Alembic counts the rows that it has changed in its history, unless there is no result.
-        return None if self.current and self.current.history is not None else result
 
-    def intercept(self, cursor: Any, sql: str, rows: Any, execution: Any) -> bool:
+    def intercept(self, cursor: Any, sql: str, rows: Any, running: Any) -> bool:
         """Returns True if SQLAlchemy must not execute the statement."""
-        revision = self.current
-        if not revision or revision.is_direct or execution is None:
+        attempt = self.attempt
+        if not attempt or not attempt.is_online or self.is_resuming or running is None:
             return False
-        if execution.root_connection.connection.dbapi_connection is not self.database.connection:
+        if running.root_connection.connection.dbapi_connection is not self.transaction.dbapi:
+            if running.dialect.name == "sqlite" and threading.current_thread() is self.thread:
+                self.leave("it uses a second connection")
             return False
-        return revision.execute(cursor, sql, rows, self.is_operation or ignores_result(WRITERS))
-
-
-class Revision:
-    """One revision, in one direction."""
-
-    def __init__(self, database: Database, name: str, is_online: bool) -> None:
-        self.database = database
-        self.name = name
-        self.is_online = is_online
-        #: The first part, if an earlier command has finished it and this one has not passed it yet.
-        self.finished = database.progress(name)
-        self.script: Script = database.script(name, self.finished and self.finished["schema"])
-        self.settings = database.settings()
-        self.has_read = False
-        self.is_direct = False
-        #: How many of the statements that are held back come before those on Alembic's history.
-        self.history: int | None = None
-
-    def execute(self, cursor: Any, sql: str, rows: Any, ignores_result: bool) -> bool:
-        if not self.is_online and not self.finished:
-            self.continue_directly()
+        self.in_transaction |= self.transaction.begins_before(sql)
+        is_ignored = self.is_operation or ignores_result(WRITERS)
+        needs_result = not is_ignored or may_catch_error(self.run.__code__)
+        instead = attempt.offer(sql, rows, in_transaction=self.in_transaction, needs_result=needs_result)
+        if not attempt.is_online:
             return False
-        statements = [self.script.examine(sql, row) for row in rows]
-        kind = statements[0].kind if statements else Kind.CONSTANT
-        if kind is Kind.SCHEMA_QUERY:
-            cursor.execute(self.script.answer(statements[0]))
-            return True
-        if kind is Kind.QUERY:
-            self.before_read()
-        elif kind is not Kind.CONSTANT:
-            can_wait = kind in (Kind.SCHEMA_CHANGE, Kind.SETTING) or (kind is Kind.WRITE and ignores_result)
-            if can_wait and self.script.add(statements):
-                self.skip_finished()
-                return kind is not Kind.SETTING
-            self.run_first_part()
-            self.continue_directly()
+        with attempt.trusted():
+            cursor.execute(*([instead] if instead else [sql, rows[0]]))
+        return True
+
+
+def is_usable(driver: Any) -> bool:
+    """Whether this thread can call `driver`, which is not so if it belongs to aiosqlite's."""
+    try:
+        driver.cursor().close()
+    except sqlite3.ProgrammingError:
         return False
+    return True
 
-    def begin_history(self) -> None:
-        self.refuse_if_changed()
-        if self.has_work():
-            self.history = len(self.script.statements)
-        elif not self.is_direct:
-            self.database.abandon()
-            self.is_direct = True
 
-    def end(self) -> None:
-        if self.is_direct:
-            self.database.save(self.name, None)
-            self.database.connection.commit()
-        else:
-            statements = [statement.sql for statement in self.script.take()]
-            own, history = statements[: self.history], statements[self.history :]
-            part = Part(self.name, self.script.schema, [*self.settings, *own], history=history)
-            self.database.finish(self.database.run(part))
-        self.script.close()
-
-    def has_work(self) -> bool:
-        return any(statement.kind is not Kind.SETTING for statement in self.script.statements)
-
-    def before_read(self) -> None:
-        self.run_first_part()
-        if self.has_work():
-            # An earlier query may still be open, and would hide what dotfill writes.
-            self.continue_directly()
-        self.database.abandon()
-        self.has_read = True
-
-    def run_first_part(self) -> None:
-        self.refuse_if_changed()
-        if self.has_work() and not self.has_read:
-            statements = [statement.sql for statement in self.script.take()]
-            state = {"statements": len(statements), "digest": digest(statements), "schema": self.script.schema}
-            part = Part(self.name, self.script.schema, [*self.settings, *statements], state)
-            self.database.finish(self.database.run(part))
-            self.settings = self.database.settings()
-
-    def skip_finished(self) -> None:
-        statements = self.script.statements
-        if self.finished and len(statements) >= self.finished["statements"]:
-            if digest([statement.sql for statement in statements]) == self.finished["digest"]:
-                self.script.take()
-                # A second first part would be taken for this one.
-                self.finished, self.has_read, self.settings = None, True, self.database.settings()
-            self.refuse_if_changed()
-
-    def refuse_if_changed(self) -> None:
-        if self.finished:
-            raise Blocked(
-                f"an earlier command has applied the first {self.finished['statements']} statements of {self.name}, "
-                "and the revision now begins with others; restore them, or remove what was applied from the revision "
-                f"and drop the table {TABLE}"
-            )
-
-    def continue_directly(self) -> None:
-        if self.is_online:
-            log.warning(
-                "dotfill: the rest of %s runs on Alembic's connection, under the write lock; "
-                "`dotfill guide alembic` says which statements cause this",
-                self.name,
-            )
-        self.database.abandon()
-        self.is_direct, self.history = True, None
-        for statement in self.script.take():
-            self.database.execute(statement.sql)
+def literal_sql(statement: Any, impl: Any) -> str:
+    # Without `inline`, SQLAlchemy adds RETURNING to an insert.
+    statement = statement.inline() if statement.is_insert else statement
+    return str(statement.compile(dialect=impl.dialect, compile_kwargs={"literal_binds": True}))

@@ -14,6 +14,12 @@ pub(crate) fn is_prepared(conn: &Connection, id: &str) -> Result<bool, DbError> 
     Ok(state.is_some_and(|state| state.stage == Stage::Prepared))
 }
 
+/// Whether the file has begun, and not as a cut-over.
+#[cfg(feature = "cli")]
+pub(crate) fn has_begun_in_place(conn: &Connection, id: &str) -> Result<bool, DbError> {
+    Ok(Ledger::read(conn, id)?.is_some_and(|ledger| !ledger.is_cutting_over()))
+}
+
 /// The phase of a SQL file as people read it. The stored names describe derived columns.
 pub(crate) fn shown_phase(
     conn: &Connection,

@@ -1,37 +1,29 @@
 """One migration of Django, run online.
 
-The statements of its operations are held back, and run as one file together with the row in `django_migrations`. An
-operation that needs rows or results runs on Django's connection instead, in a transaction of its own, after the
-operations before it. Each such part saves the number of finished operations, and a repeated command skips those.
+Django's executor runs the migration as usual, but each statement is offered to dotfill first, and the BEGIN of its
+transaction is put off until the migration turns out to need Django's connection.
 """
 
 # mypy: disable-error-code="import-not-found, import-untyped"
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import functools
-import time
 from collections.abc import Callable, Mapping
+from datetime import datetime, timezone
 from typing import Any
 
 from django.conf import settings
-from django.db import IntegrityError, migrations, transaction
+from django.db import migrations
 
-from .._caller import ignores_result
-from .._database import TABLE, Database, Part, log
+from .._adapter import NOTHING, Attempt, Bypassed, Session, query, quote
+from .._caller import ignores_result, may_catch_error
 from .._functions import Function
-from .._results import Blocked, Error
-from .._script import Kind, Script, literal
+from .._results import Blocked
 from .operations import Backfill
 
-NOTHING = "SELECT 1 WHERE 0"
-QUIET_LOCK_SECONDS = 0.5
-
-
-def name_of(migration: Any, backwards: bool) -> str:
-    return f"{migration.app_label}.{migration.name}{' backwards' if backwards else ''}"
+UPDATE = ["django.db.models.query.update"]
 
 
 def leaves(operation: Any) -> list[Any]:
@@ -41,17 +33,17 @@ def leaves(operation: Any) -> list[Any]:
     return [operation]
 
 
-def only_makes_sql(operation: Any) -> bool:
-    """Other code may reach the database in ways that cannot be seen, so what comes before it has to be there."""
-    is_built_in = type(operation).__module__.startswith("django.db.migrations.") and operation.reduces_to_sql
-    return bool(is_built_in or type(operation) is Backfill)
+def functions_of(migration: Any) -> dict[str, Function]:
+    """The functions of its backfills. A name with two meanings is left out, so only Django's connection has it."""
+    backfills = [leaf for one in migration.operations for leaf in leaves(one) if isinstance(leaf, Backfill)]
+    named = [pair for backfill in backfills for pair in backfill.functions.items()]
+    last = dict(named)
+    ambiguous = {name for name, function in named if last[name] is not function}
+    return {name: function for name, function in last.items() if name not in ambiguous}
 
 
 class Step:
     """An operation whose work on the database goes through `perform`."""
-
-    # `perform` opens the transaction.
-    atomic = False
 
     def __init__(self, operation: Any, perform: Callable[..., None]) -> None:
         self.operation = operation
@@ -65,177 +57,150 @@ class Step:
         return repr(self.operation)
 
 
-class OnlineMigration:
-    def __init__(self, executor: Any, database: Database, migration: Any, backwards: bool) -> None:
-        self.connection = executor.connection
-        self.recorder = executor.recorder
-        self.database = database
-        self.migration = migration
-        self.backwards = backwards
-        self.name = name_of(migration, backwards)
-        self.editor: Any = None
-        #: The operations that have ended, and those that an earlier command has finished.
-        self.passed: list[str] = []
-        self.finished: list[str] = database.progress(self.name) or []
-        self.is_recorded = self.has_history() != backwards
-        self.script: Script = database.script(self.name)
-        self.functions: dict[str, Function] = {}
-        #: The operations whose statements are held back.
-        self.held: list[Any] = []
-        #: Where the statements of the current operation begin, and the deferred SQL from before it.
-        self.start = 0
-        self.deferred: list[tuple[Any, str]] = []
-        self.is_atomic = False
-        self.is_direct = False
-        self.direct_since = 0.0
-        self.awaits_begin = False
-        self.is_in_editor = False
+class Rows:
+    """Takes the place of Django's recorder, and notes the rows that it would write or delete."""
 
-    def run(self, state: Any) -> Any:
-        steps = copy.copy(self.migration)
-        steps.operations = [Step(operation, self.perform) for operation in self.migration.operations]
-        file = None
+    def __init__(self, recorder: Any) -> None:
+        self.recorder = recorder
+        self.rows: list[tuple[str, str]] = []
+
+    def record_applied(self, app: str, name: str) -> None:
+        self.rows.append((app, name))
+
+    record_unapplied = record_applied
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.recorder, name)
+
+
+class OnlineMigration:
+    def __init__(self, executor: Any, original: Callable[..., Any], migration: Any, action: str) -> None:
+        self.executor, self.original, self.migration, self.action = executor, original, migration, action
+        self.connection = executor.connection
+        self.name = f"{migration.app_label}.{migration.name}{' backwards' if action == 'unapply' else ''}"
+        self.attempt: Attempt
+        #: The executor that runs the migration. It loses its recorder once the history is written.
+        self.runner: Any = None
+        #: The statement with which Django has tried to begin the migration's transaction.
+        self.begin_sql: str | None = None
+        self.is_rehearsing = False
+        self.is_recorded = False
+        self.is_in_editor = False
+        self.operation: str | None = None
+        #: The operations that an earlier release has finished, and that this run has not passed yet.
+        self.finished: list[str] = []
+
+    def run(self, session: Session, state: Any, options: Mapping[str, bool]) -> Any:
+        report = self.executor.progress_callback or (lambda *_: None)
+        report(f"{self.action}_start", self.migration, options["fake"])
+        is_offline = options["fake"] or not getattr(self.migration, "online", True)
+        # Only custom code can bypass Django's connection, and applying a migration changes the state.
+        kinds = [type(leaf) for one in self.migration.operations for leaf in leaves(one)]
+        has_code = any(kind is migrations.RunPython or not kind.__module__.startswith("django.") for kind in kinds)
+        before = state.clone() if has_code and not is_offline else state
+        try:
+            state, is_faked = self.run_once(session, state, options, is_offline)
+        except Bypassed:
+            state, is_faked = self.run_once(session, before, options, is_offline=True)
+        report(f"{self.action}_success", self.migration, is_faked)
+        return state
+
+    def run_once(self, session: Session, state: Any, options: Mapping[str, bool], is_offline: bool) -> tuple[Any, bool]:
+        """Returns the new state, and whether Django has only recorded the migration."""
+        # A migration may have closed the connection.
+        self.connection.ensure_connection()
         # Introspection would otherwise probe this in a transaction, in the middle of an operation.
         _ = self.connection.features.supports_json_field
-        try:
-            # On its exit the editor checks the foreign keys, which takes no write lock.
-            with self.connection.schema_editor(atomic=False) as self.editor:
-                self.editor.execute = functools.partial(self.execute_in_editor, self.editor.execute)
-                state = (steps.unapply if self.backwards else steps.apply)(state, self.editor)
-                file = self.end()
-        except IntegrityError as violation:
-            if file:
-                self.roll_back(file, violation)
-            raise
-        finally:
-            self.script.close()
-        if file:
-            self.database.finish(file)
+        driver = self.connection.connection
+        self.attempt = Attempt(session, self.name, driver, self.begin, driver.rollback)
+        self.begin_sql, self.is_rehearsing = None, False
+        self.runner = copy.copy(self.executor)
+        self.runner.progress_callback = None
+        steps = copy.copy(self.migration)
+        steps.operations = [Step(operation, self.perform) for operation in self.migration.operations]
+        setattr(steps, self.action, functools.partial(self.migrate, getattr(steps, self.action), is_offline))
+        if options["fake"] or options.get("fake_initial") and self.looks_applied(state):
+            # A part that an earlier release has applied makes the tables exist too.
+            probe = Attempt(session, self.name, driver, lambda: None, lambda: None)
+            probe.start(is_offline=True)
+            if options["fake"] or not probe.earlier:
+                probe.commit([], "")
+                return self.original(self.runner, state, self.migration, **options), True
+        with self.connection.execute_wrapper(self.intercept):
+            return self.original(self.runner, state, steps), False
+
+    def looks_applied(self, state: Any) -> bool:
+        return bool(self.executor.detect_soft_applied(state.clone(), self.migration)[0])
+
+    def migrate(self, act: Callable[..., Any], is_offline: bool, state: Any, editor: Any) -> Any:
+        """Takes the place of `Migration.apply` or `unapply`, inside the schema editor."""
+        rows = self.history_rows(state)
+        self.is_rehearsing = True
+        self.attempt.start(is_offline)
+        self.finished = self.attempt.earlier.get("operations", [])
+        # Another process may have finished it since Django made its plan.
+        self.is_recorded = bool(query(self.connection.connection, self.recorded_if(rows)))
+        editor.execute = functools.partial(self.execute_in_editor, editor.execute)
+        with self.attempt.guarding(self.connection.connection):
+            state = act(state, editor)
+            self.refuse_if_changed()
+            self.operation = None
+            while editor.deferred_sql and self.attempt.is_online:
+                editor.execute(editor.deferred_sql.pop(0), None)
+        with self.connection.wrap_database_errors:
+            history = [] if self.is_recorded else [self.history_sql(rows)]
+            self.is_recorded |= self.attempt.commit(history, self.recorded_if(rows), checks_foreign_keys=True)
+        if self.is_recorded:
+            self.runner.recorder = Rows(self.executor.recorder)
         return state
 
     def perform(self, operation: Any, act: Callable[..., None], *arguments: Any) -> None:
-        number, description = len(self.passed), operation.describe()
-        if self.is_recorded or self.finished[number : number + 1] == [description]:
-            self.passed.append(description)
-            return
-        self.refuse_if_changed()
-        self.begin_operation(operation)
-        block = transaction.atomic(self.connection.alias) if self.is_atomic else contextlib.nullcontext()
-        with self.connection.execute_wrapper(self.intercept), block:
-            self.awaits_begin = False
-            if not getattr(self.migration, "online", True):
-                self.continue_directly()
+        self.operation = operation.describe()
+        if self.finished[:1] == [self.operation]:
+            self.finished.pop(0)
+        elif not self.is_recorded:
+            self.refuse_if_changed()
+            if isinstance(operation, migrations.RunPython):
+                self.operation = f"RunPython({getattr(operation.code, '__name__', '..')})"
+            elif isinstance(operation, migrations.RunSQL):
+                self.operation = None
             act(*arguments)
-            if self.is_direct:
-                self.end_directly([*self.passed, description])
-        self.passed.append(description)
-        if self.is_direct:
-            seconds = time.monotonic() - self.direct_since
-            if self.is_atomic and seconds > QUIET_LOCK_SECONDS:
-                message = "dotfill: %s held the write lock for %.1f s (%s); see `dotfill guide django`"
-                log.warning(message, self.name, seconds, description)
-            self.begin_part()
-        else:
-            self.held += leaves(operation)
-
-    def begin_operation(self, operation: Any) -> None:
-        backfills = [leaf for leaf in leaves(operation) if isinstance(leaf, Backfill)]
-        functions = {name: function for backfill in backfills for name, function in backfill.functions.items()}
-        self.start, self.deferred = len(self.script.statements), [(sql, str(sql)) for sql in self.editor.deferred_sql]
-        has_same_name = any(self.functions.get(name, f) is not f for name, f in functions.items())
-        if (has_same_name or not all(map(only_makes_sql, leaves(operation)))) and self.run_earlier_operations():
-            self.begin_part()
-        self.functions.update(functions)
-        self.script.declare(functions)
-        self.is_atomic = bool(self.migration.atomic or operation.atomic)
-        self.awaits_begin = self.is_atomic
-
-    def begin_part(self) -> None:
-        self.script.close()
-        self.script = self.database.script(self.name)
-        self.functions, self.held, self.start, self.deferred, self.is_direct = {}, [], 0, [], False
-
-    def run_earlier_operations(self) -> bool:
-        """Runs what the operations before the current one have left, if there is anything."""
-        statements = [statement.sql for statement in self.script.statements[: self.start]]
-        statements += [text for _, text in self.deferred]
-        earlier = {id(sql) for sql, _ in self.deferred}
-        self.editor.deferred_sql = [sql for sql in self.editor.deferred_sql if id(sql) not in earlier]
-        if statements:
-            self.database.finish(self.database.run(self.part(statements)._replace(state=self.passed)))
-        return bool(statements)
-
-    def part(self, statements: list[str]) -> Part:
-        # Django checks foreign keys before it commits. For a new one, dotfill has to do that before its switch.
-        fields = [held.field for held in self.held if isinstance(held, (migrations.AddField, migrations.AlterField))]
-        has_own_sql = any(isinstance(held, migrations.RunSQL) or not only_makes_sql(held) for held in self.held)
-        has_new_key = any(field.many_to_one or field.one_to_one for field in fields)
-        pragmas = self.database.settings(foreign_keys=has_new_key and not has_own_sql and not self.backwards)
-        return Part(self.name, self.script.schema, [*pragmas, *statements], functions=self.functions)
-
-    def end(self) -> str | None:
-        """Runs the last part. Returns the id of its file, if dotfill has run one."""
-        if self.is_recorded:
-            return None
-        self.refuse_if_changed()
-        statements = [*(statement.sql for statement in self.script.take()), *map(str, self.editor.deferred_sql)]
-        self.editor.deferred_sql = []
-        if statements:
-            return self.database.run(self.part(statements)._replace(history=[self.history_sql()]))
-        self.database.abandon()
-        with transaction.atomic(self.connection.alias):
-            self.record()
-        return None
-
-    def end_directly(self, passed: list[str]) -> None:
-        while self.editor.deferred_sql:
-            self.editor.execute(self.editor.deferred_sql.pop(0), None)
-        if len(passed) < len(self.migration.operations):
-            self.database.save(self.name, passed)
-        else:
-            self.connection.check_constraints()
-            self.record()
-
-    def record(self) -> None:
-        self.database.execute(self.history_sql())
-        self.database.save(self.name, None)
-        self.is_recorded = True
-
-    def history_rows(self) -> list[tuple[str, str]]:
-        own = [(self.migration.app_label, self.migration.name)]
-        replaced = list(self.migration.replaces)
-        # After the last migration, Django itself records a squashed one whose parts are all applied.
-        return replaced + own if self.backwards else replaced or own
-
-    def has_history(self) -> bool:
-        """A killed command's dotfill may have finished the migration since Django made its plan."""
-        applied = self.recorder.applied_migrations()
-        return (any if self.backwards else all)(tuple(row) in applied for row in self.history_rows())
-
-    def history_sql(self) -> str:
-        table = self.connection.ops.quote_name(self.recorder.Migration._meta.db_table)
-        rows = [(literal(app), literal(name)) for app, name in self.history_rows()]
-        if self.backwards:
-            return f"DELETE FROM {table} WHERE " + " OR ".join(f"app = {app} AND name = {name}" for app, name in rows)
-        # The text has to be the same when the command is repeated.
-        now = "strftime('%Y-%m-%d %H:%M:%f', 'now'" + (")" if settings.USE_TZ else ", 'localtime')")
-        return f"INSERT INTO {table} (app, name, applied) VALUES " + ", ".join(f"({a}, {n}, {now})" for a, n in rows)
 
     def refuse_if_changed(self) -> None:
-        if len(self.passed) < len(self.finished):
+        if self.finished and not self.is_recorded:
             raise Blocked(
                 f"an earlier command has finished the first operations of {self.name} ({'; '.join(self.finished)}), "
                 "and the migration now begins with others; restore them, or undo them in the database and drop the "
-                f"table {TABLE}"
+                "table dotfill_progress"
             )
 
-    def roll_back(self, file: str, violation: Exception) -> None:
-        try:
-            self.database.roll_back(file)
-        except Error as error:
-            self.database.finish(file)
-            message = f"{violation} {self.name} has taken effect and cannot be rolled back; correct that row"
-            raise Blocked(message) from error
+    def history_rows(self, state: Any) -> list[tuple[str, str]]:
+        """The rows that this version of Django records, which it tells by faking the migration."""
+        executor = copy.copy(self.executor)
+        executor.recorder, executor.progress_callback = Rows(self.executor.recorder), None
+        self.original(executor, state, self.migration, fake=True)
+        return list(dict.fromkeys(executor.recorder.rows))
+
+    def table(self) -> str:
+        return str(self.connection.ops.quote_name(self.executor.recorder.Migration._meta.db_table))
+
+    def condition(self, rows: list[tuple[str, str]]) -> str:
+        return f"(app, name) IN (VALUES {', '.join(f'({quote(app)}, {quote(name)})' for app, name in rows)})"
+
+    def recorded_if(self, rows: list[tuple[str, str]]) -> str:
+        count = f"SELECT count(*) FROM (SELECT DISTINCT app, name FROM {self.table()} WHERE {self.condition(rows)})"
+        return f"SELECT 1 WHERE ({count}) = {len(rows) if self.action == 'apply' else 0}"
+
+    def history_sql(self, rows: list[tuple[str, str]]) -> str:
+        if self.action == "unapply":
+            return f"DELETE FROM {self.table()} WHERE {self.condition(rows)}"
+        now = self.connection.ops.adapt_datetimefield_value(datetime.now(timezone.utc if settings.USE_TZ else None))
+        values = ", ".join(f"({quote(app)}, {quote(name)}, {quote(now)})" for app, name in rows)
+        return f"INSERT INTO {self.table()} (app, name, applied) VALUES {values}"
+
+    def begin(self) -> None:
+        if self.begin_sql:
+            query(self.connection.connection, self.begin_sql)
 
     def execute_in_editor(self, execute: Callable[..., None], *arguments: Any, **options: Any) -> None:
         self.is_in_editor = True
@@ -245,41 +210,28 @@ class OnlineMigration:
             self.is_in_editor = False
 
     def intercept(self, execute: Callable[..., Any], sql: str, parameters: Any, many: bool, context: Any) -> Any:
-        if self.awaits_begin:
-            # The transaction begins only if the operation turns out to need Django's connection.
-            return execute(NOTHING, None, False, context)
-        if not self.is_direct:
+        instead = None
+        if not self.is_rehearsing and sql.startswith("BEGIN"):
+            self.begin_sql, instead = sql, NOTHING
+        elif self.is_recorded and sql == "PRAGMA foreign_key_check":
+            # dotfill has enforced the keys. A violation found now could not undo the migration.
+            instead = NOTHING
+        elif self.attempt.is_online:
+            parameters = list(parameters) if many else parameters
             with self.connection.wrap_database_errors:
-                instead = None if many else self.hold_back(context["cursor"].cursor, sql, parameters)
-            if instead:
-                return execute(instead, None, False, context)
-            self.continue_directly()
-        return execute(sql, parameters, many, context)
+                instead = self.offer(context["cursor"].cursor, sql, parameters if many else [parameters])
+        with self.attempt.trusted():
+            return execute(instead, None, False, context) if instead else execute(sql, parameters, many, context)
 
-    def hold_back(self, cursor: Any, sql: str, parameters: Any) -> str | None:
-        """Returns what Django's connection executes in place of the statement, or None if it needs the statement."""
-        if parameters is not None:
-            sql = cursor.convert_query(sql, param_names=list(parameters) if isinstance(parameters, Mapping) else None)
-        statement = self.script.examine(sql, parameters or ())
-        if statement.kind is Kind.SCHEMA_QUERY:
-            return self.script.answer(statement)
-        if statement.kind is Kind.CONSTANT and not parameters:
-            return sql or NOTHING
-        # Django's transaction makes a change of the foreign keys do nothing.
-        if statement.kind is Kind.SETTING and self.is_atomic and "foreign_keys" in statement.sql.lower():
-            return NOTHING
-        can_wait = statement.kind is Kind.SCHEMA_CHANGE or (
-            statement.kind is Kind.WRITE and (self.is_in_editor or ignores_result(["django.db.models.query.update"]))
+    def offer(self, cursor: Any, sql: str, rows: list[Any]) -> str | None:
+        if rows and rows[0] is not None:
+            names = {"param_names": list(rows[0])} if isinstance(rows[0], Mapping) else {}
+            sql = cursor.convert_query(sql, **names)
+        is_ignored = self.is_in_editor or ignores_result(UPDATE)
+        return self.attempt.offer(
+            sql,
+            [row or () for row in rows],
+            operation=self.operation,
+            in_transaction=self.begin_sql is not None,
+            needs_result=not is_ignored or may_catch_error(self.migrate.__code__),
         )
-        return NOTHING if can_wait and self.script.add([statement]) else None
-
-    def continue_directly(self) -> None:
-        self.run_earlier_operations()
-        self.database.abandon()
-        self.is_direct = True
-        self.direct_since = time.monotonic()
-        with self.connection.wrap_database_errors:
-            if self.is_atomic:
-                self.database.execute("BEGIN IMMEDIATE")
-            for statement in self.script.take()[self.start :]:
-                self.database.execute(statement.sql)

@@ -1,0 +1,196 @@
+//! An empty copy of the schema, on which `SQLite` tells what a statement does.
+
+use std::collections::BTreeSet;
+use std::sync::mpsc;
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+use rusqlite::functions::FunctionFlags;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::types::Null;
+
+use super::connection::Needs;
+use super::parameters::literal;
+use super::protocol::Answer;
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::function::Functions;
+use crate::migration::script::tokens::Tokens;
+
+const WHAT: &str = "rehearse the migration";
+
+/// Keywords that call a function of the same name.
+const CALLING_KEYWORDS: &str = "like glob regexp match current_timestamp current_date current_time";
+
+/// What `SQLite` reports while it compiles a statement, with its triggers and foreign key actions. Names are in lower case.
+#[derive(Default)]
+pub(super) struct Compiled {
+    pub is_query: bool,
+    pub returns_rows: bool,
+    /// Tables, and the views and triggers through which they are reached.
+    pub read: BTreeSet<String>,
+    /// A table once for each write.
+    pub written: Vec<String>,
+    pub functions: BTreeSet<String>,
+}
+
+enum Access {
+    Read(String),
+    Write(String),
+    Call(String),
+}
+
+pub(super) struct Scratch {
+    pub conn: Connection,
+    /// Whether it has every object of the schema.
+    pub is_complete: bool,
+}
+
+/// The application's definitions, in an order in which they can be created.
+pub(super) fn definitions(conn: &Connection) -> Result<Vec<String>, DbError> {
+    let sql = "SELECT sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT GLOB 'sqlite_*' \
+               AND name NOT GLOB '_dotfill*' ORDER BY type <> 'table', type = 'table' AND rootpage <> 0, rowid";
+    conn.all("read the schema", sql, [], |row| row.get(0))
+}
+
+impl Scratch {
+    pub fn new(definitions: &[String], functions: &Functions) -> Result<Self, DbError> {
+        let conn = Connection::open_in_memory().doing(WHAT)?;
+        db::math::register(&conn)?;
+        functions.load_extensions(&conn)?;
+        for name in functions.names() {
+            conn.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, |_| Ok(Null))
+                .doing(WHAT)?;
+        }
+        let mut is_complete = true;
+        for sql in definitions {
+            // A virtual table creates its own inner tables.
+            let copied = db::absent::imitate(&conn, sql);
+            is_complete &=
+                !copied.is_err_and(|error| !error.to_string().contains("already exists"));
+        }
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(WHAT)?;
+        db::application::quoted_text::accept_for_views(&conn)?;
+        Ok(Self { conn, is_complete })
+    }
+
+    pub fn compile(&mut self, sql: &str) -> rusqlite::Result<Compiled> {
+        // The first pass connects virtual tables, which compile statements of their own.
+        self.conn.prepare(sql)?;
+        let (sender, accesses) = mpsc::channel();
+        self.conn.authorizer(Some(move |context: AuthContext<'_>| {
+            let access = match context.action {
+                AuthAction::Read { table_name, .. } => Access::Read(table_name.to_owned()),
+                AuthAction::Insert { table_name }
+                | AuthAction::Update { table_name, .. }
+                | AuthAction::Delete { table_name } => Access::Write(table_name.to_owned()),
+                AuthAction::Function { function_name } => Access::Call(function_name.to_owned()),
+                _ => return Authorization::Allow,
+            };
+            let through = context.accessor.map(|name| Access::Read(name.to_owned()));
+            let sent = through.into_iter().chain([access]).try_for_each(|one| sender.send(one));
+            sent.map_or(Authorization::Deny, |()| Authorization::Allow)
+        }))?;
+        let compiled = self.conn.prepare(sql).map(|statement| Compiled {
+            is_query: statement.readonly(),
+            returns_rows: statement.column_count() > 0,
+            ..Compiled::default()
+        });
+        self.conn.authorizer(None::<fn(AuthContext<'_>) -> Authorization>)?;
+        let mut compiled = compiled?;
+        for access in accesses.try_iter() {
+            match access {
+                Access::Read(name) => _ = compiled.read.insert(name.to_ascii_lowercase()),
+                Access::Write(name) => compiled.written.push(name.to_ascii_lowercase()),
+                Access::Call(name) => _ = compiled.functions.insert(name.to_ascii_lowercase()),
+            }
+        }
+        Ok(compiled)
+    }
+
+    /// Whether foreign keys, if they are on, make a write delete or change further rows.
+    pub fn has_key_actions(&mut self, sql: &str) -> rusqlite::Result<bool> {
+        let switch = DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY;
+        let was_on = self.conn.db_config(switch)?;
+        let mut writes = |is_on| {
+            self.conn.set_db_config(switch, is_on)?;
+            self.compile(sql).map(|compiled| compiled.written.len())
+        };
+        let (without, with) = (writes(false), writes(true));
+        self.conn.set_db_config(switch, was_on)?;
+        Ok(without? != with?)
+    }
+
+    /// Adds what the definitions of `tables` need, with their indexes and triggers. `SQLite` does not report calls in
+    /// constraints, defaults, generated columns and indexes.
+    pub fn add_needs_of(
+        &self,
+        tables: &BTreeSet<String>,
+        needs: &mut Needs,
+    ) -> Result<(), DbError> {
+        let sql = "SELECT tbl_name, sql FROM sqlite_schema WHERE sql IS NOT NULL \
+                   UNION ALL SELECT tbl_name, sql FROM sqlite_temp_schema WHERE sql IS NOT NULL";
+        for (table, sql) in self.conn.all(WHAT, sql, [], |row| <(String, String)>::try_from(row))? {
+            if tables.contains(&table.to_ascii_lowercase())
+                && let Ok(tokens) = Tokens::new(&sql)
+            {
+                add_needs(&tokens, needs);
+            }
+        }
+        Ok(())
+    }
+
+    /// The names of the tables and views that meet `condition`, in lower case.
+    pub fn names(&self, condition: &str) -> Result<BTreeSet<String>, DbError> {
+        let sql = format!("SELECT lower(name) FROM sqlite_schema WHERE {condition}");
+        Ok(self.conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect())
+    }
+
+    pub fn has_temporary_objects(&self) -> Result<bool, DbError> {
+        self.conn.has(WHAT, "SELECT 1 FROM sqlite_temp_schema WHERE name NOT GLOB 'sqlite_*'", [])
+    }
+
+    /// Answers a query.
+    pub fn rows(&self, sql: &str) -> rusqlite::Result<Answer> {
+        let mut statement = self.conn.prepare(sql)?;
+        let columns: Vec<String> = statement.column_names().map(str::to_owned).collect();
+        let rows: Vec<_> = statement.query_map([], db::cells)?.collect::<Result<_, _>>()?;
+        let named = |(at, name): (usize, &String)| format!("column{} AS {}", at + 1, ident(name));
+        let row = |cells: &Vec<db::Datum>| {
+            format!(
+                "({})",
+                list(cells.iter().map(|cell| literal(cell).unwrap_or("NULL".to_owned())))
+            )
+        };
+        let names = list(columns.iter().enumerate().map(named));
+        let sql = match (&rows[..], columns.len()) {
+            (_, 0) => "SELECT 1 WHERE 0".to_owned(),
+            ([], count) => {
+                format!(
+                    "SELECT {names} FROM (VALUES {}) WHERE 0",
+                    row(&vec![db::Datum::Null; count])
+                )
+            }
+            _ => format!("SELECT {names} FROM (VALUES {})", list(rows.iter().map(row))),
+        };
+        Ok(Answer::Rows { columns, rows, sql })
+    }
+}
+
+/// Adds the functions and collations that a text names.
+pub(super) fn add_needs(tokens: &Tokens<'_>, needs: &mut Needs) {
+    for at in tokens.all() {
+        let before = at.wrapping_sub(1);
+        // A table's name may be that of a function, and precede its columns.
+        let is_table = tokens.is_any(before, "table into references exists")
+            || tokens.is(before, "on")
+                && tokens.is(0, "create")
+                && tokens.is_any(1, "index unique");
+        let name = || tokens.name(at).to_ascii_lowercase();
+        if tokens.is(before, "collate") {
+            needs.collations.insert(name());
+        } else if tokens.is_any(at, CALLING_KEYWORDS) || tokens.is(at + 1, "(") && !is_table {
+            needs.functions.insert(name());
+        }
+    }
+}

@@ -1,0 +1,93 @@
+"""`knex migrate:latest` with dotfill ends as it does without; and the functions of the npm package."""
+
+import json
+import os
+import subprocess
+from pathlib import Path
+
+from promise import ROWS, WARNING, Promise
+from scene import Scene
+
+ROOT = Path(__file__).parents[2]
+KNEXFILE = """
+    const { online } = require("dotfill/knex");
+    const filename = process.env.DB;
+    const client = process.env.KNEX_CLIENT ?? "better-sqlite3";
+    const migrations = { directory: "steps", loadExtensions: [".js", ".mjs"] };
+    const pool = { afterCreate: (db, done) => { db.exec("PRAGMA busy_timeout = 30000"); done(); } };
+    const config = { client, connection: { filename }, useNullAsDefault: true, migrations, pool };
+    module.exports = filename === "alone.db" ? config : online(config, JSON.parse(process.env.OPTIONS ?? "{}"));
+"""
+FIRST = """
+    export const up = (knex) => knex.schema.createTable("item", (table) => {
+      table.increments(); table.text("name"); table.integer("price"); table.text("old");
+    });
+    export const down = (knex) => knex.schema.dropTable("item");
+"""
+KNEX = ("node", "node_modules/knex/bin/cli.js")
+
+
+def alter(change):
+    return f'await knex.schema.alterTable("item", (table) => table.{change});'
+
+
+class Knex(Promise, Scene):
+    UP, DOWN = (*KNEX, "migrate:latest"), (*KNEX, "migrate:rollback")
+    FILE, NAME = "steps/2.js", "2.js up"
+    CHANGE = alter('text("name").notNullable().alter()'), alter('text("name").nullable().alter()')
+    INDEX = alter('index("price")'), alter('dropIndex("price")')
+    REMOVE = alter('dropColumn("old")'), alter('text("old")')
+    DOUBLE = tuple(f'await knex("item").update({{ price: knex.raw("price {sign} ?", [2]) }});' for sign in "*/")
+    COUNTED = f'if ((await knex("item").update({{ price: knex.raw("price * 2") }})) !== {ROWS}) throw Error();', ""
+    RAISE = 'if (process.env.FAIL) throw Error("on purpose");', ""
+
+    def setUp(self):
+        super().setUp()
+        modules = os.environ.get("KNEX_MODULES") or subprocess.check_output(ROOT / "tools/knex", text=True).strip()
+        (self.folder / "node_modules").symlink_to(modules)
+        self.write("knexfile.js", KNEXFILE)
+        self.write("steps/1.mjs", FIRST)
+        self.fill()
+
+    def change(self, *operations, file=FILE):
+        up, down = "\n".join(one[0] for one in operations), "\n".join(one[1] for one in reversed(operations))
+        self.write(file, f"exports.up = async (knex) => {{\n{up}\n}};\nexports.down = async (knex) => {{\n{down}\n}};")
+
+    def test_a_batch_has_values_as_the_driver_binds_them(self):
+        values = '[7, 0.1, true, new Date(5), "a\\r\\n\'", Buffer.from("b"), null]'
+        self.change((f'for (const old of {values}) await knex("item").insert({{ name: "x", old }});', ""))
+        self.change(self.COUNTED, file="steps/3.js")
+        self.change(self.INDEX, file="steps/4.js")
+        self.rows("DELETE FROM item WHERE id <= 7")
+        self.make_twin()
+        self.assertEqual(self.both(*self.UP).count(WARNING), 1)
+        self.both(*self.DOWN)
+
+
+class Results(Scene):
+    def test_only_known_forms_ignore_a_result(self):
+        write = 'knex("t").update({ a: 1 })'
+        ignoring = [
+            f"knex => {write}",
+            f"async (knex) => {{ await {write}\n await {write} }}",
+            f"function (knex) {{ return {write}; }}",
+            f'async (knex) => {{ if (await knex.schema.hasTable("t")) await {write}; /* {{ */ }}',
+            f'async (knex) => {{ const rows = await knex("u").where("a", 1); await {write}; }}',
+        ]
+        using = [
+            f"async (knex) => {{ const n = await {write}; }}",
+            f"async (knex) => {{ if (await {write}) f(); }}",
+            f"async (knex) => {{ await {write}\n || f(); }}",
+            f"async (knex) => {{ for (; await {write}; ); }}",
+            f"(knex) => {write}.then(f)",
+            f"async (knex) => {{ const g = () => {{ return {write}; }}; f(await g()); }}",
+            f"async (knex) => {{ f(`${{await {write}}}`); }}",
+            'async (knex) => { const q = knex("t"); f(await q.del()); }',
+            "(knex) => helper(knex)",
+            "(...all) => helper(all)",
+            "(async (knex) => {}).bind(null)",
+        ]
+        module = json.dumps(str(ROOT / "src/node/results.cjs"))
+        script = f"console.log(JSON.stringify([{', '.join(ignoring + using)}].map(require({module}).ignoresResults)))"
+        found = dict(zip(ignoring + using, json.loads(self.python("node", "-e", script)), strict=True))
+        self.assertEqual([source for source, ignores in found.items() if ignores], ignoring)

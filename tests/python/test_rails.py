@@ -1,0 +1,63 @@
+"""`db:migrate` with dotfill ends as it does without."""
+
+from pathlib import Path
+
+from promise import ROWS, WARNING, Promise
+from scene import Scene
+
+RAKEFILE = """
+    require "json"
+    require "logger"
+    require "rails"
+    require "active_record/railtie"
+    ENV["DATABASE_URL"] = "sqlite3:#{ENV["DB"]}?timeout=30000"
+    unless ENV["DB"] == "alone.db"
+      require "dotfill"
+      Dotfill.options = JSON.parse(ENV.fetch("OPTIONS", "{}"))
+    end
+    class Shop < Rails::Application
+      config.eager_load = false
+      config.logger = Logger.new(nil)
+    end
+    Rails.application.load_tasks
+"""
+RAKE = ("ruby", "-I", str(Path(__file__).parents[2] / "src/ruby/lib"), "-rrake", "-e", "Rake.application.run")
+FIRST = "create_table(:item) { |t| t.text :name; t.integer :price; t.text :old }"
+ITEM = 'Class.new(ActiveRecord::Base) { self.table_name = "item" }'
+
+
+class Rails(Promise, Scene):
+    UP, DOWN = (*RAKE, "db:migrate"), (*RAKE, "db:rollback")
+    FILE, NAME = "db/migrate/2_second.rb", "2 Second up"
+    CHANGE = "change_column_null :item, :name, false"
+    INDEX = "add_index :item, :price"
+    REMOVE = "remove_column :item, :old, :text"
+    DOUBLE = f"""reversible do |way|
+      way.up {{ {ITEM}.where(id: 0..).update_all("price = price * 2") }}
+      way.down {{ update "UPDATE item SET price = price / 2" }}
+    end"""
+    COUNTED = f'raise unless {ITEM}.update_all("price = price * 2") == {ROWS}'
+    RAISE = 'raise "on purpose" if ENV["FAIL"]'
+
+    def setUp(self):
+        super().setUp()
+        self.write("Rakefile", RAKEFILE)
+        self.write("config.ru", "")
+        self.write("config/environment.rb", "Rails.application.initialize!")
+        self.change(FIRST, file="db/migrate/1_first.rb")
+        self.fill()
+
+    def change(self, *operations, file=FILE):
+        name, body = Path(file).stem[2:].title(), "\n".join(operations)
+        self.write(file, f"class {name} < ActiveRecord::Migration[6.1]\ndef change\n{body}\nend\nend")
+
+    def test_records_get_their_ids_and_the_schema_omits_our_tables(self):
+        self.change(self.INDEX, f'{ITEM}.create!(name: "a").then {{ |one| one.update!(price: one.id) }}')
+        self.assertEqual(self.both(*self.UP).count(WARNING), 1)
+        self.assertEqual(self.rows("SELECT price FROM item WHERE name = 'a'"), [(ROWS + 1,)])
+        self.write("m.sql", "UPDATE item SET price = 1 WHERE id = 1;")
+        self.python("-m", "dotfill", "run", "m.sql", "--db", "online.db")
+        self.python(*RAKE, "db:schema:dump")
+        schema = (self.folder / "db/schema.rb").read_text()
+        self.assertIn("index_item_on_price", schema)
+        self.assertNotIn("dotfill", schema)
