@@ -29,6 +29,8 @@ mod select;
 mod sorting;
 mod statement;
 mod subquery;
+#[cfg(test)]
+mod tests;
 mod value;
 mod view;
 mod volatile;
