@@ -227,8 +227,7 @@ pub fn check_file_by(
     match ran {
         Ok(report) => {
             // A large result that is computed whole cannot catch up.
-            let may_lock =
-                sql.contains("random") || std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some();
+            let may_lock = sql.contains("random") || crate::scene::has_low_thresholds();
             let way = report.script.and_then(|script| script.way).unwrap_or_default();
             assert!(way == "cut-over" || may_lock && way == "locked", "{way}: {about}");
         }

@@ -25,6 +25,11 @@ pub struct Scene {
     pub options: RunOptions,
 }
 
+/// Whether this is the pass in which small tables take the code for large ones.
+pub fn has_low_thresholds() -> bool {
+    std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some_and(|value| value == "low")
+}
+
 pub fn connect(db: &Path) -> Connection {
     let conn = Connection::open(db).expect("a database");
     conn.execute_batch("PRAGMA busy_timeout = 20000; PRAGMA synchronous = OFF").expect("pragmas");
