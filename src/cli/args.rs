@@ -415,12 +415,13 @@ fn left() -> Arg {
 }
 
 /// How a SQL file is read, and which way it runs.
-fn ways() -> [Arg; 8] {
+fn ways() -> [Arg; 9] {
     [
         arg!(--atomic "Make the file take effect at one moment, even if it could run in place"),
         arg!(--prepare "Do everything but the switch, and exit with 4; the next `run` switches"),
         arg!(--"no-proof" "Switch without comparing the copies with the file in one go"),
         arg!(--prove "Prove the copies again, although --prepare has proven them").conflicts_with("no-proof"),
+        arg!(--reversible "Keep the former tables and a log of writes until `close`, so that `rollback` loses nothing"),
         arg!(--"in-place" "Run statement by statement; the application sees each batch")
             .conflicts_with_all(["atomic", "prepare"]),
         arg!(--"max-lock" <TIME> "Maximum time that a statement or a file blocks other writers (100ms)"),
@@ -430,6 +431,17 @@ fn ways() -> [Arg; 8] {
         arg!(--"double-quoted-text" "Read \"word\" as a text if no column has that name"),
     ]
     .map(|arg| arg.help_heading("SQL files"))
+}
+
+/// How a reversible file is rolled back.
+fn way_back() -> [Arg; 4] {
+    [
+        arg!(--down [FILE] "SQL that translates later writes to the former schema; by default the tool's way down"),
+        arg!(--prepare "Do everything but the switch back, and exit with 4"),
+        arg!(--"drop-anyway" "Go back although some writes have no old form; they are listed"),
+        arg!(--"max-lock" <TIME> "Maximum time that the rollback blocks other writers (100ms)"),
+    ]
+    .map(|arg| arg.help_heading("Files that have run with --reversible"))
 }
 
 fn deny() -> Arg {
@@ -547,6 +559,7 @@ fn end() -> Vec<Command> {
                     .hide_possible_values(true),
             )
             .arg(left())
+            .args(way_back())
             .args(functions::args())
             .args(tuning())
             .after_help(MODES_HELP),

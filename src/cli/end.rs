@@ -1,5 +1,6 @@
 //! The commands that end a migration: `close`, `rollback` and `forget`.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::front::front_of;
@@ -7,8 +8,11 @@ use super::outcome::{Ending, Outcome};
 use super::{Context, Failure, modes, output, units};
 use crate::api::engine::{self, CloseReport, ForgetReport, RollbackReport};
 use crate::db::quote::ident;
+use crate::db::{self, Access};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
+use crate::migration::tools::folder;
+use crate::script::way_back;
 
 /// Runs `close`: derives what has changed, verifies, and stops following.
 pub fn close(context: &Context) -> Result<Outcome, Failure> {
@@ -46,7 +50,8 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
     if let Some(to) = context.get("to") {
         return modes::back(to, context);
     }
-    let (migration, options) = (context.migration()?, context.options()?);
+    let (migration, mut options) = (context.migration()?, context.options()?);
+    options.sql.down = down_file(&migration, context)?;
     let report =
         context.with_progress(|show| engine::rollback(&context.db, &migration, &options, show));
     let front = front_of(&migration);
@@ -58,6 +63,27 @@ pub fn rollback(context: &Context) -> Result<Outcome, Failure> {
     let ending = Ending::new(&report.migration, report.outcome, report.reason.as_deref());
     front.list_left(context, &report.migration)?;
     context.tell(&ending, &report, || front.rolled_back(&report, &migration, context))
+}
+
+/// The down file that `--down` names. Without a name, and for a reversible file of a folder, it is the tool's own.
+fn down_file(migration: &Migration, context: &Context) -> Result<Option<Migration>, Failure> {
+    let is_given = context.cli.args.value_source("down").is_some();
+    let is_kept =
+        || way_back::is_kept(&db::open(&context.db, Access::Read)?, migration.id.as_str());
+    let path = match context.get::<PathBuf>("down") {
+        Some(path) => Some(path),
+        None if context.part.in_folder.is_some() => {
+            is_kept()?.then(|| folder::way_down(&migration.path)).flatten()
+        }
+        None if is_given => Some(folder::way_down(&migration.path).ok_or_else(|| {
+            Failure::refused(format!(
+                "{} has no way down; name one with --down FILE",
+                context.name()
+            ))
+        })?),
+        None => None,
+    };
+    Ok(path.map(|path| Migration::load_down(&path)).transpose()?)
 }
 
 pub(super) fn rolled_back(

@@ -8,7 +8,7 @@ use clap::Command;
 const TASKS: [(&str, &str); 13] = [
     ("SQL files", "atomic prepare in-place max-lock foreign-keys double-quoted-text user-triggers"),
     ("The proof", "prove no-proof"),
-    ("Keeping or discarding old values", "no-undo drop-anyway"),
+    ("Keeping or discarding old values", "reversible no-undo drop-anyway"),
     ("After a failure", "skip-errors left retry run-again"),
     ("Your migration tool", "tool baseline create record unrecord recorded-if"),
     (

@@ -30,6 +30,9 @@ pub(super) fn options(context: &Context) -> SqlOptions {
         prepare: is_set("prepare"),
         no_proof: is_set("no-proof"),
         prove: is_set("prove"),
+        reversible: is_set("reversible"),
+        down: None,
+        now: None,
         in_place: is_set("in-place"),
         max_lock: context.get("max-lock"),
         foreign_keys: context.get::<String>("foreign-keys").map(|setting| setting == "on"),
@@ -143,7 +146,12 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         )),
         Outcome::Done if script.can_roll_back || script.no_rollback_reason.is_some() => {
             let frees = format!(
-                "once you are satisfied: deletes the undo log ({})",
+                "once you are satisfied: deletes the {} ({})",
+                if script.is_reversible {
+                    "former tables and the log of writes"
+                } else {
+                    "undo log"
+                },
                 units::bytes(script.undo_bytes)
             );
             lines.extend(output::next(context.command("close"), &frees));
@@ -236,7 +244,11 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
     ];
     lines.extend(report.kept.iter().map(|kept| ("kept", kept.clone())));
     let Some(reason) = &report.reason else {
-        if !report.kept.is_empty() {
+        let conn = crate::db::open(&context.db, crate::db::Access::Read);
+        if conn
+            .and_then(|conn| crate::script::has_kept_records(&conn, &report.migration))
+            .unwrap_or(true)
+        {
             let again = with_functions(context, "rollback");
             lines.push((
                 "undo log",
@@ -249,7 +261,22 @@ pub(super) fn rolled_back(report: &RollbackReport, context: &Context) -> String 
         ));
         return format!("{}: rolled back\n{}", report.migration, output::aligned(&lines));
     };
-    lines.extend(output::next(with_functions(context, "rollback"), "continues"));
+    let down = context.get::<PathBuf>("down").map(|path| {
+        format!(" --down {}", crate::api::inspect::doctor::shell::word(&path.to_string_lossy()))
+    });
+    // The command names the file, which takes its tool's way down only if it is asked to.
+    let own = crate::migration::tools::folder::way_down(context.name().as_ref());
+    let is_implied = context.part.in_folder.is_some() || context.cli.args.contains_id("down");
+    let down = down.or_else(|| (is_implied && own.is_some()).then(|| " --down".to_owned()));
+    let again = with_functions(context, "rollback") + &down.unwrap_or_default();
+    if reason.starts_with("prepared") {
+        let next = output::aligned(&output::next(again, "catches up and switches back"));
+        return format!(
+            "{}: the rollback is prepared; the application's tables are unchanged\n{next}",
+            report.migration
+        );
+    }
+    lines.extend(output::next(again, "continues"));
     format!("{}: rolled back in part: {reason}\n{}", report.migration, output::aligned(&lines))
 }
 

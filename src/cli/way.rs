@@ -36,6 +36,9 @@ pub(super) fn lines(status: &WayStatus) -> Vec<String> {
         }
     }
     lines.extend(proof(&status.proof).map(|line| format!("proof {line}")));
+    lines.extend(
+        status.way_back.iter().map(|kept| format!("reversible: until `close` it keeps {kept}")),
+    );
     if status.is_falling_behind {
         lines.push("the application writes faster than the copy catches up".to_owned());
     }

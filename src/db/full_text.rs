@@ -50,7 +50,7 @@ pub(crate) fn fts5_tables(
 }
 
 /// Whether a table that `SQLite` calls a shadow table is the application's own.
-pub(super) fn is_namesake(conn: &Connection, table: &str) -> Result<bool, DbError> {
+pub(crate) fn is_namesake(conn: &Connection, table: &str) -> Result<bool, DbError> {
     let Some((owner, ending)) = table.rsplit_once('_') else { return Ok(false) };
     let unused = read(conn, owner)?.map(|(_, unused)| unused).unwrap_or_default();
     Ok(unused.iter().any(|one| one.eq_ignore_ascii_case(ending)))

@@ -65,6 +65,7 @@ pages! {
     cutover: "a file takes effect at one moment: stages, disk, catching up, and assigned ids",
     proof: "how SQLite confirms a cut-over before it switches",
     rollback: "undo a file: what is restored, and what stays",
+    reversible: "undo a deploy without losing what was written since, also after drops",
 
     review: "preview a file with `plan`, and check it in CI",
     deploy: "prepare a migration ahead, and switch during the deploy",

@@ -84,6 +84,14 @@ pub struct SqlOptions {
     pub no_proof: bool,
     /// Proves the copies again although `prepare` has proven them. Excludes `no_proof`.
     pub prove: bool,
+    /// Keeps the former tables and a log of the application's writes until `close`, so that a rollback loses nothing,
+    /// also after drops. Implies `atomic`.
+    pub reversible: bool,
+    /// For the rollback of a reversible file: the statements that translate later writes to the former schema. See
+    /// [`Migration::load_down`](crate::migration::Migration::load_down).
+    pub down: Option<crate::migration::Migration>,
+    /// The one instant of a file that begins, in place of the present time.
+    pub(crate) now: Option<String>,
     /// Runs the statements one after another on the application's tables, so the application sees each batch.
     /// Excludes `atomic` and `prepare`.
     pub in_place: bool,
@@ -147,7 +155,7 @@ impl SqlOptions {
 
     /// Whether a cut-over was asked for.
     pub fn is_atomic(&self) -> bool {
-        self.atomic || self.prepare
+        self.atomic || self.prepare || self.reversible
     }
 }
 
@@ -186,6 +194,10 @@ impl RunOptions {
 
     pub(crate) fn check(&self) -> Result<()> {
         self.tuning.validate()?;
+        if self.sql.reversible && (self.sql.in_place || self.sql.no_undo || self.close) {
+            let problem = "excludes --in-place, --no-undo and --close; choose one".to_owned();
+            return Err(TuningError::Flag { flag: "reversible", problem }.into());
+        }
         if self.sql.in_place && self.sql.is_atomic() {
             let problem = "excludes --atomic and --prepare; choose one".to_owned();
             return Err(TuningError::Flag { flag: "in-place", problem }.into());

@@ -80,6 +80,28 @@ pub struct Budget {
 impl Migration {
     /// Reads and validates the migration file at `path`.
     pub fn load(path: &Path) -> Result<Self, MigrationError> {
+        Self::parse(&Self::read(path)?, path)
+    }
+
+    /// Reads a down file, for the rollback of a reversible migration. Of a file that marks a way down, as those of dbmate
+    /// and goose do, only that part counts.
+    ///
+    /// # Errors
+    /// If it cannot be read, or is not valid SQL.
+    pub fn load_down(path: &Path) -> Result<Self, MigrationError> {
+        script::way_down(&Self::read(path)?, path)
+    }
+
+    /// The same with only the statements for which `keep` returns true, as it leaves them.
+    pub(crate) fn retaining(&self, keep: impl FnMut(&mut script::Statement) -> bool) -> Self {
+        let mut kept = self.clone();
+        if let Some(script) = &mut kept.script {
+            script.statements.retain_mut(keep);
+        }
+        kept
+    }
+
+    fn read(path: &Path) -> Result<String, MigrationError> {
         let mut bytes = Vec::new();
         let refused = |line, problem| MigrationError { at: place(path, line), problem };
         crate::migration::input::open_stream(path)
@@ -98,9 +120,9 @@ impl Migration {
             })?;
         if bytes.len() > FILE_BYTES_MAX && !bytes.starts_with(b"SQLite format 3\0") {
             // The limit may have cut a letter in two; `parse` refuses the size.
-            return Self::parse(&String::from_utf8_lossy(&bytes), path);
+            return Ok(String::from_utf8_lossy(&bytes).into_owned());
         }
-        let text = String::from_utf8(bytes).map_err(|error| {
+        String::from_utf8(bytes).map_err(|error| {
             if error.as_bytes().starts_with(b"SQLite format 3\0") {
                 return refused(
                     None,
@@ -111,8 +133,7 @@ impl Migration {
             let offset = error.utf8_error().valid_up_to();
             let lines = error.as_bytes()[..offset].split(|byte| *byte == b'\n').count();
             refused(Some(lines), format!("byte {offset} is not UTF-8; save the file as UTF-8"))
-        })?;
-        Self::parse(&text, path)
+        })
     }
 
     /// Validates `text`. It is SQL if `path` ends in `.sql`, and then gets its id from that name; else it is TOML.

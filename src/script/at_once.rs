@@ -80,6 +80,7 @@ fn fits(db: &Path, options: &RunOptions) -> bool {
         || options.crsqlite.is_some()
         || sql.tracks_writes
         || sql.prepare
+        || sql.reversible
         || sql.in_place
         || sql.online_indexes
         || sql.bytes_written_max.is_some()
@@ -126,6 +127,10 @@ impl Shared {
         monitor: &dyn Monitor,
     ) -> Result<Option<RunReport>> {
         let (began, id) = (Instant::now(), migration.id.as_str());
+        // The usual way closes a reversible file that is in the way.
+        if Ledger::unpacked(&self.conn)?.iter().any(|(_, other)| other.way_back.is_some()) {
+            return Ok(None);
+        }
         let conn = &self.conn;
         let lock = || {
             Transaction::new_unchecked(conn, TransactionBehavior::Immediate)

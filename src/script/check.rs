@@ -53,6 +53,22 @@ pub(crate) fn check(db: &Path, migration: &Migration, options: &RunOptions) -> R
     })
 }
 
+/// The reversible files of its folder that must be closed before a file can run. Fails as [`check`] does.
+pub(crate) fn ways_back_in_the_way(
+    db: &Path,
+    migration: &Migration,
+    options: &RunOptions,
+) -> Result<Vec<String>> {
+    let conn = reader(db)?;
+    let is_other =
+        |(id, ledger): &(String, Ledger)| id != migration.id.as_str() && ledger.way_back.is_some();
+    if options.sql.folder.is_none() || !Ledger::unpacked(&conn)?.iter().any(is_other) {
+        return Ok(Vec::new());
+    }
+    let (_, steps, _) = judge(&conn, &mut None, migration, options)?;
+    Ok(super::way_back::holders(&conn, migration, &steps)?.into_iter().map(|(id, _)| id).collect())
+}
+
 /// The statements because of which the application sees a state that the file's author has not meant, if it runs in place.
 pub(super) fn intermediate_states(steps: &[Step]) -> Vec<Warning> {
     if steps.iter().filter(|step| step.upkeep().is_none()).count() < 2 {
@@ -94,6 +110,9 @@ pub(super) fn judge(
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
     check_is_free(conn, migration, &steps)?;
+    super::way_back::check_reversible(conn, migration, &ledger, &steps)?;
+    let closable = options.sql.folder.as_deref().unwrap_or_default();
+    super::way_back::check_is_free(conn, migration, &steps, closable)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {
         super::replicated::check(conn, step, options)
@@ -253,7 +272,8 @@ fn check_edits(
         ),
         None => format!("statement {} has run here, and is no longer in the file", position + 1),
     };
-    let remedy = if phase != Some(Phase::Closed) && ledger.can_roll_back() {
+    let can_roll_back = ledger.can_roll_back() || ledger.way_back.is_some();
+    let remedy = if phase != Some(Phase::Closed) && can_roll_back {
         format!(
             "to run the corrected file, first `dotfill rollback {id} --db FILE`; or restore the old text, and put the correction into a new file"
         )

@@ -134,6 +134,7 @@ pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
 
 /// Drops the copies, the triggers and the records of a file. The caller holds a write transaction.
 pub(super) fn remove_all(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+    super::way_back::forget(conn, ledger)?;
     super::cutover::forget(conn, ledger)?;
     ledger.write_logs.iter().try_for_each(|write_log| write_log.remove(conn))?;
     ledger.remove(conn)

@@ -25,6 +25,7 @@ pub(crate) mod forms;
 pub(crate) mod packed;
 pub(super) mod phase;
 pub(crate) mod proof;
+pub(crate) mod way_back;
 
 use rusqlite::Connection;
 use serde::{Deserialize, Serialize};
@@ -74,6 +75,11 @@ pub(super) struct Ledger {
     /// Its cut-over, once one has begun.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<cutover::State>,
+    /// Whether its switch keeps a way back, and what that has kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reversible: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub way_back: Option<way_back::Kept>,
     /// The last block whose rows were read back.
     pub verified: i64,
     /// The `--foreign-keys` and `--double-quoted-text` that a run was given; later runs keep them.
@@ -261,6 +267,11 @@ impl Ledger {
         self.keeps_undo && self.dropped_at.is_none()
     }
 
+    /// Whether its next switch must keep a way back.
+    pub fn needs_way_back(&self) -> bool {
+        self.is_reversible && self.done.len() == 0
+    }
+
     /// The entry of an existing table that the file has created.
     pub fn created_mut(&mut self, table: &str) -> Option<&mut Created> {
         self.created
@@ -332,7 +343,9 @@ impl Ledger {
             let version = db::application::imitated(sqlite_version(conn, options)?);
             self.sqlite = Some(version).filter(|version| *version != SqliteVersion::own());
             self.skips_triggers = triggers::are_skipped(conn, id, options)?;
+            self.now = options.sql.now.clone().unwrap_or(std::mem::take(&mut self.now));
         }
+        self.is_reversible |= options.sql.reversible && self.done.len() == 0;
         self.foreign_keys = options.sql.foreign_keys.or(self.foreign_keys);
         self.double_quoted_text |= options.sql.double_quoted_text;
         self.skips_triggers = self.equipment(options).skips_triggers;

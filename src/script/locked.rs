@@ -23,6 +23,7 @@ use super::ledger::Ledger;
 use super::replicated;
 use super::runner::Runner;
 use super::undo::capture;
+use super::way_back::SwitchBack;
 use crate::db::{self, DbError};
 use crate::job::error::Result;
 use crate::job::monitor::Stage;
@@ -82,6 +83,7 @@ fn transact(
     let (mut running, mut began) = (&steps[0], Instant::now());
     let done = runner.transact_drained(None, |conn, ledger| {
         began = Instant::now();
+        let back = SwitchBack::begin(conn, migration)?;
         let applied = timer.run(conn, &options.cancel, || {
             apply(conn, ledger, steps, &mut |step, ledger| {
                 running = step;
@@ -90,6 +92,7 @@ fn transact(
             })
         })?;
         let rows = record(conn, (migration.id.as_str(), steps), &mut changes, &applied)?;
+        back.map_or(Ok(()), |back| back.finish(conn))?;
         if completes {
             history::complete(conn, migration, options)?;
         }
@@ -149,7 +152,8 @@ pub(crate) fn can_roll_back_after(ledger: &Ledger, steps: &[Step]) -> bool {
             after.note_schema_change(&ddl, step.statement.line, 0);
         }
     }
-    after.can_roll_back() && !steps.iter().any(Step::is_locked_only)
+    // A reversible file has its way back instead.
+    after.can_roll_back() && !ledger.is_reversible && !steps.iter().any(Step::is_locked_only)
 }
 
 /// The rows of counters for the statements that the other ways run in batches. Counts before the lock is taken.

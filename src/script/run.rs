@@ -39,6 +39,7 @@ impl Runner<'_, '_> {
         let mut scratch = copy_schema(self.job.conn(), &ledger.equipment(self.job.options))?;
         let steps = rehearse(&mut scratch, migration, ledger, self.job.options)?;
         check_intact(self.job.conn(), migration, ledger)?;
+        super::way_back::check_is_free(self.job.conn(), migration, &steps, &[])?;
         let (conn, options) = (self.job.conn(), self.job.options);
         let choice = way::choose((conn, None), migration, ledger, &steps, options, surveyed)?;
         // Maintenance at the end of a file says nothing about the way that the file has taken.
@@ -244,7 +245,8 @@ fn summarise(
 ) -> Result<ScriptReport, DbError> {
     let changes = ChangeRow::of(conn, migration.id.as_str())?;
     let mut report = ScriptReport {
-        can_roll_back: ledger.can_roll_back(),
+        can_roll_back: ledger.can_roll_back() || ledger.way_back.is_some(),
+        is_reversible: ledger.way_back.is_some(),
         dropped_at_line: ledger.dropped_at,
         is_followed: ledger.follows,
         only_maintains: statements(migration)
@@ -297,10 +299,11 @@ pub(crate) fn report(
     let Some(ledger) = Ledger::read(conn, id)? else { return Ok(()) };
     let mut script = summarise(conn, migration, &ledger)?;
     script.undo_bytes = ledger.summarise_log(conn)?.1
-        + ledger.cutover.as_ref().map_or(0, cutover::State::kept_bytes);
+        + ledger.cutover.as_ref().map_or(0, cutover::State::kept_bytes)
+        + ledger.way_back.as_ref().map_or(0, |kept| kept.bytes);
     report.phase = Phase::of(conn, id)?.map(|phase| phase.to_string()).unwrap_or_default();
     script.can_roll_back &= report.phase != Phase::Closed.as_str();
-    if script.can_roll_back {
+    if script.can_roll_back && !script.is_reversible {
         script.not_undone = Inverse::impossible(conn, &ledger)?;
         script.no_rollback_reason = cutover::Moved::never_restored(conn, &ledger)?.map(|table| {
             let table = db::quote::ident(&table);
@@ -347,7 +350,7 @@ fn start(job: &mut Job<'_>) -> Result<Option<Ledger>> {
         };
         let is_finished = ledger.done.len() == statements(migration).len();
         // A file that is finished keeps its undo log.
-        ledger.keeps_undo &= !options.sql.no_undo || is_finished;
+        ledger.keeps_undo &= !options.sql.no_undo || is_finished || ledger.is_reversible;
         ledger.adopt(conn, id, options)?;
         ledger.follows |= options.follows_rows() && !ledger.is_cutting_over();
         ledger.save(conn)?;

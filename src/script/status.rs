@@ -7,6 +7,7 @@ use super::analyse::rehearse::statements;
 use super::cutover;
 use super::ledger::Ledger;
 use super::ledger::proof::{Outcome, Record};
+use super::way_back::WayBackStatus;
 use crate::db::DbError;
 use crate::job::monitor::Progress;
 use crate::job::report::CopyProof;
@@ -41,6 +42,9 @@ pub struct WayStatus {
     pub switch_seconds: Option<f64>,
     /// When it has switched, in UTC.
     pub switched_at: Option<String>,
+    /// What a reversible file keeps since then.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub way_back: Option<WayBackStatus>,
 }
 
 impl WayStatus {
@@ -48,6 +52,7 @@ impl WayStatus {
     pub(crate) fn read(conn: &Connection, id: &str) -> Result<Option<Self>, DbError> {
         let Some(ledger) = Ledger::read(conn, id)? else { return Ok(None) };
         let proof = copy_proof(conn, &ledger)?;
+        let way_back = WayBackStatus::read(conn, &ledger)?;
         let Some(recorded) = ledger.way else { return Ok(None) };
         let status =
             Self { way: recorded.way, way_reason: recorded.reason, proof, ..Self::default() };
@@ -76,6 +81,7 @@ impl WayStatus {
             disk_bytes: state.disk_bytes,
             switch_seconds: state.switch_seconds,
             switched_at: state.switched_at,
+            way_back,
             ..status
         }))
     }

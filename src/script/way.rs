@@ -128,7 +128,7 @@ fn forced_in_place<'s>(
             () if has_begun => "it has begun that way",
             () if sql.in_place => "--in-place asks for that",
             () if options.follows_rows() || ledger.follows => "--follow applies its updates again",
-            () if sql.is_atomic() || has_other_way => return Ok(None),
+            () if sql.is_atomic() || ledger.needs_way_back() || has_other_way => return Ok(None),
             () if sql.drop_anyway => "--drop-anyway asks for that",
             () if Release::Third.is_selected() => {
                 "DOTFILL_COMPAT selects the ways of an earlier release"
@@ -165,12 +165,12 @@ pub(crate) fn choose(
             forced_in_place(conn, migration.id.as_str(), ledger, steps, options)?
     {
         let choice = Choice::new(Way::InPlace, step, reason);
-        if options.sql.is_atomic() {
+        if options.sql.is_atomic() || ledger.needs_way_back() {
             let remedy = if step.is_some() { "" } else { "roll it back first, or " };
             return refusal(
                 step.unwrap_or(first),
                 format!(
-                    "the file cannot take effect at one moment, because {}; {remedy}leave out --atomic and --prepare",
+                    "the file cannot take effect at one moment, because {}; {remedy}leave out --atomic, --prepare and --reversible",
                     choice.reason
                 ),
             );
@@ -185,6 +185,9 @@ pub(crate) fn choose(
     let choice = match deciding {
         Some((step, why)) => Choice::new(Way::CutOver, Some(step), why),
         None if has_begun => Choice::new(Way::CutOver, None, "it has begun that way"),
+        None if ledger.needs_way_back() => {
+            Choice::new(Way::CutOver, None, "--reversible asks for that")
+        }
         None if options.sql.is_atomic() => Choice::new(
             Way::CutOver,
             None,
@@ -205,6 +208,13 @@ pub(crate) fn choose(
                 step,
                 format!(
                     "the file cannot be prepared, because {}; leave out --prepare",
+                    choice.reason
+                ),
+            ),
+            () if ledger.needs_way_back() => refusal(
+                step,
+                format!(
+                    "the file cannot be reversible, because {}; leave out --reversible, and make a backup",
                     choice.reason
                 ),
             ),
@@ -340,7 +350,8 @@ pub(super) fn run_at_one_moment(
     let has_begun = runner.ledger.cutover.as_ref().is_some_and(cutover::State::is_open);
     // Whether the copies are too small to be worth keeping after a failure.
     let mut is_cheap = false;
-    if survey.plan.is_trivial() && !options.sql.prepare && !is_staged && !has_begun {
+    let needs_switch = options.sql.prepare || runner.ledger.needs_way_back();
+    if survey.plan.is_trivial() && !needs_switch && !is_staged && !has_begun {
         let error = match run_trivial(runner, steps) {
             Err(error @ RunError::Statement { .. })
                 if runner.ledger.done.len() == steps[0].position =>
@@ -406,7 +417,7 @@ fn run_locked(
     runner.job.turn()?;
     let (options, conn) = (&runner.job.options.sql, runner.job.conn());
     let (most, mut needed) = (options.effective_max_lock(), locked::estimate(conn, steps)?);
-    let can_run = locked::can_run(conn, &runner.ledger, steps)?;
+    let can_run = locked::can_run(conn, &runner.ledger, steps)? && !runner.ledger.needs_way_back();
     let step = steps.iter().find(|step| Some(step.statement.line) == line).unwrap_or(&steps[0]);
     let limit = long::limit_of_file(runner);
     let runs_anyway = options.max_lock.is_none() && has_run_locked(steps);
@@ -435,7 +446,9 @@ fn run_locked(
         String::new()
     };
     let idle = "run the file while the application writes nothing";
-    let problem = if steps.iter().any(|step| step.not_in_place.is_some()) {
+    let problem = if runner.ledger.is_reversible
+        || steps.iter().any(|step| step.not_in_place.is_some())
+    {
         format!("{reason}; nothing has changed: {allow}{}{idle}", if can_run { "or " } else { "" })
     } else {
         format!("{reason}; nothing has changed: {allow}{idle}, or pass --in-place")

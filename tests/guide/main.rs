@@ -57,8 +57,8 @@ pages! {
     adapters alembic application backups clusters columns commands constructs cutover deltas deploy
     design development django files fleets functions glossary guarantees indexes inplace lineage
     measurements modes node operations proof purging python rails rebuilds recipes replicas results
-    review rollback rolling search servers sets sql state tools troubleshooting trust tuning
-    upgrading versions
+    reversible review rollback rolling search servers sets sql state tools troubleshooting trust
+    tuning upgrading versions
 }
 
 #[test]

@@ -82,6 +82,7 @@ const TABLE: &[Row] = &[
     ("--prepare", SQL, switches_in_the_next_run),
     ("--atomic --prove", SQL, |it| assert_eq!(it.finish().json()["copy_proof"], "passed")),
     ("--atomic --no-proof", SQL, |it| assert_eq!(it.finish().json()["copy_proof"], "skipped")),
+    ("--reversible", SQL, shows_nothing_before_the_end),
     ("--drop-anyway", SQL, finishes),
     ("--foreign-keys off", SQL, finishes),
     ("--double-quoted-text", SQL, finishes),

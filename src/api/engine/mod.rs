@@ -8,9 +8,12 @@ mod close;
 mod derived;
 mod forget;
 mod history;
+#[cfg(feature = "cli")]
+mod revert;
 mod rollback;
 mod run;
 mod script;
+mod way_back;
 
 pub use crate::derived::pipeline::gone::problem;
 pub use crate::job::progress::LookOptions;
@@ -37,6 +40,8 @@ pub use derived::revert::failure;
 pub use derived::run::run_with_deltas;
 pub use forget::{ForgetReport, forget, forget_with};
 pub(crate) use history::record_as_applied;
+#[cfg(feature = "cli")]
+pub(crate) use revert::{is_being_undone, revert};
 pub use rollback::{KeptColumn, RollbackReport, rollback};
 pub use run::run;
 

@@ -10,7 +10,7 @@ use crate::db::Sql;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::quote::{ident, text};
 use crate::job::Job;
-use crate::job::error::{Result, Stop, split_stop};
+use crate::job::error::{Result, RunError, Stop, split_stop};
 use crate::job::monitor::Monitor;
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
@@ -74,13 +74,17 @@ fn kept_columns(conn: &Connection, id: &str) -> Result<Vec<KeptColumn>> {
 /// columns kept, our triggers dropped.
 ///
 /// # Errors
-/// [`RunError`](super::RunError); the same call continues.
+/// [`RunError`]; the same call continues.
 pub fn rollback(
     db: &Path,
     migration: &Migration,
     options: &RunOptions,
     monitor: &dyn Monitor,
 ) -> Result<RollbackReport> {
+    if migration.script().is_none() && (options.sql.down.is_some() || options.sql.prepare) {
+        let problem = "--down and --prepare are for SQL files, and this is a TOML file";
+        return Err(RunError::refused(migration.id.as_str(), problem, "leave the flag out"));
+    }
     caught("rolling a migration back", || {
         engine_of(migration).roll_back(Call { db, migration, options, monitor })
     })

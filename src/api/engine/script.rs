@@ -6,7 +6,7 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use super::choice::{Call, Engine, Findings};
-use super::{CloseReport, RollbackReport, close, rollback};
+use super::{CloseReport, RollbackReport, close, rollback, way_back};
 use crate::compat::Release;
 use crate::db::{self, Access, make_durable};
 use crate::derived::plan::{self, Plan, PlanOptions};
@@ -36,7 +36,8 @@ impl Engine for ScriptEngine {
     }
 
     fn reconcile(&self, call: Call<'_>) -> Result<()> {
-        super::history::reconcile(call.db, call.migration, call.options)
+        super::history::reconcile(call.db, call.migration, call.options)?;
+        way_back::close_earlier(&call)
     }
 
     fn run_without_lease(
@@ -73,14 +74,17 @@ impl Engine for ScriptEngine {
                     && row.digest == job.migration.digest
             })
         });
-        let result = split_stop(script::run(&mut job, findings.0, &mut report.rows_written))
-            .and_then(|done| {
-                script::report(job.conn(), job.migration, &mut report)?;
-                if let Some(script) = &mut report.script {
-                    script.ran_earlier = was_finished && report.rows_written == 0;
-                }
-                Ok((report, done.err()))
-            });
+        let ready = if job.options.close { way_back::give_up(&mut job) } else { Ok(()) };
+        let result = split_stop(
+            ready.and_then(|()| script::run(&mut job, findings.0, &mut report.rows_written)),
+        )
+        .and_then(|done| {
+            script::report(job.conn(), job.migration, &mut report)?;
+            if let Some(script) = &mut report.script {
+                script.ran_earlier = was_finished && report.rows_written == 0;
+            }
+            Ok((report, done.err()))
+        });
         job.end_run(result)
     }
 
@@ -134,13 +138,14 @@ impl Engine for ScriptEngine {
 
     fn roll_back(&self, call: Call<'_>) -> Result<RollbackReport> {
         let (mut job, mut cleared) = (claim_known(&call)?, Cleared::default());
-        let result = script::rollback(&mut job, &mut cleared);
+        let result = way_back::roll_back(&mut job, &mut cleared);
         rollback::end(&mut job, result, cleared)
     }
 
     fn close(&self, call: Call<'_>) -> Result<CloseReport> {
         let (mut job, mut rows) = (claim_known(&call)?, 0);
-        let result = script::close(&mut job).map(|verified| rows = verified);
+        let result = way_back::give_up(&mut job).and_then(|()| script::close(&mut job));
+        let result = result.map(|verified| rows = verified);
         close::end(&mut job, result, rows)
     }
 

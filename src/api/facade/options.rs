@@ -108,7 +108,22 @@ impl Options {
         self
     }
 
-    /// Does all the work of a SQL file but the switch, which the next `run` makes. Implies [`Self::atomic`].
+    /// Keeps the former tables of a SQL file and a log of later writes until `close`, so that [`rollback`](crate::rollback)
+    /// loses nothing, also after drops. Implies [`Self::atomic`].
+    pub fn reversible(mut self, reversible: bool) -> Self {
+        self.run.sql.reversible = reversible;
+        self
+    }
+
+    /// Gives the rollback of a reversible file the statements that translate later writes to the former schema. See
+    /// [`Migration::load_down`](crate::Migration::load_down).
+    pub fn down(mut self, down: crate::Migration) -> Self {
+        self.run.sql.down = Some(down);
+        self
+    }
+
+    /// Does all the work of a SQL file, or of the rollback of a reversible one, but the switch, which the next call makes.
+    /// Implies [`Self::atomic`].
     pub fn prepare(mut self, prepare: bool) -> Self {
         self.run.sql.prepare = prepare;
         self

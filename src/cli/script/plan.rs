@@ -112,6 +112,10 @@ fn planned(plan: &ScriptPlan, context: &Context) -> String {
         format!("about {alone} to the database, its WAL and temporary files{more}"),
     ));
     lines.push(match plan.point_of_no_return {
+        _ if context.flag("reversible") => (
+            "undo",
+            "the former tables and a log of writes; `rollback` works until `close`".to_owned(),
+        ),
         Some(line) => (
             "undo",
             format!(

@@ -5,6 +5,7 @@
 
 mod baseline;
 mod load;
+mod newest;
 mod step;
 mod survey;
 
@@ -44,6 +45,15 @@ pub(super) fn run(sequence: &Sequence, context: &Context) -> Result<Outcome, Fai
     }
     if verb == "run" {
         create_history_table(sequence, &survey, context)?;
+    }
+    if verb == "rollback"
+        && let Some(at) = newest::position(sequence, &survey, context)?
+    {
+        let step = Step::new(sequence, &survey, at, context);
+        let answer = step
+            .context
+            .capture(|context| newest::roll_back(&step, (sequence, &survey), at, context));
+        return summarize(answer.as_slice(), &[], (sequence, 0), context);
     }
     let mut order: Vec<usize> = (0..sequence.items.len()).collect();
     if matches!(verb, "rollback" | "forget") {

@@ -14,7 +14,7 @@ const CONSTRAINTS: &str =
     "constraint primary not null unique check default collate references generated as foreign";
 
 /// One row of `sqlite_schema`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Definition {
     /// `table`, `index`, `view` or `trigger`.
     pub kind: String,

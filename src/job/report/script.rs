@@ -23,6 +23,8 @@ pub struct ScriptReport {
     pub not_undone: Vec<String>,
     /// The line of the first statement that has dropped a column, or a table that the file has not created.
     pub dropped_at_line: Option<usize>,
+    /// Whether it keeps its former tables and a log of later writes, as `--reversible` asks.
+    pub is_reversible: bool,
     /// Why it cannot be rolled back, if it keeps an undo log and has dropped nothing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub no_rollback_reason: Option<String>,

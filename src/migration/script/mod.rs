@@ -133,6 +133,17 @@ pub(super) fn migration(text: &str, path: &Path) -> Result<Migration, MigrationE
     })
 }
 
+/// Reads the way down in a file: the part that is marked as one, or else all of it.
+pub(super) fn way_down(text: &str, path: &Path) -> Result<Migration, MigrationError> {
+    // The name of a down file gives no id.
+    let neutral = "back.sql";
+    let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let read = migration(&format!("{MARKER}{}", down::only_down(&text)), Path::new(neutral));
+    let named = |at: String| at.replacen(neutral, &place(path, None), 1);
+    read.map(|file| Migration { path: path.to_owned(), ..file })
+        .map_err(|error| MigrationError { at: named(error.at), ..error })
+}
+
 /// The statements of `sql` that do something; or a line and its problem.
 fn read_statements(sql: &str, tokens: &Tokens<'_>) -> Result<Vec<Statement>, (usize, String)> {
     let (mut statements, mut pragmas) = (Vec::new(), Pragmas::default());

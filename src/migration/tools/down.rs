@@ -1,4 +1,4 @@
-//! What is a way down, which dotfill never runs: a file by its name, or a part of a file by the comment above it.
+//! What is a way down, which only `rollback` uses: a file by its name, or a part of a file by the comment above it.
 //! Letter case never counts.
 
 use std::path::Path;
@@ -79,6 +79,24 @@ pub(crate) fn without_marked_down(text: &str) -> String {
         }
     }
     up
+}
+
+/// The text with all lines blanked but those of its way down. A text without a way up is a way down as a whole.
+pub(crate) fn only_down(text: &str) -> String {
+    let is_marked = text.lines().any(|line| matches!(marker(line), Some(Mark::Up | Mark::Down)));
+    let up = match without_headed_down(text) {
+        _ if is_marked => without_marked_down(text),
+        Ok(up) if up != text && has_statement(&up) => up,
+        _ => return text.to_owned(),
+    };
+    let lines = text.split_inclusive('\n').zip(up.split_inclusive('\n'));
+    lines
+        .map(|(line, up)| match up {
+            "\n" => line,
+            _ if marker(line).is_some() => ";\n",
+            _ => "\n",
+        })
+        .collect()
 }
 
 fn marker(line: &str) -> Option<Mark> {
@@ -231,6 +249,6 @@ fn is_between_statements(text: &str) -> bool {
     ends_statement || count("( case") <= count(") end") && !tokens.is(tokens.all().end - 1, ",")
 }
 
-fn has_statement(text: &str) -> bool {
+pub(super) fn has_statement(text: &str) -> bool {
     Tokens::new(text).map_or(true, |tokens| tokens.all().any(|at| !tokens.is(at, ";")))
 }

@@ -161,3 +161,29 @@ fn is_other_toml(path: &Path) -> bool {
         !["id", "change", "changes"].iter().any(|key| table.contains_key(*key))
     })
 }
+
+/// The file that has the way down of a migration: its own if it marks one, else the one that its tool keeps beside it.
+pub(crate) fn way_down(path: &Path) -> Option<PathBuf> {
+    let whole = text(path);
+    let own = down::only_down(&whole);
+    if own != whole && down::has_statement(&own) {
+        return Some(path.to_owned());
+    }
+    let name = file_name(path).to_lowercase();
+    let stem = name.strip_suffix(".sql")?;
+    let undo = stem
+        .strip_prefix('v')
+        .and_then(|rest| rest.split_once("__"))
+        .map(|(version, _)| format!("u{version}__"));
+    let wanted = match stem {
+        "up" | "migration" => "down.sql".to_owned(),
+        _ => format!("{}.down.sql", stem.strip_suffix(".up").unwrap_or(stem)),
+    };
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+    let siblings = std::fs::read_dir(folder.unwrap_or(Path::new("."))).ok()?;
+    siblings.flatten().map(|sibling| sibling.path()).find(|sibling| {
+        let name = file_name(sibling).to_lowercase();
+        let is_named = name == wanted || undo.as_ref().is_some_and(|undo| name.starts_with(undo));
+        is_named && down::is_down(sibling) && down::has_statement(&text(sibling))
+    })
+}

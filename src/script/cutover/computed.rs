@@ -96,7 +96,10 @@ impl Plan {
     }
 
     /// Marks further objects as computed. Returns whether it has found any.
-    pub(super) fn spread(&mut self, &Input { steps, waits, .. }: &Input<'_>) -> bool {
+    pub(super) fn spread(
+        &mut self,
+        &Input { steps, waits, is_reversible, .. }: &Input<'_>,
+    ) -> bool {
         let needed: BTreeSet<&Use> =
             self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();
         let mut found: Vec<usize> = Vec::new();
@@ -108,6 +111,7 @@ impl Plan {
                         && needed.contains(&Use::Operation(at));
                     let is_costly = rows.size > self.small
                         || steps[operation.step].calls_functions
+                        || is_reversible && rows.writes.iter().any(|at| !self.is_small(*at))
                         || self.small == 0 && rows.obstacle.is_none();
                     if is_costly
                         || differs

@@ -48,6 +48,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
         prefix(runner.ledger.n),
         state.undo.as_ref().map(super::state::Undo::tables).unwrap_or_default(),
     );
+    let way_back = runner.ledger.way_back.clone();
     btree::abandon(runner.job)?;
     for name in names(runner.job.conn(), &prefix, VIRTUAL)? {
         runner.job.session.transact(|conn| Ok(drop_search_copy(conn, &name)?))?;
@@ -58,6 +59,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     for name in names(runner.job.conn(), &prefix, "type = 'table'")?
         .iter()
         .filter(|name| !kept.contains(&name.as_str()))
+        .filter(|name| !way_back.as_ref().is_some_and(|kept| kept.needs(name)))
     {
         btree::drop_table(runner.job, name)?;
     }

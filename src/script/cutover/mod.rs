@@ -24,6 +24,7 @@
 //! | [`utf16`] | refuses texts that a copy would change |
 //! | [`blame`], [`orphans`] | name the row for which a statement fails, or that violates a deferred foreign key |
 //! | [`switch`] | runs the file's DDL on empty tables, and gives them the b-trees of the copies |
+//! | [`former`] | tells the way back of a reversible file where the former rows are |
 //! | [`undo`], [`end`] | roll back, and remove what is ours |
 //!
 //! Until the switch no table of the application is written, and nothing of ours can make its statements fail.
@@ -42,6 +43,7 @@ mod drift;
 mod end;
 mod finish;
 mod flow;
+mod former;
 mod guards;
 mod id_order;
 mod inherit;

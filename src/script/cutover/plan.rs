@@ -115,6 +115,8 @@ pub(crate) struct Input<'i> {
     /// Whether the switch may be long in coming.
     pub waits: bool,
     pub skips_errors: bool,
+    /// Whether the former rows of every table that the file writes are kept.
+    pub is_reversible: bool,
 }
 
 impl Plan {

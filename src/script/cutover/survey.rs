@@ -193,6 +193,7 @@ impl Survey {
             functions: &functions,
             waits,
             skips_errors: options.sql.skip_errors,
+            is_reversible: ledger.is_reversible,
         };
         let plan = Plan::new(&input, small, &mut sizes)?;
         let inherits = inherits(ledger, options);
@@ -320,7 +321,7 @@ impl Survey {
     pub fn why_not_now(&self, conn: &Connection, ledger: &Ledger) -> Result<Option<String>> {
         let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name GLOB '_dotfill_*' \
                    AND name NOT GLOB '_dotfill_kept_*' AND name NOT GLOB '_dotfill_rebuild_*' AND name NOT GLOB '_dotfill_btree_*' \
-                   AND name NOT GLOB ?2 AND name NOT GLOB ?3";
+                   AND name NOT GLOB '_dotfill_back_*' AND name NOT GLOB ?2 AND name NOT GLOB ?3";
         let own = (
             format!("_dotfill_watch_{}_*", ledger.n),
             format!("{}*", super::state::prefix(ledger.n)),

@@ -37,6 +37,7 @@ use crate::script::analyse::settings;
 use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
 use crate::script::undo::capture;
+use crate::script::way_back::SwitchBack;
 
 const WHAT: &str = "switch to the copies";
 
@@ -57,7 +58,7 @@ impl Cutover<'_, '_, '_> {
             let mut switch = |ledger: &mut Ledger| {
                 let mut switch =
                     Switch { conn, site, shop, running: &mut running, heirs: Vec::new() };
-                switch.run(ledger)?;
+                switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn))?;
                 switch.record(ledger, options)?;
                 counters::complete(conn, &mut changes)?;
                 let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
@@ -127,9 +128,12 @@ struct Switch<'s> {
 }
 
 impl Switch<'_> {
-    fn run(&mut self, ledger: &mut Ledger) -> Result<()> {
+    /// Returns what is left to do if the file is the way back from another.
+    fn run(&mut self, ledger: &mut Ledger) -> Result<Option<SwitchBack>> {
         let (conn, plan, steps) = (self.conn, self.shop.plan, self.shop.steps);
         track::drop_all(conn, &self.site.prefix)?;
+        let back = SwitchBack::begin(conn, self.shop.migration)?;
+        let keeper = plan.keeper(conn, ledger, steps)?;
         // FTS5 writes what it holds in memory at a savepoint.
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
         let is_undoable = ledger.cutover.as_ref().is_some_and(|state| state.is_undoable);
@@ -167,6 +171,7 @@ impl Switch<'_> {
             statement::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
         }
         settings::drop_temporary_objects(conn)?;
+        keeper.map_or(Ok(()), |keeper| keeper.finish(conn, ledger))?;
         let undo = is_undoable
             .then(|| Undo::new(conn, ledger, (self.site, self.shop), first_record))
             .transpose()?;
@@ -179,7 +184,7 @@ impl Switch<'_> {
                 proof.rows_after = Some(caught_up.saturating_sub(proof.rows_before));
             }
         }
-        Ok(())
+        Ok(back)
     }
 
     /// Adds the file to the history of the application's tool, unless statements are left.

@@ -61,6 +61,7 @@ impl Ledger {
         let has_copies = self.cutover.as_ref().is_some_and(super::cutover::State::has_tables);
         if self.is_packed
             || has_copies
+            || self.way_back.is_some()
             || self.follows
             || !self.write_logs.is_empty()
             || self.current.is_some()

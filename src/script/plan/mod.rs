@@ -192,7 +192,10 @@ fn plan_file(
     }
     settings::drop_temporary_objects(&sample.conn)?;
     attached::detach_all(&sample.conn)?;
-    Ok(ScriptPlan { point_of_no_return: ledger.dropped_at, ..plan })
+    Ok(ScriptPlan {
+        point_of_no_return: ledger.dropped_at.filter(|_| !ledger.is_reversible),
+        ..plan
+    })
 }
 
 /// For each of `steps` that goes through rows which no sample has, the seconds for which it holds the lock.

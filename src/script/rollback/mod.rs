@@ -164,6 +164,16 @@ pub(crate) fn rollback(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
     Ok(())
 }
 
+/// Completes the rollback of a reversible file after it has switched back: frees what was kept, and reports what is lost.
+pub(crate) fn finish_way_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let mut runner = super::way_back::runner(job)?;
+    runner.retry_on_schema_change(|runner| {
+        super::way_back::finish(runner, cleared)?;
+        purge_log(runner)
+    })?;
+    Ok(list_left(runner.job.conn(), &runner.ledger, cleared)?)
+}
+
 /// After a switch: stops if a row that the application has written is unknown, and lists those that it has inserted.
 fn look_at_later_writes(runner: &mut Runner<'_, '_>, phase: Option<Phase>) -> Result<()> {
     if phase == Some(Phase::RolledBack) {
@@ -197,6 +207,7 @@ fn list_left(conn: &Connection, ledger: &Ledger, cleared: &mut Cleared) -> Resul
 
 /// Deletes the undo log and the former rows of a cut-over, after which no rollback is possible.
 pub(crate) fn purge_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    super::way_back::release(runner)?;
     super::cutover::discard(runner)?;
     runner.empty_in_batches(&runner.ledger.table("undo"))?;
     runner.transact(|_, ledger| {

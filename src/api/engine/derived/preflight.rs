@@ -31,6 +31,7 @@ pub(super) fn check_options(migration: &Migration, options: &RunOptions) -> Resu
         (sql.prepare, "--prepare", ""),
         (sql.no_proof, "--no-proof", ""),
         (sql.prove, "--prove", ""),
+        (sql.reversible, "--reversible", ": a TOML file drops nothing"),
         (sql.foreign_keys.is_some(), "--foreign-keys", ""),
         (sql.double_quoted_text, "--double-quoted-text", ", and write text in single quotes"),
     ];

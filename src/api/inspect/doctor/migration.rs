@@ -68,6 +68,15 @@ impl Doctor<'_> {
     fn phase(&self, row: &MigrationRow, changes: &[ChangeRow]) -> Result<Finding, DbError> {
         let what = format!("migration {}", row.id);
         let command = |verb: &str| self.command(verb, &row.id);
+        let way = crate::script::WayStatus::read(&self.conn, &row.id)?.unwrap_or_default();
+        if let Some((kept, at)) =
+            way.way_back.zip(way.switched_at).filter(|_| row.phase == Phase::Following)
+        {
+            return Ok(Finding::ok(
+                what,
+                format!("reversible since {at}: until `close` it keeps {kept}"),
+            ));
+        }
         Ok(match row.phase {
             Phase::Closed => Finding::ok(what, "verified and closed"),
             Phase::RolledBack => Finding::ok(what, "rolled back; `forget` removes its record"),

@@ -1,0 +1,184 @@
+//! Rolls a reversible file back, by running the migration that [`crate::script::way_back`] writes for it.
+//!
+//! That migration has its own id, lease and record while it exists. The job of the reversible file holds its lease meanwhile.
+
+use std::path::Path;
+
+use super::choice::Call;
+use crate::db::{self, Access};
+use crate::job::Job;
+use crate::job::error::{Result, RunError, Stop};
+use crate::job::monitor::{Monitor, Progress};
+use crate::job::options::{RunOptions, SqlOptions};
+use crate::job::report::{Cleared, Outcome};
+use crate::job::state::{MigrationRow, Phase};
+use crate::migration::Migration;
+use crate::script::{self, way_back};
+
+/// Rolls a SQL file back under its lease: by its way back if it has one, else by its undo log.
+pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> {
+    let (id, phase, sql) = (job.id(), job.phase()?, &job.options.sql);
+    if phase == Some(Phase::Closed) || !way_back::is_kept(job.conn(), id)? {
+        if (sql.down.is_some() || sql.prepare)
+            && !matches!(phase, Some(Phase::RolledBack | Phase::Closed))
+        {
+            let problem = "--down and --prepare are for a file that has run with --reversible, and this one has no way back";
+            return Err(RunError::refused(
+                id,
+                problem,
+                "leave the flag out, or go back with a new file",
+            ));
+        }
+        // An earlier command may have been killed while it freed the former rows.
+        if phase == Some(Phase::RolledBack) && way_back::was_reversible(job.conn(), id)? {
+            return script::finish_way_back(job, cleared);
+        }
+        return script::rollback(job, cleared);
+    }
+    if let Err(error) = switch_back(job) {
+        let error = explained(id, error);
+        if matches!(error, RunError::Blocked { .. }) {
+            give_up(job)?;
+        }
+        return Err(error);
+    }
+    remove_migration(job)?;
+    script::finish_way_back(job, cleared)
+}
+
+fn switch_back(job: &mut Job<'_>) -> Result<()> {
+    let rollback = if let Some(rollback) = way_back::prepared(job)? {
+        rollback
+    } else {
+        remove_migration(job)?;
+        way_back::prepare(job)?
+    };
+    let migration = way_back::migration(job.id(), &rollback.sql)?;
+    if rollback.has_switched && Phase::of(job.conn(), migration.id.as_str())?.is_none() {
+        return Ok(());
+    }
+    let mut options = own_options(job.options);
+    options.sql.prepare = job.options.sql.prepare && !rollback.has_switched;
+    (options.sql.now, options.sql.double_quoted_text) =
+        (Some(rollback.now), rollback.double_quoted_text);
+    let report = super::run(&job.db, &migration, &options, &WithoutWarnings(job.monitor))?;
+    match report.script {
+        _ if report.outcome == Outcome::Complete => Ok(()),
+        Some(script) if script.prepared && options.sql.prepare => Err(RunError::Stopped(
+            Stop::Stage("prepared: the same command without --prepare switches back".to_owned()),
+        )),
+        _ => Err(RunError::Stopped(Stop::Stage(report.reason.unwrap_or_default()))),
+    }
+}
+
+/// The options of the migration that goes back. The definitions that it restores have worked for the application before.
+fn own_options(options: &RunOptions) -> RunOptions {
+    let sql = SqlOptions {
+        atomic: true,
+        run_again: true,
+        ignore_sqlite_version: true,
+        ..options.sql.for_toml_files()
+    };
+    RunOptions { sql, close: false, follow: false, user_triggers_skipped: false, ..options.clone() }
+}
+
+/// Passes progress on. Warnings would be about statements that the user has not written.
+struct WithoutWarnings<'m>(&'m dyn Monitor);
+
+impl Monitor for WithoutWarnings<'_> {
+    fn progress(&self, progress: &Progress) {
+        self.0.progress(progress);
+    }
+
+    fn note(&self, text: &str) {
+        self.0.note(text);
+    }
+
+    fn warn(&self, text: &str) {
+        self.0.note(text);
+    }
+
+    fn commit(&self, done: bool) {
+        self.0.commit(done);
+    }
+}
+
+/// Blames the file `id` for a row or a statement that its way back refuses.
+fn explained(id: &str, error: RunError) -> RunError {
+    let own = way_back::path(id).display().to_string();
+    let problem = match &error {
+        RunError::Statement { at, problem } | RunError::Blocked { at, problem }
+            if at.starts_with(&own) =>
+        {
+            problem
+        }
+        RunError::Migration(refusal) if refusal.at.starts_with(&own) => &refusal.problem,
+        _ => return error,
+    };
+    let cause = problem.split("; ").next().unwrap_or_default();
+    let remedy = if problem.contains("--max-lock")
+        || problem.contains("online way")
+        || problem.contains("catch up")
+    {
+        "simplify the down file, raise --max-lock, or repeat the command while the application writes nothing"
+    } else {
+        "correct that row, or pass --down FILE with SQL that gives it a valid former form"
+    };
+    let problem = format!(
+        "it is not rolled back, and nothing has changed: in the former schema, {cause}; {remedy}"
+    );
+    RunError::Blocked { at: format!("migration {id}"), problem }
+}
+
+/// Removes what a rollback of the job's file has prepared, if there is one. The file stays reversible.
+pub(super) fn give_up(job: &mut Job<'_>) -> Result<()> {
+    if job.phase()? != Some(Phase::RolledBack) && way_back::is_kept(job.conn(), job.id())? {
+        remove_migration(job)?;
+        way_back::abandon(job)?;
+    }
+    Ok(())
+}
+
+/// Ends the migration that takes the job's file back, and removes its record.
+fn remove_migration(job: &mut Job<'_>) -> Result<()> {
+    let (path, options) = (way_back::path(job.id()), own_options(job.options));
+    let id = way_back::migration(job.id(), "")?.id;
+    let Some(row) = MigrationRow::read(job.conn(), id.as_str())? else { return Ok(()) };
+    if !way_back::is_way_back(&row.text) {
+        return Ok(());
+    }
+    let (migration, monitor) = (Migration::parse(&row.text, &path)?, WithoutWarnings(job.monitor));
+    let (outcome, reason) = if matches!(row.phase, Phase::Following | Phase::Closed) {
+        super::close(&job.db, &migration, &options, &monitor)
+            .map(|report| (report.outcome, report.reason))
+    } else {
+        super::rollback(&job.db, &migration, &options, &monitor)
+            .map(|report| (report.outcome, report.reason))
+    }?;
+    if outcome != Outcome::Complete {
+        return Err(RunError::Stopped(Stop::Stage(reason.unwrap_or_default())));
+    }
+    super::forget_with(&job.db, id.as_str(), &options)?;
+    Ok(job.session.accept_schema()?)
+}
+
+/// Before a file of a folder runs: closes the earlier files whose way back it would destroy.
+pub(super) fn close_earlier(call: &Call<'_>) -> Result<()> {
+    // The run reports why a file is refused, and closes nothing for it.
+    for id in
+        script::ways_back_in_the_way(call.db, call.migration, call.options).unwrap_or_default()
+    {
+        let Some(row) = MigrationRow::read(&db::open(call.db, Access::Read)?, &id)? else {
+            continue;
+        };
+        let mut earlier = Migration::parse(&row.text, Path::new("earlier.sql"))?;
+        earlier.id = crate::migration::MigrationId::new(&id).unwrap_or(earlier.id);
+        let options = RunOptions { sql: call.options.sql.for_toml_files(), ..call.options.clone() };
+        super::close(call.db, &earlier, &options, call.monitor)?;
+        call.monitor.warn(&format!(
+            "migration {id} is closed, and can no longer be rolled back: {} changes its tables",
+            call.migration.id
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,104 @@
+//! What a database keeps of a reversible file, from its switch until it is closed or rolled back.
+//!
+//! # Format (version 1)
+//! [`Kept`] is the member `way_back` of the file's ledger. In the other names, `<cut>` is the prefix of the file's cut-over
+//! ([`super::cutover`]), and `n` is the ledger's number:
+//!
+//! | name | what it is |
+//! |---|---|
+//! | `<cut>old<k>`, `<cut>back_old<i>` | the former rows of a table: its retired b-trees, or the copy of a small one |
+//! | `<cut>back_log<i>`, `<cut>back_log<i>_maybe` | the writes to table number `i` of [`Kept::logged`]: see `way_back/log.rs` |
+//! | `_dotfill_back_<n>_log<i>_<event>` | the triggers that record them |
+//! | `<cut>back_witness` | one row with rowid 2, which a `VACUUM` renumbers |
+//!
+//! While a rollback is under way, there are also the following. They can always be computed again.
+//!
+//! | name | what it is |
+//! |---|---|
+//! | `__dotfill_back_<n>_cells<i>`, `__dotfill_back_<n>_rows<i>` | what the down file cannot restore: see `way_back/loss.rs` |
+//! | `__dotfill_back_<n>_stops` | the writes that have no old form: see `way_back/follow.rs` |
+//! | `_dotfill_back_<n>_follow_<name>` | the triggers that keep these tables current |
+//!
+//! Those tables begin with two underscores because a migration reads them, and none may name a table of dotfill's own.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::db::application::Definition;
+
+pub(crate) const VERSION: u32 = 1;
+
+/// What the way back from a file needs.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Kept {
+    pub version: u32,
+    /// The size of the former rows, about.
+    pub bytes: u64,
+    /// The objects that the file has changed or removed, as they were; and those that it has changed or created.
+    pub before: Vec<Definition>,
+    pub after: Vec<Definition>,
+    /// The tables before the file that it has used, and their neighbours by foreign keys.
+    pub tables: Vec<OldTable>,
+    /// The tables after the file whose writes are recorded.
+    pub logged: Vec<String>,
+    /// The columns from which the file has computed rows, by table, in lower case.
+    pub read: BTreeMap<String, BTreeSet<String>>,
+    /// `sqlite_sequence` before and after the file.
+    pub counters_before: BTreeMap<String, i64>,
+    pub counters_after: BTreeMap<String, i64>,
+    /// The rows of `sqlite_stat1` about [`Self::tables`] before the file.
+    pub statistics: Vec<(String, Option<String>, String)>,
+    /// The former value of each field of the database's header that the file has set.
+    pub header: BTreeMap<String, i64>,
+    pub rollback: Option<Rollback>,
+}
+
+/// A table before the file.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct OldTable {
+    pub name: String,
+    /// The table of ours that has its former rows; `None` if the file has left them in its successor.
+    pub rows: Option<String>,
+    /// What `ALTER TABLE` has made of it; `None` if the file has dropped it.
+    pub successor: Option<Successor>,
+    /// Whether the file may have given its rows other keys.
+    pub may_move_rows: bool,
+}
+
+/// The names that a table and its columns have after some statements.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Successor {
+    pub table: String,
+    /// The earlier and the later name of each column that is not dropped.
+    pub columns: BTreeMap<String, String>,
+}
+
+/// A rollback whose tables are complete.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Rollback {
+    /// The digests of the down file, and of the schema for which it was prepared.
+    pub down: Option<String>,
+    pub schema: String,
+    /// The migration that goes back, and the instant that `'now'` is there.
+    pub sql: String,
+    pub now: String,
+    /// Whether it reads a word in double quotes as a text, as the file has.
+    pub double_quoted_text: bool,
+    /// The tables that it creates again, each with the table whose `AUTOINCREMENT` counter continues its own.
+    pub rebuilt: BTreeMap<String, Option<String>>,
+    /// The rows that get former values, or return.
+    pub rows: u64,
+    /// What the result says besides the rows that it lists.
+    pub notes: Vec<String>,
+    /// Whether writes that have no old form may be lost.
+    pub accepts_loss: bool,
+    pub has_switched: bool,
+}
+
+impl Kept {
+    /// Whether the way back needs a table whose name begins with the prefix of the cut-over.
+    pub fn needs(&self, table: &str) -> bool {
+        table.contains("_back_") || self.tables.iter().any(|one| one.rows.as_deref() == Some(table))
+    }
+}

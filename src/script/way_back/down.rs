@@ -1,0 +1,320 @@
+//! What the down file does to each table, and where it leaves the cells of each former one. Without a down file, this is
+//! only the correspondence of names.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use super::log::Log;
+use super::schema::{self, definitions, is_keyless, is_ordinary_table, is_virtual};
+use super::{Names, blocked, is_same, kept_of};
+use crate::db::application::Definition;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Table};
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::migration::Migration;
+use crate::migration::script::{Action, Ddl};
+use crate::script::analyse::is_random;
+use crate::script::analyse::rehearse::{Step, copy_schema, place, rehearse};
+use crate::script::connection::Equipment;
+use crate::script::ledger::Ledger;
+use crate::script::ledger::way_back::{Kept, OldTable, Successor};
+
+/// A rollback as far as the schemas tell it.
+pub(super) struct Down<'d> {
+    pub id: &'d str,
+    pub names: Names,
+    pub kept: &'d Kept,
+    pub equipment: Equipment,
+    pub file: Option<&'d Migration>,
+    /// The statements of the down file that change tables, rows, indexes or views.
+    pub steps: Vec<Step>,
+    /// The triggers that go before those statements, so that none fires.
+    pub silenced: Vec<Definition>,
+    /// The schema after them, and the one to return to.
+    pub left: Vec<Definition>,
+    pub target: Vec<Definition>,
+    /// An empty database with the tables of the latter.
+    pub former_schema: Connection,
+    pub new: Vec<NewTable>,
+    pub old: Vec<Pairing<'d>>,
+    /// The tables that it reads, and whose writes are not recorded.
+    pub unlogged: BTreeSet<String>,
+}
+
+/// A table after the file, whose writes are recorded.
+pub(super) struct NewTable {
+    pub log: Log,
+    /// Its names after the down file; `None` if that drops it.
+    pub successor: Option<Successor>,
+    /// The numbers of the columns that the down file reads; `None` if it does not read the table.
+    pub read: Option<BTreeSet<usize>>,
+    /// Whether the down file writes its rows, and whether it may insert some.
+    pub is_written: bool,
+    pub is_filled: bool,
+}
+
+/// A table before the file, and where its cells are afterwards.
+pub(super) struct Pairing<'d> {
+    pub old: &'d OldTable,
+    pub table: Table,
+    /// Its stored columns, and its rowid if it has no key.
+    pub columns: Vec<String>,
+    /// The number of the table in which the new version has its rows.
+    pub heir: Option<usize>,
+    /// The table that has its rows after the down file.
+    pub source: Option<Table>,
+    /// The number of the new table that has become `source`, unless the down file has created that.
+    pub carrier: Option<usize>,
+    /// For each of `columns`, its name in `source`.
+    pub cells: Vec<Option<String>>,
+}
+
+impl<'d> Down<'d> {
+    pub fn new(
+        conn: &Connection,
+        id: &'d str,
+        ledger: &'d Ledger,
+        options: &'d RunOptions,
+    ) -> Result<Self> {
+        let (names, kept, file) = (Names(ledger.n), kept_of(ledger), options.sql.down.as_ref());
+        let present = definitions(conn)?;
+        let logs = intact_logs(conn, id, ledger)?;
+        let is_changed = |one: &&Definition| is_ordinary_table(one) && !present.contains(one);
+        if let Some(one) = kept.after.iter().find(is_changed) {
+            return Err(altered(id, &one.name));
+        }
+        let equipment = Equipment {
+            now: Ledger::new(conn)?.now,
+            skips_triggers: false,
+            ..ledger.equipment(options)
+        };
+        let is_silenced = |one: &&Definition| {
+            one.kind == "trigger"
+                && (kept.after.contains(one)
+                    || kept.logged.iter().any(|name| is_same(name, &one.table)))
+        };
+        let silenced: Vec<Definition> = present.iter().filter(is_silenced).cloned().collect();
+        let mut scratch = copy_schema(conn, &equipment)?;
+        drop_all(&scratch, &silenced)?;
+        let steps =
+            file.map(|file| rehearse_down(&mut scratch, file, ledger, options)).transpose()?;
+        let target = schema::target(&present, kept);
+        let new = logs.into_iter().map(|log| NewTable {
+            successor: Some(Successor::of(&log.table)),
+            log,
+            read: None,
+            is_written: false,
+            is_filled: false,
+        });
+        let mut down = Self {
+            id,
+            names,
+            kept,
+            equipment,
+            file,
+            steps: Vec::new(),
+            silenced,
+            left: definitions(&scratch)?,
+            former_schema: schema::with_tables(&target)?,
+            target,
+            new: new.collect(),
+            old: Vec::new(),
+            unlogged: BTreeSet::new(),
+        };
+        for step in steps.unwrap_or_default() {
+            down.follow(&step, &present)?;
+            down.steps.push(step);
+        }
+        down.old =
+            kept.tables.iter().map(|old| down.pair(&scratch, old)).collect::<Result<_, _>>()?;
+        Ok(down)
+    }
+
+    /// The error for a statement of the down file.
+    pub fn refusal(&self, step: &Step, problem: &str) -> crate::job::error::RunError {
+        let at = self.file.map(|file| place(file, &step.statement)).unwrap_or_default();
+        blocked(self.id, &format!("{at}: {problem}"))
+    }
+
+    /// Notes what a statement of the down file reads and changes.
+    fn follow(&mut self, step: &Step, present: &[Definition]) -> Result<()> {
+        if is_random(&step.sql) || step.calls_functions {
+            let problem = "random values and your own functions would pass for writes of the application; use a constant";
+            return Err(self.refusal(step, problem));
+        }
+        if step.attaches() || step.is_locked_only() {
+            return Err(
+                self.refusal(step, "a down file cannot attach a database or write sqlite_schema")
+            );
+        }
+        let reads = step.reads();
+        let is_logged = |name: &str| self.kept.logged.iter().any(|one| is_same(one, name));
+        for other in present.iter().filter(|one| one.kind == "table" && !is_logged(&one.name)) {
+            let (name, is_read) = (ident(&other.name), reads.contains_key(&other.name));
+            if step.changes(&other.name) && !self.kept.after.contains(other) {
+                return Err(self.refusal(step, &format!("it changes table {name}, which the file has not used; remove that statement")));
+            }
+            if is_read && is_virtual(other) {
+                return Err(self.refusal(
+                    step,
+                    &format!("it reads the virtual table {name}, whose writes are unknown"),
+                ));
+            }
+            self.unlogged.extend(is_read.then(|| other.name.clone()));
+        }
+        let is_rows = step.statement.action == Action::Rows;
+        for new in &mut self.new {
+            let Some(now) = new.successor.take() else { continue };
+            if let Some((_, columns)) = reads.iter().find(|(table, _)| is_same(table, &now.table)) {
+                let read = columns.iter().filter_map(|name| new.log.position(now.origin(name)?));
+                new.read.get_or_insert_default().extend(read);
+            }
+            if is_rows && step.changes(&now.table) {
+                new.is_written = true;
+                new.is_filled |= !step.begins_with("update") && !step.begins_with("delete");
+            }
+            new.successor = match step.ddl().filter(|_| step.is_effective) {
+                Some(ddl) => now.after(ddl),
+                None => Some(now),
+            };
+        }
+        Ok(())
+    }
+
+    /// Finds the cells of a former table in `after`, which has the schema that the down file leaves.
+    fn pair(&self, after: &Connection, old: &'d OldTable) -> Result<Pairing<'d>, DbError> {
+        let table = Table::read_to_index(&self.former_schema, &old.name)?;
+        let (columns, heir) = (Log::columns_of(&table), self.kept.heir_of(old));
+        let carrier_of = |name: &str| {
+            let is_named = |new: &NewTable| {
+                new.successor.as_ref().is_some_and(|one| is_same(&one.table, name))
+            };
+            self.new.iter().position(is_named)
+        };
+        // A name that the down file has given counts before one that it has only left.
+        let is_given =
+            self.left.iter().any(|one| is_ordinary_table(one) && one.is("table", &old.name))
+                && carrier_of(&old.name)
+                    .is_none_or(|at| !is_same(&self.new[at].log.table.name, &old.name));
+        let inherited =
+            heir.and_then(|at| self.new[at].successor.as_ref()).map(|one| one.table.as_str());
+        let name = if is_given { Some(old.name.as_str()) } else { inherited };
+        let source = name.map(|name| Table::read_to_index(after, name)).transpose()?;
+        let carrier = name.and_then(carrier_of);
+        let cell = |column: &String| {
+            let source = source.as_ref()?;
+            if table.column(column).is_none() {
+                return (source.key_kind != db::KeyKind::WithoutRowid)
+                    .then(|| source.scan.terms[0].sql.clone());
+            }
+            let namesake = source.column(column).map(|one| one.name.clone());
+            let Some((new, now)) =
+                carrier.and_then(|at| Some((&self.new[at], self.new[at].successor.as_ref()?)))
+            else {
+                return namesake;
+            };
+            if namesake.is_some()
+                && now.origin(column).is_none_or(|origin| !is_same(origin, column))
+            {
+                return namesake;
+            }
+            now.columns.get(&old.heir_column(&new.log.table, column)?).cloned()
+        };
+        let cells = columns.iter().map(cell).collect();
+        Ok(Pairing { old, table, columns, heir, source, carrier, cells })
+    }
+}
+
+impl Pairing<'_> {
+    /// The numbers of its key's columns.
+    pub fn key(&self) -> Vec<usize> {
+        let position = |key: &db::KeyColumn| self.columns.iter().position(|one| *one == key.name);
+        self.table.key.iter().filter_map(position).collect()
+    }
+
+    /// How many of `columns` are declared.
+    pub fn declared(&self) -> usize {
+        self.columns.len() - usize::from(is_keyless(&self.table))
+    }
+
+    /// The value of column number `at` in the row `d` of `source`.
+    pub fn cell(&self, at: usize) -> Option<String> {
+        self.cells[at].as_ref().map(|name| format!("d.{}", ident(name)))
+    }
+
+    /// The number of the column in the log of the heir that continues `column`.
+    pub fn in_heir(&self, down: &Down<'_>, column: &str) -> Option<usize> {
+        let log = &down.new[self.heir?].log;
+        log.position(&self.old.heir_column(&log.table, column)?)
+    }
+}
+
+/// Drops objects of a private database.
+pub(super) fn drop_all(scratch: &Connection, objects: &[Definition]) -> Result<(), DbError> {
+    let drop = |one: &Definition| {
+        scratch.execute_batch(&format!("DROP {} IF EXISTS {}", one.kind, ident(&one.name)))
+    };
+    objects.iter().try_for_each(drop).doing("copy the schema")
+}
+
+/// Rehearses what matters of a down file. Foreign keys are off: the rollback applies their actions itself.
+fn rehearse_down(
+    scratch: &mut Connection,
+    file: &Migration,
+    ledger: &Ledger,
+    options: &RunOptions,
+) -> Result<Vec<Step>> {
+    let file = file.retaining(|statement| {
+        (statement.foreign_keys, statement.settings.sets_foreign_keys) = (false, true);
+        match &statement.action {
+            Action::Schema(Ddl::Create { kind, .. } | Ddl::Drop { kind, .. }) => kind != "trigger",
+            Action::Rows | Action::Schema(_) | Action::Attach(_) => true,
+            _ => false,
+        }
+    });
+    let mut unbegun = ledger.clone();
+    unbegun.done = Ledger::default().done;
+    rehearse(scratch, &file, &unbegun, options)
+}
+
+/// The logs of a file, unless one of them may lack a write.
+pub(super) fn intact_logs(conn: &Connection, id: &str, ledger: &Ledger) -> Result<Vec<Log>> {
+    let (kept, mut logs) = (kept_of(ledger), Vec::new());
+    if kept.version > crate::script::ledger::way_back::VERSION {
+        return Err(blocked(id, "a later release of dotfill has run it; upgrade dotfill"));
+    }
+    for (number, table) in kept.logged.iter().enumerate() {
+        let log = match Log::read(conn, Names(ledger.n), number, table) {
+            Err(DbError::Unusable { .. }) => return Err(altered(id, table)),
+            log => log?,
+        };
+        // A tool that rebuilds a table may create our triggers again; the table is then younger than its log.
+        let place = |name: &str| {
+            crate::job::btree::schema::Object::named(conn, name).map(|one| one.map(|it| it.rowid))
+        };
+        if !log.triggers(conn)?.lost(conn)?.is_empty() || place(table)? > place(&log.name)? {
+            return Err(altered(id, table));
+        }
+        logs.push(log);
+    }
+    for twin in kept.tables.iter().filter_map(|old| old.rows.as_ref()) {
+        if !db::has_table(conn, twin)? {
+            return Err(blocked(
+                id,
+                &format!("table {twin}, which had the former rows, was dropped; restore a backup"),
+            ));
+        }
+    }
+    Ok(logs)
+}
+
+fn altered(id: &str, table: &str) -> crate::job::error::RunError {
+    let problem = format!(
+        "table {} was altered, rebuilt or dropped since, or has lost dotfill's triggers, so the application's writes are \
+         unknown; undo that change, or `dotfill close {id} --db FILE` and go back with a new file",
+        ident(table)
+    );
+    blocked(id, &problem)
+}

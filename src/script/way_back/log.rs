@@ -1,0 +1,193 @@
+//! Records the application's writes to one table, from the switch on.
+//!
+//! # Format (version 1)
+//! The log has the columns `(op, o0, o1, .., n0, n1, ..)`: the old and the new value of each stored column, and then of the
+//! hidden rowid if the table has no key. Its rowids give the order of the writes.
+//!
+//! | `op` | the write | what is recorded |
+//! |---|---|---|
+//! | 1 | inserts a row | all new values |
+//! | 2 | updates a row | the old and the new key, and both values of each cell that changes; NULL for the others |
+//! | 3 | deletes a row, also by `REPLACE` | all old values |
+//!
+//! The log has no constraint, so the application's conflict clauses do not affect it. `REPLACE` fires no delete trigger:
+//! the rows that it may remove wait in `<log>_maybe` until the write is done.
+
+use rusqlite::Connection;
+
+use super::Names;
+use super::schema::is_keyless;
+use crate::db::quote::{all, ident, list};
+use crate::db::replace::Collisions;
+use crate::db::{DbError, Doing, Table};
+use crate::job::track::Triggers;
+
+pub(super) const INSERT: u8 = 1;
+pub(super) const UPDATE: u8 = 2;
+pub(super) const DELETE: u8 = 3;
+
+/// The most columns of a table: a log has twice as many, and `SQLite` allows 2,000.
+pub(super) const COLUMNS_MAX: usize = 600;
+
+/// The old or the new values of an entry.
+#[derive(Clone, Copy)]
+pub(super) enum Side {
+    Old,
+    New,
+}
+
+impl Side {
+    /// The column of the log for column number `at`.
+    pub fn column(self, at: usize) -> String {
+        match self {
+            Self::Old => format!("o{at}"),
+            Self::New => format!("n{at}"),
+        }
+    }
+
+    /// The same in a trigger on the log.
+    pub fn value(self, at: usize) -> String {
+        format!("NEW.{}", self.column(at))
+    }
+}
+
+pub(super) struct Log {
+    pub name: String,
+    pub table: Table,
+    pub columns: Vec<String>,
+    /// The numbers of the key's columns.
+    pub key: Vec<usize>,
+    trigger_prefix: String,
+}
+
+impl Log {
+    pub fn read(
+        conn: &Connection,
+        names: Names,
+        number: usize,
+        table: &str,
+    ) -> Result<Self, DbError> {
+        let table = Table::read_to_index(conn, table)?;
+        let columns = Self::columns_of(&table);
+        let key =
+            table.key.iter().filter_map(|key| columns.iter().position(|one| *one == key.name));
+        Ok(Self {
+            name: names.kept(&format!("log{number}")),
+            trigger_prefix: names.trigger(&format!("log{number}_")),
+            key: key.collect(),
+            table,
+            columns,
+        })
+    }
+
+    /// The stored columns of a table, and its rowid if it has no key.
+    pub fn columns_of(table: &Table) -> Vec<String> {
+        let rowid = is_keyless(table).then(|| table.key[0].name.clone());
+        table.stored_columns().map(|column| column.name.clone()).chain(rowid).collect()
+    }
+
+    pub fn position(&self, column: &str) -> Option<usize> {
+        self.columns.iter().position(|one| one.eq_ignore_ascii_case(column))
+    }
+
+    /// The columns of the log for one side.
+    pub fn side(&self, side: Side) -> String {
+        list((0..self.columns.len()).map(|at| side.column(at)))
+    }
+
+    /// The table's columns, each after `row`.
+    pub fn cells(&self, row: &str) -> String {
+        list(self.columns.iter().map(|name| format!("{row}{}", ident(name))))
+    }
+
+    /// The condition that the key's columns after `row` have the values that `value` gives for their numbers.
+    pub fn has_key(&self, row: &str, value: &dyn Fn(usize) -> String) -> String {
+        all(self.key.iter().zip(&self.table.key).map(|(at, key)| {
+            format!("{row}{} IS {} COLLATE {}", ident(&key.name), value(*at), ident(&key.collation))
+        }))
+    }
+
+    /// Creates its tables and triggers, inside the caller's transaction.
+    pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
+        let (name, old, new) = (&self.name, self.side(Side::Old), self.side(Side::New));
+        let tables =
+            format!("CREATE TABLE {name} (op, {old}, {new}); CREATE TABLE {name}_maybe ({old});");
+        conn.execute_batch(&(tables + &self.triggers(conn)?.sql()))
+            .doing("create the log of writes")
+    }
+
+    pub fn triggers(&self, conn: &Connection) -> Result<Triggers, DbError> {
+        let (name, on) = (&self.name, self.table.sql());
+        let (old, new, maybe) =
+            (self.side(Side::Old), self.side(Side::New), format!("{name}_maybe"));
+        let waiting = |at: usize| format!("{maybe}.o{at}");
+        let is_gone = format!(
+            "({} OR NOT EXISTS (SELECT 1 FROM {on} WHERE {}))",
+            self.has_key("NEW.", &waiting),
+            self.has_key(&format!("{on}."), &waiting)
+        );
+        let is_own = self.has_key("OLD.", &waiting);
+        let replaced = format!(
+            "INSERT INTO {name} (op, {old}) SELECT DISTINCT {DELETE}, {old} FROM {maybe} WHERE {is_gone}"
+        );
+        let changes = |row: &str| {
+            list(self.columns.iter().map(|name| ident(name)).enumerate().map(|(at, column)| {
+                if self.key.contains(&at) {
+                    return format!("{row}.{column}");
+                }
+                format!("CASE WHEN OLD.{column} IS NOT NEW.{column} COLLATE BINARY THEN {row}.{column} END")
+            }))
+        };
+        let mut triggers = Triggers::new(self.trigger_prefix.clone());
+        let insert = format!(
+            "{replaced};\nDELETE FROM {maybe} WHERE {is_gone};\nINSERT INTO {name} (op, {new}) VALUES ({INSERT}, {});\n",
+            self.cells("NEW.")
+        );
+        triggers.add("insert", "AFTER INSERT", &on, &[], &insert);
+        let update = format!(
+            "{replaced} AND NOT ({is_own});\nDELETE FROM {maybe} WHERE {is_own} OR {is_gone};\n\
+             INSERT INTO {name} VALUES ({UPDATE}, {}, {});\n",
+            changes("OLD"),
+            changes("NEW")
+        );
+        triggers.add("update", "AFTER UPDATE", &on, &[], &update);
+        let delete = format!(
+            "DELETE FROM {maybe} WHERE {is_own};\nINSERT INTO {name} (op, {old}) VALUES ({DELETE}, {});\n",
+            self.cells("OLD.")
+        );
+        triggers.add("delete", "AFTER DELETE", &on, &[], &delete);
+        let collisions = Collisions::all(conn, &self.table)?;
+        for one in
+            collisions.triggers(&self.table, &format!("INSERT INTO {maybe}"), &self.cells(""))
+        {
+            // Without a condition, `SQLite` would write the page of an empty table.
+            let body = format!("DELETE FROM {maybe} WHERE 1;\n{}", one.body);
+            triggers.add(one.name, &one.event, &on, &[], &body);
+        }
+        Ok(triggers)
+    }
+
+    /// The statements that take the recorded writes out of a private copy of the table. The log is in the database `live`.
+    pub fn undoing(&self) -> String {
+        let (on, old, new) = (self.table.sql(), self.side(Side::Old), self.side(Side::New));
+        let is_new = self.has_key("", &|at| Side::New.value(at));
+        let sets =
+            list(self.columns.iter().map(|name| ident(name)).enumerate().map(|(at, column)| {
+                format!("{column} = iif(NEW.o{at} IS NEW.n{at}, {column}, NEW.o{at})")
+            }));
+        let values = list((0..self.columns.len()).map(|at| Side::Old.value(at)));
+        let nulls = list((0..=2 * self.columns.len()).map(|_| "NULL".to_owned()));
+        format!(
+            "CREATE TEMP VIEW _dotfill_undone (op, {old}, {new}) AS SELECT {nulls};
+             CREATE TEMP TRIGGER _dotfill_undo INSTEAD OF INSERT ON _dotfill_undone BEGIN
+               DELETE FROM {on} WHERE NEW.op = {INSERT} AND {is_new};
+               UPDATE {on} SET {sets} WHERE NEW.op = {UPDATE} AND {is_new};
+               INSERT INTO {on} ({}) SELECT {values} WHERE NEW.op = {DELETE};
+             END;
+             INSERT INTO _dotfill_undone SELECT * FROM live.{} ORDER BY rowid DESC;
+             DROP VIEW _dotfill_undone;",
+            self.cells(""),
+            self.name
+        )
+    }
+}

@@ -1,0 +1,163 @@
+//! What happens in the transaction in which a way back takes effect, besides its own statements.
+
+use std::collections::BTreeMap;
+
+use rusqlite::Connection;
+
+use super::follow::Stop;
+use super::keep::counters;
+use super::{Names, Rollback, blocked, is_way_back, kept_of, schema};
+use crate::db::quote::{ident, shown};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::state::{self, ChangeRow, MigrationRow, Phase};
+use crate::job::track;
+use crate::migration::Migration;
+use crate::migration::script::MARKER;
+use crate::script::ledger::Ledger;
+use crate::script::ledger::way_back::Kept;
+
+const WHAT: &str = "switch back";
+
+/// The rows that an error names.
+const EXAMPLES: usize = 3;
+
+/// Fails if the application has made a write that has no old form, unless that may be lost.
+pub(super) fn check_stops(
+    conn: &Connection,
+    id: &str,
+    names: Names,
+    rollback: &Rollback,
+) -> Result<()> {
+    let sql = format!(
+        "SELECT table_name, key, reason FROM {} WHERE kind >= {} LIMIT {EXAMPLES}",
+        names.work("stops"),
+        Stop::Cell as u8
+    );
+    let rows = conn.all(WHAT, &sql, [], |row| <(String, String, String)>::try_from(row))?;
+    if rows.is_empty() || rollback.accepts_loss {
+        return Ok(());
+    }
+    let rows: Vec<String> = rows
+        .iter()
+        .map(|(table, key, why)| format!("table {}, row ({key}): {why}", ident(table)))
+        .collect();
+    let remedy = if rollback.down.is_some() {
+        "have the down file carry such writes over"
+    } else {
+        "pass --down FILE with SQL that carries such writes over"
+    };
+    let problem = format!(
+        "{}; --left FILE lists all rows; {remedy}, or add --drop-anyway to go back without their old form",
+        shown(&rows.join("; "))
+    );
+    Err(blocked(id, &problem))
+}
+
+/// The file that a migration takes back, during that migration's switch.
+pub(crate) struct SwitchBack {
+    id: String,
+    ledger: Ledger,
+    /// `sqlite_sequence` as the switch has found it.
+    counters: BTreeMap<String, i64>,
+}
+
+impl SwitchBack {
+    /// Called before the first statement. `None` unless `migration` is a way back.
+    pub fn begin(conn: &Connection, migration: &Migration) -> Result<Option<Self>> {
+        if !is_way_back(&migration.text) {
+            return Ok(None);
+        }
+        let is_own = |one: &&Rollback| {
+            !one.has_switched
+                && migration.text.strip_prefix(MARKER)
+                    == Some(one.sql.replace("\r\n", "\n").as_str())
+        };
+        for (id, ledger) in Ledger::unpacked(conn)? {
+            let Some(rollback) =
+                ledger.way_back.iter().flat_map(|kept| &kept.rollback).find(is_own)
+            else {
+                continue;
+            };
+            let names = Names(ledger.n);
+            if schema::digest(conn, names)? != rollback.schema {
+                return Err(blocked(&id, "the schema has changed meanwhile; repeat the command"));
+            }
+            super::down::intact_logs(conn, &id, &ledger)?;
+            check_stops(conn, &id, names, rollback)?;
+            track::drop_all(conn, &names.trigger(""))?;
+            return Ok(Some(Self { id, ledger, counters: counters(conn)? }));
+        }
+        let id = migration.id.as_str();
+        Err(RunError::refused(
+            id,
+            "it belongs to a rollback that was given up",
+            format!("`dotfill rollback {id} --db FILE` removes it"),
+        ))
+    }
+
+    /// Called after the last statement: restores what SQL cannot, and records that the file is rolled back.
+    pub fn finish(mut self, conn: &Connection) -> Result<()> {
+        let (id, kept) = (self.id.as_str(), kept_of(&self.ledger));
+        self.restore_counters(conn, kept)?;
+        restore_statistics(conn, kept)?;
+        kept.header
+            .iter()
+            .try_for_each(|(field, value)| conn.pragma_update(None, field, value))
+            .doing(WHAT)?;
+        ChangeRow::of(conn, id)?.iter().try_for_each(|change| change.remove(conn))?;
+        MigrationRow::set_phase(conn, id, Phase::RolledBack, None)?;
+        crate::script::history::roll_back(conn, id)?;
+        state::event(
+            conn,
+            id,
+            "rolled-back",
+            "the former tables are back, with the writes since the switch",
+        )?;
+        self.ledger
+            .way_back
+            .iter_mut()
+            .flat_map(|kept| &mut kept.rollback)
+            .for_each(|one| one.has_switched = true);
+        Ok(self.ledger.save(conn)?)
+    }
+
+    /// Gives each `AUTOINCREMENT` counter its former value, or the one to which the application has raised it since.
+    fn restore_counters(&self, conn: &Connection, kept: &Kept) -> Result<(), DbError> {
+        let (before, after, now) = (&kept.counters_before, &kept.counters_after, counters(conn)?);
+        let rebuilt = kept.rollback.as_ref().map(|one| &one.rebuilt);
+        for name in now.keys().chain(before.keys().filter(|name| !now.contains_key(*name))) {
+            let heir = rebuilt.and_then(|all| all.get(name));
+            if heir.is_none()
+                && before.get(name) == after.get(name)
+                && now.get(name) == self.counters.get(name)
+            {
+                continue;
+            }
+            let heir = heir.map_or(Some(name), Option::as_ref);
+            let raised = heir.and_then(|heir| {
+                self.counters.get(heir).filter(|value| after.get(heir) != Some(*value))
+            });
+            // A heir without a counter has given out the ids that the table has now.
+            let highest = now
+                .get(name)
+                .filter(|value| **value > 0 && heir.is_none_or(|heir| !after.contains_key(heir)));
+            conn.run(WHAT, "DELETE FROM main.sqlite_sequence WHERE name = ?1", [name])?;
+            if let Some(value) = [before.get(name), raised, highest].into_iter().flatten().max() {
+                conn.run(WHAT, "INSERT INTO main.sqlite_sequence VALUES (?1, ?2)", (name, value))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Restores the rows of `sqlite_stat1` that went with a table or an index.
+fn restore_statistics(conn: &Connection, kept: &Kept) -> Result<(), DbError> {
+    if db::has_table(conn, "sqlite_stat1")? {
+        let sql = "INSERT INTO main.sqlite_stat1 SELECT ?1, ?2, ?3 WHERE NOT EXISTS (SELECT 1 FROM main.sqlite_stat1 WHERE tbl = ?1 AND idx IS ?2)";
+        kept.statistics.iter().try_for_each(|(table, index, stat)| {
+            conn.run(WHAT, sql, (table, index, stat)).map(drop)
+        })?;
+    }
+    Ok(())
+}

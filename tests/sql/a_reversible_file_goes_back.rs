@@ -1,0 +1,311 @@
+//! After the rollback of a reversible file, the database equals a mirror that has never seen the file and has got the same
+//! writes in their old form. Where that has no known answer, the rollback stops and changes nothing.
+
+use std::path::PathBuf;
+
+use dotfill::engine::{self, Outcome, RunError};
+use dotfill::migration::Migration;
+use dotfill::monitor::Quiet;
+
+use crate::program::Program;
+use crate::scene::{Scene, connect, contents};
+
+/// More rows than the switch changes itself in `users` and `posts`, and fewer in `kinds`.
+pub const BLOG: &str = "
+    CREATE TABLE users (id INTEGER PRIMARY KEY AUTOINCREMENT, name TEXT, email TEXT UNIQUE, score REAL, note TEXT DEFAULT 'none');
+    CREATE TABLE posts (id INTEGER PRIMARY KEY, user INT REFERENCES users ON DELETE CASCADE ON UPDATE CASCADE, title TEXT);
+    CREATE INDEX posts_user ON posts (user);
+    CREATE TABLE tags (post INT, tag TEXT);
+    CREATE TABLE kinds (code TEXT PRIMARY KEY, label TEXT NOT NULL) WITHOUT ROWID;
+    CREATE TABLE audit (what);
+    CREATE TRIGGER audit AFTER UPDATE OF title ON posts BEGIN INSERT INTO audit VALUES (NEW.id); END;
+    CREATE VIEW titles AS SELECT title FROM posts;
+    WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 120)
+    INSERT INTO users SELECT i, 'Name ' || i, 'u' || i || '@x', i / 3.0, 'note ' || i FROM n;
+    INSERT INTO posts SELECT id, id, 'Title ' || id FROM users;
+    INSERT INTO tags SELECT id / 2, 't' FROM posts;
+    INSERT INTO kinds VALUES ('a', 'A'), ('b', 'B');";
+
+pub const POINTS: &str = "ALTER TABLE users ADD points INT; UPDATE users SET points = round(score * 10); ALTER TABLE users DROP score;";
+pub const POINTS_DOWN: &str = "ALTER TABLE users ADD score REAL; UPDATE users SET score = points / 10.0; ALTER TABLE users DROP points;";
+
+struct Trip {
+    scene: Scene,
+    mirror: PathBuf,
+}
+
+impl Trip {
+    /// Runs `up` reversibly.
+    #[track_caller]
+    fn new(more: &str, up: &str) -> Self {
+        let mut scene = Scene::new(&format!("{BLOG} {more}"), up);
+        let mirror = scene.folder.path().join("mirror.db");
+        std::fs::copy(&scene.db, &mirror).unwrap();
+        (scene.options.sql.reversible, scene.options.tuning.batch_rows_max) = (true, 1000);
+        assert!(scene.run().script.unwrap().can_roll_back);
+        Self { scene, mirror }
+    }
+
+    fn down(mut self, sql: &str) -> Self {
+        let path = self.scene.folder.path().join("m.down.sql");
+        std::fs::write(&path, sql).unwrap();
+        self.scene.options.sql.down = Some(Migration::load_down(&path).unwrap());
+        self
+    }
+
+    /// A write of the new version, and its old form.
+    #[track_caller]
+    fn write(self, new: &str, old: &str) -> Self {
+        self.scene.write(&format!("PRAGMA foreign_keys = ON; {new}"));
+        connect(&self.mirror)
+            .execute_batch(&format!("PRAGMA foreign_keys = ON; {old}"))
+            .expect(old);
+        self
+    }
+
+    #[track_caller]
+    fn both(self, sql: &str) -> Self {
+        self.write(sql, sql)
+    }
+
+    #[track_caller]
+    fn prepared(mut self) -> Self {
+        self.scene.options.sql.prepare = true;
+        assert_eq!(self.scene.rollback().outcome, Outcome::Interrupted);
+        self.scene.options.sql.prepare = false;
+        self
+    }
+
+    /// Returns what the rollback has listed.
+    #[track_caller]
+    fn goes_back(&self) -> Vec<String> {
+        let report = self.scene.rollback();
+        let (got, wanted) = (contents(&self.scene.db), contents(&self.mirror));
+        let differs =
+            got.keys().chain(wanted.keys()).find(|name| got.get(*name) != wanted.get(*name));
+        assert_eq!(
+            (report.outcome, differs),
+            (Outcome::Complete, None),
+            "{}",
+            self.scene.migration().text
+        );
+        let counters =
+            "SELECT group_concat(name || seq) FROM (SELECT * FROM sqlite_sequence ORDER BY 1)";
+        let mirrored: String =
+            connect(&self.mirror).query_row(counters, [], |row| row.get(0)).unwrap();
+        assert_eq!(self.scene.read(counters), mirrored);
+        assert_eq!(
+            self.scene.read("SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'"),
+            ""
+        );
+        report.kept
+    }
+
+    #[track_caller]
+    fn stops(self, words: &str) -> Self {
+        let own = || {
+            let mut all = contents(&self.scene.db);
+            all.retain(|name, _| !name.contains("_dotfill"));
+            all
+        };
+        let before = own();
+        let error = self.scene.try_rollback().expect_err(words);
+        assert!(
+            matches!(error, RunError::Blocked { .. }) && error.to_string().contains(words),
+            "{error}"
+        );
+        assert!(own() == before, "{error}");
+        self
+    }
+}
+
+#[test]
+fn on_an_idle_database_every_file_returns_without_a_down_file() {
+    for up in [
+        POINTS,
+        "DROP VIEW titles; DROP TABLE posts; DROP TABLE kinds; DROP TABLE tags; DROP TABLE users",
+        "ALTER TABLE users RENAME TO people; ALTER TABLE posts RENAME user TO person; DROP INDEX posts_user",
+        "UPDATE users SET id = id - 1; UPDATE posts SET title = upper(title); UPDATE kinds SET code = upper(code)",
+        "CREATE TEMP TABLE x AS SELECT DISTINCT * FROM tags; DELETE FROM tags; INSERT INTO tags SELECT * FROM x",
+        "INSERT INTO users (name) VALUES ('seed'); DELETE FROM users WHERE id = 3; INSERT INTO kinds VALUES ('c', 'C')",
+        "ALTER TABLE kinds RENAME TO x; ALTER TABLE tags RENAME TO kinds; ALTER TABLE x RENAME TO tags",
+        "ALTER TABLE users RENAME name TO old_name; ALTER TABLE users ADD name; CREATE UNIQUE INDEX i ON posts (title)",
+        "CREATE VIRTUAL TABLE f USING fts5 (name, content = users); INSERT INTO f (f) VALUES ('rebuild')",
+        "CREATE TABLE t (id TEXT PRIMARY KEY, title); INSERT INTO t SELECT id, title FROM posts WHERE id % 2;
+         DROP VIEW titles; DROP TABLE posts; ALTER TABLE t RENAME TO posts",
+    ] {
+        Trip::new("", up).goes_back();
+    }
+    let trip = Trip::new(
+        "ANALYZE; PRAGMA user_version = 3",
+        "DROP INDEX posts_user; PRAGMA user_version = 4",
+    );
+    trip.goes_back();
+    assert_eq!(trip.scene.read("SELECT stat FROM sqlite_stat1 WHERE idx = 'posts_user'"), "120 1");
+    assert_eq!(trip.scene.read("PRAGMA user_version"), "3");
+}
+
+#[test]
+fn a_dropped_value_follows_its_row_and_goes_to_no_other() {
+    let writes = |n: u32| {
+        format!(
+            "UPDATE users SET id = id + 500 WHERE id = {n}; UPDATE users SET name = 'x' WHERE id = {n} + 500;
+             DELETE FROM users WHERE id = {n} + 1; INSERT INTO users (id) VALUES ({n} + 1);
+             REPLACE INTO users (id, email) VALUES ({n} + 2, 'u' || ({n} + 3) || '@x'); INSERT OR ABORT INTO users (id) VALUES ({n} + 3);
+             INSERT OR IGNORE INTO users (id) VALUES ({n} + 4); UPDATE users SET name = 'y' WHERE id = {n} + 5;
+             INSERT INTO users (id) VALUES ({n} + 4) ON CONFLICT DO UPDATE SET name = 'z';
+             UPDATE OR REPLACE users SET id = {n} + 7 WHERE id = {n} + 6;
+             PRAGMA recursive_triggers = ON; REPLACE INTO users (id) VALUES ({n} + 8)"
+        )
+    };
+    let trip =
+        Trip::new("", "ALTER TABLE users DROP note").both(&writes(10)).prepared().both(&writes(50));
+    assert_eq!(
+        trip.both("INSERT INTO users (id) VALUES (900); DELETE FROM users WHERE id = 900")
+            .goes_back(),
+        [""; 0]
+    );
+}
+
+#[test]
+fn a_cell_that_was_changed_and_changed_back_keeps_the_written_value() {
+    let (new, old) = (
+        |id: u32| {
+            format!(
+                "UPDATE users SET points = points + 1 WHERE id = {id}; UPDATE users SET points = points - 1 WHERE id = {id}"
+            )
+        },
+        |id: u32| format!("UPDATE users SET score = round(score * 10) / 10 WHERE id = {id}"),
+    );
+    let trip = Trip::new("", POINTS)
+        .down(POINTS_DOWN)
+        .write(&new(1), &old(1))
+        .prepared()
+        .write(&new(2), &old(2));
+    trip.both("UPDATE users SET name = 'x' WHERE id = 4").goes_back();
+}
+
+#[test]
+fn restored_children_follow_their_foreign_keys() {
+    let more = "CREATE TABLE likes (post REFERENCES posts ON DELETE CASCADE, user REFERENCES users ON DELETE SET NULL ON UPDATE SET NULL);
+                INSERT INTO likes SELECT id, 121 - id FROM posts";
+    let writes = "DELETE FROM users WHERE id IN (2, 3); UPDATE users SET id = 500 WHERE id = 4; INSERT INTO users (id) VALUES (2)";
+    Trip::new(more, "DELETE FROM posts WHERE id % 2 = 0").both(writes).goes_back();
+    Trip::new(more, "DROP TABLE likes").both(writes).goes_back();
+    let strict = "CREATE TABLE likes (user REFERENCES users); INSERT INTO likes VALUES (2)";
+    Trip::new(strict, "DROP TABLE likes")
+        .write("DELETE FROM users WHERE id = 2", "")
+        .stops("restored rows of \"likes\" refer to it");
+}
+
+#[test]
+fn no_trigger_fires_in_the_down_file() {
+    let trip = Trip::new("", "UPDATE posts SET title = title || '!'")
+        .down("UPDATE posts SET title = rtrim(title, '!')");
+    trip.write(
+        "UPDATE posts SET title = 'new!' WHERE id = 1",
+        "UPDATE posts SET title = 'new' WHERE id = 1",
+    )
+    .goes_back();
+}
+
+#[test]
+fn a_write_without_an_old_form_stops_the_rollback() {
+    let (new, old) =
+        ("UPDATE users SET points = 5 WHERE id = 7", "UPDATE users SET score = 0.5 WHERE id = 7");
+    let trip = Trip::new("", POINTS).prepared().write(new, old).stops("row (7): column \"points\"");
+    let trip = trip
+        .down("ALTER TABLE users ADD score; UPDATE users SET score = random()")
+        .stops("random values");
+    trip.down(POINTS_DOWN).goes_back();
+
+    let sums = "CREATE TABLE sums (post INTEGER PRIMARY KEY, n); INSERT INTO sums SELECT post, count(*) FROM tags GROUP BY post; DROP TABLE tags";
+    let trip = Trip::new("", sums).down("CREATE TABLE tags (post, tag); DROP TABLE sums");
+    let mut trip = trip.write("UPDATE sums SET n = 9 WHERE post = 5", "").stops("row (5)");
+    trip.scene.options.sql.drop_anyway = true;
+    assert_eq!(trip.goes_back().len(), 1);
+
+    for (up, write, words) in [
+        (
+            "UPDATE users SET name = upper(name)",
+            "INSERT INTO users (name) VALUES ('A')",
+            "converted",
+        ),
+        (
+            "UPDATE kinds SET code = upper(code)",
+            "DELETE FROM kinds WHERE code = 'A'",
+            "former self",
+        ),
+        ("UPDATE posts SET id = id - 1", "DELETE FROM posts WHERE id = 50", "former self"),
+        ("DELETE FROM kinds WHERE code = 'a'", "INSERT INTO kinds VALUES ('a', 'new')", "UNIQUE"),
+        ("ALTER TABLE kinds DROP label", "INSERT INTO kinds VALUES ('c')", "NOT NULL"),
+        (
+            "INSERT INTO users (id) VALUES (500)",
+            "INSERT INTO posts (user) VALUES (500)",
+            "the file has made",
+        ),
+        (POINTS, "ALTER TABLE users ADD more", "was altered"),
+    ] {
+        Trip::new("", up).write(write, "").stops(words);
+    }
+}
+
+#[test]
+fn a_down_file_that_drops_a_new_column_lists_its_writes() {
+    let trip = Trip::new("", &format!("{POINTS} ALTER TABLE users ADD nick"))
+        .write("UPDATE users SET nick = 'n' WHERE id = 1", "");
+    let listed = trip
+        .stops("is new")
+        .down(&format!("{POINTS_DOWN} ALTER TABLE users DROP nick"))
+        .goes_back();
+    assert_eq!(
+        listed,
+        ["users (1): column \"nick\" was written since, and the down file drops it"]
+    );
+}
+
+#[test]
+fn a_later_file_waits_for_close_which_removes_a_prepared_rollback() {
+    let Trip { mut scene, .. } = Trip::new("", POINTS).prepared();
+    let (first, later) = (scene.migration(), scene.folder.path().join("later.sql"));
+    (scene.file, scene.options.sql.reversible) = (later, false);
+    scene.edit("UPDATE users SET name = 'x'");
+    scene.fails(&["is reversible", "dotfill close m"]);
+    engine::close(&scene.db, &first, &scene.options, &Quiet).unwrap();
+    let ours = "SELECT name FROM sqlite_schema WHERE name GLOB '*_dotfill_back*' OR name GLOB '_dotfill_cut*'";
+    assert_eq!(
+        (scene.read(ours), scene.read("SELECT id FROM _dotfill_migrations")),
+        (String::new(), "m".to_owned())
+    );
+    scene.run();
+}
+
+#[test]
+fn a_folder_goes_back_one_file_at_a_time_with_its_own_way_down() {
+    let program = Program::new(&format!("PRAGMA journal_mode = WAL; {BLOG}"));
+    let file = |up: &str, down: &str| format!("-- migrate:up\n{up}\n-- migrate:down\n{down}\n");
+    program.write(
+        "db/1_nick.sql",
+        &file("ALTER TABLE users ADD nick;", "ALTER TABLE users DROP nick;"),
+    );
+    program.write("db/2_points.sql", &file(POINTS, POINTS_DOWN));
+    program.ends(0, "run db --reversible").says(&["1-nick is closed"]);
+    program.ask("UPDATE users SET points = 5 WHERE id = 2");
+    let applied = "SELECT group_concat(version) FROM schema_migrations";
+    program.ends(0, "rollback db");
+    assert_eq!(
+        program.ask(&format!("{applied}; SELECT round(score, 3) FROM users WHERE id < 3")),
+        "1\n0.333\n0.5"
+    );
+    program.ends(2, "rollback db").says(&["it is closed"]);
+    program.ends(0, "rollback db --down");
+    assert_eq!(
+        program.ask(&format!("{applied}; SELECT count(*) FROM pragma_table_info('users')")),
+        "\n5"
+    );
+    program.ends(0, "run db");
+    assert_eq!(
+        program.ask(&format!("{applied}; SELECT points, nick FROM users WHERE id = 2")),
+        "1,2\n5|"
+    );
+}
