@@ -96,7 +96,7 @@ impl Demo<'_> {
         library: Option<&Path>,
     ) -> Result<Outcome, Failure> {
         demo::refuse_existing(folder, &demo::FILES)?;
-        let sql = self.run_sql(rows, folder)?;
+        let (mut sql, shop) = self.run_sql(rows, folder)?;
 
         let kind = if library.is_some() { "cr-sqlite replicas" } else { "plain databases" };
         self.say(&format!("\n== A derived column on two {kind}: {FILE}\n{MIGRATION}\n"))?;
@@ -120,6 +120,7 @@ impl Demo<'_> {
         let none = a.change_records()? + b.change_records()? == records;
         self.check("no change record was written: there is nothing to replicate", none)?;
         self.users_write(&replicas, &migration, rows)?;
+        sql["rollback"] = self.go_back(&shop)?;
         self.end(&sql, &json!(plan), &json!(runs))
     }
 

@@ -55,6 +55,7 @@ fn all_held(crsqlite: Option<&Path>) {
     assert!(output.status.success() && told["outcome"] == "done", "{told:#}");
     assert_eq!(told["checks"].as_array().unwrap().len(), 5);
     assert_eq!(told["sql"]["checks"].as_array().unwrap().len(), 3);
+    assert_eq!(told["sql"]["rollback"]["checks"].as_array().unwrap().len(), 2);
     for trial in [&told["sql"]["plain"], &told["sql"]["dotfill"]] {
         let waits = trial["waits"].as_array().unwrap().iter();
         let longest = waits.map(|write| write[1].as_f64().unwrap()).reduce(f64::max);

@@ -29,6 +29,11 @@ DROP TABLE orders;
 ALTER TABLE new_orders RENAME TO orders;
 ";
 
+/// The table before the migration, and the customer of the order with the number `id`.
+const ORDERS: &str =
+    "CREATE TABLE orders (id INTEGER PRIMARY KEY, customer TEXT, views INTEGER NOT NULL)";
+const CUSTOMER: &str = "printf('Customer-%06d@Example.com', id * 7919 % 200000)";
+
 /// What the application does to an order.
 const VIEW: &str = "UPDATE orders SET views = views + 1 WHERE id = ?1";
 
@@ -78,13 +83,13 @@ impl Shop {
         write_new(&backfill, BACKFILL)?;
         let what = "create the demo's orders";
         let conn = connect(&plain)?;
-        conn.execute_batch(
+        conn.execute_batch(&format!(
             "PRAGMA synchronous = OFF;
-             CREATE TABLE orders (id INTEGER PRIMARY KEY, customer TEXT, views INTEGER NOT NULL);
+             {ORDERS};
              CREATE TABLE order_items (
                order_id INTEGER, line INTEGER, quantity INTEGER, price_cents INTEGER,
-               PRIMARY KEY (order_id, line)) WITHOUT ROWID;",
-        )
+               PRIMARY KEY (order_id, line)) WITHOUT ROWID;"
+        ))
         .doing(what)?;
         for done in (0..orders.div_ceil(ORDERS_PER_TRANSACTION)).map(|n| n * ORDERS_PER_TRANSACTION)
         {
@@ -94,8 +99,8 @@ impl Shop {
             let last = orders.min(done + ORDERS_PER_TRANSACTION);
             let sql = format!(
                 "BEGIN;
-                 WITH RECURSIVE n(n) AS (VALUES ({done} + 1) UNION ALL SELECT n + 1 FROM n WHERE n < {last})
-                 INSERT INTO orders SELECT n, printf('Customer-%06d@Example.com', n * 7919 % 200000), 0 FROM n;
+                 WITH RECURSIVE n(id) AS (VALUES ({done} + 1) UNION ALL SELECT id + 1 FROM n WHERE id < {last})
+                 INSERT INTO orders SELECT id, {CUSTOMER}, 0 FROM n;
                  INSERT INTO order_items
                  SELECT id, column1, 1 + id % 3, 99 + (id * 31 + column1) % 5000
                  FROM orders CROSS JOIN (VALUES (1), (2)) WHERE id > {done};
@@ -167,6 +172,15 @@ impl Shop {
                    AND (SELECT count(*) FROM main.orders AS a JOIN online.orders AS b \
                         USING (id, customer, views, total_cents)) = ?1";
         conn.value(what, sql, [self.orders])
+    }
+
+    /// Whether the database that dotfill migrated has the former table again, with every customer as it was spelled.
+    pub fn has_former_orders(&self) -> Result<bool, DbError> {
+        let sql = format!(
+            "SELECT (SELECT sql FROM sqlite_schema WHERE name = 'orders') = ?1 \
+             AND (SELECT count(*) FROM orders WHERE customer = {CUSTOMER}) = ?2"
+        );
+        connect(&self.online)?.value("compare the demo's orders", &sql, (ORDERS, self.orders))
     }
 
     /// How many of the application's writes the database that dotfill migrated contains.

@@ -14,8 +14,8 @@ use crate::cli::{Failure, output, units};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Demo<'_> {
-    /// Runs both trials and prints their comparison. Returns the measurements for `--json`.
-    pub(super) fn run_sql(&mut self, orders: u64, folder: &Path) -> Result<Value, Failure> {
+    /// Runs both trials and prints their comparison. Returns the measurements for `--json`, and the shop.
+    pub(super) fn run_sql(&mut self, orders: u64, folder: &Path) -> Result<(Value, Shop), Failure> {
         let [file, _, db] = FILES;
         self.say(&format!("Creating a database with {} orders ..\n", units::count(orders)))?;
         let shop = Shop::create(folder, orders, &self.context.cancel)?;
@@ -26,8 +26,9 @@ impl Demo<'_> {
             units::duration(WRITE_INTERVAL)
         ))?;
         let plain = shop.beside_application(&shop.plain, || shop.run_plainly())?;
-        self.say(&format!("  dotfill run {file} --db {db} ..\n\n"))?;
-        let online = shop.beside_application(&shop.online, || self.run_dotfill(&shop))?;
+        self.say(&format!("  dotfill run {file} --db {db} --reversible ..\n\n"))?;
+        let online = shop
+            .beside_application(&shop.online, || self.dotfill(&shop, &["run", "--reversible"]))?;
         self.say(&comparison(&plain, &online))?;
         self.check("both databases have the same total for every order", shop.totals_are_equal()?)?;
         let kept = shop.writes_stored()? == online.waits.len();
@@ -44,19 +45,47 @@ impl Demo<'_> {
                 "waits": trial.waits,
             })
         };
-        Ok(json!({
+        let measured = json!({
             "rows": orders,
             "checks": super::checks_json(&checks),
             "plain": summary(&plain),
             "dotfill": summary(&online),
-        }))
+        });
+        Ok((measured, shop))
     }
 
-    /// Starts `dotfill run` as a process of its own, as it would be beside a real application.
-    fn run_dotfill(&self, shop: &Shop) -> Result<(), Failure> {
-        let failed = |error| Failure::failed(format!("cannot start `dotfill run`: {error}"));
+    /// Rolls the SQL file back beside the application. Returns the measurements for `--json`.
+    pub(super) fn go_back(&mut self, shop: &Shop) -> Result<Value, Failure> {
+        let [file, _, db] = FILES;
+        self.say(&format!(
+            "\n== The deploy of {file} is taken back, while the application keeps writing\n  \
+             dotfill rollback {file} --db {db} ..\n"
+        ))?;
+        let (earlier, others) = (shop.writes_stored()?, std::mem::take(&mut self.checks));
+        let trial = shop.beside_application(&shop.online, || self.dotfill(shop, &["rollback"]))?;
+        let longest = trial.percentile(100);
+        self.say(&format!(
+            "  took {}; the longest wait of a write was {:.1} ms\n",
+            units::seconds(trial.seconds),
+            longest * 1000.0
+        ))?;
+        self.check(
+            "the dropped table is back, with the values that the file had converted",
+            shop.has_former_orders()?,
+        )?;
+        let kept = shop.writes_stored()? == earlier + trial.waits.len();
+        self.check("every write since the migration was kept", kept)?;
+        let checks = super::checks_json(&std::mem::replace(&mut self.checks, others));
+        Ok(json!({ "checks": checks, "seconds": trial.seconds, "wait_max_seconds": longest }))
+    }
+
+    /// Starts a command for the SQL file as a process of its own, as it would be beside a real application.
+    fn dotfill(&self, shop: &Shop, command: &[&str]) -> Result<(), Failure> {
+        let verb = command[0];
+        let failed = |error| Failure::failed(format!("cannot start `dotfill {verb}`: {error}"));
         let mut child = Command::new(std::env::current_exe().map_err(failed)?)
-            .args(["run", "--quiet"])
+            .args(command)
+            .arg("--quiet")
             .arg(Path::new(".").join(&shop.backfill))
             .arg("--db")
             .arg(Path::new(".").join(&shop.online))
@@ -72,7 +101,7 @@ impl Demo<'_> {
             }
             match status {
                 Some(status) if status.success() => return Ok(()),
-                Some(status) => return Err(Failure::failed(format!("`dotfill run`: {status}"))),
+                Some(status) => return Err(Failure::failed(format!("`dotfill {verb}`: {status}"))),
                 None => std::thread::sleep(POLL_INTERVAL),
             }
         }
