@@ -2,6 +2,7 @@
 //! `SQLite`, which is the version that dotfill bundles; by dotfill alone, without and with the proof; and beside a writer.
 
 pub mod application;
+pub mod back;
 mod cache;
 pub mod jobs;
 mod process;
@@ -77,14 +78,19 @@ struct Trial<'t> {
     ours: PathBuf,
 }
 
-/// Measures it.
-pub fn indexed(options: &Options) -> Outcome<Indexed> {
+/// The database with the table, which is created once.
+fn events(options: &Options) -> Outcome<PathBuf> {
     let name = format!("events-{}-{}.db", options.rows, options.page_size);
-    let fixture = fixture::kept(options.work.join(name), |path| {
+    fixture::kept(options.work.join(name), |path| {
         let conn = sqlite::connect(path, None)?;
         conn.pragma_update(None, "page_size", options.page_size)?;
         Ok(jobs::create(&conn, options.rows)?)
-    })?;
+    })
+}
+
+/// Measures it.
+pub fn indexed(options: &Options) -> Outcome<Indexed> {
+    let fixture = events(options)?;
     let refused = |error: &std::io::Error| {
         eprintln!(
             "the databases may leave the page cache: they cannot be locked in memory ({error})"

@@ -97,6 +97,10 @@ fn measure(options: &Options) -> Outcome<Results> {
         foreground,
         foreground_others,
         indexed: options.wants(Part::Indexed).then(|| indexed::indexed(options)).transpose()?,
+        way_back: options
+            .wants(Part::Back)
+            .then(|| indexed::back::way_back(options))
+            .transpose()?,
         files: options.wants(Part::Files).then(|| files::files(options)).transpose()?,
         functions: (options.wants(Part::Functions).then(|| functions::functions(options)))
             .transpose()?,

@@ -19,6 +19,7 @@ pub fn record(results: &Results, targets: &[Target]) -> Value {
             .map(|it| felt(it, results.rows)).collect::<Vec<_>>(),
         "foreground_others": results.foreground_others,
         "indexed": results.indexed.as_ref().map(crate::indexed::Indexed::record),
+        "way_back": results.way_back,
         "files": results.files.as_ref().map(crate::files::Files::record),
         "functions": results.functions.as_ref().map(crate::functions::Functions::record),
         "deltas": results.deltas.as_ref().map(crate::deltas::Deltas::record),

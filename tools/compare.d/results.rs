@@ -25,6 +25,8 @@ pub struct Results {
     pub foreground_others: f64,
     /// The part about a table with indexes.
     pub indexed: Option<Indexed>,
+    /// The part about the way back.
+    pub way_back: Option<crate::indexed::back::WayBack>,
     /// The part about many files.
     pub files: Option<Files>,
     /// The part about the user's own functions.
@@ -62,6 +64,7 @@ impl Results {
         let felt = self.foreground.iter().flatten().map(|felt| &felt.fate);
         turns.chain(felt).any(|fate| matches!(fate, Fate::Wrong(_)))
             || self.indexed.as_ref().is_some_and(Indexed::anyone_wrong)
+            || self.way_back.as_ref().is_some_and(|back| back.difference.is_some())
             || self.deltas.as_ref().is_some_and(Deltas::anyone_wrong)
     }
 }
