@@ -14,6 +14,9 @@ use crate::job::error::Result;
 use crate::script::key::Key;
 use crate::script::ledger::Ledger;
 
+/// The reason of a row that the application has inserted after a switch. Nothing of it was to be restored.
+pub(crate) const INSERTED_SINCE: &str = "it was inserted since, and may have the new form";
+
 /// A row that a statement, or a rollback, has left as it was.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]

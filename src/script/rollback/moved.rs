@@ -6,6 +6,7 @@ use rusqlite::Connection;
 
 use crate::db::quote::{ident, shown};
 use crate::job::error::{Result, RunError};
+use crate::script::conflicts::left::INSERTED_SINCE;
 use crate::script::cutover::{Moved, complete_log_at_once};
 use crate::script::ledger::Ledger;
 
@@ -35,7 +36,8 @@ pub(super) fn check_restored(
 ) -> Result<()> {
     let mut found = None;
     ledger.each_left(conn, &mut |row| {
-        found = moved.iter().find(|one| row.line == 0 && one.concerns(&row.table)).map(|parent| {
+        let is_unrestored = row.line == 0 && row.reason != INSERTED_SINCE;
+        found = moved.iter().find(|one| is_unrestored && one.concerns(&row.table)).map(|parent| {
             let (table, key, reason) = (ident(&row.table), row.key, row.reason);
             refusal(id, parent, &format!("row ({key}) of {table} cannot be restored ({reason})"))
         });

@@ -9,7 +9,7 @@ use crate::db::quote::{all, ident, shown};
 use crate::db::{self, DbError, Position, Splitter, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::script::analyse::Verb;
-use crate::script::conflicts::left::LeftRow;
+use crate::script::conflicts::left::{INSERTED_SINCE, LeftRow};
 use crate::script::cutover::flow::Ids;
 use crate::script::cutover::plan::{Copy, Plan};
 use crate::script::cutover::state::Pass;
@@ -96,7 +96,7 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
             runner.job.turn()?;
             let done = runner.transact(|conn, ledger| {
                 for key in keys {
-                    let reason = "it was inserted since, and may have the new form".to_owned();
+                    let reason = INSERTED_SINCE.to_owned();
                     let (table, key) = (name.clone(), key.to_string());
                     let row = LeftRow { line: 0, table, key, reason, matches: Some(true) };
                     ledger.leave(conn, INSERTED, &row)?;
