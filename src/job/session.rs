@@ -249,6 +249,11 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
+    /// Accepts the application's triggers as they are now.
+    pub(crate) fn accept_triggers(&mut self) -> Result<(), DbError> {
+        self.firing.accept(&self.conn)
+    }
+
     /// Whether somebody has changed the schema since this session accepted it.
     pub fn schema_changed(&self) -> Result<bool, DbError> {
         Ok(self.conn.setting::<i64>("schema_version")? != self.schema_version)

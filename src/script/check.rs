@@ -109,10 +109,10 @@ pub(super) fn judge(
     listen(schema, Some(&options.cancel))?;
     let before = Definition::all(schema)?;
     let mut steps = rehearse(schema, migration, &ledger, options)?;
-    check_is_free(conn, migration, &steps)?;
     super::way_back::check_reversible(conn, migration, &ledger, &steps)?;
     let closable = options.sql.folder.as_deref().unwrap_or_default();
     super::way_back::check_is_free(conn, migration, &steps, closable)?;
+    check_is_free(conn, migration, &steps)?;
     check_statements(conn, migration, &steps, options)?;
     for step in &steps {
         super::replicated::check(conn, step, options)

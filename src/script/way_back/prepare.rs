@@ -29,6 +29,7 @@ const WHAT: &str = "store what the down file cannot restore";
 /// Reads the ledger again: the migration that goes back changes it, and the schema, on another connection.
 pub(in crate::script) fn runner<'r, 'a>(job: &'r mut Job<'a>) -> Result<Runner<'r, 'a>> {
     job.session.accept_schema()?;
+    job.session.accept_triggers()?;
     let ledger = Ledger::read(job.conn(), job.id())?;
     let ledger = ledger.ok_or_else(|| RunError::never_run(job.id(), &job.db))?;
     Runner::new(job, ledger)
