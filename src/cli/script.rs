@@ -111,26 +111,7 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         ));
         lines.push(super::run::written(script.bytes_written));
     }
-    match script.dropped_at_line {
-        _ if script.only_maintains => {}
-        _ if script.can_roll_back => lines.push(("undo", with_functions(context, "rollback"))),
-        Some(line) => {
-            let edits = |one: &StatementReport| {
-                one.line == line
-                    && ["sqlite_schema", "sqlite_master"].iter().any(|name| one.sql.contains(name))
-            };
-            let did = if script.statements.iter().any(edits) {
-                "edited sqlite_schema"
-            } else {
-                "dropped a table or a column"
-            };
-            lines.push(("undo", format!("not possible: line {line} has {did}")));
-        }
-        None => {
-            let why = script.no_rollback_reason.as_deref();
-            lines.extend(why.map(|why| ("undo", format!("not possible: {}", shown(why)))));
-        }
-    }
+    lines.extend(undo(script, context).map(|line| ("undo", line)));
     lines.extend(
         script
             .not_undone
@@ -163,6 +144,29 @@ pub(super) fn ran(report: &RunReport, script: &ScriptReport, context: &Context) 
         _ => lines.extend(output::next(with_functions(context, "run"), "continues")),
     }
     format!("{}: {}\n{}", report.migration, headline(report, script), output::aligned(&lines))
+}
+
+/// The command that rolls the file back, or why none does.
+fn undo(script: &ScriptReport, context: &Context) -> Option<String> {
+    match script.dropped_at_line {
+        _ if script.only_maintains => None,
+        _ if script.can_roll_back => Some(with_functions(context, "rollback")),
+        Some(line) => {
+            let edits = |one: &StatementReport| {
+                one.line == line
+                    && ["sqlite_schema", "sqlite_master"].iter().any(|name| one.sql.contains(name))
+            };
+            let did = if script.statements.iter().any(edits) {
+                "edited sqlite_schema"
+            } else {
+                "dropped a table or a column"
+            };
+            Some(format!("not possible: line {line} has {did}"))
+        }
+        None => {
+            script.no_rollback_reason.as_deref().map(|why| format!("not possible: {}", shown(why)))
+        }
+    }
 }
 
 /// How the run has ended.

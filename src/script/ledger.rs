@@ -269,7 +269,7 @@ impl Ledger {
 
     /// Whether its next switch must keep a way back.
     pub fn needs_way_back(&self) -> bool {
-        self.is_reversible && self.done.len() == 0
+        self.is_reversible && self.done.is_empty()
     }
 
     /// The entry of an existing table that the file has created.
@@ -345,7 +345,7 @@ impl Ledger {
             self.skips_triggers = triggers::are_skipped(conn, id, options)?;
             self.now = options.sql.now.clone().unwrap_or(std::mem::take(&mut self.now));
         }
-        self.is_reversible |= options.sql.reversible && self.done.len() == 0;
+        self.is_reversible |= options.sql.reversible && self.done.is_empty();
         self.foreign_keys = options.sql.foreign_keys.or(self.foreign_keys);
         self.double_quoted_text |= options.sql.double_quoted_text;
         self.skips_triggers = self.equipment(options).skips_triggers;

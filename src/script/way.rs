@@ -201,6 +201,22 @@ pub(crate) fn choose(
             ));
         }
     };
+    cut_over_if_possible((conn, schema), migration, ledger, steps, options, earlier, choice)
+}
+
+/// `choice`, a cut-over, with its survey; or the locked way, if `steps` have no online way. `steps` is not empty.
+fn cut_over_if_possible(
+    (conn, schema): (&Connection, Option<&Connection>),
+    migration: &Migration,
+    ledger: &Ledger,
+    steps: &[Step],
+    options: &RunOptions,
+    earlier: Option<Survey>,
+    choice: Choice,
+) -> Result<Choice> {
+    let refusal =
+        |step: &Step, problem: String| Err(refused(migration, &step.statement, Refusal(problem)));
+    let (first, has_begun) = (&steps[0], ledger.is_cutting_over());
     let locks = |step: &Step, why: String| {
         let choice = Choice::new(Way::Locked, Some(step), format!("has no online way: {why}"));
         match () {

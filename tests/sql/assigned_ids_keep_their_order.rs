@@ -161,7 +161,9 @@ fn ordinary_files_catch_up_beside_steady_updates() {
             let update = format!(
                 "UPDATE t SET kind = 'k{kind}', list = json_array(list ->> 1, list ->> 0) WHERE id = {id}"
             );
-            [&live, &mirror].iter().for_each(|conn| conn.execute_batch(&update).unwrap());
+            for conn in [&live, &mirror] {
+                conn.execute_batch(&update).unwrap();
+            }
         }));
         engine::run(&scene.db, &scene.migration(), &scene.options, &application).expect(sql);
         connect(&plain).execute_batch(sql).unwrap();

@@ -127,14 +127,10 @@ fn a_panic_is_an_error_that_keeps_the_work_and_frees_the_lease() {
             (contents(&scene.db), scene.in_one_go().unwrap(), Vec::new());
         // Each run gets a little further.
         for call in 3.. {
-            let error = match engine::run(
-                &scene.db,
-                &scene.migration(),
-                &scene.options,
-                &PanicAt(AtomicUsize::new(call)),
-            ) {
-                Ok(_) => break,
-                Err(error) => error,
+            let panics = PanicAt(AtomicUsize::new(call));
+            let Err(error) = engine::run(&scene.db, &scene.migration(), &scene.options, &panics)
+            else {
+                break;
             };
             assert!(matches!(error, RunError::Panicked { .. }), "{error}");
             if error.to_string().contains("tables are unchanged") {

@@ -50,7 +50,7 @@ fn ignored_characters(folder: &Folder) -> Result<String, String> {
     for (key, value) in all.get("migrate").and_then(toml::Value::as_table).into_iter().flatten() {
         match key.as_str() {
             "ignored-chars" if let Ok(all) = value.clone().try_into::<Vec<char>>() => {
-                ignored.extend(all)
+                ignored.extend(all);
             }
             "table-name" if value.as_str() == Some(TOOL.table) => {}
             "create-schemas" if value.as_array().is_some_and(Vec::is_empty) => {}

@@ -298,7 +298,7 @@ pub(crate) fn read_rows(
     let mut rows = std::collections::BTreeMap::<usize, Vec<u8>>::new();
     for some in names.chunks(db::COLUMNS_MAX / 2) {
         read_columns(conn, table, some, keys, &mut |at, values| {
-            rows.entry(at).or_default().extend(values)
+            rows.entry(at).or_default().extend(values);
         })?;
     }
     for (at, values) in &rows {
