@@ -29,7 +29,8 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     let is_path = |c: char| c.is_alphanumeric() || c == '_' || c == ':';
     let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
     let mut found = Vec::new();
-    for (at, _) in starts.filter(|(at, _)| !code[..*at].ends_with(is_path)) {
+    let is_import = |before: &str| !before.ends_with(is_path) && !before.ends_with("pub(in ");
+    for (at, _) in starts.filter(|(at, _)| is_import(&code[..*at])) {
         let (head, rest) = code[at..].split_at(code[at..].find(|c| !is_path(c)).unwrap_or(0));
         let group = rest.strip_prefix('{').and_then(|rest| rest.split('}').next());
         for item in group.unwrap_or_default().split(',') {

@@ -139,7 +139,10 @@ fn the_proof_finds_every_damage_that_changes_the_result() {
             let (is_right, ended) = damaged_run(sql, damage, row, false);
             assert!(is_right, "{damage:?} of row {row} in {sql}: {ended:?}");
             assert!(
-                matches!(ended, Ok(()) | Err(RunError::Unproven { .. })),
+                matches!(
+                    ended,
+                    Ok(()) | Err(RunError::Unproven { .. } | RunError::Unverified { .. })
+                ),
                 "{damage:?} in {sql}: {ended:?}"
             );
             refused.extend(ended.is_err().then_some(damage));
