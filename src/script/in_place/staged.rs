@@ -8,7 +8,7 @@
 //! `first` is the number of its first proposal.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rusqlite::Connection;
 use rusqlite::types::ValueRef;
@@ -43,14 +43,16 @@ const FAILURES_MAX: usize = 1000;
 /// The proposals of one snapshot, in a file without a name.
 struct Spill {
     file: SpillWriter,
+    folder: PathBuf,
     /// For each frame, its proposals and its bytes.
     frames: Vec<(u64, usize)>,
 }
 
 impl Spill {
     fn beside(db: &Path) -> Result<Self, DbError> {
-        let file = SpillWriter::create(&db::scratch::folder_for_rows(db)).map_err(failed)?;
-        Ok(Self { file, frames: Vec::new() })
+        let folder = db::scratch::folder_for_rows(db);
+        let file = SpillWriter::create(&folder).map_err(|error| failed(&folder, error))?;
+        Ok(Self { file, folder, frames: Vec::new() })
     }
 
     fn push(&mut self, proposals: &mut Proposals) -> Result<(), DbError> {
@@ -64,7 +66,7 @@ impl Spill {
             }
         }
         let frame = compress(&plain)?;
-        self.file.push(&frame).map_err(failed)?;
+        self.file.push(&frame).map_err(|error| failed(&self.folder, error))?;
         self.frames.push((proposals.rows.len() as u64, frame.len()));
         proposals.truncate(0);
         proposals.is_inexact = false;
@@ -72,10 +74,10 @@ impl Spill {
     }
 }
 
-fn failed(source: io::Error) -> DbError {
+fn failed(folder: &Path, source: io::Error) -> DbError {
     DbError::Io {
-        path: "a temporary file beside the database, or in the folder of --temp-dir".into(),
-        doing: "keep the proposed rows",
+        path: folder.to_owned(),
+        doing: "keep the proposed rows in a temporary file of that folder, which --temp-dir sets",
         source,
     }
 }
@@ -203,6 +205,7 @@ fn stage(runner: &mut Runner<'_, '_>, writer: &mut Writer<'_>, reading: &Reading
 
 /// Copies the frames into `table`; returns how many proposals they have.
 fn copy_in(runner: &mut Runner<'_, '_>, spill: Spill, table: &str) -> Result<u64> {
+    let failed = |error: io::Error| failed(&spill.folder, error);
     let file = spill.file.finish().map_err(failed)?;
     let (mut frames, mut first, mut offset) =
         (spill.frames.into_iter().filter(|(rows, _)| *rows > 0).peekable(), 0, 0);
