@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::last_round::LAST_IMAGES;
+use super::catch_up::last_round::LAST_IMAGES;
 use super::run::{Around, Cutover, Outcome};
 use super::state::Stage;
 use crate::job::error::{Result, RunError, Stop};

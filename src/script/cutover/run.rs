@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::analyse::flow::{Selection, is_indexed};
+use super::analyse::lineage::Anchor;
+use super::analyse::plan::Copy;
+use super::analyse::survey::{self, Survey, with_wal, without_wal};
 use super::copy::Failure;
-use super::flow::{Selection, is_indexed};
-use super::lineage::Anchor;
-use super::numbers::counter;
-use super::plan::Copy;
-use super::site::Site;
-use super::skipped::Skipped;
 use super::slice::Workshop;
+use super::special::assigned_ids::kept::counter;
 use super::state::{Progress, Stage, State, VERSION};
-use super::survey::{self, Survey, with_wal, without_wal};
+use super::tables::Site;
+use super::tables::skipped::Skipped;
 use crate::db::quote::ident;
 use crate::db::{self, Doing, Splitter, Sql};
 use crate::job::btree::NewIndex;
@@ -45,7 +45,7 @@ pub(crate) enum Outcome {
 }
 
 /// A cut-over that is running.
-pub(super) struct Cutover<'c, 'r, 'a> {
+pub(crate) struct Cutover<'c, 'r, 'a> {
     pub runner: &'c mut Runner<'r, 'a>,
     pub shop: &'c Workshop<'c>,
     pub site: &'c Site<'c>,
@@ -154,8 +154,8 @@ fn run_stages(
     }
     let outcome = outcome.map_err(|error| site.name_index(&shop, error))?;
     match outcome {
-        Outcome::Switched => super::end::tidy(runner),
-        Outcome::Overtaken => super::end::discard(runner),
+        Outcome::Switched => super::clean_up::tidy(runner),
+        Outcome::Overtaken => super::clean_up::discard(runner),
     }?;
     Ok(outcome)
 }
@@ -186,7 +186,7 @@ impl Cutover<'_, '_, '_> {
                 self.is_continued = !survey.has_begun.get();
                 let version = self.runner.job.session.schema_version();
                 self.update(|begun| {
-                    super::drift::distrust_after_change(begun, version);
+                    super::verify::drift::distrust_after_change(begun, version);
                     begun.version = VERSION;
                     (begun.is_undoable, begun.preparing_token) =
                         (state.is_undoable, state.preparing_token);
@@ -206,7 +206,7 @@ impl Cutover<'_, '_, '_> {
                     .monitor
                     .note("the file or its tables have changed: the copy begins again");
             }
-            super::end::discard(self.runner)?;
+            super::clean_up::discard(self.runner)?;
         }
         site.logs
             .iter()
@@ -258,7 +258,7 @@ impl Cutover<'_, '_, '_> {
         let rows_total =
             flow.roots().map(|root| count(flow.nodes[root].source)).sum::<Result<u64, _>>()?;
         let mut by_ranges = flow.keeps_keys
-            && flow.nodes.iter().all(|node| node.reach != super::lineage::Reach::Veto);
+            && flow.nodes.iter().all(|node| node.reach != super::analyse::lineage::Reach::Veto);
         for (source, terms, _) in flow.searches().iter().filter(|(source, _, is_forward)| {
             *is_forward && plan.sources[*source].rows > thresholds().shared_rows
         }) {

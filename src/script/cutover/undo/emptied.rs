@@ -14,7 +14,7 @@ use super::fingerprints::number;
 use crate::db::quote::{ident, list};
 use crate::db::{self, Datum, DbError, Doing, KeyKind, Table};
 use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::rows;
+use crate::script::cutover::tables::rows;
 use crate::script::key::{Key, values};
 use crate::script::undo::block::{Block, Fingerprint, Shape, fingerprint, read_rows};
 use crate::script::undo::emptied::Defaults;

@@ -6,14 +6,14 @@ use rusqlite::{Connection, params_from_iter};
 use super::WHAT;
 use crate::db::{self, DbError, Doing, Inserts, KeyKind, Sql, Table};
 use crate::script::analyse::query::guards;
-use crate::script::cutover::plan::{Copy, Layout, Plan};
-use crate::script::cutover::rows::{self, Rows};
+use crate::script::cutover::analyse::plan::{Copy, Layout, Plan};
+use crate::script::cutover::tables::rows::{self, Rows};
 use crate::script::undo::block::fingerprint;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
 /// that the file may have updated.
 #[derive(Clone, Debug)]
-pub(in crate::script::cutover) struct Fingerprints {
+pub(crate) struct Fingerprints {
     pub name: String,
     key: usize,
     is_at: String,

@@ -15,9 +15,9 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Sql, Table};
 use crate::job::error::Result;
 use crate::script::analyse::Verb;
-use crate::script::cutover::plan::SMALL_ROWS_MAX;
-use crate::script::cutover::rows::Rows;
+use crate::script::cutover::analyse::plan::SMALL_ROWS_MAX;
 use crate::script::cutover::state::{Pass, Undo};
+use crate::script::cutover::tables::rows::Rows;
 use crate::script::ledger::Ledger;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.

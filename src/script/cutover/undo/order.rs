@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use crate::db::{DbError, Sql};
 use crate::script::analyse::Verb;
-use crate::script::cutover::plan::{Copy, Plan};
+use crate::script::cutover::analyse::plan::{Copy, Plan};
 use crate::script::cutover::state::Pass;
 
 const WHAT: &str = "order the undo log";

@@ -1,0 +1,476 @@
+//! How the rows of one result are found from source rows and back, as SQL.
+//!
+//! A result is partitioned by its *facet*: some columns whose values are functions of a source row. The rows with one
+//! value of the facet are computed together, from the source rows that have it and those that these reach.
+
+use rusqlite::Connection;
+
+use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Shape, Sizes, Source};
+use crate::db::quote::{all, ident, list};
+use crate::db::{DbError, KeyKind, Range, Sql, Table};
+use crate::job::thresholds::thresholds;
+use crate::script::cutover::tables::rows::Rows;
+
+/// The table that holds the values of the facet in a slice.
+pub(crate) const VALUES: &str = "temp._dotfill_values";
+
+/// The most columns of a facet that is no key.
+const FACET_MAX: usize = 4;
+
+/// Who chooses the rowids of a result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ids {
+    Given,
+    /// `SQLite` does.
+    Assigned,
+    /// The rows of one source keep theirs, and `SQLite` numbers the others.
+    Mixed,
+}
+
+/// Which root rows a slice has.
+#[derive(Clone, Copy)]
+pub(crate) enum Selection<'s> {
+    /// A range of the table of one root.
+    Range(usize, &'s Range),
+    /// Those with the values in [`VALUES`].
+    Values,
+    /// None. The slice has only the rows on which all others depend.
+    Nothing,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Flow {
+    /// The keys of a root say what the facet is in its table.
+    pub nodes: Vec<Node>,
+    /// The columns of the facet. Without any, the result can only be computed whole.
+    pub facet: Vec<usize>,
+    pub ids: Ids,
+    /// Whether each row has the key of its one root row, so that ranges of the source are ranges of the result.
+    pub keeps_keys: bool,
+    /// Whether its assigned ids are the only record of an order across values of the facet. A new row must then be the last.
+    pub is_one_list: bool,
+}
+
+/// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
+/// `FROM`, and more conditions may follow it with `AND`.
+fn matching(table: &str, keys: &[Key], is_forward: bool, rows: &str) -> String {
+    if let [key] = keys
+        && !key.is_null_equal
+    {
+        let (own, other) = if is_forward { (&key.to, &key.from) } else { (&key.from, &key.to) };
+        return format!(
+            "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
+            key.collation
+        );
+    }
+    let (values, on) = compared(keys, is_forward);
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
+}
+
+/// The result columns for one side of `keys`, and the condition that the other side equals them.
+pub(crate) fn compared(keys: &[Key], is_forward: bool) -> (String, String) {
+    let sides = keys
+        .iter()
+        .map(|key| if is_forward { (&key.to, &key.from, key) } else { (&key.from, &key.to, key) });
+    let values = list(sides.clone().zip(1..).map(|((_, other, key), n)| {
+        // DISTINCT would merge 5 and 5.0, which a text column tells apart.
+        format!("{other} COLLATE {} AS _dotfill_v{n}, typeof({other})", key.collation)
+    }));
+    let on = all(sides.zip(1..).map(|((own, _, key), n)| {
+        format!(
+            "{own} COLLATE {} {} _dotfill_v{n}",
+            key.collation,
+            if key.is_null_equal { "IS" } else { "=" }
+        )
+    }));
+    (values, on)
+}
+
+/// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
+fn reached(table: &str, source: &Table, node: &Node, rows: &str) -> String {
+    if node.reach != Reach::One {
+        return matching(table, &node.keys, true, rows);
+    }
+    let ((values, on), key) = (compared(&node.keys, true), source.scan.columns());
+    let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
+    format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
+}
+
+/// Whether an index finds the rows of `table` by these expressions, each with its collation.
+pub(crate) fn is_indexed(
+    conn: &Connection,
+    table: &str,
+    terms: &[String],
+) -> Result<bool, DbError> {
+    let condition = all(terms.iter().map(|term| format!("{term} IS ?1")));
+    let sql = format!("EXPLAIN QUERY PLAN SELECT 1 FROM main.{} WHERE {condition}", ident(table));
+    // A cached EXPLAIN does not notice a new index.
+    let plan = conn
+        .prepare(&sql)
+        .and_then(|mut explain| explain.query_row([0], |row| row.get::<_, String>(3)));
+    Ok(crate::db::Doing::doing(plan, "look for an index")?.starts_with("SEARCH"))
+}
+
+impl Flow {
+    /// The flow of a table that the file leaves. `is_shared` if it must be computed together with others.
+    pub fn new(
+        (live, sizes): (&Connection, &mut Sizes),
+        sources: &[Source],
+        object: &Object,
+        shape: &Shape,
+        is_shared: bool,
+    ) -> Result<Self, DbError> {
+        let mut flow = Self {
+            nodes: Vec::new(),
+            facet: Vec::new(),
+            ids: Ids::Given,
+            keeps_keys: false,
+            is_one_list: false,
+        };
+        let ids = ids(sources, &object.parts, shape).filter(|_| !is_shared);
+        flow.ids = ids.unwrap_or(Ids::Given);
+        flow.facet = ids.map(|ids| facet(sources, object, shape, ids)).unwrap_or_default();
+        flow.is_one_list = lists(sources, object, shape)
+            .any(|columns| !flow.facet.iter().all(|at| columns.contains(at)));
+        for part in &object.parts {
+            flow.add(part, shape);
+        }
+        flow.limit_shared_rows((live, sizes), sources)?;
+        flow.keeps_keys = matches!(&object.parts[..], [part] if flow.facet == shape.key() && keeps_keys(sources, part, shape));
+        Ok(flow)
+    }
+
+    /// The flow of a check, which stores nothing. Its slices are cut by the key of the root.
+    pub fn of_check(
+        (live, sizes): (&Connection, &mut Sizes),
+        sources: &[Source],
+        part: &Part,
+    ) -> Result<Self, DbError> {
+        // Rows without a root need no slices. A write that their filters leave out does not concern them.
+        let mut flow = Self {
+            nodes: part.nodes.clone(),
+            facet: vec![0],
+            ids: Ids::Given,
+            keeps_keys: false,
+            is_one_list: false,
+        };
+        if let Some(source) = part.root().map(|root| &sources[root]) {
+            let is_rowid = source.table.key_kind != KeyKind::WithoutRowid;
+            let key = |(at, own): (usize, Key)| {
+                let collation =
+                    if is_rowid { own.collation } else { ident(&source.table.key[at].collation) };
+                Key { from: format!("v{}", at + 1), collation, ..own }
+            };
+            let root = &mut flow.nodes[0];
+            root.keys = source.own_key().into_iter().enumerate().map(key).collect();
+            root.filter.clone_from(&part.filter);
+            flow.facet = (0..root.keys.len()).collect();
+            flow.limit_shared_rows((live, sizes), sources)?;
+        }
+        let scans = |(source, terms, _): &(usize, Vec<String>, bool)| {
+            terms.is_empty() && sources[*source].rows > thresholds().shared_rows
+        };
+        if flow.searches().iter().any(scans) {
+            flow.facet.clear();
+        }
+        Ok(flow)
+    }
+
+    /// Makes it whole if every slice would load many rows in addition to its own.
+    fn limit_shared_rows(
+        &mut self,
+        (live, sizes): (&Connection, &mut Sizes),
+        sources: &[Source],
+    ) -> Result<(), DbError> {
+        for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
+            let source = &sources[node.source];
+            if node.reach == Reach::Any || source.rows <= thresholds().shared_rows {
+                continue;
+            }
+            let rows =
+                format!("SELECT 1 FROM main.{} WHERE {}", source.table.sql(), filter(node, ""));
+            // The search may read the whole table, so later runs get its result from `sizes`.
+            let sql = format!("{rows} LIMIT 1 OFFSET {}", thresholds().shared_rows);
+            let is_many = match sizes.get(&sql) {
+                Some(rows) => *rows > thresholds().shared_rows,
+                None => node.filter.is_empty() || live.has("count rows", &sql, [])?,
+            };
+            sizes.insert(sql, thresholds().shared_rows + u64::from(is_many));
+            if is_many {
+                self.facet.clear();
+            }
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, part: &Part, shape: &Shape) {
+        let first = self.nodes.len();
+        for mut node in part.nodes.iter().cloned() {
+            match node.anchor {
+                Anchor::Node(anchor) => node.anchor = Anchor::Node(first + anchor),
+                Anchor::Root => {
+                    let key = |(at, n): (&usize, usize)| {
+                        let lineage = part.values[*at].rooted()?;
+                        Some(Key {
+                            from: format!("v{n}"),
+                            to: lineage.sql.clone(),
+                            collation: shape.key_collation(*at).to_owned(),
+                            // A row with a NULL that the column refuses must be selected, so that it fails.
+                            is_null_equal: !(shape.columns[*at].is_not_null
+                                && part.is_not_null(&part.values[*at])),
+                            is_safe: lineage.is_safe,
+                        })
+                    };
+                    node.keys = self.facet.iter().zip(1..).filter_map(key).collect();
+                    node.filter.clone_from(&part.filter);
+                    if part.needs_one_witness(&node.keys) {
+                        node.reach = Reach::One;
+                    }
+                }
+                Anchor::Everywhere => {}
+            }
+            self.nodes.push(node);
+        }
+        let id = shape.rowid().filter(|at| self.facet.contains(at));
+        self.nodes.extend(id.and_then(|at| part.veto_of_id(&part.values[at])));
+    }
+
+    pub fn is_whole(&self) -> bool {
+        self.facet.is_empty()
+    }
+
+    /// Whether `conn` has a row because of which the result can only be computed whole.
+    pub fn is_vetoed(&self, conn: &Connection, sources: &[Source]) -> Result<bool, DbError> {
+        for node in self.nodes.iter().filter(|node| node.reach == Reach::Veto) {
+            let (table, filter) = (sources[node.source].table.sql(), filter(node, ""));
+            if conn.has(
+                "look for rows",
+                &format!("SELECT 1 FROM main.{table} WHERE {filter}"),
+                [],
+            )? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// The same with all witnesses in place of one, which only an index finds quickly.
+    pub fn with_all_witnesses(&self) -> Self {
+        let mut flow = self.clone();
+        for node in flow.nodes.iter_mut().filter(|node| node.reach == Reach::One) {
+            node.reach = Reach::Rows;
+        }
+        flow
+    }
+
+    /// The numbers of its roots.
+    pub fn roots(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].anchor == Anchor::Root)
+    }
+
+    /// What follows `FROM` for the rows of node number `at` in a slice; `None` if it has none. The tables are in `schema`.
+    pub fn rows(
+        &self,
+        sources: &[Source],
+        schema: &str,
+        at: usize,
+        selection: Selection<'_>,
+    ) -> Option<String> {
+        let node = &self.nodes[at];
+        let source = &sources[node.source].table;
+        let table = format!("{schema}.{}", source.sql());
+        let rows = match (node.anchor, selection) {
+            _ if node.reach == Reach::Veto => return None,
+            (Anchor::Root, Selection::Nothing) => return None,
+            (Anchor::Root, Selection::Range(root, range)) => {
+                return (root == at)
+                    .then(|| format!("{table} WHERE {}", source.scan.within(range)));
+            }
+            (Anchor::Root, Selection::Values) => reached(&table, source, node, VALUES),
+            (Anchor::Everywhere, _) => return Some(format!("{table} WHERE {}", filter(node, ""))),
+            (Anchor::Node(anchor), _) => {
+                let rows = self.rows(sources, schema, anchor, selection)?;
+                match &node.keys[..] {
+                    [Key { from, to, collation, .. }] if node.reach == Reach::Ancestors => format!(
+                        "{table} WHERE {to} COLLATE {collation} IN (WITH RECURSIVE _dotfill_up (_dotfill_v) AS (SELECT {from} FROM {rows} \
+                         UNION SELECT {from} FROM _dotfill_up CROSS JOIN {table} WHERE {to} COLLATE {collation} = _dotfill_v) \
+                         SELECT _dotfill_v FROM _dotfill_up)"
+                    ),
+                    _ => reached(&table, source, node, &rows),
+                }
+            }
+        };
+        // The plus sign keeps SQLite from searching by the filter instead of the key.
+        Some(format!("{rows} AND {}", filter(node, "+")))
+    }
+
+    /// The values of the facet in all rows that `conn` has of the roots' tables, up to one for which an expression fails:
+    /// the statement itself may pass over that row.
+    pub fn root_values(&self, conn: &Connection, sources: &[Source]) -> Result<Rows, DbError> {
+        let mut values = Rows::default();
+        for root in self.roots() {
+            let all = format!("main.{}", sources[self.nodes[root].source].table.sql());
+            if let Dependents::Values(sql) = self.dependents(sources, root, &all)
+                && let Err(error) = values.read(conn, &sql, [])
+                && !error.is_row_error()
+            {
+                return Err(error);
+            }
+        }
+        Ok(values)
+    }
+
+    /// What depends on `rows`, which are rows of node number `at`, or old and new images of them.
+    pub fn dependents(&self, sources: &[Source], at: usize, rows: &str) -> Dependents {
+        let node = &self.nodes[at];
+        match node.anchor {
+            Anchor::Root => {
+                let values = list(node.keys.iter().map(|key| format!("{} COLLATE BINARY", key.to)));
+                Dependents::Values(format!("SELECT DISTINCT {values} FROM {rows}"))
+            }
+            Anchor::Everywhere => {
+                Dependents::All(format!("SELECT 1 FROM {rows} AND {}", filter(node, "")))
+            }
+            Anchor::Node(anchor) => {
+                let table = format!("main.{}", sources[self.nodes[anchor].source].table.sql());
+                self.dependents(sources, anchor, &matching(&table, &node.keys, false, rows))
+            }
+        }
+    }
+
+    /// The searches that slices make: the source, the terms, and whether they lead away from a root. Leaves out those on
+    /// expressions that no index should have.
+    pub fn searches(&self) -> Vec<(usize, Vec<String>, bool)> {
+        let mut all = Vec::new();
+        for node in self.nodes.iter().filter(|node| !node.keys.is_empty()) {
+            let terms = |side: fn(&Key) -> &String| -> Vec<String> {
+                let indexable = node.keys.iter().filter(|key| {
+                    key.is_safe && (side(key).contains('"') || side(key).contains("rowid"))
+                });
+                indexable.map(|key| format!("{} COLLATE {}", side(key), key.collation)).collect()
+            };
+            all.push((node.source, terms(|key| &key.to), node.anchor != Anchor::Root));
+            if let Anchor::Node(anchor) = node.anchor {
+                all.push((self.nodes[anchor].source, terms(|key| &key.from), false));
+            }
+        }
+        all
+    }
+}
+
+/// A query for the rows of a result that some source rows affect.
+pub(crate) enum Dependents {
+    /// It selects their values of the facet.
+    Values(String),
+    /// If it selects anything, they affect all.
+    All(String),
+}
+
+pub(crate) fn filter(node: &Node, prefix: &str) -> String {
+    all(std::iter::once("1".to_owned())
+        .chain(node.filter.iter().map(|sql| format!("{prefix}({sql})"))))
+}
+
+/// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
+fn ids(sources: &[Source], parts: &[Part], shape: &Shape) -> Option<Ids> {
+    let Some(rowid) = shape.rowid() else { return Some(Ids::Given) };
+    let given: Vec<&Part> = parts.iter().filter(|part| !part.values[rowid].is_assigned).collect();
+    match given[..] {
+        _ if given.len() == parts.len() => Some(Ids::Given),
+        [] => Some(Ids::Assigned),
+        [part] if keeps_keys(sources, part, shape) => Some(Ids::Mixed),
+        _ => None,
+    }
+}
+
+fn keeps_keys(sources: &[Source], part: &Part, shape: &Shape) -> bool {
+    let Some(source) = part.root().map(|root| &sources[root].table) else { return false };
+    let (own, theirs) = (&shape.table.scan.terms, &source.scan.terms);
+    let is_same = |((at, own), theirs): ((usize, &crate::db::ScanTerm), &crate::db::ScanTerm)| {
+        part.values[at].rooted().is_some_and(|lineage| lineage.sql == theirs.sql)
+            && (&own.collate, own.descending) == (&theirs.collate, theirs.descending)
+    };
+    (source.key_kind == KeyKind::WithoutRowid) == (shape.table.key_kind == KeyKind::WithoutRowid)
+        && own.len() == theirs.len()
+        && shape.key().into_iter().zip(own).zip(theirs).all(is_same)
+}
+
+/// [`Part::list_columns`] of each part whose declared ids are assigned.
+fn lists(sources: &[Source], object: &Object, shape: &Shape) -> impl Iterator<Item = Vec<usize>> {
+    let id = shape.rowid().filter(|_| shape.table.key_kind == KeyKind::Integer);
+    let parts =
+        object.parts.iter().filter(move |part| id.is_some_and(|at| part.values[at].is_assigned));
+    parts.filter_map(|part| part.list_columns(sources))
+}
+
+/// The columns that cut a result into the smallest partitions; none if it cannot be cut.
+fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<usize> {
+    let rooted: Vec<(usize, &Part)> =
+        object.parts.iter().filter_map(|part| Some((part.root()?, part))).collect();
+    let lineages = |at: usize| rooted.iter().map(move |(_, part)| part.values[at].rooted());
+    let is_candidate = |at: &usize| {
+        let column = &shape.columns[*at];
+        !column.is_generated
+            && (ids == Ids::Given || shape.rowid() != Some(*at))
+            && ["BINARY", "NOCASE", "RTRIM"].contains(&column.collation.as_str())
+            && lineages(*at).all(|lineage| lineage.is_some())
+    };
+    let candidates: Vec<usize> = (0..shape.columns.len()).filter(is_candidate).collect();
+    // Rows that keep their ids displace the others value by value. So the other rows of one source row need one value.
+    let is_displaced = |part: &Part| {
+        ids == Ids::Mixed && shape.rowid().is_some_and(|at| part.values[at].is_assigned)
+    };
+    let sql = |part: &Part, at: usize| part.values[at].rooted().map(|one| one.sql.clone());
+    let is_named = |at: usize, (root, part): &(usize, &Part)| {
+        part.is_not_null(&part.values[at])
+            && sources[*root].is_named_by(&Vec::from_iter(sql(part, at)))
+    };
+    let displaced = || rooted.iter().filter(|(_, part)| is_displaced(part));
+    let names_root = |at: &usize| rooted.iter().all(|one| is_named(*at, one));
+    let names_displaced =
+        |at: &usize| displaced().next().is_some() && displaced().all(|one| is_named(*at, one));
+    let is_common = |at: &usize| {
+        displaced().all(|(root, part)| {
+            displaced().all(|(other, with)| other != root || sql(part, *at) == sql(with, *at))
+        })
+    };
+    let varies = |at: &usize| lineages(*at).flatten().any(|lineage| lineage.node.is_some());
+    let is_safe = |at: &usize| lineages(*at).flatten().all(|lineage| lineage.is_safe);
+    let some = |keep: &dyn Fn(&usize) -> bool| {
+        candidates
+            .iter()
+            .copied()
+            .filter(varies)
+            .filter(is_common)
+            .filter(keep)
+            .take(FACET_MAX)
+            .collect()
+    };
+    let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
+    let mut choices = vec![shape.key()];
+    let has_other_keys = match &object.kind {
+        Kind::Search(search) => search.has_content && ids == Ids::Assigned,
+        _ => true,
+    };
+    if has_other_keys {
+        // A list is computed as a whole, so that its rows keep their order.
+        let lists: Vec<Vec<usize>> = lists(sources, object, shape).collect();
+        let names_list = |at: &usize| lists.iter().all(|columns| columns.contains(at));
+        choices.extend((!lists.is_empty()).then(|| some(&names_list)));
+        let common = || candidates.iter().copied().filter(is_common);
+        let naming = common().filter(names_root).chain(common().filter(names_displaced));
+        choices.extend(naming.map(|at| vec![at]));
+        choices.extend(
+            shape.plain_unique_keys().filter(is_required).chain([some(&is_safe), some(&|_| true)]),
+        );
+    }
+    let cuts = |choice: &Vec<usize>| {
+        let cuts_part = |(_, part): &(usize, &Part)| {
+            choice.iter().any(|at| part.values[*at].rooted().is_some_and(|one| one.node.is_some()))
+        };
+        !rooted.is_empty()
+            && choice.iter().all(|at| candidates.contains(at))
+            && rooted.iter().all(cuts_part)
+    };
+    choices.into_iter().find(cuts).unwrap_or_default()
+}

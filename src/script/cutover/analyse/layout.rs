@@ -1,0 +1,172 @@
+//! Describes the copy of each computed table that the file leaves, and the indexes that are built before the switch.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use super::flow::{Flow, Ids};
+use super::lineage::{Kind, Operation, Role, Shape, Sizes, Use, mentions};
+use super::plan::{Copy, Layout, Plan, Prebuilt};
+use crate::db::quote::ident;
+use crate::db::{self, Doing};
+use crate::job::btree::schema;
+use crate::job::error::Result;
+use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::rehearse::copy_schema;
+use crate::script::connection::Equipment;
+use crate::script::cutover::special::inherited_indexes::matching::Inheritance;
+use crate::script::cutover::tables::storage::{Index, Storage};
+
+impl Plan {
+    pub(crate) fn add_copies(
+        &mut self,
+        (live, sizes): (&Connection, &mut Sizes),
+        scratch: &Connection,
+        (mut shared, unread): (BTreeSet<usize>, &BTreeSet<usize>),
+    ) -> Result<()> {
+        let lasting: Vec<usize> =
+            self.computed.iter().copied().filter(|at| self.objects[*at].lasts()).collect();
+        let users = |at: &usize| {
+            lasting
+                .iter()
+                .filter(|object| self.objects[**object].uses.contains(&Use::Operation(*at)))
+                .count()
+        };
+        shared.extend(self.volatile.iter().filter(|at| users(at) > 1));
+        shared.retain(|at| !unread.contains(at));
+        for object in lasting {
+            let one = &self.objects[object];
+            let Some(shape) = one.shape.clone() else { continue };
+            let operations = || {
+                one.uses
+                    .iter()
+                    .filter_map(|used| if let Use::Operation(at) = used { Some(*at) } else { None })
+            };
+            let last = operations().next_back().map_or(0, |at| self.operations[at].step);
+            let is_shared = operations().any(|at| shared.contains(&at));
+            let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
+            let keeps_stored = one.source.is_some() && !may_follow_new_ids(&shape, &flow);
+            let kind = match &one.kind {
+                Kind::Search(search) => Layout::Search(search.clone()),
+                _ if keeps_stored => Layout::Table(Storage::read_verbatim(scratch, &shape)?),
+                _ => Layout::Table(Storage::read(scratch, &shape)?),
+            };
+            let why = match &kind {
+                Layout::Table(storage) => why_no_copy(scratch, storage, &shape),
+                Layout::Search(_) => self.why_no_search_copy(scratch, &one.name)?,
+            };
+            self.obstacle = self.obstacle.take().or(why.map(|why| (last, why)));
+            let opaque = operations().find_map(|at| match &self.operations[at] {
+                Operation { step, role: Role::Rows(rows), .. } => Some((*step, rows.opaque?)),
+                _ => None,
+            });
+            let other = if is_shared {
+                "other rows read its random values or its new ids"
+            } else {
+                "each of its rows depends on many others"
+            };
+            let why_whole = (flow.is_whole() && !flow.nodes.is_empty())
+                .then(|| opaque.unwrap_or((last, other)));
+            let mut columns = shape.key();
+            let is_copied = |at: &usize| {
+                let column = &shape.columns[*at];
+                (!column.is_generated || keeps_stored && column.is_stored)
+                    && !shape.key().contains(at)
+            };
+            columns.extend((0..shape.columns.len()).filter(is_copied));
+            self.copies.push(Copy {
+                object,
+                name: one.name.clone(),
+                former_name: one.former_name.clone(),
+                shape,
+                kind,
+                columns,
+                flow,
+                inheritance: Inheritance::default(),
+                why_whole,
+            });
+        }
+        Ok(())
+    }
+
+    /// Why an FTS5 table cannot get the b-trees of a copy: an index on an inner table would lack their rows, and a statement
+    /// of the switch would find that table empty.
+    fn why_no_search_copy(&self, scratch: &Connection, name: &str) -> Result<Option<String>> {
+        for (_, inner) in db::full_text::fts5_tables(scratch, name)? {
+            if schema::Object::of_table(scratch, &inner)?.len() > 1 {
+                return Ok(Some(format!("the inner table {} has an index", ident(&inner))));
+            }
+            let names = |one: &Operation| {
+                matches!(one.role, Role::Rows(_)) && mentions(&one.sql, &[&inner])
+            };
+            if self.operations.iter().any(names) {
+                return Ok(Some(format!("the file uses the inner table {}", ident(&inner))));
+            }
+        }
+        Ok(None)
+    }
+
+    pub(crate) fn add_prebuilt(
+        &mut self,
+        schema: &Connection,
+        equipment: &Equipment,
+    ) -> Result<()> {
+        let mut before = None;
+        for (at, operation) in self.operations.iter().enumerate() {
+            let Role::CreateIndex { object, name, .. } = &operation.role else { continue };
+            let is_kept = !self.computed.contains(object) && !self.is_small(*object);
+            let Some(source) = self.objects[*object].source.filter(|_| is_kept) else { continue };
+            let before = match &mut before {
+                Some(before) => before,
+                None => before.insert(copy_schema(schema, equipment)?),
+            };
+            // The file may drop something of that name first.
+            let (ours, table) = ("_dotfill_prebuilt", &self.sources[source].table.name);
+            let text = stored_index(&operation.sql, ours);
+            db::absent::imitate(before, &format!("DROP INDEX IF EXISTS {ours}; {text}"))
+                .doing("rehearse an index")?;
+            if let Some(index) = schema::Object::named(before, ours)? {
+                let index = Index { name: name.clone(), ..Index::read(before, table, &index)? };
+                self.prebuilt.push(Prebuilt { operation: at, source, index });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether a generated column may read an id that differs between a slice and the copy. The copy must then compute it.
+fn may_follow_new_ids(shape: &Shape, flow: &Flow) -> bool {
+    let mut read = shape.table.columns.iter().flat_map(|column| &column.reads);
+    flow.ids != Ids::Given && read.any(|name| shape.position(name) == shape.rowid())
+}
+
+/// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.
+pub(crate) fn stored_index(sql: &str, name: &str) -> String {
+    let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
+    let on = tokens.find(tokens.all(), "on").unwrap_or(1);
+    let unique = if tokens.is(1, "unique") { "UNIQUE " } else { "" };
+    let rest = |from: usize| tokens.text(from..tokens.all().end);
+    if name.is_empty() {
+        format!("CREATE {unique}INDEX {}", rest(on - 1))
+    } else {
+        format!("CREATE {unique}INDEX {name} {}", rest(on))
+    }
+}
+
+/// Why the b-trees of a table cannot be built here, if they cannot.
+fn why_no_copy(scratch: &Connection, storage: &Storage, shape: &Shape) -> Option<String> {
+    let table = shape.table.sql();
+    if !storage.has_twin(shape) {
+        return Some(format!(
+            "table {table} has a UNIQUE constraint and a descending key without a rowid"
+        ));
+    }
+    storage.indexes.iter().find_map(|index| {
+        let error = scratch.prepare(&index.twin("_dotfill_tried", &shape.table.name).sql).err()?;
+        Some(format!(
+            "index {} needs something that only the application has: {}",
+            ident(&index.name),
+            db::expr::plain(&error)
+        ))
+    })
+}

@@ -1,0 +1,185 @@
+//! Ids that `SQLite` assigns to many rows and that later statements read, as when a column becomes a lookup table.
+//!
+//! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::script::cutover::special::assigned_ids::kept`]), it only
+//! depends on the columns that identify that row.
+
+use super::catalog::{Kind, Shape};
+use super::part::{Anchor, Link, Part, group};
+use super::sorting::SortKey;
+use super::value::Value;
+use super::{Role, Rows, Tracer, Use};
+use crate::db::KeyKind;
+use crate::db::quote::ident;
+
+/// The statements that have let `SQLite` assign the ids of a table.
+#[derive(Clone, Debug)]
+pub(crate) struct Assigning {
+    /// The first such operation, and the query for the highest id before it.
+    first: usize,
+    floor: String,
+    /// How many parts the table had before.
+    given: usize,
+    /// Those of the operations that are an `INSERT` into the table itself.
+    inserts: Vec<usize>,
+}
+
+/// The rows of a table whose ids are kept.
+#[derive(Clone, Debug)]
+pub(crate) struct Numbering {
+    pub object: usize,
+    /// Before operation number `first`, the query `floor` finds the highest id that is not assigned.
+    pub first: usize,
+    pub floor: String,
+    /// The first operation that reads the ids. The names below are valid just before it; those of columns are SQL.
+    pub reader: usize,
+    pub table: String,
+    pub rowid: String,
+    /// The columns that identify a row. Rows that agree in them are in the same slices, and keep their order.
+    pub key: Vec<String>,
+    /// Whether rows may agree in the key and differ otherwise.
+    pub is_ranked: bool,
+    given: usize,
+}
+
+impl Tracer<'_> {
+    /// Notes that the running statement adds rows with assigned ids to `object`.
+    pub(super) fn note_assigning(&mut self, object: usize, shape: &Shape, is_direct: bool) {
+        let (at, object) = (self.operations.len(), &mut self.objects[object]);
+        let is_assigned = |part: &Part| part.values.iter().any(|value| value.is_assigned);
+        if !object.parts.iter().any(is_assigned) {
+            let (rowid, table) = (shape.table.scan.columns(), ident(&object.name));
+            let floor = format!("SELECT max({rowid}) FROM main.{table}");
+            object.assigning = Some(Assigning {
+                first: at,
+                floor,
+                given: object.parts.len(),
+                inserts: Vec::new(),
+            });
+        }
+        object.assigning.iter_mut().for_each(|one| one.inserts.extend(is_direct.then_some(at)));
+    }
+
+    /// Keeps the assigned ids of `object` from the running statement on. `None` if that is not known to be right.
+    pub(super) fn keep_ids(&mut self, object: usize) -> Option<()> {
+        let one = self.objects[object].clone();
+        let (shape, assigning) = (one.shape?, one.assigning?);
+        let (rowid, given) = (shape.rowid()?, assigning.given);
+        let mut parts = one.parts;
+        let (older, assigned) = parts.split_at_mut_checked(given)?;
+        // A hidden rowid that is read serves as a rank, which must be exact.
+        let is_possible = self.keeps_ids
+            && matches!(one.kind, Kind::Table)
+            && shape.table.key_kind == KeyKind::Integer
+            && self.numberings.iter().all(|other| other.object != object)
+            && assigned.iter().all(|part| part.values[rowid].is_assigned)
+            && self.is_undisturbed(object, &assigning)
+            && (given == 0 || self.stored_triggers(&one.name).ok()?.is_empty());
+        let key = Some(self.identifying(&shape, assigned))
+            .filter(|key| is_possible && !key.is_empty())?;
+        group(&self.sources, assigned, &key, true).ok()?;
+        for part in assigned {
+            // An older row may take an id that is kept.
+            for other in &*older {
+                part.graft(&self.sources, other, &Link::default()).ok()?;
+            }
+            part.values[rowid].is_assigned = false;
+        }
+        for part in &mut parts {
+            part.values[rowid].id_of = Some(object);
+        }
+        let is_other = |at: usize| at != rowid && !key.contains(&at);
+        let is_ranked = (0..shape.columns.len()).any(is_other)
+            && !shape.plain_unique_keys().any(|unique| unique.iter().all(|at| key.contains(at)));
+        self.numberings.push(Numbering {
+            object,
+            first: assigning.first,
+            floor: assigning.floor,
+            reader: self.operations.len(),
+            table: one.name,
+            rowid: shape.column_sql(rowid),
+            key: key.iter().map(|at| shape.column_sql(*at)).collect(),
+            is_ranked,
+            given,
+        });
+        self.objects[object].parts = parts;
+        self.objects[object].uses.insert(Use::Numbering(self.numberings.len() - 1));
+        Some(())
+    }
+
+    /// The statements from operation number `first` on, with their numbers.
+    pub(super) fn statements_from(&self, first: usize) -> impl Iterator<Item = (usize, &Rows)> {
+        self.operations.iter().enumerate().skip(first).filter_map(|(at, one)| match &one.role {
+            Role::Rows(rows) => Some((at, rows)),
+            _ => None,
+        })
+    }
+
+    /// Whether no foreign key has relied on the assigned ids so far, and all of them are above the older ones.
+    fn is_undisturbed(&self, object: usize, assigning: &Assigning) -> bool {
+        let first = if self.statement.any_defers_keys { 0 } else { assigning.first };
+        let sql = "SELECT 1 FROM sqlite_schema, pragma_foreign_key_list(name) WHERE type = 'table' AND \"table\" = ?1 COLLATE NOCASE";
+        let has_children = crate::db::Sql::has(
+            &self.scratch,
+            "list foreign keys",
+            sql,
+            [&self.objects[object].name],
+        );
+        let has_children = has_children.unwrap_or(true);
+        self.statements_from(first).all(|(at, rows)| {
+            let only_inserts = assigning.inserts.contains(&at) && rows.writes.len() == 1;
+            let may_refer = has_children && rows.reads.contains(&object);
+            let may_lower =
+                assigning.given > 0 && rows.writes.contains(&object) && at >= assigning.first;
+            only_inserts || !may_refer && !may_lower
+        })
+    }
+
+    /// The columns by which rows keep their ids: as few as possible, so that a write to another one changes no id.
+    ///
+    /// Two kinds are safe. One column names the source row, and the rows are sorted by nothing but that column or the
+    /// source's key. Or each row stands for a group of source rows, as in a lookup table. Otherwise there are none.
+    fn identifying(&self, shape: &Shape, parts: &[Part]) -> Vec<usize> {
+        let Some(first) = parts.first() else { return Vec::new() };
+        let sql = |part: &Part, at: usize| Some(part.values[at].rooted()?.sql.clone());
+        let is_constant = |value: &Value| value.rooted().is_some_and(|one| one.node.is_none());
+        let candidates: Vec<usize> = (0..shape.columns.len())
+            .filter(|at| parts.iter().all(|part| sql(part, *at).is_some()))
+            .filter(|at| !parts.iter().all(|part| is_constant(&part.values[*at])))
+            .collect();
+        let names_root = |at: &&usize| {
+            parts.iter().all(|part| {
+                let named = Vec::from_iter(sql(part, **at));
+                part.is_not_null(&part.values[**at])
+                    && part.root().is_some_and(|root| self.sources[root].is_named_by(&named))
+            })
+        };
+        let own_key = |part: &Part| Some(self.sources[part.root()?].table.scan.columns());
+        let is_own_key = |at: &&usize| parts.iter().all(|part| sql(part, **at) == own_key(part));
+        let naming = || candidates.iter().filter(names_root);
+        if let Some(&at) = naming().find(is_own_key).or_else(|| naming().next()) {
+            let is_stable = |part: &Part| {
+                let fixed = [own_key(part), sql(part, at)].map(|sql| sql.map(SortKey::Root));
+                part.sorted_by.iter().all(|term| fixed.iter().flatten().any(|one| one == term))
+            };
+            return Vec::from_iter(parts.iter().all(is_stable).then_some(at));
+        }
+        let groups = first.nodes.iter().filter(|node| node.anchor == Anchor::Node(0));
+        let grouping: Vec<&String> = groups
+            .flat_map(|node| &node.keys)
+            .filter_map(|key| (key.from == key.to).then_some(&key.to))
+            .chain(&first.alike)
+            .collect();
+        let is_grouping = |at: &usize| sql(first, *at).is_some_and(|sql| grouping.contains(&&sql));
+        candidates.iter().copied().filter(is_grouping).collect()
+    }
+
+    /// How many parts of `object` come before those with kept ids, if nothing has written it since these were first read.
+    pub(super) fn parts_before_kept(&self, object: usize) -> Option<usize> {
+        let numbering = self.numberings.iter().find(|one| one.object == object)?;
+        let is_written = self.statement.will_write.contains(&object)
+            || self
+                .statements_from(numbering.reader)
+                .any(|(_, rows)| rows.writes.contains(&object));
+        (!is_written).then_some(numbering.given)
+    }
+}

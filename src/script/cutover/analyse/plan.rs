@@ -1,0 +1,372 @@
+//! The plan of a cut-over: what is copied, what is built beforehand, and what is tracked. [`super::computed`] and
+//! [`super::layout`] make its decisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::Connection;
+
+use super::checks::Check;
+use super::flow::Flow;
+use super::lineage::{
+    self, Numbering, Object, Operation, Role, Search, Shape, Sizes, Source, Trace, Use,
+};
+use crate::db::{self, Doing, Sql};
+use crate::function::Remembered;
+use crate::job::error::Result;
+use crate::migration::script::Temporary;
+use crate::migration::script::tokens::Tokens;
+use crate::script::analyse::rehearse::{Step, copy_schema};
+use crate::script::connection::Equipment;
+use crate::script::cutover::special::inherited_indexes::matching::Inheritance;
+use crate::script::cutover::switch::dangling::Reference;
+use crate::script::cutover::tables::storage::{Index, Storage};
+
+/// The most rows of a table that a statement may go through in the switch.
+pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL.small_rows;
+
+/// A table that the file leaves, and that is built beside the application's.
+#[derive(Clone, Debug)]
+pub(crate) struct Copy {
+    pub(crate) object: usize,
+    /// Its name after the file.
+    pub name: String,
+    /// Its name before the file, if it exists then.
+    pub(crate) former_name: Option<String>,
+    pub(crate) shape: Shape,
+    pub(crate) kind: Layout,
+    /// The numbers of the columns that are stored, those of the key first.
+    pub(crate) columns: Vec<usize>,
+    pub(crate) flow: Flow,
+    pub(crate) inheritance: Inheritance,
+    /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
+    pub why_whole: Option<(usize, &'static str)>,
+}
+
+impl Copy {
+    /// Whether it takes the values of `STORED` columns from its slices, instead of computing them.
+    fn keeps_stored(&self) -> bool {
+        self.columns.iter().any(|at| self.shape.columns[*at].is_stored)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Layout {
+    Table(Storage),
+    Search(Search),
+}
+
+/// An index that the file creates on a table that is not copied. It is built under a name of ours.
+#[derive(Clone, Debug)]
+pub(crate) struct Prebuilt {
+    pub operation: usize,
+    pub source: usize,
+    pub index: Index,
+}
+
+/// A row of the application's `sqlite_schema`.
+#[derive(Clone, Debug)]
+pub(crate) struct Definition {
+    pub kind: String,
+    pub name: String,
+    pub table: String,
+    pub sql: String,
+}
+
+impl Definition {
+    pub fn is_unique_index(&self) -> bool {
+        self.kind == "index" && self.sql.starts_with("CREATE UNIQUE")
+    }
+}
+
+/// Why a file cannot cut over: the number of the step, and the reason.
+pub(crate) type Obstacle = (usize, String);
+
+#[derive(Debug)]
+pub(crate) struct Plan {
+    pub(crate) sources: Vec<Source>,
+    pub(crate) objects: Vec<Object>,
+    pub(crate) operations: Vec<Operation>,
+    pub(crate) volatile: BTreeSet<usize>,
+    pub(crate) numberings: Vec<Numbering>,
+    /// The computed objects.
+    pub(crate) computed: BTreeSet<usize>,
+    pub copies: Vec<Copy>,
+    pub(crate) all_checks: Vec<Check>,
+    pub(crate) skips_errors: bool,
+    pub(crate) prebuilt: Vec<Prebuilt>,
+    pub(crate) references: Vec<Reference>,
+    /// The definitions of the objects before the file, and of all views and triggers.
+    pub(crate) definitions: Vec<Definition>,
+    /// For each source, the columns that slices need not load.
+    pub(crate) unused: Vec<BTreeSet<usize>>,
+    /// The most rows of a table that counts as small.
+    pub(crate) small: u64,
+    pub obstacle: Option<Obstacle>,
+}
+
+/// What a plan is made from.
+pub(crate) struct Input<'i> {
+    pub live: &'i Connection,
+    /// An empty database with the schema that the steps find, if that is not the one of `live`.
+    pub schema: Option<&'i Connection>,
+    pub steps: &'i [Step],
+    pub equipment: &'i Equipment,
+    pub functions: &'i Remembered,
+    /// Whether the switch may be long in coming.
+    pub waits: bool,
+    pub skips_errors: bool,
+    /// Whether the former rows of every table that the file writes are kept.
+    pub is_reversible: bool,
+}
+
+impl Plan {
+    /// Tables of at most `small` rows are changed in the switch itself.
+    pub(crate) fn new(input: &Input<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
+        let plan = Self::with(input, small, sizes, true)?;
+        if plan.can_keep_ids() { Ok(plan) } else { Self::with(input, small, sizes, false) }
+    }
+
+    /// Whether all kept ids are those of a copy, and let their readers catch up. Ids of a table that does not last are
+    /// ranks, which must be exact.
+    fn can_keep_ids(&self) -> bool {
+        self.numberings.iter().enumerate().all(|(n, numbering)| {
+            let reads = |copy: &&Copy| self.objects[copy.object].uses.contains(&Use::Numbering(n));
+            self.copies.iter().any(|copy| copy.object == numbering.object)
+                && !self.copies.iter().filter(reads).any(|copy| copy.flow.is_whole())
+        })
+    }
+
+    fn with(input: &Input<'_>, small: u64, sizes: &mut Sizes, keeps_ids: bool) -> Result<Self> {
+        let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
+        let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
+        let mut definitions = schema.all(what, sql, [], |row| {
+            let (kind, name, table, sql) = row.try_into()?;
+            Ok(Definition { kind, name, table, sql })
+        })?;
+        let empty = copy_schema(schema, input.equipment)?;
+        let Trace {
+            sources,
+            objects,
+            operations,
+            volatile,
+            shared,
+            unread,
+            numberings,
+            risks,
+            trials,
+            scratch,
+        } = lineage::trace((input.live, empty), input.steps, input.functions, sizes, keeps_ids)?;
+        let is_source =
+            |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
+        let views = definitions.iter().filter(|one| one.kind == "view");
+        let views: BTreeSet<String> = views.map(|one| one.name.to_ascii_lowercase()).collect();
+        definitions
+            .retain(|one| views.contains(&one.table.to_ascii_lowercase()) || is_source(&one.table));
+        let (computed, copies, prebuilt, obstacle) = Default::default();
+        let mut plan = Self {
+            sources,
+            objects,
+            operations,
+            volatile,
+            numberings,
+            computed,
+            copies,
+            all_checks: Vec::new(),
+            skips_errors: input.skips_errors,
+            prebuilt,
+            references: Vec::new(),
+            definitions,
+            unused: Vec::new(),
+            small,
+            obstacle,
+        };
+        plan.mark_pragma_readers(input.steps);
+        while plan.spread(input) {}
+        let real = db::open_private(":memory:").doing(what)?;
+        input.equipment.equip(&real)?;
+        db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
+        plan.add_copies((input.live, sizes), &scratch, (shared, &unread))?;
+        plan.add_checks((input.live, sizes), input.steps, risks)?;
+        for at in 0..plan.copies.len() {
+            plan.copies[at].inheritance =
+                Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
+        }
+        plan.unused = super::unused::columns(&plan);
+        if plan.assigns_ids() {
+            // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
+            plan.unused.iter_mut().for_each(BTreeSet::clear);
+        }
+        plan.add_prebuilt(schema, input.equipment)?;
+        plan.references = Reference::all(&plan, input.live, input.steps);
+        plan.obstacle = plan
+            .misread_step(input.steps)
+            .or_else(|| plan.trial_without_rows(&trials))
+            .or(plan.obstacle.take())
+            .or_else(|| plan.find_obstacle());
+        Ok(plan)
+    }
+
+    /// The last step that writes a copy, or that checks or rewrites its rows.
+    pub(crate) fn last_step(&self, copy: &Copy) -> usize {
+        let concerns = |operation: &&Operation| match &operation.role {
+            Role::Rows(rows) => rows.writes.contains(&copy.object),
+            Role::Define { object, visits_rows } => *object == copy.object && *visits_rows,
+            _ => false,
+        };
+        let creates = |operation: &&Operation| matches!(operation.role, Role::CreateIndex { object, .. } if object == copy.object);
+        let last =
+            self.operations.iter().rfind(concerns).or_else(|| self.operations.iter().find(creates));
+        last.map_or(0, |operation| operation.step)
+    }
+
+    /// The last operation that creates an index of this name.
+    pub(crate) fn creator_of(&self, index: &str) -> Option<&Operation> {
+        let creates = |one: &&Operation| matches!(&one.role, Role::CreateIndex { name, .. } if name.eq_ignore_ascii_case(index));
+        self.operations.iter().rfind(creates)
+    }
+
+    /// Whether the file removes a table or a column that exists.
+    pub(crate) fn drops_data(&self, steps: &[Step]) -> bool {
+        let drops_column = |step: &Step| {
+            matches!(step.ddl(), Some(crate::migration::script::Ddl::DropColumn { .. }))
+        };
+        self.objects.iter().any(|object| object.is_dropped && object.former_name.is_some())
+            || steps.iter().any(drops_column)
+    }
+
+    /// The sources whose writes matter, each with the numbers of the columns whose old values do.
+    pub(crate) fn tracked(&self) -> BTreeMap<usize, BTreeSet<usize>> {
+        let mut tracked: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
+        let unique = self
+            .prebuilt
+            .iter()
+            .filter(|one| one.index.is_unique)
+            .map(|one| (one.source, Vec::new()));
+        let checked = self.all_checks.iter().flat_map(|check| &check.flows);
+        let flows = self.copies.iter().map(|copy| &copy.flow).chain(checked);
+        let nodes = flows.flat_map(|flow| &flow.nodes).map(|node| {
+            let filter = node.filter.iter().filter(|_| node.anchor == lineage::Anchor::Everywhere);
+            (
+                node.source,
+                node.keys.iter().map(|key| key.to.clone()).chain(filter.cloned()).collect(),
+            )
+        });
+        for (at, mut expressions) in unique.chain(nodes) {
+            let source = &self.sources[at];
+            expressions.push(source.table.scan.columns());
+            let text = expressions.join(", ");
+            let words: Vec<&str> = Tokens::new(&text)
+                .map(|tokens| tokens.all().map(|at| tokens.word(at)).collect())
+                .unwrap_or_default();
+            let named = (0..source.columns.len())
+                .filter(|column| words.contains(&source.column_sql(*column).as_str()));
+            tracked.entry(at).or_default().extend(named);
+        }
+        tracked
+    }
+
+    /// The names of the tables whose writes are tracked, or that are replaced.
+    pub(crate) fn tables(&self) -> Vec<String> {
+        let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
+        let all: BTreeSet<usize> = self.tracked().into_keys().chain(computed).collect();
+        all.into_iter().map(|at| self.sources[at].table.name.clone()).collect()
+    }
+
+    /// The names after the file of the indexes that copies take over.
+    pub(crate) fn inherited_indexes(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for copy in &self.copies {
+            let Layout::Table(storage) = &copy.kind else { continue };
+            names.extend(
+                copy.inheritance.indexes.iter().map(|one| storage.indexes[one.at].name.as_str()),
+            );
+        }
+        names
+    }
+
+    /// The names of the tables from whose rows a copy derives.
+    pub(crate) fn roots_of(&self, copy: &Copy) -> Vec<&str> {
+        let is_root = |node: &&lineage::Node| {
+            node.anchor == lineage::Anchor::Root || copy.flow.roots().next().is_none()
+        };
+        let roots: BTreeSet<usize> =
+            copy.flow.nodes.iter().filter(is_root).map(|node| node.source).collect();
+        roots.into_iter().map(|at| self.sources[at].table.name.as_str()).collect()
+    }
+
+    /// A hash of all that the copies depend on. If it changes, they begin again.
+    pub(crate) fn digest(&self, steps: &[Step], equipment: &Equipment) -> String {
+        let operations = self.operations.iter().map(|operation| operation.sql.clone());
+        let definitions =
+            self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));
+        let shape = format!("{:?} {:?}", self.computed, self.tracked());
+        let kept = self.numberings.iter().map(|one| {
+            format!("{} {:?}{}", one.reader, one.key, if one.is_ranked { " in order" } else { "" })
+        });
+        let options = self.copies.iter().filter_map(|copy| match &copy.kind {
+            Layout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
+            _ => None,
+        });
+        let texts: Vec<String> = operations
+            .chain(definitions.map(|one| one.sql.clone()))
+            .chain([shape])
+            .chain(kept)
+            .chain(options)
+            .chain(self.settings(steps, equipment))
+            .chain(self.all_checks.iter().map(|check| format!("check {}", check.operation)))
+            .chain(
+                self.copies
+                    .iter()
+                    .filter(|copy| copy.keeps_stored())
+                    .map(|copy| format!("{} stored", copy.name)),
+            )
+            .collect();
+        blake3::hash(texts.join("\0").as_bytes()).to_hex().to_string()
+    }
+
+    /// What decides the meaning of the operations apart from their text. A default adds nothing, so a digest that was stored
+    /// without settings still fits a file that has none.
+    fn settings(&self, steps: &[Step], equipment: &Equipment) -> Vec<String> {
+        let definitions = self.definitions.iter().map(|one| &one.sql);
+        let mut texts = definitions.chain(self.operations.iter().map(|one| &one.sql));
+        let has_keys = texts.any(|sql| lineage::mentions(sql, &["references"]));
+        let has_triggers = self.definitions.iter().any(|one| one.kind == "trigger")
+            || self.operations.iter().any(|one| matches!(one.role, Role::Create(Use::Trigger(_))));
+        let mut all = Vec::new();
+        for (at, operation) in self.operations.iter().enumerate() {
+            let statement = &steps[operation.step].statement;
+            let (is_rows, is_definition) = (
+                matches!(operation.role, Role::Rows(_)),
+                matches!(operation.role, Role::Define { .. }),
+            );
+            let switches = [
+                (
+                    "no foreign keys",
+                    has_keys && (is_rows || is_definition) && !statement.foreign_keys,
+                ),
+                ("deferred keys", has_keys && is_rows && statement.settings.defers_foreign_keys),
+                ("no triggers", has_triggers && is_rows && equipment.skips_triggers),
+                ("legacy alter table", is_definition && statement.legacy_alter_table),
+                ("temporary", statement.temporary == Temporary::Target),
+            ];
+            let switches = switches.into_iter().filter(|(_, is_on)| *is_on).map(|(name, _)| name);
+            let pragmas =
+                statement.settings.pragmas.iter().filter(|(_, value, default)| value != default);
+            let names: BTreeSet<&str> = switches.chain(pragmas.map(|(name, ..)| *name)).collect();
+            all.extend(names.into_iter().map(|name| format!("{at} {name}")));
+        }
+        // Release bcd8b598 has given the copy of a refilled table fingerprints of too few columns.
+        let is_refilled = |copy: &Copy| {
+            let object = &self.objects[copy.object];
+            copy.flow.keeps_keys && object.is_filled && object.source.is_some()
+        };
+        all.extend(self.copies.iter().any(is_refilled).then(|| "refilled".to_owned()));
+        all
+    }
+
+    fn uses_view(&self, name: &str) -> bool {
+        self.objects
+            .iter()
+            .any(|object| object.uses.contains(&Use::View(name.to_ascii_lowercase())))
+    }
+}

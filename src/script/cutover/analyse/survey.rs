@@ -1,0 +1,353 @@
+//! What a cut-over would do, and whether it can run now. Writes nothing.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use rusqlite::Connection;
+
+use super::lineage::{Role, Sizes};
+use super::plan::{Input, Plan, SMALL_ROWS_MAX};
+use crate::db::application::Definition;
+use crate::db::quote::ident;
+use crate::db::{DbError, Sql, size, used_bytes};
+use crate::function::{AskOptions, Remembered};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::job::readers::Readers;
+use crate::job::thresholds::thresholds;
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::Step;
+use crate::script::connection::Equipment;
+use crate::script::cutover::slice::Workshop;
+use crate::script::cutover::special::assigned_ids::kept::Numbers;
+use crate::script::ledger::Ledger;
+use crate::script::proof::{Cost, File, Proof};
+
+/// The room for the WAL that copies need, unless they are smaller.
+const WAL_BYTES: u64 = 64 << 20;
+
+/// The disk that copies of `bytes` need.
+pub(crate) fn with_wal(bytes: u64) -> u64 {
+    bytes + bytes.min(WAL_BYTES)
+}
+
+/// The size of the copies that need `disk_bytes`.
+pub(crate) fn without_wal(disk_bytes: u64) -> u64 {
+    disk_bytes - (disk_bytes / 2).min(WAL_BYTES)
+}
+
+/// Whether copies take over the indexes that they leave unchanged. A skipped row would leave its entries behind.
+pub(crate) fn inherits(ledger: &Ledger, options: &RunOptions) -> bool {
+    let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+    !options.sql.skip_errors && begun.is_none_or(|state| state.inherits)
+}
+
+/// The bytes by which the database can grow, if the file system tells.
+fn free_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
+    let unused = conn.setting::<u64>("page_size")? * conn.setting::<u64>("freelist_count")?;
+    let free = crate::db::scratch::free_bytes(Path::new(conn.path().unwrap_or_default()));
+    Ok(free.map(|free| free + unused))
+}
+
+/// The plan of a cut-over, with what decides it.
+pub(crate) struct Survey {
+    pub plan: Plan,
+    pub(crate) sizes: Sizes,
+    pub(crate) waits: bool,
+    /// Whether the copies were to take over indexes when it was made.
+    inherits: bool,
+    pub(crate) functions: Remembered,
+    /// Whether a cut-over has begun with it.
+    pub(crate) has_begun: Cell<bool>,
+    basis: Option<Basis>,
+    disk_bytes: Cell<Option<u64>>,
+}
+
+/// What a survey was made from.
+#[derive(PartialEq)]
+struct Basis {
+    schema: Vec<Definition>,
+    statements: Vec<String>,
+    small: u64,
+    /// The sizes that an earlier run has recorded.
+    sizes: Sizes,
+}
+
+impl Survey {
+    /// Plans `steps` as the cut-over that `ledger` has begun, if it has begun one. `schema` is as in [`Input`].
+    /// Returns the `earlier` survey of this run if nothing has changed that it depends on.
+    pub fn new(
+        (live, schema): (&Connection, Option<&Connection>),
+        ledger: &Ledger,
+        steps: &[Step],
+        options: &RunOptions,
+        earlier: Option<Self>,
+    ) -> Result<Self> {
+        let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let mut sizes = begun.map(|state| state.sizes.clone()).unwrap_or_default();
+        let small = begun
+            .map_or(thresholds().small_rows.min(options.tuning.batch_rows_max), |state| {
+                state.small
+            });
+        // A table that was small when it was counted may be too large for the switch by now.
+        let is_current = |table: &String, rows: u64| {
+            let sql =
+                format!("SELECT 1 FROM {} LIMIT 1 OFFSET {}", ident(table), 10 * SMALL_ROWS_MAX);
+            rows > small || live.has("count rows", &sql, []).is_ok_and(|has_grown| !has_grown)
+        };
+        sizes.retain(|table, rows| is_current(table, *rows));
+        let basis = Some(Basis {
+            schema: Definition::all(schema.unwrap_or(live))?,
+            statements: steps.iter().map(|step| step.sql.clone()).collect(),
+            small,
+            sizes: sizes.clone(),
+        });
+        let holds = |earlier: &Self| {
+            earlier.basis == basis
+                && earlier.sizes.iter().all(|(name, rows)| is_current(name, *rows))
+        };
+        Ok(match earlier.filter(holds) {
+            Some(earlier) => earlier,
+            None => Self {
+                basis,
+                ..Self::with((live, schema), ledger, steps, options, (small, sizes))?
+            },
+        })
+    }
+
+    /// What proving the copies costs; `None` if there are none, or if that cannot be told before earlier files have run.
+    pub fn proof_cost(
+        &self,
+        live: &Connection,
+        steps: &[Step],
+        equipment: &Equipment,
+    ) -> Option<Cost> {
+        let file = File { steps, equipment, functions: &self.functions };
+        let candidate = Some(self.plan.candidate(None)).filter(|one| !one.copies.is_empty())?;
+        Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
+    }
+
+    /// What computes its slices from `live`.
+    pub(crate) fn workshop<'w>(
+        &'w self,
+        live: &Connection,
+        (migration, steps): (&'w Migration, &'w [Step]),
+        (equipment, numbers): (&'w Equipment, &'w Numbers),
+        options: &RunOptions,
+    ) -> Result<Workshop<'w>, DbError> {
+        let path = Path::new(live.path().unwrap_or_default());
+        Ok(Workshop {
+            plan: &self.plan,
+            steps,
+            numbers,
+            migration,
+            db: path.to_owned(),
+            encoding: live.setting("encoding")?,
+            equipment,
+            functions: &self.functions,
+            readers: Arc::new(Readers::new(path)),
+            cancel: Arc::clone(&options.cancel),
+            adds_values: "",
+            loads_all: false,
+            checks_indexes: false,
+            is_disinherited: Arc::default(),
+        })
+    }
+
+    /// Plans `steps` so that every statement runs in slices, where a failing row can be named or skipped.
+    pub fn copying_all(
+        live: &Connection,
+        ledger: &Ledger,
+        steps: &[Step],
+        options: &RunOptions,
+    ) -> Result<Self> {
+        Self::with((live, None), ledger, steps, options, (0, Sizes::new()))
+    }
+
+    fn with(
+        (live, schema): (&Connection, Option<&Connection>),
+        ledger: &Ledger,
+        steps: &[Step],
+        options: &RunOptions,
+        (small, mut sizes): (u64, Sizes),
+    ) -> Result<Self> {
+        let asking = AskOptions {
+            skip_errors: options.sql.skip_errors,
+            stop: vec![options.cancel.clone()],
+            ..AskOptions::default()
+        };
+        let (mut functions, equipment) =
+            (options.functions.remembering(asking), ledger.equipment(options));
+        if options.sql.prepare {
+            functions.start_saving();
+        }
+        let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+        let waits = begun.map_or(options.sql.prepare, |state| state.waits);
+        let input = Input {
+            live,
+            schema,
+            steps,
+            equipment: &equipment,
+            functions: &functions,
+            waits,
+            skips_errors: options.sql.skip_errors,
+            is_reversible: ledger.is_reversible,
+        };
+        let plan = Plan::new(&input, small, &mut sizes)?;
+        let inherits = inherits(ledger, options);
+        Ok(Self {
+            plan,
+            sizes,
+            waits,
+            inherits,
+            functions,
+            has_begun: Cell::new(false),
+            basis: None,
+            disk_bytes: Cell::new(None),
+        })
+    }
+
+    /// Why the copies may never have every write, and the step that is to blame.
+    pub fn why_overtaken(&self) -> (usize, &'static str) {
+        let last = self.plan.copies.last().map_or(0, |copy| self.plan.last_step(copy));
+        self.plan
+            .copies
+            .iter()
+            .find_map(|copy| copy.why_whole)
+            .unwrap_or((last, "each write affects too many rows"))
+    }
+
+    /// The tables whose rows the file moves into others, or rewrites.
+    pub fn replaced_tables(&self) -> Vec<&str> {
+        let plan = &self.plan;
+        let is_read = |at: &usize| {
+            plan.operations
+                .iter()
+                .any(|one| matches!(&one.role, Role::Rows(rows) if rows.reads.contains(at)))
+        };
+        let replaced = (0..plan.objects.len())
+            .filter(|at| plan.computed.contains(at) || plan.objects[*at].is_dropped && is_read(at));
+        replaced.filter_map(|at| plan.objects[at].former_name.as_deref()).collect()
+    }
+
+    /// Whether step number `at` runs on copies, and not in the switch.
+    pub fn computes(&self, at: usize) -> bool {
+        let plan = &self.plan;
+        plan.operations.iter().filter(|one| one.step == at).any(|one| match one.role {
+            Role::Define { object, .. } | Role::CreateIndex { object, .. } => {
+                plan.computed.contains(&object)
+            }
+            _ => plan.is_computed(one),
+        })
+    }
+
+    /// For each copy its name, the last step that writes it, and the tables from whose rows it derives.
+    pub fn copied(&self) -> impl Iterator<Item = (&str, usize, Vec<&str>)> {
+        let plan = &self.plan;
+        plan.copies
+            .iter()
+            .map(|copy| (copy.name.as_str(), plan.last_step(copy), plan.roots_of(copy)))
+    }
+
+    /// The disk that the copies and their indexes need, about. Reads a few pages of each table, once.
+    pub fn disk_bytes(&self, conn: &Connection) -> Result<u64, DbError> {
+        self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::estimated), Ok)
+    }
+
+    /// For each copy and each new index, its source tables, and the multiple of their size that it needs in quarters.
+    fn weights(&self) -> impl Iterator<Item = (Vec<&str>, u64)> {
+        let plan = &self.plan;
+        let prebuilt =
+            plan.prebuilt.iter().map(|one| (vec![plan.sources[one.source].table.name.as_str()], 1));
+        // A copy that is computed whole also needs a temporary file, with its sources and itself.
+        let copies = plan
+            .copies
+            .iter()
+            .map(|copy| (plan.roots_of(copy), if copy.flow.keeps_keys { 4 } else { 12 }));
+        copies.chain(prebuilt)
+    }
+
+    fn weigh(
+        &self,
+        conn: &Connection,
+        measure: fn(&Connection, &[String]) -> Result<Vec<u64>, DbError>,
+    ) -> Result<u64, DbError> {
+        let mut trees: BTreeMap<String, u64> = BTreeMap::new();
+        for (tables, quarters) in self.weights() {
+            for table in tables {
+                for tree in size::trees_of(conn, table)? {
+                    *trees.entry(tree).or_default() += quarters;
+                }
+            }
+        }
+        for index in self.inherited().filter(|_| self.inherits) {
+            trees.entry(index).and_modify(|quarters| *quarters = quarters.saturating_sub(4));
+        }
+        let sizes = measure(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
+        let bytes = sizes.iter().zip(trees.values()).map(|(bytes, quarters)| bytes * quarters / 4);
+        let bytes = with_wal(bytes.sum());
+        self.disk_bytes.set(Some(bytes));
+        Ok(bytes)
+    }
+
+    /// The indexes of the application's tables that the copies can take over.
+    fn inherited(&self) -> impl Iterator<Item = String> {
+        let all = self.plan.copies.iter().flat_map(|copy| &copy.inheritance.indexes);
+        all.map(|one| one.from.name.clone())
+    }
+
+    /// The disk that building those indexes needs after all, which [`Self::disk_bytes`] has left out.
+    ///
+    /// # Errors
+    /// [`RunError::Blocked`] at the statement `at` if it is not free.
+    pub(crate) fn room_for_inherited(&self, conn: &Connection, at: String) -> Result<u64> {
+        let bytes = size::estimated(conn, &self.inherited().collect::<Vec<_>>())?.iter().sum();
+        match free_bytes(conn)?.filter(|free| *free < with_wal(bytes)) {
+            None => Ok(bytes),
+            Some(free) => {
+                let problem = format!(
+                    "an index does not fit the copy of its table, and building the indexes again needs about {} bytes of disk, \
+                     of which {free} are free; the application's tables are unchanged: free some space, and repeat the command",
+                    with_wal(bytes)
+                );
+                Err(RunError::Blocked { at, problem })
+            }
+        }
+    }
+
+    /// Why the cut-over cannot begin now, with the remedy.
+    pub fn why_not_now(&self, conn: &Connection, ledger: &Ledger) -> Result<Option<String>> {
+        let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name GLOB '_dotfill_*' \
+                   AND name NOT GLOB '_dotfill_kept_*' AND name NOT GLOB '_dotfill_rebuild_*' AND name NOT GLOB '_dotfill_btree_*' \
+                   AND name NOT GLOB '_dotfill_back_*' AND name NOT GLOB ?2 AND name NOT GLOB ?3";
+        let own = (
+            format!("_dotfill_watch_{}_*", ledger.n),
+            format!("{}*", crate::script::cutover::state::prefix(ledger.n)),
+        );
+        for table in self.replaced_tables() {
+            if conn.has("list triggers", sql, (table, &own.0, &own.1))? {
+                return Ok(Some(format!(
+                    "another migration is open on table {}; `dotfill status --db FILE` lists it: close it or roll it back first",
+                    ident(table)
+                )));
+            }
+        }
+        if ledger.cutover.as_ref().is_some_and(crate::script::cutover::State::is_open) {
+            return Ok(None);
+        }
+        let Some(free) = free_bytes(conn)? else { return Ok(None) };
+        let quarters: u64 = self.weights().map(|(_, quarters)| quarters).sum();
+        if free >= with_wal(used_bytes(conn)? * quarters / 4) {
+            return Ok(None);
+        }
+        // A refusal does not rest on a sample.
+        let need = self.disk_bytes.get().map_or_else(|| self.weigh(conn, size::exact), Ok)?;
+        Ok((free < need).then(|| {
+            format!(
+                "its copies need about {need} bytes of disk, and {free} are free; free some space"
+            )
+        }))
+    }
+}

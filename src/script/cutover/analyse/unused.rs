@@ -1,0 +1,99 @@
+//! The columns that slices need not load. Counting the children of a row then reads an index, and not each child.
+//!
+//! A column is left out only if all of this is known:
+//! - the file neither writes nor alters its table, and traces every statement that reads it;
+//! - neither `SQLite`'s authorizer nor the tracing has seen a statement read the column;
+//! - no key, unique index or generated column of the table has it;
+//! - no other index has it by which a statement may go, since an index decides the order of `group_concat`, of `LIMIT 1`
+//!   and of new ids.
+
+use std::collections::BTreeSet;
+
+use super::lineage::{Anchor, Role, Source, mentions};
+use super::plan::{Definition, Plan};
+use crate::db::Affinity;
+use crate::job::thresholds::thresholds;
+use crate::migration::script::tokens::Tokens;
+
+/// For each source, the numbers of its unused columns.
+pub(crate) fn columns(plan: &Plan) -> Vec<BTreeSet<usize>> {
+    (0..plan.sources.len()).map(|number| of_source(plan, number).unwrap_or_default()).collect()
+}
+
+/// What a slice stores in an unused column: a value of its type.
+pub(crate) fn filler(source: &Source, column: usize) -> &'static str {
+    let column = &source.columns[column];
+    match column.affinity {
+        _ if !column.is_not_null => "NULL",
+        Affinity::Blob => "x''",
+        _ => "0",
+    }
+}
+
+/// The number of the column with which an index of `source` begins, if it begins with a plain one.
+pub(crate) fn first_column(source: &Source, index: &Definition) -> Option<usize> {
+    let tokens = Tokens::new(&index.sql).ok()?;
+    let first = tokens.find(tokens.all(), "(")? + 1;
+    let name = tokens.is_any(first + 1, ", ) asc desc collate").then(|| tokens.name(first))?;
+    source.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&name))
+}
+
+fn of_source(plan: &Plan, number: usize) -> Option<BTreeSet<usize>> {
+    let source = &plan.sources[number];
+    let object = plan.objects.iter().position(|one| one.source == Some(number))?;
+    let has_generated = source.columns.iter().any(|column| column.is_generated);
+    if source.rows <= thresholds().shared_rows || has_generated || plan.computed.contains(&object) {
+        return None;
+    }
+    let read = read_columns(plan, object)?;
+    let is_read = |at: usize| read.contains(&source.columns[at].name.to_ascii_lowercase());
+    // A table whose rows are only found by equality is searched, so no index is scanned for its order.
+    let others = plan.computed.iter().flat_map(|at| &plan.objects[*at].parts);
+    let checked =
+        plan.all_checks.iter().flat_map(|check| &check.flows).flat_map(|flow| &flow.nodes);
+    let mut nodes =
+        others.flat_map(|part| &part.nodes).chain(checked).filter(|node| node.source == number);
+    let is_searched = nodes.all(|node| matches!(node.anchor, Anchor::Node(_)));
+    let may_be_used = |index: &&Definition| {
+        index.is_unique_index() || !is_searched || first_column(source, index).is_none_or(is_read)
+    };
+    let is_own = |one: &&Definition| {
+        one.kind == "index" && one.table.eq_ignore_ascii_case(&source.table.name)
+    };
+    let indexes: Vec<&Definition> =
+        plan.definitions.iter().filter(is_own).filter(may_be_used).collect();
+    let keys: Vec<usize> =
+        plan.objects[object].shape.as_ref()?.plain_unique_keys().flatten().collect();
+    let is_unused = |at: &usize| {
+        let is_indexed = |index: &&Definition| mentions(&index.sql, &[&source.columns[*at].name]);
+        !is_read(*at) && !keys.contains(at) && !indexes.iter().any(is_indexed)
+    };
+    Some((0..source.table.columns.len()).filter(is_unused).collect())
+}
+
+/// The names in lower case of the columns of `object` that the file reads. `None` if it does anything else to that table
+/// but drop it.
+fn read_columns(plan: &Plan, object: usize) -> Option<BTreeSet<&String>> {
+    let mut read = BTreeSet::new();
+    for operation in &plan.operations {
+        match &operation.role {
+            Role::Rows(rows) => {
+                if rows.writes.contains(&object)
+                    || rows.opaque.is_some() && rows.reads.contains(&object)
+                {
+                    return None;
+                }
+                read.extend(
+                    rows.columns.iter().filter(|(at, _)| *at == object).map(|(_, name)| name),
+                );
+            }
+            Role::Define { object: other, .. } | Role::CreateIndex { object: other, .. }
+                if *other == object =>
+            {
+                return None;
+            }
+            _ => {}
+        }
+    }
+    Some(read)
+}

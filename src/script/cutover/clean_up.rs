@@ -1,0 +1,88 @@
+//! Removes what a cut-over has in the database, without a long lock.
+
+use rusqlite::Connection;
+
+use super::state::{Stage, prefix};
+use super::tables::storage::drop_search_copy;
+use crate::db::{DbError, Doing, Sql};
+use crate::job::error::Result;
+use crate::job::{btree, track};
+use crate::script::ledger::Ledger;
+use crate::script::runner::Runner;
+
+const WHAT: &str = "remove the copies";
+
+/// The names of our objects that `condition` selects.
+fn names(conn: &Connection, prefix: &str, condition: &str) -> Result<Vec<String>, DbError> {
+    let sql = format!(
+        "SELECT name FROM sqlite_schema WHERE substr(name, 1, length(?1)) = ?1 AND {condition} ORDER BY rowid"
+    );
+    conn.all(WHAT, &sql, [prefix], |row| row.get(0))
+}
+
+const VIRTUAL: &str = "type = 'table' AND NOT rootpage";
+const ON_OTHER_TABLES: &str = "type = 'index' AND tbl_name NOT GLOB '_dotfill*'";
+
+/// Removes everything: a cut-over that has not switched leaves no trace, and one that has can no longer be rolled back.
+pub(crate) fn discard(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let Some(state) = &runner.ledger.cutover else { return Ok(()) };
+    if state.is_open() || state.undo.is_some() {
+        let prefix = prefix(runner.ledger.n);
+        runner.transact(|conn, ledger| {
+            if let Some(state) = &mut ledger.cutover {
+                (state.stage, state.undo) =
+                    (if state.is_open() { Stage::Discarding } else { state.stage }, None);
+            }
+            Ok(track::drop_all(conn, &prefix)?)
+        })?;
+    }
+    tidy(runner)
+}
+
+/// Removes what a cut-over that has switched, or is given up, no longer needs.
+pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let Some(state) = runner.ledger.cutover.clone().filter(|state| !state.is_open()) else {
+        return Ok(());
+    };
+    let (prefix, kept) = (
+        prefix(runner.ledger.n),
+        state.undo.as_ref().map(super::state::Undo::tables).unwrap_or_default(),
+    );
+    let way_back = runner.ledger.way_back.clone();
+    btree::abandon(runner.job)?;
+    for name in names(runner.job.conn(), &prefix, VIRTUAL)? {
+        runner.job.session.transact(|conn| Ok(drop_search_copy(conn, &name)?))?;
+    }
+    for name in names(runner.job.conn(), &prefix, ON_OTHER_TABLES)? {
+        btree::drop_index(runner.job, &name)?;
+    }
+    for name in names(runner.job.conn(), &prefix, "type = 'table'")?
+        .iter()
+        .filter(|name| !kept.contains(&name.as_str()))
+        .filter(|name| !way_back.as_ref().is_some_and(|kept| kept.needs(name)))
+    {
+        btree::drop_table(runner.job, name)?;
+    }
+    if state.stage == Stage::Discarding {
+        runner.transact(|_, ledger| {
+            ledger.cutover = None;
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Drops everything at once, inside the caller's transaction.
+pub(crate) fn forget(conn: &Connection, ledger: &Ledger) -> Result<(), DbError> {
+    let prefix = prefix(ledger.n);
+    track::drop_all(conn, &prefix)?;
+    for (kind, condition) in
+        [("TABLE", VIRTUAL), ("INDEX", ON_OTHER_TABLES), ("TABLE", "type = 'table'")]
+    {
+        names(conn, &prefix, condition)?
+            .iter()
+            .try_for_each(|name| conn.execute_batch(&format!("DROP {kind} {name}")))
+            .doing(WHAT)?;
+    }
+    Ok(())
+}

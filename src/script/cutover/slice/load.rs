@@ -1,0 +1,178 @@
+//! Gives a slice its source rows, and the indexes, views and triggers that its statements need.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rusqlite::Connection;
+use rusqlite::config::DbConfig;
+
+use super::table::{Loading, RowTally, SliceTable};
+use super::{Input, Slice, WHAT, Workshop};
+use crate::db::keys::parameters;
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::error::Result;
+use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
+use crate::script::cutover::analyse::lineage::{Reach, Use};
+use crate::script::cutover::analyse::plan::Definition;
+use crate::script::cutover::analyse::unused::{filler, first_column};
+use crate::script::cutover::tables::rows::{self, Rows};
+
+impl Workshop<'_> {
+    /// Copies the source rows, from one snapshot of the application's database.
+    ///
+    /// # Errors
+    /// `SQLite`'s own if a table refuses one of its rows.
+    pub fn load(&self, slice: &mut Slice, input: Input<'_>, loading: Loading) -> Result<()> {
+        db::attach_to_read(&mut slice.conn, &self.db, "live")?;
+        let (conn, searches) = (&slice.conn, input.searches());
+        conn.execute_batch(
+            "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
+        )
+        .doing(WHAT)?;
+        self.load_rows(conn, input, loading).map_err(|error| {
+            if error.is_refusal() && loading == Loading::Direct {
+                error.into()
+            } else {
+                self.failure(0, error.into())
+            }
+        })?;
+        slice.inherited = self.inherited_entries(conn, input, false)?;
+        copy_bookkeeping(conn, searches)?;
+        conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
+            .doing(WHAT)?;
+        Ok(())
+    }
+
+    fn load_rows(
+        &self,
+        conn: &Connection,
+        input: Input<'_>,
+        loading: Loading,
+    ) -> Result<(), DbError> {
+        let mut range = None;
+        if let Some((flow, selection, values)) = input.part() {
+            fill_values(conn, flow, values).doing(WHAT)?;
+            conn.execute_batch(self.adds_values).doing(WHAT)?;
+            if let Selection::Range(_, bounds) = selection {
+                range = Some(bounds);
+            }
+        }
+        let tally = RowTally::register(conn)?;
+        for (number, selections) in self.selections(input) {
+            let source = &self.plan.sources[number];
+            let value = |at: usize| {
+                let is_unused = !self.loads_all && self.plan.unused[number].contains(&at);
+                if is_unused { filler(source, at).to_owned() } else { source.column_sql(at) }
+            };
+            let table = SliceTable::new(conn, self.plan, number, loading, &value)?;
+            selections.iter().try_for_each(|rows| table.load(conn, rows, range, &tally))?;
+            table.finish(conn)?;
+        }
+        Ok(())
+    }
+
+    /// For each source of `input`, the texts that follow `FROM` for its rows.
+    fn selections(&self, input: Input<'_>) -> BTreeMap<usize, Vec<String>> {
+        let (sources, mut all) = (&self.plan.sources, BTreeMap::<_, Vec<_>>::new());
+        if let Some((flow, selection, _)) = input.part() {
+            for (at, node) in flow.nodes.iter().enumerate() {
+                let Some(rows) = flow.rows(sources, "live", at, selection) else { continue };
+                let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
+                all.entry(node.source).or_default().push(rows + limit);
+            }
+            return all;
+        }
+        let checked = input.checks(self.plan).into_iter().flat_map(|check| &check.sources);
+        let nodes = input.copies().iter().flat_map(|copy| &copy.flow.nodes);
+        for source in nodes.map(|node| node.source).chain(checked.copied()) {
+            let table = sources[source].table.sql();
+            all.insert(source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
+        }
+        all
+    }
+
+    /// Creates the indexes, views and triggers that the statements need.
+    pub fn complete_schema(
+        &self,
+        conn: &Connection,
+        uses: &BTreeSet<&Use>,
+        searches: bool,
+    ) -> Result<(), DbError> {
+        for one in &self.plan.definitions {
+            let name = one.name.to_ascii_lowercase();
+            let is_needed = match one.kind.as_str() {
+                "view" => uses.contains(&Use::View(name)),
+                "trigger" => uses.contains(&Use::Trigger(name)),
+                "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
+                // An index that needs a function or a collation of the application only makes a search faster.
+                "index" if searches && !self.is_on_unused_column(one) => {
+                    match conn.execute_batch(&one.sql).doing(WHAT) {
+                        Ok(()) if db::absent::has_compared() => {
+                            conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
+                                .doing(WHAT)?;
+                        }
+                        Err(error) if !error.is_row_error() => return Err(error),
+                        _ => {}
+                    }
+                    false
+                }
+                _ => false,
+            };
+            if is_needed {
+                db::absent::naming_functions(conn, || conn.execute_batch(&one.sql)).doing(WHAT)?;
+            }
+        }
+        if searches && db::has_table(conn, "sqlite_stat1")? {
+            conn.execute_batch("ANALYZE sqlite_schema").doing(WHAT)?;
+        }
+        db::fire_triggers(conn, true)?;
+        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
+    }
+
+    /// Whether an index begins with a column that no statement can search by.
+    fn is_on_unused_column(&self, index: &Definition) -> bool {
+        let mut sources = self.plan.sources.iter().zip(&self.plan.unused);
+        !self.loads_all
+            && sources.any(|(source, unused)| {
+                source.table.name.eq_ignore_ascii_case(&index.table)
+                    && first_column(source, index).is_some_and(|at| unused.contains(&at))
+            })
+    }
+}
+
+fn fill_values(conn: &Connection, flow: &Flow, values: &Rows) -> rusqlite::Result<()> {
+    if values.is_empty() {
+        return Ok(());
+    }
+    let count = flow.facet.len();
+    conn.execute_batch(&format!(
+        "CREATE TABLE {VALUES} ({})",
+        list((1..=count).map(|n| format!("v{n}")))
+    ))?;
+    let mut insert =
+        conn.prepare(&format!("INSERT INTO {VALUES} VALUES ({})", parameters(count)))?;
+    values.iter().try_for_each(|row| {
+        rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).map(drop)
+    })
+}
+
+/// Copies the counters of `AUTOINCREMENT`, and with `has_statistics` those by which `SQLite` orders its loops.
+fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
+    let has = |schema: &str, name: &str| {
+        conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
+    };
+    let own = "IN (SELECT name FROM main.sqlite_schema)";
+    if has("main", "sqlite_sequence")? && has("live", "sqlite_sequence")? {
+        let sql = format!(
+            "DELETE FROM main.sqlite_sequence; INSERT INTO main.sqlite_sequence SELECT * FROM live.sqlite_sequence WHERE name {own}"
+        );
+        conn.execute_batch(&sql).doing(WHAT)?;
+    }
+    if has_statistics && has("live", "sqlite_stat1")? {
+        let sql = format!(
+            "ANALYZE main.sqlite_schema; INSERT INTO main.sqlite_stat1 SELECT tbl, idx, stat FROM live.sqlite_stat1 WHERE tbl {own}"
+        );
+        conn.execute_batch(&sql).doing(WHAT)?;
+    }
+    Ok(())
+}

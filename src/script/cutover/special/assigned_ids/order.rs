@@ -1,0 +1,380 @@
+//! Catching up for a copy whose ids `SQLite` assigns. Their order is data: it may be that of a list, or of a log.
+//!
+//! # Invariants
+//! - The rows that one source row gives have the order that the file gives them: see [`super::placing`].
+//! - An order by something that the rows do not store is always kept: see [`crate::script::cutover::analyse::lineage::Part::list_columns`].
+//! - Until the ids of a copy are *open*, they equal those of the file in one go. They become open, in the stored state,
+//!   before catching up adds or removes a row.
+//!
+//! No analysis says which updates change the order. A slice also computes the rows next to the changed ones, and a sequence
+//! is in order if all of its neighbours are. If it is not, the copy is computed whole. Where the file has no `ORDER BY`,
+//! a run does that once, and then lets the ids be open.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::kept::counter;
+use super::placing::{Batch, Move, Row};
+use crate::db::quote::list;
+use crate::db::{self, DbError, KeyKind, Sql};
+use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
+use crate::script::cutover::analyse::flow::{Flow, Ids, Selection, VALUES};
+use crate::script::cutover::analyse::lineage::{Anchor, Reach, Role, Source};
+use crate::script::cutover::analyse::plan::{Copy, Layout, Plan};
+use crate::script::cutover::run::Cutover;
+use crate::script::cutover::slice::{Input, Limit, Slice, Workshop};
+use crate::script::cutover::special::autoincrement::highest_id;
+use crate::script::cutover::tables::Site;
+use crate::script::cutover::tables::copy_table::Shadow;
+use crate::script::cutover::tables::rows::{self, Change, Rows};
+use crate::script::cutover::tables::write_log::{Dirty, WriteLog};
+
+const WHAT: &str = "keep the order of new ids";
+
+/// The table of a slice with each value of the facet that a written source row has had.
+const IMAGES: &str = "temp._dotfill_images";
+
+/// What a run knows of the ids of the copies, which it names by their numbers.
+#[derive(Default)]
+pub(crate) struct IdOrder {
+    /// Those whose ids are stored as not open.
+    exact: Mutex<BTreeSet<usize>>,
+    /// Those that it has computed whole for their order.
+    sorted: Mutex<BTreeSet<usize>>,
+}
+
+/// How a copy gets the rows for some values of its facet.
+pub(crate) enum Placement {
+    Changes(Vec<Change>),
+    /// The same, but its ids must first become open.
+    Opening(Vec<Change>),
+    /// Other rows must get other ids too.
+    Reordered,
+    /// Only all rows together can tell.
+    Undecided,
+}
+
+/// The rows next to some rows of a copy.
+#[derive(Default)]
+struct Neighbours {
+    /// Their values of the facet.
+    values: BTreeSet<Vec<u8>>,
+    /// The ids after which some are missing. An id there also counts rows that the file has left out.
+    before_gaps: HashSet<i64>,
+}
+
+impl Plan {
+    /// Whether `SQLite` assigns the ids of `copy`, and later statements read them: see [`super::kept`].
+    pub(crate) fn keeps_ids_of(&self, copy: &Copy) -> bool {
+        self.numberings.iter().any(|one| one.object == copy.object)
+    }
+
+    /// Whether a statement lets `SQLite` assign an `INTEGER PRIMARY KEY`, so that its query plan decides the result.
+    pub(crate) fn assigns_ids(&self) -> bool {
+        self.operations.iter().any(|one| matches!(&one.role, Role::Rows(rows) if rows.ids_vary))
+    }
+
+    /// Whether an `ORDER BY` decides the order of the rows of `copy`.
+    fn sorts(&self, copy: &Copy) -> bool {
+        self.objects[copy.object].parts.iter().any(|part| !part.sorted_by.is_empty())
+    }
+}
+
+impl Flow {
+    /// Whether an update can take the rows of root number `at` to another value of the facet. The row of a group does not
+    /// move: it belongs to its value.
+    fn can_move(&self, at: usize, sources: &[Source]) -> bool {
+        let root = &self.nodes[at];
+        let has_key = |sql: &String| root.keys.iter().any(|key| key.to == *sql);
+        let is_group = self.nodes.iter().any(|node| {
+            let is_shared =
+                |sql: &String| node.keys.iter().any(|key| key.from == *sql && key.to == *sql);
+            (node.anchor, node.source) == (Anchor::Node(at), root.source)
+                && root.keys.iter().all(|key| is_shared(&key.to))
+        });
+        root.reach != Reach::One
+            && !is_group
+            && !sources[root.source].table.scan.terms.iter().all(|term| has_key(&term.sql))
+    }
+
+    /// Whether ids pass between values of the facet. One slice must then have all values that the logs name.
+    pub(crate) fn passes_ids(&self, sources: &[Source]) -> bool {
+        !self.is_whole()
+            && match self.ids {
+                Ids::Given => false,
+                Ids::Assigned => self.roots().any(|at| self.can_move(at, sources)),
+                Ids::Mixed => true,
+            }
+    }
+}
+
+impl Site<'_> {
+    /// Whether `dirty` makes the kept ids of copy number `at` open. They stay with their rows, whatever the order is now.
+    pub fn opens_kept_ids(&self, plan: &Plan, at: usize, dirty: &Dirty) -> bool {
+        plan.keeps_ids_of(self.shadows[at].copy)
+            && self.id_order.exact.lock().contains(&at)
+            && !matches!(dirty, Dirty::Values(values) if values.is_empty())
+    }
+
+    /// Computes the rows of copy number `at` for `values`, and chooses their ids.
+    pub fn place(
+        &self,
+        conn: &Connection,
+        shop: &Workshop<'_>,
+        (at, values): (usize, &Rows),
+        limit: &Limit,
+    ) -> Result<Placement> {
+        let shadow = &self.shadows[at];
+        // Nothing promises which hidden rowids an ordinary table gets.
+        let is_hidden = matches!(shadow.copy.kind, Layout::Table(_))
+            && shadow.copy.shape.table.key_kind == KeyKind::Rowid;
+        let is_exact = !is_hidden && self.id_order.exact.lock().contains(&at);
+        let neighbours = if is_exact || shadow.copy.flow.is_one_list {
+            shadow.neighbours(conn, values)?
+        } else {
+            Neighbours::default()
+        };
+        let wanted = values.iter().chain(neighbours.values.iter().map(Vec::as_slice)).collect();
+        let Some(slice) = self.compute_with_logs(shop, shadow, &wanted, limit)? else {
+            // This names the row that fails, if it is one of these.
+            return shop.rows_for(shadow, values, false, limit).map(|_| Placement::Undecided);
+        };
+        let mut values = Rows::default();
+        values.read(&slice.conn, &format!("SELECT DISTINCT * FROM {VALUES}"), [])?;
+        let stored = shadow.read_matching(conn, &shadow.name, &values)?;
+        let computed = shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?;
+        let is_assigned =
+            |id| shadow.copy.flow.ids == Ids::Assigned || slice.assigned.contains(&id);
+        let batch = Batch {
+            stored: shadow.with_ids(&stored, &|_| false),
+            computed: shadow.with_ids(&computed, &is_assigned),
+            moves: &moves(&slice)?,
+        };
+        let spent = shadow.counted.map(|table| counter(conn, table)).transpose()?.unwrap_or(0);
+        if is_exact && let Some(places) = batch.place_exactly(spent) {
+            let is_before_gap = |(row, id): (&Row<'_>, &Option<i64>)| {
+                row.is_assigned && id.is_some_and(|id| neighbours.before_gaps.contains(&id))
+            };
+            return Ok(if !batch.is_in_order(&places) {
+                Placement::Reordered
+            } else if batch.computed.iter().zip(&places).any(is_before_gap) {
+                Placement::Opening(batch.changes(&places))
+            } else {
+                Placement::Changes(batch.changes(&places))
+            });
+        }
+        // The file's rows come after those that keep their ids.
+        let given = given_source(shop.plan, shadow.copy).map(|at| &shop.plan.sources[at].table);
+        let highest = given.map(|table| highest_id(conn, &table.sql(), table)).transpose()?;
+        let places = batch.place_freely(spent.max(highest.unwrap_or(0)));
+        let changes = batch.changes(&places);
+        Ok(if shadow.copy.flow.is_one_list && !batch.is_in_order(&places) {
+            Placement::Reordered
+        } else if shadow.collides(conn, &changes)? {
+            Placement::Undecided
+        } else if is_exact {
+            Placement::Opening(changes)
+        } else {
+            Placement::Changes(changes)
+        })
+    }
+
+    /// A slice for at least `values`, which are then in [`VALUES`]. `None` if it fails.
+    fn compute_with_logs(
+        &self,
+        shop: &Workshop<'_>,
+        shadow: &Shadow<'_>,
+        values: &Rows,
+        limit: &Limit,
+    ) -> Result<Option<Slice>> {
+        let (copy, sql) = (shadow.copy, self.logged_values(shop.plan, shadow));
+        let shop = Workshop { adds_values: &sql, ..shop.clone() };
+        match shop.compute(Input::Part(copy, Selection::Values, values), false, limit) {
+            Err(RunError::Statement { .. }) if shop.may_fail_falsely(copy) => {
+                match shop.compute_closed(copy, values, limit) {
+                    Err(RunError::Statement { .. }) => Ok(None),
+                    slice => slice,
+                }
+            }
+            Err(RunError::Statement { .. }) => Ok(None),
+            slice => slice.map(Some),
+        }
+    }
+
+    /// The statements that fill [`IMAGES`] in the snapshot of a slice, and add the values with which ids may be exchanged:
+    /// those between which source rows have moved, and those of the rows whose ids the application has taken.
+    fn logged_values(&self, plan: &Plan, shadow: &Shadow<'_>) -> String {
+        let (flow, shape) = (&shadow.copy.flow, &shadow.copy.shape);
+        let log_of = |source: usize| self.logs.iter().find(|log| log.number == source);
+        let names = list((1..=flow.facet.len()).map(|n| format!("v{n}")));
+        let mut all = vec![format!("CREATE TABLE {IMAGES} (root, {names})")];
+        for at in flow.roots().filter(|at| flow.can_move(*at, &plan.sources)) {
+            let root = &flow.nodes[at];
+            let Some(WriteLog { name, number, source, .. }) = log_of(root.source) else { continue };
+            let key = source.table.scan.terms.iter().map(|term| format!("quote({})", term.sql));
+            let key = key.collect::<Vec<_>>().join(" || ' ' || ");
+            let values = list(root.keys.iter().map(|key| key.to.clone()));
+            all.push(format!(
+                "INSERT INTO {IMAGES} SELECT '{number} ' || {key}, {values} FROM live.{name}"
+            ));
+        }
+        all.push(format!("INSERT INTO {VALUES} SELECT DISTINCT {names} FROM {IMAGES}"));
+        if let Some(log) = given_source(plan, shadow.copy).and_then(log_of) {
+            let facet = list(flow.facet.iter().map(|at| shape.column_sql(*at)));
+            all.push(format!(
+                "INSERT INTO {VALUES} SELECT {facet} FROM live.{} WHERE {} IN (SELECT {} FROM live.{})",
+                shadow.name,
+                shape.table.scan.columns(),
+                log.source.table.scan.columns(),
+                log.name
+            ));
+        }
+        all.join(";\n")
+    }
+}
+
+/// The source whose rows keep their ids in `copy`, if there is one.
+fn given_source(plan: &Plan, copy: &Copy) -> Option<usize> {
+    let rowid = copy.shape.rowid()?;
+    plan.objects[copy.object].parts.iter().find(|part| !part.values[rowid].is_assigned)?.root()
+}
+
+/// The moves of the source rows in [`IMAGES`].
+fn moves(slice: &Slice) -> Result<Vec<Move>, DbError> {
+    let (mut images, mut first, mut moves) = (Rows::default(), HashMap::new(), Vec::new());
+    images.read(&slice.conn, &format!("SELECT * FROM {IMAGES}"), [])?;
+    for (root, value) in images.iter().map(|image| rows::split(image, 1)) {
+        let other = *first.entry(root).or_insert(value);
+        moves.extend((other != value).then(|| (other.to_vec(), value.to_vec())));
+    }
+    Ok(moves)
+}
+
+fn id_of(row: &[u8]) -> Option<i64> {
+    db::decode(row)?.0.as_i64().ok()
+}
+
+impl Shadow<'_> {
+    fn with_ids<'r>(&self, rows: &'r Rows, is_assigned: &dyn Fn(i64) -> bool) -> Vec<Row<'r>> {
+        let row = |bytes| {
+            let id = id_of(bytes).expect("a row of a table with rowids begins with its rowid");
+            Row { id, bytes, facet: self.facet_of(bytes), is_assigned: is_assigned(id) }
+        };
+        rows.iter().map(row).collect()
+    }
+
+    /// The neighbours of its rows for `values`; of one list also the last row, which new ones follow.
+    fn neighbours(&self, conn: &Connection, values: &Rows) -> Result<Neighbours, DbError> {
+        let shape = &self.copy.shape;
+        let (key, facet) = (shape.table.scan.columns(), &self.copy.flow.facet);
+        let facet = list(facet.iter().map(|at| shape.column_sql(*at)));
+        let ids: BTreeSet<i64> =
+            self.read_matching(conn, &self.name, values)?.iter().filter_map(id_of).collect();
+        let mut neighbours = Neighbours::default();
+        for (step, sign, direction) in [(-1, "<", "DESC"), (1, ">", "ASC")] {
+            let sql = format!(
+                "SELECT {key}, {facet} FROM {} WHERE {key} {sign} ?1 ORDER BY {key} {direction} LIMIT 1",
+                self.name
+            );
+            for &id in ids.iter().filter(|id| !ids.contains(&id.wrapping_add(step))) {
+                let mut found = Rows::default();
+                found.read(conn, &sql, [id])?;
+                let Some(row) = found.iter().next() else { continue };
+                neighbours.values.insert(rows::split(row, 1).1.to_vec());
+                let distant = id_of(row).filter(|other| *other != id.wrapping_add(step));
+                neighbours.before_gaps.extend(distant.map(|other| other.min(id)));
+            }
+        }
+        if self.copy.flow.is_one_list {
+            let sql = format!("SELECT {facet} FROM {} ORDER BY {key} DESC LIMIT 1", self.name);
+            let mut last = Rows::default();
+            last.read(conn, &sql, [])?;
+            neighbours.values.extend(last.iter().map(<[u8]>::to_vec));
+        }
+        Ok(neighbours)
+    }
+
+    /// Whether one of `changes` inserts a row whose id another row has.
+    fn collides(&self, conn: &Connection, changes: &[Change]) -> Result<bool, DbError> {
+        let key = self.copy.shape.table.scan.columns();
+        for change in changes {
+            if let Change::Insert(row) = change
+                && let Some(id) = id_of(row)
+                && conn.has(WHAT, &format!("SELECT 1 FROM {} WHERE {key} = ?1", self.name), [id])?
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl Cutover<'_, '_, '_> {
+    /// Lets the site know which ids are stored as open.
+    pub fn read_open_ids(&self) {
+        let exact = (0..self.site.shadows.len()).filter(|at| !self.state().are_ids_open(*at));
+        *self.site.id_order.exact.lock() = exact.collect();
+    }
+
+    /// Stores that the ids of copy number `at` may differ from those of the file in one go.
+    pub fn open_ids(&mut self, at: usize) -> Result<()> {
+        self.update(|state| state.open_ids.iter_mut().for_each(|all| _ = all.insert(at)))?;
+        self.read_open_ids();
+        Ok(())
+    }
+
+    /// Computes the rows for `values` again in a copy with assigned ids. Returns false if it must be computed whole.
+    pub fn try_place(&mut self, at: usize, values: &Rows) -> Result<bool> {
+        let (site, shop, copy) = (self.site, self.shop, self.site.shadows[at].copy);
+        let size = if copy.flow.passes_ids(&shop.plan.sources) {
+            usize::MAX
+        } else {
+            thresholds().slice_values
+        };
+        let mut first = 0;
+        while first < values.len() {
+            let some: Rows = values.iter().skip(first).take(size).collect();
+            match site.place(self.runner.job.conn(), shop, (at, &some), &Limit::default())? {
+                Placement::Changes(changes) => self.store(at, &changes, false)?,
+                Placement::Opening(changes) => {
+                    self.open_ids(at)?;
+                    self.store(at, &changes, false)?;
+                }
+                Placement::Reordered
+                    if !shop.plan.sorts(copy) && !site.id_order.sorted.lock().insert(at) =>
+                {
+                    self.open_ids(at)?;
+                    continue;
+                }
+                Placement::Reordered | Placement::Undecided => return Ok(false),
+            }
+            first += some.len();
+        }
+        Ok(true)
+    }
+
+    /// Computes `copies` whole once more. Rows with assigned ids then change places, so a copy that a kill leaves half
+    /// done lacks some of them, which no log would tell. Such a copy counts as not copied meanwhile.
+    pub fn copy_again(&mut self, copies: &[usize]) -> Result<()> {
+        let assigns = |at: &usize| self.site.shadows[*at].copy.flow.ids != Ids::Given;
+        let moving: Vec<usize> = copies.iter().copied().filter(assigns).collect();
+        if moving.is_empty() {
+            return self.copy_whole(copies, false);
+        }
+        let was_distinct = self.state().is_distinct;
+        let mark = |this: &mut Self, is_done: bool| {
+            this.update(|state| {
+                state.is_distinct = is_done && was_distinct;
+                for at in &moving {
+                    state.copies[*at].is_copied = is_done;
+                }
+            })
+        };
+        mark(self, false)?;
+        self.copy_whole(copies, false)?;
+        mark(self, true)
+    }
+}

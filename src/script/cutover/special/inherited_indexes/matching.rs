@@ -1,0 +1,216 @@
+//! Indexes that pass from a table to its copy as they are, instead of being built again.
+//!
+//! A copy that has every row of its source, under the same key, needs the same entries in an index on unchanged columns.
+//! The application keeps that index current, and the switch hands its b-tree over.
+//!
+//! An index passes only if all of this holds:
+//!
+//! - The copy has exactly one row for each row of the source, under the same key, and the switch gives the source up.
+//! - Both indexes have the same fields, directions, collations and condition. The new one is unique only if the old one is.
+//! - Each column that it reads is stored, unchanged, and has an affinity under which its entries mean the same.
+//! - No earlier run has built that index for the copy.
+//!
+//! A wrong entry would corrupt the database, so the analysis only proposes. The proof compares those columns with the
+//! source. Without one, each slice whose rows are not compared with their source in another way checks that it has left those columns alone, and an index that the file creates anew is
+//! compared with its table. If either fails, all indexes are built.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use crate::db::quote::{ident, list};
+use crate::db::{Affinity, DbError, Sql};
+use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::analyse::lineage::{Kind, Role, Shape};
+use crate::script::cutover::analyse::plan::{Copy, Layout, Plan};
+use crate::script::cutover::tables::rows;
+use crate::script::cutover::tables::storage::{Index, Storage};
+use crate::script::proof::KeptColumns;
+
+const WHAT: &str = "compare the indexes of a table with those of its copy";
+
+/// What one copy takes over.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Inheritance {
+    pub indexes: Vec<Inherited>,
+    /// The queries for the key and the indexed columns of the rows of a slice: in the application's table, and after the file.
+    queries: [String; 2],
+    /// The same columns for the proof.
+    pub kept: Option<KeptColumns>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Inherited {
+    /// Its number among the indexes of the copy.
+    pub at: usize,
+    /// The index of the source.
+    pub from: Index,
+    /// Whether the file would build it from the rows, which repairs a damaged one.
+    pub is_new: bool,
+}
+
+/// A copy that keeps all rows of its source, and for each of its columns the one of the source whose values it has.
+struct Pair<'p> {
+    shapes: [&'p Shape; 2],
+    origins: Vec<Option<usize>>,
+}
+
+impl Inheritance {
+    /// What `copy` can take. The databases have the schema before and after the file.
+    pub fn of(plan: &Plan, copy: &Copy, schemas: [&Connection; 2]) -> Result<Self, DbError> {
+        let (Layout::Table(storage), [part]) = (&copy.kind, &plan.objects[copy.object].parts[..])
+        else {
+            return Ok(Self::default());
+        };
+        let keeps_rows = copy.flow.keeps_keys && part.is_exact && part.filter.is_empty();
+        let Some(root) = part.root().filter(|root| keeps_rows && is_given_up(plan, *root)) else {
+            return Ok(Self::default());
+        };
+        let source = &plan.sources[root];
+        let shape = Shape::read(schemas[0], &source.table.name)?;
+        let former = Storage::read(schemas[0], &shape)?;
+        let origin = |at: usize| {
+            let lineage = part.values[at].rooted().filter(|one| one.node.is_some())?;
+            let from =
+                (0..source.columns.len()).find(|it| source.column_sql(*it) == lineage.sql)?;
+            let is_stored =
+                !source.columns[from].is_generated && !copy.shape.columns[at].is_generated;
+            is_stored.then_some(from)
+        };
+        let origins = (0..copy.shape.columns.len()).map(origin).collect();
+        let pair = Pair { shapes: [&shape, &copy.shape], origins };
+        let is_taken = |name: &str| {
+            let mut earlier = plan.copies.iter().flat_map(|other| &other.inheritance.indexes);
+            name.starts_with("_dotfill") || earlier.any(|one| one.from.name == name)
+        };
+        let mut free: Vec<&Index> =
+            former.indexes.iter().filter(|one| !is_taken(&one.name)).collect();
+        free.retain(|_| former.has_twin(&shape));
+        let (mut indexes, mut columns) = (Vec::new(), BTreeSet::from_iter(copy.shape.key()));
+        for (at, index) in storage.indexes.iter().enumerate() {
+            for candidate in 0..free.len() {
+                if let Some(read) = pair.same_entries(schemas, [free[candidate], index])? {
+                    let is_new = plan.objects[copy.object].source != Some(root)
+                        || plan.creator_of(&index.name).is_some();
+                    indexes.push(Inherited { at, from: free.remove(candidate).clone(), is_new });
+                    columns.extend(read);
+                    break;
+                }
+            }
+        }
+        let Some(before) = columns.iter().map(|at| pair.origins[*at]).collect::<Option<Vec<_>>>()
+        else {
+            return Ok(Self::default());
+        };
+        let names = |(from, to): (&usize, &usize)| {
+            (shape.columns[*from].name.clone(), copy.shape.columns[*to].name.clone())
+        };
+        let kept = (!indexes.is_empty()).then(|| KeptColumns {
+            source: source.table.name.clone(),
+            columns: before.iter().zip(&columns).map(names).collect(),
+        });
+        let query = |shape: &Shape, columns: Vec<usize>, rows: String| {
+            let columns = list(columns.iter().map(|at| shape.column_sql(*at)));
+            format!("SELECT {columns} FROM {rows} ORDER BY {}", shape.table.scan.order())
+        };
+        // Loading a slice can already convert a value, if the column's type was edited.
+        let (table, key) = (source.table.sql(), source.table.scan.columns());
+        let loaded = format!("live.{table} WHERE ({key}) IN (SELECT {key} FROM main.{table})");
+        let result = format!("main.{} NOT INDEXED", ident(&copy.name));
+        let queries =
+            [query(&shape, before, loaded), query(&copy.shape, Vec::from_iter(columns), result)];
+        Ok(Self { indexes, queries, kept })
+    }
+
+    pub fn has(&self, index: usize) -> bool {
+        self.indexes.iter().any(|one| one.at == index)
+    }
+
+    /// A hash of what the indexes hold for the rows of a slice, while it is loaded or after the file has run there.
+    pub fn hash(&self, slice: &Connection, is_after: bool) -> Result<u128, DbError> {
+        if self.indexes.is_empty() {
+            Ok(0)
+        } else {
+            rows::hash(slice, &self.queries[usize::from(is_after)])
+        }
+    }
+}
+
+/// Whether the switch takes the rows of a source away, and writes none of them before that.
+fn is_given_up(plan: &Plan, source: usize) -> bool {
+    let Some(at) = plan.objects.iter().position(|one| one.source == Some(source)) else {
+        return false;
+    };
+    let writes = |role: &Role| matches!(role, Role::Rows(rows) if rows.writes.contains(&at));
+    matches!(plan.objects[at].kind, Kind::Table)
+        && plan.sources[source].rows > plan.small
+        && (plan.computed.contains(&at)
+            || plan.objects[at].is_dropped && !plan.operations.iter().any(|one| writes(&one.role)))
+}
+
+impl Pair<'_> {
+    /// The columns of the copy on which its index depends, if that has the entries of the source's.
+    fn same_entries(
+        &self,
+        schemas: [&Connection; 2],
+        [old, new]: [&Index; 2],
+    ) -> Result<Option<Vec<usize>>, DbError> {
+        /// The column (-1 for the rowid, -2 for an expression), the direction, the collation, and whether it is a term.
+        type Field = (i64, bool, String, bool);
+        let fields = |conn: &Connection, index: &Index| {
+            let sql =
+                "SELECT cid, \"desc\", upper(coll), key FROM pragma_index_xinfo(?1) ORDER BY seqno";
+            conn.all(WHAT, sql, [&index.name], |row| Field::try_from(row))
+        };
+        let (before, after) = (fields(schemas[0], old)?, fields(schemas[1], new)?);
+        if before.len() != after.len()
+            || old.condition != new.condition
+            || new.is_unique && !old.is_unique
+        {
+            return Ok(None);
+        }
+        let (mut read, mut texts) = (Vec::new(), Vec::from_iter(&new.condition));
+        for (at, (before, after)) in before.iter().zip(&after).enumerate() {
+            let is_same =
+                if let (Ok(from), Ok(to)) = (usize::try_from(before.0), usize::try_from(after.0)) {
+                    read.push(to);
+                    self.origins[to] == Some(from) && self.reads_entries_alike(from, to)
+                } else {
+                    texts.extend(new.terms.get(at).map(|(sql, _)| sql));
+                    before.0 == after.0 && old.terms.get(at) == new.terms.get(at)
+                };
+            if !is_same || (before.1, &before.2, before.3) != (after.1, &after.2, after.3) {
+                return Ok(None);
+            }
+        }
+        let named: Option<Vec<_>> = texts.into_iter().map(|sql| self.same_meaning(sql)).collect();
+        Ok(named.map(|named| [read, named.concat()].concat()))
+    }
+
+    /// Whether an index entry for column `from` of the source gives the same value as column `to` of the copy. An index
+    /// stores a whole REAL as an integer, and only the affinity of its column turns that back.
+    fn reads_entries_alike(&self, from: usize, to: usize) -> bool {
+        use Affinity::{Blob, Integer, Numeric, Text};
+        let (old, new) =
+            (self.shapes[0].columns[from].affinity, self.shapes[1].columns[to].affinity);
+        old == new
+            || matches!((old, new), (Integer | Numeric, Integer | Numeric | Blob) | (Text, Blob))
+    }
+
+    /// The columns of the copy that an expression names, if it gives the same values in both tables.
+    fn same_meaning(&self, sql: &str) -> Option<Vec<usize>> {
+        let (tokens, mut read) = (Tokens::new(sql).ok()?, Vec::new());
+        for name in tokens.all().map(|at| tokens.name(at)) {
+            match self.shapes.map(|shape| shape.position(&name)) {
+                [None, None] => {}
+                [Some(from), Some(to)] if self.origins[to] == Some(from) => {
+                    let (old, new) = (&self.shapes[0].columns[from], &self.shapes[1].columns[to]);
+                    ((old.affinity, &old.collation) == (new.affinity, &new.collation))
+                        .then(|| read.push(to))?;
+                }
+                _ => return None,
+            }
+        }
+        Some(read)
+    }
+}

@@ -1,0 +1,3 @@
+//! Indexes that pass from a table to its copy.
+
+pub(crate) mod matching;

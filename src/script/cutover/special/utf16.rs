@@ -1,0 +1,89 @@
+//! Finds the texts of a UTF-16 database that cannot be carried: those with half of a surrogate pair.
+//!
+//! Rows in memory are UTF-8, and `SQLite`'s conversion changes such a text without an error. So only SQL can find one.
+
+use rusqlite::Connection;
+
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, KeyKind, Position, Sql};
+use crate::job::error::{Result, RunError};
+use crate::script::analyse::rehearse::place;
+use crate::script::cutover::analyse::plan::Copy;
+use crate::script::cutover::copy::Failure;
+use crate::script::cutover::slice::Workshop;
+use crate::script::cutover::tables::write_log::WriteLog;
+
+const WHAT: &str = "look for invalid UTF-16";
+const PROBLEM: &str =
+    "a text is not valid UTF-16 (it has half of a surrogate pair), and a copy would change it";
+
+/// Whether the database of `conn` stores UTF-16.
+pub(crate) fn is_used(conn: &Connection) -> Result<bool, DbError> {
+    conn.value(WHAT, "SELECT length(CAST('a' AS BLOB)) > 1", [])
+}
+
+/// The condition that one of `values` is such a text. `concat` converts its argument to UTF-8.
+pub(crate) fn is_invalid(values: impl IntoIterator<Item = String>) -> String {
+    let differs = |value: String| {
+        format!(
+            "typeof({value}) = 'text' AND CAST({value} AS BLOB) <> CAST(concat({value}) AS BLOB)"
+        )
+    };
+    format!("1 IN ({})", list(values.into_iter().map(differs)))
+}
+
+/// Whether the query `sql`, which has `columns` columns and the parameter `value`, returns such a text.
+pub(crate) fn returns_invalid(
+    conn: &Connection,
+    (sql, columns): (&str, usize),
+    value: i64,
+) -> Result<bool, DbError> {
+    if !is_used(conn)? {
+        return Ok(false);
+    }
+    let names = (1..=columns).map(|n| format!("v{n}"));
+    let (names, is_invalid) = (list(names.clone()), is_invalid(names));
+    let sql = format!(
+        "WITH _dotfill_texts ({names}) AS ({sql}) SELECT 1 FROM _dotfill_texts WHERE {is_invalid}"
+    );
+    conn.has(WHAT, &sql, [value])
+}
+
+impl Workshop<'_> {
+    /// Fails as a statement would if the result of `copy` in a slice has such a text.
+    pub fn check_texts(&self, slice: &Connection, copy: &Copy) -> Result<()> {
+        if !is_used(slice)? {
+            return Ok(());
+        }
+        let is_invalid = is_invalid(copy.columns.iter().map(|at| copy.shape.column_sql(*at)));
+        let sql = format!("SELECT 1 FROM main.{} WHERE {is_invalid}", ident(&copy.name));
+        if !slice.has(WHAT, &sql, [])? {
+            return Ok(());
+        }
+        let at = place(self.migration, &self.steps[self.plan.last_step(copy)].statement);
+        Err(RunError::Statement { at, problem: PROBLEM.to_owned() })
+    }
+
+    /// Fails if a row of a tracked table has such a text in its key: nothing could find that row again. Searches only the
+    /// rows in the log if `is_logged`.
+    pub fn check_keys(&self, conn: &Connection, log: &WriteLog<'_>, is_logged: bool) -> Result<()> {
+        let table = &log.source.table;
+        if table.key_kind != KeyKind::WithoutRowid || !is_used(conn)? {
+            return Ok(());
+        }
+        let key = table.scan.columns();
+        let mut condition = is_invalid(table.scan.terms.iter().map(|term| term.sql.clone()));
+        if is_logged {
+            condition = format!("({key}) IN (SELECT {key} FROM {} WHERE {condition})", log.name);
+        }
+        let sql = format!("SELECT {key} FROM main.{} WHERE {condition}", table.sql());
+        let Some(key) = conn.first(WHAT, &sql, [], db::cells)? else { return Ok(()) };
+        Err(Failure {
+            at: place(self.migration, &self.steps[0].statement),
+            table: table.name.clone(),
+            key: Some(Position(key).to_string()),
+            message: PROBLEM.to_owned(),
+        }
+        .into())
+    }
+}

@@ -1,0 +1,160 @@
+//! Refuses to switch while rows refer to a table that the file drops.
+//!
+//! A search for such rows reads the whole child table if it has none. So a large child first gets a partial index of
+//! exactly those rows, which `SQLite` keeps current. The switch reads that index, and drops it if it is empty.
+
+use rusqlite::Connection;
+
+use crate::db::quote::{ident, list};
+use crate::db::{self, Doing, Sql};
+use crate::job::btree::{self, NewIndex, Writers};
+use crate::job::error::{Result, RunError};
+use crate::job::thresholds::thresholds;
+use crate::script::analyse::references::{Dangling, refers};
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::run::Cutover;
+use crate::script::cutover::slice::Workshop;
+use crate::script::cutover::tables::Site;
+
+const WHAT: &str = "look for rows that refer to a dropped table";
+
+/// A foreign key to a table that the file drops with foreign keys on.
+#[derive(Debug)]
+pub(crate) struct Reference {
+    /// The number of the step that drops the parent.
+    step: usize,
+    key: Dangling,
+    child: Child,
+}
+
+/// Where the rows of a child table are before the switch.
+#[derive(Debug)]
+enum Child {
+    /// In the copy with this number.
+    Copied(usize),
+    /// In a large table of the application, which has these names before the file.
+    Large { table: String, columns: Vec<String> },
+    /// Anywhere else: they are few, or the switch creates the table or the column.
+    Other,
+}
+
+impl Reference {
+    pub fn all(plan: &Plan, live: &Connection, steps: &[Step]) -> Vec<Self> {
+        let enforcing = steps.iter().enumerate().filter(|(_, step)| step.statement.foreign_keys);
+        let keys = enforcing.flat_map(|(at, step)| step.dangling.iter().map(move |key| (at, key)));
+        keys.map(|(step, key)| Self { step, key: key.clone(), child: Child::of(plan, live, key) })
+            .collect()
+    }
+
+    /// Whether the switch can search the child without an index.
+    pub fn is_cheap(&self) -> bool {
+        matches!(self.child, Child::Other)
+    }
+
+    /// The index of the rows that refer to the parent.
+    fn index(&self, site: &Site<'_>) -> Option<(NewIndex, Writers)> {
+        let (table, columns, writers) = match &self.child {
+            Child::Copied(at) => (&site.shadows[*at].name, &self.key.columns, Writers::Nobody),
+            Child::Large { table, columns } => (table, columns, Writers::Application),
+            Child::Other => return None,
+        };
+        let terms = list(columns.iter().map(|column| ident(column)));
+        let on = format!("{} ({terms}) WHERE {}", ident(table), refers(columns, ""));
+        let name = format!("{}refers_{}", site.prefix, &blake3::hash(on.as_bytes()).to_hex()[..12]);
+        let sql = format!("CREATE INDEX {name} ON {on}");
+        Some((NewIndex { name, table: table.clone(), sql }, writers))
+    }
+}
+
+impl Child {
+    fn of(plan: &Plan, live: &Connection, key: &Dangling) -> Self {
+        let is_child = |name: &str| name.eq_ignore_ascii_case(&key.child);
+        if let Some(at) = plan.copies.iter().position(|copy| is_child(&copy.name)) {
+            return Self::Copied(at);
+        }
+        let former = match plan.objects.iter().find(|one| one.lasts() && is_child(&one.name)) {
+            None => Some((key.child.clone(), key.columns.clone())),
+            Some(object) => object.source.zip(object.shape.as_ref()).and_then(|(source, shape)| {
+                let source = &plan.sources[source];
+                let former_name = |name: &String| {
+                    let at =
+                        shape.columns.iter().position(|one| one.name.eq_ignore_ascii_case(name));
+                    Some(source.columns[(*object.origins.get(at?)?)?].name.clone())
+                };
+                let columns = key.columns.iter().map(former_name).collect::<Option<_>>()?;
+                Some((source.table.name.clone(), columns))
+            }),
+        };
+        // In a preview of a folder, an earlier file may create the table or the column.
+        let is_large = |(table, columns): &(String, Vec<String>)| {
+            let (table, refers) = (ident(table), refers(columns, "t."));
+            let sql = format!(
+                "SELECT {refers} FROM main.{table} AS t LIMIT 1 OFFSET {}",
+                thresholds().shared_rows
+            );
+            live.has(WHAT, &sql, []).unwrap_or(false)
+        };
+        former
+            .filter(is_large)
+            .map_or(Self::Other, |(table, columns)| Self::Large { table, columns })
+    }
+}
+
+impl Cutover<'_, '_, '_> {
+    /// Builds the indexes of referring rows, and drops those that an earlier run with other options has built.
+    pub fn index_references(&mut self) -> Result<()> {
+        let references = self.shop.plan.references.iter();
+        let wanted: Vec<_> = references.filter_map(|one| one.index(self.site)).collect();
+        for name in self.site.reference_indexes(self.runner.job.conn())? {
+            if wanted.iter().all(|(index, _)| index.name != name) {
+                btree::drop_index(self.runner.job, &name)?;
+            }
+        }
+        for (index, writers) in wanted {
+            if crate::script::cutover::verify::drift::has_moved(self.runner.job.conn(), &index)? {
+                btree::drop_index(self.runner.job, &index.name)?;
+            }
+            if db::definition(self.runner.job.conn(), "index", &index.name)?.is_none() {
+                btree::build(self.runner.job, &[index], writers)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Site<'_> {
+    fn reference_indexes(&self, conn: &Connection) -> Result<Vec<String>> {
+        let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index' AND name GLOB ?1";
+        Ok(conn.all(WHAT, sql, [format!("{}refers_*", self.prefix)], |row| row.get(0))?)
+    }
+
+    /// Fails if a row refers to a dropped table; else drops the indexes. The switch calls it after the file's statements,
+    /// while the copies still have their rows.
+    pub fn check_references(&self, conn: &Connection, shop: &Workshop<'_>) -> Result<()> {
+        for reference in &shop.plan.references {
+            let Reference { step, key, child } = reference;
+            let table = match child {
+                Child::Copied(at) => &self.shadows[*at].name,
+                Child::Large { .. } | Child::Other => &key.child,
+            };
+            let by = reference.index(self).map(|(index, _)| format!("INDEXED BY {}", index.name));
+            let (by, condition) = (by.unwrap_or_default(), refers(&key.columns, "t."));
+            let sql = format!("SELECT 1 FROM main.{} AS t {by} WHERE {condition}", ident(table));
+            let is_found = match conn.has(WHAT, &sql, []) {
+                // In a file that runs in place, a statement after this switch creates the table or the column.
+                Err(error) if reference.is_cheap() && error.is_row_error() => false,
+                found => found?,
+            };
+            if is_found {
+                let step = &shop.steps[*step];
+                let at = place(shop.migration, &step.statement);
+                return Err(RunError::Blocked { at, problem: key.refusal(step).0 });
+            }
+        }
+        for name in self.reference_indexes(conn)? {
+            conn.execute_batch(&format!("DROP INDEX main.{name}")).doing(WHAT)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,150 @@
+//! Rows in memory, and the changes that turn one set of them into another.
+//!
+//! A row is its values in the encoding of [`crate::db::encode`], those of its key first.
+
+use std::collections::HashMap;
+
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, Params, Statement};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::db::{self, DbError, Inserts, Position};
+
+/// The rows of one `INSERT`.
+const STATEMENT_ROWS: usize = 32;
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Rows {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Rows {
+    /// Appends the rows of a query.
+    pub fn read(
+        &mut self,
+        conn: &Connection,
+        sql: &str,
+        values: impl Params,
+    ) -> Result<(), DbError> {
+        let mut columns = None;
+        db::each_row(conn, ("read rows", sql), values, &mut |row| {
+            let columns = *columns.get_or_insert_with(|| row.as_ref().column_count());
+            db::encode_row(row, columns, &mut self.bytes)?;
+            self.ends.push(self.bytes.len());
+            Ok(true)
+        })
+    }
+
+    pub fn push(&mut self, row: &[u8]) {
+        self.bytes.extend_from_slice(row);
+        self.ends.push(self.bytes.len());
+    }
+
+    pub fn len(&self) -> usize {
+        self.ends.len()
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.ends.is_empty()
+    }
+
+    pub fn get(&self, at: usize) -> &[u8] {
+        &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
+    }
+
+    /// The values of all rows.
+    pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
+        cells(&self.bytes).map(|(value, _)| value)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
+        (0..self.len()).map(|at| self.get(at))
+    }
+}
+
+impl<'r> FromIterator<&'r [u8]> for Rows {
+    fn from_iter<I: IntoIterator<Item = &'r [u8]>>(rows: I) -> Self {
+        let mut all = Self::default();
+        rows.into_iter().for_each(|row| all.push(row));
+        all
+    }
+}
+
+/// The values of a row, each with its bytes.
+pub(crate) fn cells(mut row: &[u8]) -> impl Iterator<Item = (ValueRef<'_>, &[u8])> {
+    std::iter::from_fn(move || {
+        let (value, rest) = db::decode(row)?;
+        let bytes = &row[..row.len() - rest.len()];
+        row = rest;
+        Some((value, bytes))
+    })
+}
+
+/// The first `count` values of a row, and the others.
+pub(crate) fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
+    row.split_at(cells(row).take(count).map(|(_, bytes)| bytes.len()).sum())
+}
+
+pub(crate) fn position(key: &[u8]) -> Position {
+    Position::decode(key).unwrap_or(Position(Vec::new()))
+}
+
+/// Binds the values of a row to the parameters from `?1` on.
+pub(crate) fn bind(statement: &mut Statement<'_>, row: &[u8]) -> rusqlite::Result<()> {
+    cells(row).zip(1_usize..).try_for_each(|((value, _), at)| {
+        statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
+    })
+}
+
+/// The statements that store rows of `columns` values by `insert`, the text before `VALUES`.
+pub(crate) fn inserts(insert: &str, columns: usize) -> Inserts {
+    Inserts::new(insert, (STATEMENT_ROWS, columns), &|_| "?".to_owned())
+}
+
+/// A hash of the rows of a query, in their order.
+pub(crate) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
+    let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
+    db::each_row(conn, ("read rows", sql), [], &mut |row| {
+        bytes.clear();
+        db::encode_row(row, row.as_ref().column_count(), &mut bytes)?;
+        hash.update(&bytes);
+        Ok(true)
+    })?;
+    Ok(hash.digest128())
+}
+
+/// What is done to one row of a copy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// Of the row with this key.
+    Delete(Vec<u8>),
+    /// A NULL in place of its rowid lets `SQLite` choose one.
+    Insert(Vec<u8>),
+    Update {
+        old: Vec<u8>,
+        new: Vec<u8>,
+    },
+}
+
+/// The changes that turn `old` into `new`, deletions first. Keys have `key` values.
+pub(crate) fn difference(old: &Rows, new: &Rows, key: usize) -> Vec<Change> {
+    if old == new {
+        return Vec::new();
+    }
+    // Usually few rows differ, and the others are at the same places.
+    let differs = |at: &usize| *at >= old.len().min(new.len()) || old.get(*at) != new.get(*at);
+    let [old, new]: [Rows; 2] =
+        [old, new].map(|all| (0..all.len()).filter(differs).map(|at| all.get(at)).collect());
+    let mut left: HashMap<&[u8], &[u8]> = old.iter().map(|row| (split(row, key).0, row)).collect();
+    let mut changes = Vec::new();
+    for row in new.iter() {
+        match left.remove(split(row, key).0) {
+            None => changes.push(Change::Insert(row.to_vec())),
+            Some(same) if same == row => {}
+            Some(other) => changes.push(Change::Update { old: other.to_vec(), new: row.to_vec() }),
+        }
+    }
+    let gone = old.iter().map(|row| split(row, key).0).filter(|own| left.contains_key(own));
+    gone.map(|own| Change::Delete(own.to_vec())).chain(changes).collect()
+}

@@ -1,0 +1,340 @@
+//! Tables of ours that store rows exactly as a table of the application does, but enforce and refer to nothing; and the
+//! exchange of b-trees between the two.
+
+use rusqlite::Connection;
+
+use crate::db::quote::{ident, list};
+use crate::db::{self, DbError, Doing, KeyKind, Sql};
+use crate::job::btree::NewIndex;
+use crate::job::btree::schema::{self, Object};
+use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::analyse::lineage::{Column, SAFE_TEXT, Shape};
+
+const WHAT: &str = "exchange a table with its copy";
+
+/// An index of a table, as a twin needs it.
+#[derive(Clone, Debug)]
+pub(crate) struct Index {
+    pub name: String,
+    pub is_unique: bool,
+    /// Its terms with their collations, and whether each descends.
+    pub terms: Vec<(String, bool)>,
+    /// The condition of a partial index.
+    pub condition: Option<String>,
+}
+
+impl Index {
+    /// Reads an index of the table `table`.
+    pub fn read(conn: &Connection, table: &str, index: &Object) -> Result<Self, DbError> {
+        let sql = "SELECT name, coll, \"desc\" FROM pragma_index_xinfo(?1) WHERE key";
+        let columns = conn
+            .all(WHAT, sql, [&index.name], |row| <(Option<String>, String, bool)>::try_from(row))?;
+        let text = unqualified(index.sql.as_deref().unwrap_or_default(), table);
+        let tokens =
+            Tokens::new(&text).map_err(|_| unsound(conn, table, "an index is not understood"))?;
+        let open = tokens.find(tokens.all(), "(").unwrap_or(0);
+        let items = tokens.items(tokens.inside(open));
+        let term = |(at, (name, collation, descends)): (usize, (Option<String>, String, bool))| {
+            let expression = || {
+                let item = items.get(at).cloned().unwrap_or_default();
+                let end =
+                    item.end - usize::from(tokens.is_any(item.end.wrapping_sub(1), "asc desc"));
+                format!("({})", tokens.text(item.start..end))
+            };
+            (
+                format!(
+                    "{} COLLATE {}",
+                    name.map_or_else(expression, |name| ident(&name)),
+                    ident(&collation)
+                ),
+                descends,
+            )
+        };
+        let condition = tokens.close(open) + 2..tokens.all().end;
+        Ok(Self {
+            name: index.name.clone(),
+            is_unique: index.sql.is_none() || tokens.is(1, "unique"),
+            terms: columns.into_iter().enumerate().map(term).collect(),
+            condition: (!condition.is_empty()).then(|| tokens.text(condition).to_owned()),
+        })
+    }
+
+    /// Whether it computes something, which may fail for a row.
+    pub fn has_expression(&self) -> bool {
+        self.condition.is_some() || self.terms.iter().any(|(sql, _)| sql.starts_with('('))
+    }
+
+    /// An index with the same entries, which is not unique.
+    pub fn twin(&self, name: &str, table: &str) -> NewIndex {
+        let term = |(sql, descends): &(String, bool)| {
+            format!("{sql}{}", if *descends { " DESC" } else { "" })
+        };
+        let condition =
+            self.condition.as_ref().map_or(String::new(), |sql| format!(" WHERE {sql}"));
+        let (quoted, terms) = ((ident(name), ident(table)), list(self.terms.iter().map(term)));
+        let sql = format!("CREATE INDEX {} ON {} ({terms}){condition}", quoted.0, quoted.1);
+        NewIndex { name: name.to_owned(), table: table.to_owned(), sql }
+    }
+}
+
+/// Whether a `CREATE INDEX` has an expression that may fail for some row.
+pub(crate) fn may_fail(sql: &str) -> bool {
+    const SAFE: &str = "length substr instr typeof coalesce ifnull nullif iif cast where and or not in is when then else between";
+    let Ok(tokens) = Tokens::new(sql) else { return true };
+    let is_call = |at: usize| {
+        tokens.call(at).is_some_and(|name| name.contains(char::is_alphabetic))
+            && !tokens.is_any(at, SAFE_TEXT)
+            && !tokens.is_any(at, SAFE)
+    };
+    let terms = tokens.find(tokens.all(), "(").unwrap_or(0)..tokens.all().end;
+    terms.into_iter().any(|at| is_call(at) || tokens.is_any(at, "-> ->> like glob regexp match"))
+}
+
+/// `sql` without the name of `table` before its columns.
+fn unqualified(sql: &str, table: &str) -> String {
+    let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
+    let is_qualifier = |at: &usize| {
+        let name = tokens.name(*at);
+        tokens.is(at + 1, ".")
+            && (name.eq_ignore_ascii_case(table) || name.eq_ignore_ascii_case("main"))
+    };
+    tokens.replaced(
+        tokens
+            .all()
+            .filter(is_qualifier)
+            .map(|at| (tokens.bytes(&(at..at + 2)), String::new()))
+            .collect(),
+    )
+}
+
+/// How a table and its indexes store their rows.
+#[derive(Clone, Debug)]
+pub(crate) struct Storage {
+    /// What follows the name in the `CREATE TABLE` of a twin.
+    body: String,
+    has_rowid: bool,
+    pub indexes: Vec<Index>,
+}
+
+impl Storage {
+    pub fn read(conn: &Connection, shape: &Shape) -> Result<Self, DbError> {
+        Self::read_with(conn, shape, |column| column.is_generated)
+    }
+
+    /// The same for a twin in which a `STORED` column is an ordinary one. It keeps a value that another version of `SQLite`
+    /// has computed.
+    pub fn read_verbatim(conn: &Connection, shape: &Shape) -> Result<Self, DbError> {
+        Self::read_with(conn, shape, |column| column.is_generated && !column.is_stored)
+    }
+
+    fn read_with(
+        conn: &Connection,
+        shape: &Shape,
+        is_computed: fn(&Column) -> bool,
+    ) -> Result<Self, DbError> {
+        let table = &shape.table;
+        let sql = db::definition(conn, "table", &table.name)?.unwrap_or_default();
+        let tokens = Tokens::new(&sql)
+            .map_err(|_| unsound(conn, &table.name, "its definition is not understood"))?;
+        let definitions = tokens.items(tokens.inside(tokens.find(tokens.all(), "(").unwrap_or(0)));
+        let mut items = Vec::new();
+        for (at, (column, definition)) in
+            shape.columns.iter().zip(definitions).take(table.columns.len()).enumerate()
+        {
+            let is_rowid = shape.rowid() == Some(at);
+            let declared =
+                if is_rowid { "INTEGER PRIMARY KEY" } else { column.affinity.declaration() };
+            let generated =
+                tokens.find(definition, "as").filter(|_| is_computed(column)).map(|at| {
+                    let close = tokens.close(at + 1);
+                    format!(
+                        "{}{}",
+                        tokens.text(at..close + 1),
+                        if tokens.is(close + 1, "stored") { " STORED" } else { "" }
+                    )
+                });
+            // A row that is older than its column has no value for it, and shows the default.
+            let default = column.default.as_ref().map(|sql| match Tokens::new(sql) {
+                Ok(tokens) if tokens.all().len() == 1 => format!("DEFAULT {}", tokens.word(0)),
+                _ => format!("DEFAULT ({sql}\n)"),
+            });
+            let (name, collation) = (ident(&column.name), ident(&column.collation));
+            items.push(format!(
+                "{name} {declared} COLLATE {collation} {}",
+                generated.or(default).unwrap_or_default()
+            ));
+        }
+        let has_rowid = table.key_kind != KeyKind::WithoutRowid;
+        items.extend((!has_rowid).then(|| format!("PRIMARY KEY ({})", table.scan.order())));
+        let body =
+            format!("({}){}", items.join(", "), if has_rowid { "" } else { " WITHOUT ROWID" });
+        let indexes = Object::of_table(conn, &table.name)?
+            .into_iter()
+            .filter(|object| object.kind == "index");
+        let indexes = indexes
+            .map(|index| Index::read(conn, &table.name, &index))
+            .collect::<Result<_, _>>()?;
+        Ok(Self { body, has_rowid, indexes })
+    }
+
+    /// Whether a twin can store what it stores. The automatic indexes of a `WITHOUT ROWID` table ignore a `DESC` in its
+    /// key, and no `CREATE INDEX` does.
+    pub fn has_twin(&self, shape: &Shape) -> bool {
+        let is_automatic = |index: &Index| index.name.starts_with("sqlite_autoindex_");
+        self.has_rowid
+            || !shape.table.scan.terms.iter().any(|term| term.descending)
+            || !self.indexes.iter().any(is_automatic)
+    }
+
+    /// Creates an empty twin, with or without its indexes. `SQLite` would refuse functions and collations that only the
+    /// application has, so the b-trees are made by other statements, whose text is then replaced.
+    pub fn create(&self, conn: &Connection, name: &str, has_indexes: bool) -> Result<(), DbError> {
+        conn.execute_batch(&self.placeholder(name, has_indexes)).doing(WHAT)?;
+        schema::write(conn, &self.described(conn, name)?)
+    }
+
+    fn placeholder(&self, name: &str, has_indexes: bool) -> String {
+        let table = format!(
+            "CREATE TABLE {name} (x{};",
+            if self.has_rowid { ")" } else { " PRIMARY KEY) WITHOUT ROWID" }
+        );
+        let indexes = (0..self.indexes.len()).filter(|_| has_indexes);
+        indexes.fold(table, |sql, at| format!("{sql} CREATE INDEX {name}_{at} ON {name} (x);"))
+    }
+
+    /// The rows of `sqlite_schema` that a placeholder must get.
+    fn described(&self, conn: &Connection, name: &str) -> Result<Vec<Object>, DbError> {
+        let indexes = self.twins(name).into_iter().map(|index| index.sql);
+        let texts = std::iter::once(format!("CREATE TABLE {name} {}", self.body)).chain(indexes);
+        Ok(Object::of_table(conn, name)?
+            .into_iter()
+            .zip(texts)
+            .map(|(object, sql)| Object { sql: Some(sql), ..object })
+            .collect())
+    }
+
+    /// The indexes of the twin `name`.
+    pub fn twins(&self, name: &str) -> Vec<NewIndex> {
+        self.indexes
+            .iter()
+            .enumerate()
+            .map(|(at, index)| index.twin(&format!("{name}_{at}"), name))
+            .collect()
+    }
+
+    /// The rows of `sqlite_schema` in which `table` and its indexes have the b-trees of `twin`, and the other way round.
+    pub fn exchanged(
+        &self,
+        conn: &Connection,
+        table: &str,
+        twin: &str,
+    ) -> Result<Vec<Object>, DbError> {
+        let indexes = self
+            .indexes
+            .iter()
+            .enumerate()
+            .map(|(at, index)| (index.name.clone(), format!("{twin}_{at}")));
+        let mut rows = Vec::new();
+        for (own, other) in std::iter::once((table.to_owned(), twin.to_owned())).chain(indexes) {
+            if layout(conn, &own)? != layout(conn, &other)? {
+                return Err(unsound(conn, table, "they store their rows differently"));
+            }
+            rows.extend(swapped(conn, &own, &other)?);
+        }
+        if Object::of_table(conn, table)?.len() * 2 != rows.len() {
+            return Err(unsound(conn, table, "their indexes differ"));
+        }
+        Ok(rows)
+    }
+}
+
+/// The rows of two tables or indexes, each with the b-tree of the other.
+pub(crate) fn swapped(conn: &Connection, left: &str, right: &str) -> Result<[Object; 2], DbError> {
+    let (Some(mut one), Some(mut other)) =
+        (Object::named(conn, left)?, Object::named(conn, right)?)
+    else {
+        return Err(unsound(conn, left, "one of them is missing"));
+    };
+    std::mem::swap(&mut one.root_page, &mut other.root_page);
+    Ok([one, other])
+}
+
+/// An index that passes to a copy: its row of `sqlite_schema`, which outlasts every renaming, and what it becomes.
+pub(crate) type Heir = (i64, NewIndex);
+
+/// Moves all rows of `table` to a new twin, at once; an index that has one of `heirs` goes to that instead. Returns false
+/// if the table can have no twin.
+pub(crate) fn retire(
+    conn: &Connection,
+    table: &str,
+    twin: &str,
+    heirs: &[Heir],
+) -> Result<bool, DbError> {
+    let shape = Shape::read(conn, table)?;
+    let mut storage = Storage::read(conn, &shape)?;
+    if !storage.has_twin(&shape) {
+        return Ok(false);
+    }
+    // A rollback finds the former rows by their rowids, and `VACUUM` renumbers those of a table without an index. All
+    // others may pass to the copy, so the twin gets an empty one.
+    let column = shape.table.stored_columns().next();
+    storage.indexes.extend(column.filter(|_| shape.table.key_kind == KeyKind::Rowid).map(
+        |column| Index {
+            name: String::new(),
+            is_unique: false,
+            terms: vec![(format!("{} COLLATE BINARY", ident(&column.name)), false)],
+            condition: Some("0".to_owned()),
+        },
+    ));
+    conn.execute_batch(&storage.placeholder(twin, true)).doing(WHAT)?;
+    let (mut own, mut others) = (Object::of_table(conn, table)?, storage.described(conn, twin)?);
+    for (one, other) in own.iter_mut().zip(&mut others) {
+        std::mem::swap(&mut one.root_page, &mut other.root_page);
+        if let Some((_, heir)) = heirs.iter().find(|(rowid, _)| *rowid == one.rowid) {
+            let NewIndex { name, table, sql } = heir.clone();
+            (other.name, other.table, other.sql) = (name, table, Some(sql));
+        }
+    }
+    schema::write(conn, &[own, others].concat()).map(|()| true)
+}
+
+/// Moves the rows of an FTS5 table that is about to be dropped to twins whose names begin with `twin`.
+pub(crate) fn retire_search(conn: &Connection, name: &str, twin: &str) -> Result<(), DbError> {
+    let mut pairs = Vec::new();
+    for (inner, own) in db::full_text::fts5_tables(conn, name)? {
+        let twin = format!("{twin}{inner}");
+        let Some(sql) = db::definition(conn, "table", &own)? else { continue };
+        let Ok(tokens) = Tokens::new(&sql) else { continue };
+        conn.execute_batch(&format!("CREATE TABLE {twin} {}", tokens.text(3..tokens.all().end)))
+            .doing(WHAT)?;
+        pairs.push((own, twin));
+    }
+    let rows =
+        pairs.iter().map(|(own, twin)| swapped(conn, own, twin)).collect::<Result<Vec<_>, _>>()?;
+    if rows.is_empty() { Ok(()) } else { schema::write(conn, &rows.concat()) }
+}
+
+/// Drops the copy of an FTS5 table at once. Its rows stay in ordinary tables whose names begin with its own.
+pub(crate) fn drop_search_copy(conn: &Connection, name: &str) -> Result<(), DbError> {
+    retire_search(conn, name, &format!("{name}old"))?;
+    conn.execute_batch(&format!("DROP TABLE {name}")).doing(WHAT)
+}
+
+/// How a table or an index lays its records out. Only a `VIRTUAL` column has no place there.
+fn layout(conn: &Connection, name: &str) -> Result<Vec<Vec<db::Datum>>, DbError> {
+    let sql = "SELECT name, cid, hidden = 2, NULL FROM pragma_table_xinfo(?1, 'main') \
+               UNION ALL SELECT name, cid, \"desc\", upper(coll) FROM pragma_index_xinfo(?1, 'main')";
+    conn.all(WHAT, sql, [name], db::cells)
+}
+
+fn unsound(conn: &Connection, table: &str, problem: &str) -> DbError {
+    let problem = format!(
+        "table {} cannot be exchanged with its copy: {problem}; nothing has changed",
+        ident(table)
+    );
+    DbError::unusable(
+        conn.path().unwrap_or_default(),
+        problem,
+        "run the file with --in-place, and report this",
+    )
+}

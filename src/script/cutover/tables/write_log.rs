@@ -1,0 +1,219 @@
+//! Records the application's writes to one source, and finds the rows of a copy that they affect.
+//!
+//! The log has an image of each row before and after it was written: its key, and the columns by which other rows find
+//! it, under their own names. Its triggers only copy values, so they cannot fail.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use super::rows::Rows;
+use crate::db::quote::{all, ident, list};
+use crate::db::replace::Collisions;
+use crate::db::{self, DbError, Sql};
+use crate::job::track::Triggers;
+use crate::script::cutover::analyse::flow::{Dependents, Flow, compared, filter};
+use crate::script::cutover::analyse::lineage::{Anchor, Key, Node, Reach, Source};
+use crate::script::cutover::special::utf16;
+
+const WHAT: &str = "read the application's writes";
+
+/// The most values of one facet that are held in memory. If more are affected, all rows are computed again.
+const DIRTY_MAX: usize = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub(crate) struct WriteLog<'p> {
+    pub number: usize,
+    pub source: &'p Source,
+    pub name: String,
+    columns: Vec<usize>,
+    /// A name of its own rowid. It has no declared key, which a session of the application would record.
+    id: &'static str,
+}
+
+impl<'p> WriteLog<'p> {
+    pub fn new(number: usize, source: &'p Source, name: String, columns: BTreeSet<usize>) -> Self {
+        let is_free =
+            |id: &&str| !columns.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(id));
+        let id = ["_rowid_", "oid", "rowid"].into_iter().find(is_free).unwrap_or("_rowid_");
+        Self { number, source, name, columns: columns.into_iter().collect(), id }
+    }
+
+    fn names(&self, row: &str) -> Vec<String> {
+        self.columns.iter().map(|at| format!("{row}{}", self.source.column_sql(*at))).collect()
+    }
+
+    pub fn create(&self) -> String {
+        let declared = |at: &usize| {
+            let column = &self.source.columns[*at];
+            let is_known = ["NOCASE", "RTRIM"].contains(&column.collation.as_str());
+            let collation = if is_known { column.collation.as_str() } else { "BINARY" };
+            format!("{} {} COLLATE {collation}", ident(&column.name), column.affinity.declaration())
+        };
+        format!(
+            "CREATE TABLE {} ({}, _dotfill_same)",
+            self.name,
+            list(self.columns.iter().map(declared))
+        )
+    }
+
+    /// `_dotfill_same` is true for an `UPDATE` that leaves the image as it was.
+    pub fn triggers(&self, conn: &Connection) -> Result<Triggers, DbError> {
+        let (table, insert) = (&self.source.table, format!("INSERT INTO {}", self.name));
+        let (on, old, new) = (table.sql(), self.names("OLD."), self.names("NEW."));
+        let same = all(old.iter().zip(&new).zip(&self.columns).map(|((old, new), at)| {
+            let same = format!("{old} IS {new} COLLATE BINARY");
+            // Only a column without an affinity can hold both 5 and 5.0.
+            if self.source.columns[*at].affinity == crate::db::Affinity::Blob {
+                format!("{same} AND typeof({old}) = typeof({new})")
+            } else {
+                same
+            }
+        }));
+        let (old, new) = (old.join(", "), new.join(", "));
+        let mut triggers = Triggers::new(format!("{}_", self.name));
+        triggers.add("insert", "AFTER INSERT", &on, &[], &format!("{insert} VALUES ({new}, 0);\n"));
+        triggers.add("delete", "AFTER DELETE", &on, &[], &format!("{insert} VALUES ({old}, 0);\n"));
+        let both = format!(
+            "{insert} SELECT {old}, 0 WHERE NOT ({same});\n{insert} VALUES ({new}, {same});\n"
+        );
+        triggers.add("update", "AFTER UPDATE", &on, &[], &both);
+        for one in Collisions::all(conn, table)?.triggers(
+            table,
+            &insert,
+            &format!("{}, 0", self.names("").join(", ")),
+        ) {
+            triggers.add(one.name, &one.event, &on, &[], &one.body);
+        }
+        Ok(triggers)
+    }
+
+    /// How many images it has, nearly without reading them.
+    pub fn backlog(&self, conn: &Connection) -> Result<u64, DbError> {
+        let (name, id) = (&self.name, self.id);
+        let sql = format!(
+            "SELECT coalesce((SELECT max({id}) FROM {name}) - (SELECT min({id}) FROM {name}) + 1, 0)"
+        );
+        conn.value(WHAT, &sql, [])
+    }
+
+    /// The number of the last of its first `limit` images; `None` if it is empty.
+    pub fn last_of_first(&self, conn: &Connection, limit: u64) -> Result<Option<i64>, DbError> {
+        let (name, id) = (&self.name, self.id);
+        let sql = format!(
+            "SELECT min((SELECT max({id}) FROM {name}), (SELECT min({id}) FROM {name}) + ?1 - 1)"
+        );
+        conn.value(WHAT, &sql, [limit])
+    }
+
+    /// Deletes at most `limit` images, up to number `last`. Returns the keys of their rows.
+    pub fn remove(&self, conn: &Connection, last: i64, limit: u64) -> Result<Rows, DbError> {
+        let (name, id, key) = (&self.name, self.id, self.source.table.scan.columns());
+        let sql = format!(
+            "DELETE FROM {name} WHERE {id} <= min(?1, (SELECT min({id}) FROM {name}) + ?2 - 1) RETURNING {key}"
+        );
+        let mut keys = Rows::default();
+        keys.read(conn, &sql, (last, limit)).map(|()| keys)
+    }
+
+    /// The condition that an image may be of the first or the last witness of its key: the table has none that is unwritten.
+    fn lacks_witness(&self, node: &Node) -> String {
+        let (name, id, table) = (&self.name, self.id, &self.source.table);
+        let own = |key: &Key| Key { from: key.to.clone(), ..key.clone() };
+        let (values, on) = compared(&node.keys.iter().map(own).collect::<Vec<_>>(), true);
+        let (key, table, filter) = (table.scan.columns(), table.sql(), filter(node, "+"));
+        format!(
+            "{id} IN (SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {values} FROM main.{name} WHERE {id} <= ?1) \
+             WHERE NOT EXISTS (SELECT 1 FROM main.{table} WHERE {on} AND {filter} \
+             AND CASE WHEN ({key}) IN (SELECT {key} FROM main.{name}) THEN 0 ELSE 1 END))"
+        )
+    }
+
+    /// Whether the table may have had no row for `node` since the last images were removed.
+    fn may_have_been_empty(&self, conn: &Connection, node: &Node) -> Result<bool, DbError> {
+        let (table, key) = (self.source.table.sql(), self.source.table.scan.columns());
+        let sql = format!(
+            "SELECT 1 FROM main.{table} WHERE {} AND ({key}) NOT IN (SELECT {key} FROM {})",
+            filter(node, ""),
+            self.name
+        );
+        Ok(!conn.has(WHAT, &sql, [])?)
+    }
+}
+
+/// How many images the logs of the file with the number `n` have.
+pub(crate) fn backlog(conn: &Connection, n: i64) -> Result<u64, DbError> {
+    let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?1";
+    let logs = conn.all(
+        WHAT,
+        sql,
+        [format!("{}log*", crate::script::cutover::state::prefix(n))],
+        |row| row.get::<_, String>(0),
+    )?;
+    logs.iter().map(|name| db::rows_of(conn, name)).sum()
+}
+
+/// The rows of a copy that must be computed again.
+#[derive(Debug)]
+pub(crate) enum Dirty {
+    /// Those with these values of the facet.
+    Values(Rows),
+    All,
+}
+
+/// The rows of `flow` that the images of each log affect, up to its number. Only while the caller holds one snapshot.
+pub(crate) fn dirty(
+    conn: &Connection,
+    sources: &[Source],
+    flow: &Flow,
+    logs: &[(&WriteLog<'_>, i64)],
+) -> Result<Dirty, DbError> {
+    let (mut values, mut queries) = (Rows::default(), 0);
+    let mut concerned = flow
+        .nodes
+        .iter()
+        .enumerate()
+        .filter_map(|(at, node)| {
+            Some((at, node, logs.iter().find(|(log, _)| log.number == node.source)?))
+        })
+        .peekable();
+    if concerned.peek().is_none() {
+        return Ok(Dirty::Values(values));
+    }
+    if flow.is_vetoed(conn, sources)? {
+        return Ok(Dirty::All);
+    }
+    for (at, node, (log, last)) in concerned {
+        if flow.is_whole() || node.reach == Reach::Any && log.may_have_been_empty(conn, node)? {
+            return Ok(Dirty::All);
+        }
+        let matters = match node.reach {
+            Reach::Existence => "NOT _dotfill_same".to_owned(),
+            Reach::One if node.anchor != Anchor::Root => log.lacks_witness(node),
+            _ => "1".to_owned(),
+        };
+        let images = format!("main.{} WHERE {} <= ?1 AND {matters}", log.name, log.id);
+        let is_all = match flow.dependents(sources, at, &images) {
+            _ if node.reach == Reach::Any => Ok(false),
+            Dependents::All(sql) => conn.has(WHAT, &sql, [last]),
+            Dependents::Values(sql) => {
+                queries += 1;
+                // A value that has changed on its way here would select no row.
+                values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last]).and_then(|()| {
+                    Ok(values.len() >= DIRTY_MAX
+                        || utf16::returns_invalid(conn, (&sql, flow.facet.len()), *last)?)
+                })
+            }
+        };
+        // An expression can fail for a row that the statement itself would pass over.
+        if is_all.or_else(|error| if error.is_row_error() { Ok(true) } else { Err(error) })? {
+            return Ok(Dirty::All);
+        }
+    }
+    let mut sorted: Vec<&[u8]> = values.iter().collect();
+    sorted.sort_by_key(|row| (db::decode(row).and_then(|(first, _)| first.as_i64().ok()), *row));
+    if queries > 1 {
+        sorted.dedup();
+    }
+    Ok(Dirty::Values(sorted.into_iter().collect()))
+}

@@ -1,0 +1,269 @@
+//! Rolls a cut-over back after its switch.
+//!
+//! Until the file is closed, the former rows of each table stay in the twin that got them in the switch, and a table of
+//! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
+//! turns the difference into ordinary records, and then replays the log as it does for any file.
+
+mod emptied;
+mod fingerprints;
+mod moved;
+mod order;
+mod records;
+mod since;
+
+use rusqlite::Connection;
+
+pub(crate) use self::fingerprints::Fingerprints;
+pub(crate) use self::moved::Moved;
+pub(crate) use self::since::{INSERTED, check_rows_are_known, list_inserted};
+use super::slice::Workshop;
+use super::state::{Pass, Undo};
+use super::tables::Site;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, KeyKind, Position, Sql, Table};
+use crate::job::btree::schema::Object;
+use crate::job::error::{Result, RunError};
+use crate::job::state::Phase;
+use crate::job::state::proof::Proof;
+use crate::script::analyse::Verb;
+use crate::script::analyse::query::guards;
+use crate::script::ledger::Ledger;
+use crate::script::runner::Runner;
+use crate::script::undo::block::Shape;
+use crate::script::undo::schema_undo::Inverse;
+
+const WHAT: &str = "record what a cut-over has changed";
+
+impl Undo {
+    /// Called at the end of the switch. The undo log has the file's changes of the schema after record `first`.
+    pub(super) fn new(
+        conn: &Connection,
+        ledger: &Ledger,
+        (site, shop): (&Site<'_>, &Workshop<'_>),
+        first: i64,
+    ) -> Result<Option<Self>, DbError> {
+        let (plan, mut passes) = (shop.plan, Vec::new());
+        let mut shadows: Vec<_> = site
+            .shadows
+            .iter()
+            .filter_map(|shadow| Some((shadow.copy, shadow.fingerprints.as_ref()?)))
+            .collect();
+        shadows.sort_by_key(|(copy, _)| plan.last_step(copy));
+        for (copy, prints) in shadows {
+            let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
+            let stored: Vec<String> =
+                table.stored_columns().map(|column| column.name.clone()).collect();
+            let former = object.source.map(|_| format!("{}old{}", site.prefix, copy.object));
+            let origin = |name: &String| {
+                Some(
+                    plan.sources[object.source?].columns
+                        [object.origins[copy.shape.position(name)?]?]
+                    .name
+                    .clone(),
+                )
+            };
+            let shapes = [
+                (Verb::Delete, stored.clone(), Vec::new(), prints.changes_rows && former.is_some()),
+                (
+                    Verb::Update,
+                    prints.updated.clone(),
+                    guards(table, &prints.updated),
+                    !prints.updated.is_empty(),
+                ),
+                (Verb::Insert, Vec::new(), stored, prints.changes_rows),
+            ];
+            for (verb, columns, guards, _) in shapes.into_iter().filter(|shape| shape.3) {
+                let origins = guards.iter().chain(&columns).map(origin).collect();
+                let (position, shape) = (
+                    shop.steps[plan.last_step(copy)].position,
+                    Shape { table: copy.name.clone(), verb, columns, guards },
+                );
+                passes.push(Pass {
+                    position,
+                    shape,
+                    fingerprints: prints.name.clone(),
+                    former: former.clone(),
+                    origins,
+                    sets_key: verb == Verb::Update && object.sets_key && !copy.flow.keeps_keys,
+                    moves_rows: since::may_move_rows(plan, copy),
+                });
+            }
+        }
+        order::sort(conn, plan, &mut passes)?;
+        let sql = format!(
+            "SELECT position, data FROM {} WHERE kind = 'schema' AND id > ?1 ORDER BY id",
+            ledger.table("undo")
+        );
+        let records = conn.all(WHAT, &sql, [first], |row| <(usize, Vec<u8>)>::try_from(row))?;
+        let created = records
+            .into_iter()
+            .filter_map(|(position, data)| Some((position, serde_json::from_slice(&data).ok()?)));
+        let created = created.filter(|(_, inverse): &(usize, Inverse)| inverse.frees_rows());
+        let has_former = passes.iter().any(|pass| pass.former.is_some());
+        let needed = ledger
+            .cutover
+            .as_ref()
+            .and_then(|state| state.disk_bytes)
+            .filter(|_| has_former)
+            .unwrap_or(0);
+        let bytes = super::analyse::survey::without_wal(needed);
+        let references = moved::small_references(conn, &passes)?;
+        Ok((!passes.is_empty()).then(|| Self {
+            bytes,
+            references,
+            passes,
+            checkpoint: None,
+            created: created.collect(),
+        }))
+    }
+
+    /// The tables of ours that it needs.
+    pub(super) fn tables(&self) -> Vec<&str> {
+        self.passes
+            .iter()
+            .flat_map(|pass| pass.former.iter().chain([&pass.fingerprints]))
+            .map(String::as_str)
+            .collect()
+    }
+}
+
+/// Makes the undo log complete, so that it can be replayed or that more statements can run; and removes all else that a
+/// cut-over has, whether or not it has switched.
+pub(crate) fn complete_log(runner: &mut Runner<'_, '_>) -> Result<()> {
+    let id = runner.job.id();
+    // The rollback of such a table needs the fingerprints, which go here.
+    let moved = Moved::all(runner.job.conn(), id, &runner.ledger)?.pop().map(|one| one.table);
+    while let Some(undo) = runner.ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
+        runner.job.turn()?;
+        let next = Next::read(runner.job.conn(), id, &runner.ledger, undo)?;
+        let done = runner.transact(|conn, ledger| {
+            ledger.moved_parent = ledger.moved_parent.take().or_else(|| moved.clone());
+            next.append(conn, id, ledger)
+        })?;
+        runner.job.pace.after_transaction(done, 0);
+    }
+    super::clean_up::discard(runner)
+}
+
+/// Makes the undo log complete inside the caller's transaction.
+pub(crate) fn complete_log_at_once(conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
+    while let Some(undo) = ledger.cutover.as_ref().and_then(|state| state.undo.clone()) {
+        Next::read(conn, id, ledger, undo)?.append(conn, id, ledger)?;
+    }
+    Ok(())
+}
+
+/// The next record for the undo log, with its position, and what remains to do after it.
+struct Next {
+    record: Option<(usize, Vec<u8>)>,
+    undo: Undo,
+}
+
+impl Next {
+    fn read(conn: &Connection, id: &str, ledger: &Ledger, mut undo: Undo) -> Result<Self> {
+        let mut record = None;
+        if let Some(pass) = undo.passes.first() {
+            check_usable(conn, id, ledger, pass)?;
+            let after = undo.checkpoint.as_deref().and_then(Position::from_text);
+            if let Some((block, through)) = pass.next_block(conn, after)? {
+                record = (!block.entries.is_empty())
+                    .then(|| block.encode(true).map(|data| (pass.position, data)))
+                    .transpose()?;
+                undo.checkpoint = Some(through.to_text());
+                // A `VACUUM` may have run since the first check.
+                check_usable(conn, id, ledger, pass)?;
+            } else {
+                (undo.passes, undo.checkpoint) = (undo.passes[1..].to_vec(), None);
+            }
+        }
+        Ok(Self { record, undo })
+    }
+
+    fn append(&self, conn: &Connection, id: &str, ledger: &mut Ledger) -> Result<()> {
+        let undo = &self.undo;
+        if let Some((position, data)) = &self.record {
+            ledger.append(conn, (*position, false), "rows", data)?;
+        }
+        for (position, inverse) in undo.created.iter().filter(|_| undo.passes.is_empty()) {
+            let data = serde_json::to_vec(inverse).unwrap_or_default();
+            ledger.append(conn, (*position, false), "schema", &data)?;
+        }
+        ledger.verified = ledger.last_record(conn)?;
+        if undo.passes.is_empty() && Phase::of(conn, id)? == Some(Phase::Following) {
+            Proof { digest: ledger.summarise_log(conn)?.0, ..Proof::read(conn, id)? }.save(
+                conn,
+                id,
+                Phase::Following,
+            )?;
+        }
+        if let Some(state) = &mut ledger.cutover {
+            state.undo = Some(undo.clone()).filter(|undo| !undo.passes.is_empty());
+        }
+        Ok(())
+    }
+}
+
+/// Why the switch of a file can no longer be rolled back, if its former rows are the cause.
+pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
+    if let Some(table) = &ledger.moved_parent {
+        return Ok(Some(format!(
+            "rows of {} may have keys that other rows had before, and the file has run more statements since",
+            ident(table)
+        )));
+    }
+    let undo = ledger.cutover.iter().filter_map(|state| state.undo.as_ref());
+    undo.flat_map(|undo| &undo.passes)
+        .find_map(|pass| why_lost(conn, ledger, pass).transpose())
+        .transpose()
+}
+
+/// Why the former rows of a pass cannot be matched with those of its table.
+fn why_lost(conn: &Connection, ledger: &Ledger, pass: &Pass) -> Result<Option<String>, DbError> {
+    for table in pass.former.iter().chain([&pass.fingerprints]) {
+        if !db::has_table(conn, table)? {
+            return Ok(Some(format!("table {table} was dropped")));
+        }
+    }
+    let Shape { table: name, columns, guards, .. } = &pass.shape;
+    // Whether each table with a hidden rowid has had an index ever since the switch.
+    let mut indexed = Vec::new();
+    if let Some(table) =
+        Table::read_to_index(conn, name).ok().filter(|table| table.key_kind == KeyKind::Rowid)
+    {
+        // The shape names the key that the table had at the switch. Another key may have been added after a `VACUUM`.
+        let is_named = |name: &String| columns.contains(name) || guards.contains(name);
+        indexed.push(table.key.iter().all(|key| is_named(&key.name)));
+        if let Some(former) = &pass.former {
+            indexed.push(Object::of_table(conn, former)?.len() > 1);
+        }
+    }
+    for has_index in indexed {
+        if ledger.were_rowids_renumbered(conn, has_index)? {
+            let name = ident(name);
+            return Ok(Some(format!(
+                "a VACUUM or a restored dump may have renumbered the rows of {name}"
+            )));
+        }
+    }
+    Ok(None)
+}
+
+fn check_usable(conn: &Connection, id: &str, ledger: &Ledger, pass: &Pass) -> Result<()> {
+    if let Some(why) = why_lost(conn, ledger, pass)? {
+        let remedy = format!(
+            "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
+        );
+        return Err(RunError::refused(id, format!("it cannot be rolled back: {why}"), remedy));
+    }
+    let name = &pass.shape.table;
+    let has_columns =
+        |table: Table| pass.shape.columns.iter().all(|column| table.column(column).is_some());
+    if !Table::read_to_index(conn, name).is_ok_and(has_columns) {
+        let problem = format!(
+            "the rollback cannot begin: table {}, or a column of it, was dropped or renamed; undo that first",
+            ident(name)
+        );
+        return Err(RunError::Blocked { at: format!("migration {id}"), problem });
+    }
+    Ok(())
+}

@@ -1,0 +1,138 @@
+//! What a cut-over does with the rows in which the proof has found a difference: it computes them again once, and lists
+//! those that still differ.
+
+use std::collections::BTreeSet;
+
+use crate::db::{self, Datum, Doing, Sql};
+use crate::job::btree;
+use crate::job::error::Result;
+use crate::job::thresholds::thresholds;
+use crate::script::cutover::analyse::flow::Ids;
+use crate::script::cutover::analyse::plan::{Copy, Layout};
+use crate::script::cutover::run::Cutover;
+use crate::script::cutover::tables::rows::Rows;
+use crate::script::ledger::cutover::differences_table;
+use crate::script::proof::{Difference, Differences};
+
+const WHAT: &str = "list the rows that differ";
+
+/// The differences that one transaction lists.
+const BATCH_ROWS: usize = 256;
+
+impl Cutover<'_, '_, '_> {
+    /// Computes the differing rows again. Slices do that where they can, so a fault of the analysis is not hidden.
+    pub fn repair(&mut self, differences: &Differences) -> Result<()> {
+        self.runner
+            .job
+            .monitor
+            .note("some rows differ from the file in one go: they are computed again");
+        let copies = &self.shop.plan.copies;
+        let mut waiting: Vec<BTreeSet<Vec<u8>>> = vec![BTreeSet::new(); copies.len()];
+        let mut whole = BTreeSet::new();
+        differences.each(&mut |difference| {
+            let Some(at) = copies.iter().position(|copy| concerns(copy, &difference)) else {
+                return Ok(());
+            };
+            let copy = &copies[at];
+            let facets =
+                difference.rows.iter().flatten().map(|row| facet_of(copy, difference.columns, row));
+            // Only all rows together get the ids of the file in one go.
+            let needs_all = copy.flow.is_whole()
+                || copy.flow.ids != Ids::Given && !self.state().are_ids_open(at);
+            match facets
+                .collect::<Option<Vec<_>>>()
+                .filter(|_| !needs_all && difference.table != COUNTERS)
+            {
+                Some(facets) => waiting[at].extend(facets),
+                None => _ = whole.insert(at),
+            }
+            if waiting[at].len() >= thresholds().slice_values {
+                self.recompute_values(at, &std::mem::take(&mut waiting[at]))?;
+            }
+            Ok(())
+        })?;
+        for (at, values) in waiting.iter().enumerate().filter(|(at, _)| !whole.contains(at)) {
+            self.recompute_values(at, values)?;
+        }
+        // Copies that can only be computed whole may share random values.
+        if whole.iter().any(|at| copies[*at].flow.is_whole()) {
+            whole.extend((0..copies.len()).filter(|at| copies[*at].flow.is_whole()));
+        }
+        if !whole.is_empty() {
+            self.copy_again(&Vec::from_iter(whole))?;
+        }
+        // A row that only the plain result has may have another hidden rowid in its source.
+        self.update(|state| (state.is_verified, state.may_lack_writes) = (false, true))?;
+        self.verify_indexes()?;
+        self.verify_rows()
+    }
+
+    fn recompute_values(&mut self, at: usize, values: &BTreeSet<Vec<u8>>) -> Result<()> {
+        if values.is_empty() {
+            return Ok(());
+        }
+        self.build_helpers()?;
+        self.recompute(at, &values.iter().map(Vec::as_slice).collect::<Rows>())
+    }
+
+    /// Stores all differences for `--left`. Returns a sentence with their number and the first one.
+    pub fn list_differences(&mut self, differences: &Differences) -> Result<String> {
+        self.forget_differences()?;
+        let (table, shop) = (differences_table(self.runner.ledger.n), self.shop);
+        let create = format!("CREATE TABLE {table} (line, table_name, key, reason)");
+        self.paced(|conn| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
+        let insert = format!("INSERT INTO {table} VALUES (?1, ?2, ?3, ?4)");
+        let store = |this: &mut Self, rows: Vec<(usize, String, String, String)>| {
+            this.paced(|conn| {
+                Ok(rows.into_iter().try_for_each(|row| conn.run(WHAT, &insert, row).map(drop))?)
+            })
+        };
+        let (mut batch, mut first, mut count) = (Vec::new(), None, 0_u64);
+        differences.each(&mut |difference| {
+            first.get_or_insert_with(|| difference.summary());
+            let copy = shop.plan.copies.iter().find(|copy| concerns(copy, &difference));
+            let step = &shop.steps[copy.map_or(0, |copy| shop.plan.last_step(copy))];
+            batch.push((
+                step.statement.line,
+                difference.table.to_owned(),
+                difference.key,
+                difference.description,
+            ));
+            count += 1;
+            if batch.len() < BATCH_ROWS { Ok(()) } else { store(self, std::mem::take(&mut batch)) }
+        })?;
+        store(self, batch)?;
+        let rows =
+            if count == 1 { "1 row differs".to_owned() } else { format!("{count} rows differ") };
+        Ok(format!("{rows} from the result of the file in one go: {}", first.unwrap_or_default()))
+    }
+
+    pub fn forget_differences(&mut self) -> Result<()> {
+        btree::drop_table(self.runner.job, &differences_table(self.runner.ledger.n))
+    }
+}
+
+const COUNTERS: &str = "sqlite_sequence";
+
+/// Whether a difference is in the rows of `copy`, or in its counter.
+fn concerns(copy: &Copy, difference: &Difference<'_>) -> bool {
+    let name = Datum::Text(copy.name.clone().into_bytes());
+    copy.name.eq_ignore_ascii_case(difference.table)
+        || difference.table == COUNTERS
+            && difference.rows.iter().flatten().any(|row| row.first() == Some(&name))
+}
+
+/// The values by which the slices of `copy` find a `row` of the proof, if it has them.
+fn facet_of(copy: &Copy, columns: &[String], row: &[Datum]) -> Option<Vec<u8>> {
+    let value = |at: &usize| {
+        let place = match copy.kind {
+            // The rowid comes first in the content of a search index, and in its entries.
+            Layout::Search(_) => (copy.shape.rowid() == Some(*at)).then_some(0)?,
+            Layout::Table(_) => columns
+                .iter()
+                .position(|name| name.eq_ignore_ascii_case(&copy.shape.columns[*at].name))?,
+        };
+        row.get(place).cloned()
+    };
+    Some(db::encoded(&copy.flow.facet.iter().map(value).collect::<Option<Vec<_>>>()?))
+}
