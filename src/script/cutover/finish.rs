@@ -69,7 +69,7 @@ impl Cutover<'_, '_, '_> {
             }
             self.report_falling(least.1.elapsed() > FALLING)?;
             // The switch is shortest once further rounds gain nothing.
-            let left = self.site.backlog(self.runner.job.conn())?;
+            let left = self.tables.backlog(self.runner.job.conn())?;
             if left <= NEARLY_THERE || left <= LAST_IMAGES && left * 2 > round.backlog {
                 if attempt(self)? {
                     return Ok(true);
@@ -91,8 +91,9 @@ impl Cutover<'_, '_, '_> {
 
     /// Takes every write into the copies, and fails for a row that the file would refuse now.
     fn settle(&mut self) -> Result<bool> {
-        let (site, shop, skips) = (self.site, self.shop, self.runner.job.options.sql.skip_errors);
-        self.paced(|conn| site.settle(conn, shop, skips))
+        let (tables, slices, skips) =
+            (self.tables, self.slices, self.runner.job.options.sql.skip_errors);
+        self.paced(|conn| tables.settle(conn, slices, skips))
     }
 
     /// Records that only the switch is left, and follows if that is asked for. Returns why the job stops.
@@ -104,7 +105,7 @@ impl Cutover<'_, '_, '_> {
             seconds = this.rehearse_switch(&mut |_| Ok(()))?;
             Ok(seconds.is_some())
         })?;
-        let filled = self.site.filled(self.runner.job.conn())?;
+        let filled = self.tables.filled(self.runner.job.conn())?;
         self.update(|state| {
             (state.stage, state.switch_seconds, state.filled) = (Stage::Prepared, seconds, filled);
         })?;

@@ -8,13 +8,13 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::analyse::flow::{Selection, is_indexed};
 use super::analyse::lineage::Anchor;
-use super::analyse::plan::Copy;
+use super::analyse::plan::CopyPlan;
 use super::analyse::survey::{self, Survey, with_wal, without_wal};
-use super::copy::Failure;
-use super::slice::Workshop;
+use super::copy::RowFailure;
+use super::slice::SliceRunner;
 use super::special::assigned_ids::kept::counter;
-use super::state::{Progress, Stage, State, VERSION};
-use super::tables::Site;
+use super::state::{CopyProgress, Stage, State, VERSION};
+use super::tables::CutoverTables;
 use super::tables::skipped::Skipped;
 use crate::db::quote::ident;
 use crate::db::{self, Doing, Splitter, Sql};
@@ -47,8 +47,8 @@ pub(crate) enum Outcome {
 /// A cut-over that is running.
 pub(crate) struct Cutover<'c, 'r, 'a> {
     pub runner: &'c mut Runner<'r, 'a>,
-    pub shop: &'c Workshop<'c>,
-    pub site: &'c Site<'c>,
+    pub slices: &'c SliceRunner<'c>,
+    pub tables: &'c CutoverTables<'c>,
     /// Whether an earlier run has computed rows, and this one has not read the answers of its functions.
     pub is_continued: bool,
     pub has_indexes: bool,
@@ -84,23 +84,23 @@ fn run_stages(
     runner.route(false)?;
     let is_undoable =
         around.is_none() && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
-    let site = Site::new(plan, &runner.ledger, is_undoable, inherits);
-    let shop = Workshop {
+    let tables = CutoverTables::new(plan, &runner.ledger, is_undoable, inherits);
+    let slices = SliceRunner {
         db: runner.job.db.clone(),
         readers: Arc::clone(&runner.job.pace.readers),
         checks_indexes: inherits,
-        ..survey.workshop(
+        ..survey.slice_runner(
             runner.job.conn(),
             (runner.job.migration, steps),
-            (&equipment, &site.numbers),
+            (&equipment, &tables.kept_ids),
             options,
         )?
     };
     let token = runner.job.session.token();
     let mut cutover = Cutover {
         runner,
-        shop: &shop,
-        site: &site,
+        slices: &slices,
+        tables: &tables,
         is_continued: false,
         has_indexes: false,
         has_helpers: false,
@@ -124,7 +124,7 @@ fn run_stages(
     let outcome = cutover.begin(state, survey).and_then(|()| {
         cutover.outdate_proof()?;
         cutover.announce_stage(false)?;
-        cutover.runner.job.pace.store_progress_by(Some(site.activity.progress_sql()));
+        cutover.runner.job.pace.store_progress_by(Some(tables.activity.progress_sql()));
         cutover.count_rows_of_copies();
         cutover.note_spent(&[])?;
         cutover.keep_ids()?;
@@ -138,8 +138,8 @@ fn run_stages(
         cutover.finish(around)
     });
     cutover.runner.job.pace.store_progress_by(None);
-    if outcome.is_err() && shop.is_disinherited.load(Ordering::Relaxed) {
-        let at = place(shop.migration, &steps[0].statement);
+    if outcome.is_err() && slices.is_disinherited.load(Ordering::Relaxed) {
+        let at = place(slices.migration, &steps[0].statement);
         let more = survey.room_for_inherited(cutover.runner.job.conn(), at)?;
         cutover
             .runner
@@ -152,7 +152,7 @@ fn run_stages(
         })?;
         return run_stages(runner, steps, survey, around);
     }
-    let outcome = outcome.map_err(|error| site.name_index(&shop, error))?;
+    let outcome = outcome.map_err(|error| tables.name_index(&slices, error))?;
     match outcome {
         Outcome::Switched => super::clean_up::tidy(runner),
         Outcome::Overtaken => super::clean_up::discard(runner),
@@ -167,14 +167,14 @@ impl Cutover<'_, '_, '_> {
 
     /// Continues the cut-over that an earlier run has begun, if it is the same; else begins `state`.
     fn begin(&mut self, mut state: State, survey: &Survey) -> Result<()> {
-        let (site, id) = (self.site, self.runner.job.id());
+        let (tables, id) = (self.tables, self.runner.job.id());
         if let Some(begun) = &self.runner.ledger.cutover {
             // Copies may have fingerprints that nobody needs any more, but not the other way round.
             let is_same = begun.is_open()
                 && begun.digest == state.digest
                 && begun.is_undoable >= state.is_undoable;
             let conn = self.runner.job.conn();
-            if is_same && site.is_intact(conn)? && !site.has_drifted(conn, &begun.filled)? {
+            if is_same && tables.is_intact(conn)? && !tables.has_drifted(conn, &begun.filled)? {
                 let stored = ChangeRow::of(self.runner.job.conn(), id)?;
                 let changes = self.counters(&state).into_iter();
                 self.changes = changes
@@ -194,10 +194,10 @@ impl Cutover<'_, '_, '_> {
                         begun.disinherit();
                     }
                 })?;
-                if site.activity.exists(self.runner.job.conn())? {
+                if tables.activity.exists(self.runner.job.conn())? {
                     return Ok(());
                 }
-                self.paced(|conn| Ok(site.activity.create(conn)?))?;
+                self.paced(|conn| Ok(tables.activity.create(conn)?))?;
                 return self.update(|_| {});
             }
             if begun.is_open() {
@@ -208,24 +208,25 @@ impl Cutover<'_, '_, '_> {
             }
             super::clean_up::discard(self.runner)?;
         }
-        site.logs
+        tables
+            .logs
             .iter()
-            .try_for_each(|log| self.shop.check_keys(self.runner.job.conn(), log, false))?;
+            .try_for_each(|log| self.slices.check_keys(self.runner.job.conn(), log, false))?;
         state.copies = self
-            .shop
+            .slices
             .plan
             .copies
             .iter()
             .map(|copy| self.survey_copy(copy))
             .collect::<Result<_>>()?;
         state.disk_bytes = Some(survey.disk_bytes(self.runner.job.conn())?);
-        state.filled = site.filled(self.runner.job.conn())?;
-        let (mut changes, steps) = (self.counters(&state), self.shop.steps);
-        let migration = self.shop.migration;
+        state.filled = tables.filled(self.runner.job.conn())?;
+        let (mut changes, steps) = (self.counters(&state), self.slices.steps);
+        let migration = self.slices.migration;
         self.runner.job.turn()?;
         let done = self.runner.transact(|conn, ledger| {
             crate::script::conflicts::checks::check_is_free(conn, migration, steps)?;
-            site.create(conn)?;
+            tables.create(conn)?;
             for old in ChangeRow::of(conn, id)?
                 .iter()
                 .filter(|old| steps.iter().any(|step| step.position == old.position))
@@ -252,8 +253,8 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
-    fn survey_copy(&self, copy: &Copy) -> Result<Progress> {
-        let (conn, plan, flow) = (self.runner.job.conn(), self.shop.plan, &copy.flow);
+    fn survey_copy(&self, copy: &CopyPlan) -> Result<CopyProgress> {
+        let (conn, plan, flow) = (self.runner.job.conn(), self.slices.plan, &copy.flow);
         let count = |source: usize| plan.sources[source].table.count_rows(conn);
         let rows_total =
             flow.roots().map(|root| count(flow.nodes[root].source)).sum::<Result<u64, _>>()?;
@@ -275,16 +276,17 @@ impl Cutover<'_, '_, '_> {
             }
         }
         let spent_id = plan.counted_table(copy).map(|table| counter(conn, table)).transpose()?;
-        Ok(Progress { by_ranges, rows_total, spent_id, ..Progress::default() })
+        Ok(CopyProgress { by_ranges, rows_total, spent_id, ..CopyProgress::default() })
     }
 
     /// How many rows the sample of a copy's root table has, and how many of each other source its slice would load.
-    pub fn sample_reach(&self, copy: &Copy) -> Result<(u64, Vec<(usize, u64)>)> {
+    pub fn sample_reach(&self, copy: &CopyPlan) -> Result<(u64, Vec<(usize, u64)>)> {
         let (conn, flow, mut reached) = (self.runner.job.conn(), &copy.flow, Vec::new());
-        let first = Splitter::new(self.shop.root_table(copy), 256, None).next_range(conn)?;
+        let first = Splitter::new(self.slices.root_table(copy), 256, None).next_range(conn)?;
         let Some(range) = first else { return Ok((1, reached)) };
         for (at, node) in flow.nodes.iter().enumerate() {
-            let rows = flow.rows(&self.shop.plan.sources, "main", at, Selection::Range(0, &range));
+            let rows =
+                flow.rows(&self.slices.plan.sources, "main", at, Selection::Range(0, &range));
             let (Anchor::Node(_), Some(rows)) = (node.anchor, rows) else { continue };
             let mut counting =
                 conn.prepare(&format!("SELECT count(*) FROM {rows}")).doing("count rows")?;
@@ -297,7 +299,7 @@ impl Cutover<'_, '_, '_> {
         Ok((range.rows.max(1), reached))
     }
 
-    pub fn advance(&mut self, at: usize, change: impl FnOnce(&mut Progress)) -> Result<()> {
+    pub fn advance(&mut self, at: usize, change: impl FnOnce(&mut CopyProgress)) -> Result<()> {
         let done = self.transact_copy(at, |_, _, tally| {
             change(&mut tally.progress);
             Ok(())
@@ -324,7 +326,7 @@ impl Cutover<'_, '_, '_> {
 
     pub fn enter(&mut self, stage: Stage) -> Result<()> {
         self.update(|state| state.stage = stage)?;
-        let is_proving = self.site.activity.progress(self.runner.job.conn())?.is_proving;
+        let is_proving = self.tables.activity.progress(self.runner.job.conn())?.is_proving;
         self.announce_stage(is_proving)
     }
 
@@ -383,14 +385,14 @@ impl Cutover<'_, '_, '_> {
 
     /// Refuses to skip a row if the file would then remove the only copy of its values.
     pub fn check_skipped(&self, skipped: &[Skipped]) -> Result<()> {
-        let plan = self.shop.plan;
-        let Some(Failure { at, table, key, message }) = skipped.first().map(|one| &one.failure)
+        let plan = self.slices.plan;
+        let Some(RowFailure { at, table, key, message }) = skipped.first().map(|one| &one.failure)
         else {
             return Ok(());
         };
         let moves_rows = plan.copies.len() > 1
             && plan.objects.iter().any(|object| object.changes_rows && object.source.is_some());
-        if !moves_rows && !plan.drops_data(self.shop.steps) {
+        if !moves_rows && !plan.drops_data(self.slices.steps) {
             return Ok(());
         }
         let (table, key) = (ident(table), db::quote::shown(key.as_deref().unwrap_or_default()));

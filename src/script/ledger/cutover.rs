@@ -79,7 +79,7 @@ pub(crate) struct State {
     pub waits: bool,
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
-    pub copies: Vec<Progress>,
+    pub copies: Vec<CopyProgress>,
     /// The copies whose assigned ids may differ from those of the file in one go: see `cutover/id_order.rs`. `None` stands
     /// for all of them, as earlier releases have not recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -131,7 +131,7 @@ pub(crate) struct Filled {
 
 /// How far one copy is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct CopyProgress {
     /// Whether it is computed range by range, and not whole.
     pub by_ranges: bool,
     /// The position up to which it is copied, as text.

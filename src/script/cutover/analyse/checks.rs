@@ -7,7 +7,7 @@ use rusqlite::Connection;
 
 use super::flow::Flow;
 use super::lineage::{Anchor, Cause, Node, Part, Reach, Risk, Role, Sizes, Use};
-use super::plan::{Copy, Plan};
+use super::plan::{CopyPlan, Plan};
 use crate::db::DbError;
 use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::tables::storage::may_fail;
@@ -18,7 +18,7 @@ pub(crate) struct Check {
     pub operation: usize,
     pub uses: BTreeSet<Use>,
     pub sources: BTreeSet<usize>,
-    /// One for each part of its rows. Its facet is the key of the root.
+    /// One for each part of its rows. Its partition key is the key of the root.
     pub flows: Vec<Flow>,
     parts: Vec<Part>,
     /// Whether `--skip-errors` leaves it out. An `INSERT` always runs: it may be there to fail.
@@ -71,7 +71,7 @@ impl Plan {
                 let mut flow = Flow::of_check((live, sizes), &self.sources, part)?;
                 // Only the slices of copies may give out ids.
                 if risk.uses.iter().any(|used| matches!(used, Use::Numbering(_))) {
-                    flow.facet.clear();
+                    flow.partition_key.clear();
                 }
                 flows.push(flow);
             }
@@ -114,19 +114,19 @@ impl Plan {
             uses.contains(&Use::Operation(risk.operation))
                 && (!is_index || uses.iter().any(is_later))
         };
-        let copies: Vec<&Copy> =
+        let copies: Vec<&CopyPlan> =
             self.copies.iter().filter(|copy| runs(&self.objects[copy.object].uses)).collect();
         let checks: Vec<&Check> =
             self.all_checks.iter().filter(|check| runs(&check.uses)).collect();
         let has_part = |part: &Part| {
-            let in_copy = |copy: &&Copy| {
+            let in_copy = |copy: &&CopyPlan| {
                 self.objects[copy.object].parts.iter().any(|outer| extends(outer, part))
                     || part.nodes.iter().all(|node| always_loads(&copy.flow, node))
             };
             copies.iter().any(in_copy)
                 || checks.iter().flat_map(|check| &check.parts).any(|outer| extends(outer, part))
         };
-        let is_in_own_copy = |copy: &Copy| {
+        let is_in_own_copy = |copy: &CopyPlan| {
             let is_loaded =
                 |node: &Node| copy.flow.nodes.iter().any(|own| own.source == node.source);
             risk.cause == Cause::Row

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use super::lineage::{self, Kind, Operation, Role, Rows, Use};
-use super::plan::{Input, Obstacle, Plan};
+use super::lineage::{self, Kind, Operation, Role, RowAccess, Use};
+use super::plan::{Obstacle, Plan, PlanInput};
 use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::switch::dangling::Reference;
@@ -26,7 +26,7 @@ impl Plan {
     }
 
     /// Whether an operation only writes tables of `SQLite`'s own, which the switch does whatever it reads.
-    pub(crate) fn is_internal(&self, rows: &Rows) -> bool {
+    pub(crate) fn is_internal(&self, rows: &RowAccess) -> bool {
         rows.writes.iter().all(|at| matches!(self.objects[*at].kind, Kind::Internal))
     }
 
@@ -55,7 +55,7 @@ impl Plan {
     }
 
     /// Whether a statement writes the `AUTOINCREMENT` counters itself.
-    pub(crate) fn sets_counter(&self, rows: &Rows) -> bool {
+    pub(crate) fn sets_counter(&self, rows: &RowAccess) -> bool {
         rows.writes.iter().any(|at| self.holds_counters(*at))
     }
 
@@ -71,7 +71,7 @@ impl Plan {
 
     /// Whether operation number `at` reads the counters between two inserts into the same copy. The switch knows only the
     /// highest id of both, and counts that at the first one.
-    fn reads_counter_early(&self, at: usize, rows: &Rows) -> bool {
+    fn reads_counter_early(&self, at: usize, rows: &RowAccess) -> bool {
         let counted = |operations: &[Operation]| -> BTreeSet<usize> {
             let computed = operations.iter().filter(|one| self.is_computed(one));
             let counters = computed.flat_map(|one| match &one.role {
@@ -96,9 +96,9 @@ impl Plan {
     }
 
     /// Marks further objects as computed. Returns whether it has found any.
-    pub(crate) fn spread(
+    pub(crate) fn mark_computed(
         &mut self,
-        &Input { steps, waits, is_reversible, .. }: &Input<'_>,
+        &PlanInput { steps, waits, is_reversible, .. }: &PlanInput<'_>,
     ) -> bool {
         let needed: BTreeSet<&Use> =
             self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();

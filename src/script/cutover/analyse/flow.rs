@@ -1,25 +1,25 @@
 //! How the rows of one result are found from source rows and back, as SQL.
 //!
-//! A result is partitioned by its *facet*: some columns whose values are functions of a source row. The rows with one
-//! value of the facet are computed together, from the source rows that have it and those that these reach.
+//! A result is partitioned by its *partition key*: some columns whose values are functions of a source row. The rows with one
+//! value of the partition key are computed together, from the source rows that have it and those that these reach.
 
 use rusqlite::Connection;
 
-use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Shape, Sizes, Source};
+use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Source, TableShape};
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql, Table};
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::tables::rows::Rows;
+use crate::script::cutover::tables::rows::RowBuffer;
 
-/// The table that holds the values of the facet in a slice.
+/// The table that holds the values of the partition key in a slice.
 pub(crate) const VALUES: &str = "temp._dotfill_values";
 
-/// The most columns of a facet that is no key.
-const FACET_MAX: usize = 4;
+/// The most columns of a partition key that is no key.
+const PARTITION_KEY_MAX: usize = 4;
 
 /// Who chooses the rowids of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Ids {
+pub(crate) enum IdOrigin {
     Given,
     /// `SQLite` does.
     Assigned,
@@ -40,14 +40,14 @@ pub(crate) enum Selection<'s> {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Flow {
-    /// The keys of a root say what the facet is in its table.
+    /// The keys of a root say what the partition key is in its table.
     pub nodes: Vec<Node>,
-    /// The columns of the facet. Without any, the result can only be computed whole.
-    pub facet: Vec<usize>,
-    pub ids: Ids,
+    /// The columns of the partition key. Without any, the result can only be computed whole.
+    pub partition_key: Vec<usize>,
+    pub ids: IdOrigin,
     /// Whether each row has the key of its one root row, so that ranges of the source are ranges of the result.
     pub keeps_keys: bool,
-    /// Whether its assigned ids are the only record of an order across values of the facet. A new row must then be the last.
+    /// Whether its assigned ids are the only record of an order across values of the partition key. A new row must then be the last.
     pub is_one_list: bool,
 }
 
@@ -117,26 +117,27 @@ impl Flow {
         (live, sizes): (&Connection, &mut Sizes),
         sources: &[Source],
         object: &Object,
-        shape: &Shape,
+        shape: &TableShape,
         is_shared: bool,
     ) -> Result<Self, DbError> {
         let mut flow = Self {
             nodes: Vec::new(),
-            facet: Vec::new(),
-            ids: Ids::Given,
+            partition_key: Vec::new(),
+            ids: IdOrigin::Given,
             keeps_keys: false,
             is_one_list: false,
         };
         let ids = ids(sources, &object.parts, shape).filter(|_| !is_shared);
-        flow.ids = ids.unwrap_or(Ids::Given);
-        flow.facet = ids.map(|ids| facet(sources, object, shape, ids)).unwrap_or_default();
+        flow.ids = ids.unwrap_or(IdOrigin::Given);
+        flow.partition_key =
+            ids.map(|ids| partition_key(sources, object, shape, ids)).unwrap_or_default();
         flow.is_one_list = lists(sources, object, shape)
-            .any(|columns| !flow.facet.iter().all(|at| columns.contains(at)));
+            .any(|columns| !flow.partition_key.iter().all(|at| columns.contains(at)));
         for part in &object.parts {
             flow.add(part, shape);
         }
         flow.limit_shared_rows((live, sizes), sources)?;
-        flow.keeps_keys = matches!(&object.parts[..], [part] if flow.facet == shape.key() && keeps_keys(sources, part, shape));
+        flow.keeps_keys = matches!(&object.parts[..], [part] if flow.partition_key == shape.key() && keeps_keys(sources, part, shape));
         Ok(flow)
     }
 
@@ -149,8 +150,8 @@ impl Flow {
         // Rows without a root need no slices. A write that their filters leave out does not concern them.
         let mut flow = Self {
             nodes: part.nodes.clone(),
-            facet: vec![0],
-            ids: Ids::Given,
+            partition_key: vec![0],
+            ids: IdOrigin::Given,
             keeps_keys: false,
             is_one_list: false,
         };
@@ -164,14 +165,14 @@ impl Flow {
             let root = &mut flow.nodes[0];
             root.keys = source.own_key().into_iter().enumerate().map(key).collect();
             root.filter.clone_from(&part.filter);
-            flow.facet = (0..root.keys.len()).collect();
+            flow.partition_key = (0..root.keys.len()).collect();
             flow.limit_shared_rows((live, sizes), sources)?;
         }
         let scans = |(source, terms, _): &(usize, Vec<String>, bool)| {
             terms.is_empty() && sources[*source].rows > thresholds().shared_rows
         };
         if flow.searches().iter().any(scans) {
-            flow.facet.clear();
+            flow.partition_key.clear();
         }
         Ok(flow)
     }
@@ -197,13 +198,13 @@ impl Flow {
             };
             sizes.insert(sql, thresholds().shared_rows + u64::from(is_many));
             if is_many {
-                self.facet.clear();
+                self.partition_key.clear();
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, part: &Part, shape: &Shape) {
+    fn add(&mut self, part: &Part, shape: &TableShape) {
         let first = self.nodes.len();
         for mut node in part.nodes.iter().cloned() {
             match node.anchor {
@@ -221,7 +222,7 @@ impl Flow {
                             is_safe: lineage.is_safe,
                         })
                     };
-                    node.keys = self.facet.iter().zip(1..).filter_map(key).collect();
+                    node.keys = self.partition_key.iter().zip(1..).filter_map(key).collect();
                     node.filter.clone_from(&part.filter);
                     if part.needs_one_witness(&node.keys) {
                         node.reach = Reach::One;
@@ -231,12 +232,12 @@ impl Flow {
             }
             self.nodes.push(node);
         }
-        let id = shape.rowid().filter(|at| self.facet.contains(at));
+        let id = shape.rowid().filter(|at| self.partition_key.contains(at));
         self.nodes.extend(id.and_then(|at| part.veto_of_id(&part.values[at])));
     }
 
     pub fn is_whole(&self) -> bool {
-        self.facet.is_empty()
+        self.partition_key.is_empty()
     }
 
     /// Whether `conn` has a row because of which the result can only be computed whole.
@@ -304,10 +305,10 @@ impl Flow {
         Some(format!("{rows} AND {}", filter(node, "+")))
     }
 
-    /// The values of the facet in all rows that `conn` has of the roots' tables, up to one for which an expression fails:
+    /// The values of the partition key in all rows that `conn` has of the roots' tables, up to one for which an expression fails:
     /// the statement itself may pass over that row.
-    pub fn root_values(&self, conn: &Connection, sources: &[Source]) -> Result<Rows, DbError> {
-        let mut values = Rows::default();
+    pub fn root_values(&self, conn: &Connection, sources: &[Source]) -> Result<RowBuffer, DbError> {
+        let mut values = RowBuffer::default();
         for root in self.roots() {
             let all = format!("main.{}", sources[self.nodes[root].source].table.sql());
             if let Dependents::Values(sql) = self.dependents(sources, root, &all)
@@ -360,7 +361,7 @@ impl Flow {
 
 /// A query for the rows of a result that some source rows affect.
 pub(crate) enum Dependents {
-    /// It selects their values of the facet.
+    /// It selects their values of the partition key.
     Values(String),
     /// If it selects anything, they affect all.
     All(String),
@@ -372,18 +373,18 @@ pub(crate) fn filter(node: &Node, prefix: &str) -> String {
 }
 
 /// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
-fn ids(sources: &[Source], parts: &[Part], shape: &Shape) -> Option<Ids> {
-    let Some(rowid) = shape.rowid() else { return Some(Ids::Given) };
+fn ids(sources: &[Source], parts: &[Part], shape: &TableShape) -> Option<IdOrigin> {
+    let Some(rowid) = shape.rowid() else { return Some(IdOrigin::Given) };
     let given: Vec<&Part> = parts.iter().filter(|part| !part.values[rowid].is_assigned).collect();
     match given[..] {
-        _ if given.len() == parts.len() => Some(Ids::Given),
-        [] => Some(Ids::Assigned),
-        [part] if keeps_keys(sources, part, shape) => Some(Ids::Mixed),
+        _ if given.len() == parts.len() => Some(IdOrigin::Given),
+        [] => Some(IdOrigin::Assigned),
+        [part] if keeps_keys(sources, part, shape) => Some(IdOrigin::Mixed),
         _ => None,
     }
 }
 
-fn keeps_keys(sources: &[Source], part: &Part, shape: &Shape) -> bool {
+fn keeps_keys(sources: &[Source], part: &Part, shape: &TableShape) -> bool {
     let Some(source) = part.root().map(|root| &sources[root].table) else { return false };
     let (own, theirs) = (&shape.table.scan.terms, &source.scan.terms);
     let is_same = |((at, own), theirs): ((usize, &crate::db::ScanTerm), &crate::db::ScanTerm)| {
@@ -396,7 +397,11 @@ fn keeps_keys(sources: &[Source], part: &Part, shape: &Shape) -> bool {
 }
 
 /// [`Part::list_columns`] of each part whose declared ids are assigned.
-fn lists(sources: &[Source], object: &Object, shape: &Shape) -> impl Iterator<Item = Vec<usize>> {
+fn lists(
+    sources: &[Source],
+    object: &Object,
+    shape: &TableShape,
+) -> impl Iterator<Item = Vec<usize>> {
     let id = shape.rowid().filter(|_| shape.table.key_kind == KeyKind::Integer);
     let parts =
         object.parts.iter().filter(move |part| id.is_some_and(|at| part.values[at].is_assigned));
@@ -404,21 +409,26 @@ fn lists(sources: &[Source], object: &Object, shape: &Shape) -> impl Iterator<It
 }
 
 /// The columns that cut a result into the smallest partitions; none if it cannot be cut.
-fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<usize> {
+fn partition_key(
+    sources: &[Source],
+    object: &Object,
+    shape: &TableShape,
+    ids: IdOrigin,
+) -> Vec<usize> {
     let rooted: Vec<(usize, &Part)> =
         object.parts.iter().filter_map(|part| Some((part.root()?, part))).collect();
     let lineages = |at: usize| rooted.iter().map(move |(_, part)| part.values[at].rooted());
     let is_candidate = |at: &usize| {
         let column = &shape.columns[*at];
         !column.is_generated
-            && (ids == Ids::Given || shape.rowid() != Some(*at))
+            && (ids == IdOrigin::Given || shape.rowid() != Some(*at))
             && ["BINARY", "NOCASE", "RTRIM"].contains(&column.collation.as_str())
             && lineages(*at).all(|lineage| lineage.is_some())
     };
     let candidates: Vec<usize> = (0..shape.columns.len()).filter(is_candidate).collect();
     // Rows that keep their ids displace the others value by value. So the other rows of one source row need one value.
     let is_displaced = |part: &Part| {
-        ids == Ids::Mixed && shape.rowid().is_some_and(|at| part.values[at].is_assigned)
+        ids == IdOrigin::Mixed && shape.rowid().is_some_and(|at| part.values[at].is_assigned)
     };
     let sql = |part: &Part, at: usize| part.values[at].rooted().map(|one| one.sql.clone());
     let is_named = |at: usize, (root, part): &(usize, &Part)| {
@@ -443,13 +453,13 @@ fn facet(sources: &[Source], object: &Object, shape: &Shape, ids: Ids) -> Vec<us
             .filter(varies)
             .filter(is_common)
             .filter(keep)
-            .take(FACET_MAX)
+            .take(PARTITION_KEY_MAX)
             .collect()
     };
     let is_required = |key: &Vec<usize>| key.iter().all(|at| shape.columns[*at].is_not_null);
     let mut choices = vec![shape.key()];
     let has_other_keys = match &object.kind {
-        Kind::Search(search) => search.has_content && ids == Ids::Assigned,
+        Kind::Search(search) => search.has_content && ids == IdOrigin::Assigned,
         _ => true,
     };
     if has_other_keys {

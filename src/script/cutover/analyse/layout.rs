@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::flow::{Flow, Ids};
-use super::lineage::{Kind, Operation, Role, Shape, Sizes, Use, mentions};
-use super::plan::{Copy, Layout, Plan, Prebuilt};
+use super::flow::{Flow, IdOrigin};
+use super::lineage::{Kind, Operation, Role, Sizes, TableShape, Use, mentions};
+use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
 use crate::db::quote::ident;
 use crate::db::{self, Doing};
 use crate::job::btree::schema;
@@ -46,14 +46,14 @@ impl Plan {
             let is_shared = operations().any(|at| shared.contains(&at));
             let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
             let keeps_stored = one.source.is_some() && !may_follow_new_ids(&shape, &flow);
-            let kind = match &one.kind {
-                Kind::Search(search) => Layout::Search(search.clone()),
-                _ if keeps_stored => Layout::Table(Storage::read_verbatim(scratch, &shape)?),
-                _ => Layout::Table(Storage::read(scratch, &shape)?),
+            let layout = match &one.kind {
+                Kind::Search(search) => CopyLayout::Search(search.clone()),
+                _ if keeps_stored => CopyLayout::Table(Storage::read_verbatim(scratch, &shape)?),
+                _ => CopyLayout::Table(Storage::read(scratch, &shape)?),
             };
-            let why = match &kind {
-                Layout::Table(storage) => why_no_copy(scratch, storage, &shape),
-                Layout::Search(_) => self.why_no_search_copy(scratch, &one.name)?,
+            let why = match &layout {
+                CopyLayout::Table(storage) => why_no_copy(scratch, storage, &shape),
+                CopyLayout::Search(_) => self.why_no_search_copy(scratch, &one.name)?,
             };
             self.obstacle = self.obstacle.take().or(why.map(|why| (last, why)));
             let opaque = operations().find_map(|at| match &self.operations[at] {
@@ -74,12 +74,12 @@ impl Plan {
                     && !shape.key().contains(at)
             };
             columns.extend((0..shape.columns.len()).filter(is_copied));
-            self.copies.push(Copy {
+            self.copies.push(CopyPlan {
                 object,
                 name: one.name.clone(),
                 former_name: one.former_name.clone(),
                 shape,
-                kind,
+                layout,
                 columns,
                 flow,
                 inheritance: Inheritance::default(),
@@ -135,9 +135,9 @@ impl Plan {
 }
 
 /// Whether a generated column may read an id that differs between a slice and the copy. The copy must then compute it.
-fn may_follow_new_ids(shape: &Shape, flow: &Flow) -> bool {
+fn may_follow_new_ids(shape: &TableShape, flow: &Flow) -> bool {
     let mut read = shape.table.columns.iter().flat_map(|column| &column.reads);
-    flow.ids != Ids::Given && read.any(|name| shape.position(name) == shape.rowid())
+    flow.ids != IdOrigin::Given && read.any(|name| shape.position(name) == shape.rowid())
 }
 
 /// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.
@@ -154,7 +154,7 @@ pub(crate) fn stored_index(sql: &str, name: &str) -> String {
 }
 
 /// Why the b-trees of a table cannot be built here, if they cannot.
-fn why_no_copy(scratch: &Connection, storage: &Storage, shape: &Shape) -> Option<String> {
+fn why_no_copy(scratch: &Connection, storage: &Storage, shape: &TableShape) -> Option<String> {
     let table = shape.table.sql();
     if !storage.has_twin(shape) {
         return Some(format!(

@@ -8,7 +8,7 @@ use rusqlite::Connection;
 use super::checks::Check;
 use super::flow::Flow;
 use super::lineage::{
-    self, Numbering, Object, Operation, Role, Search, Shape, Sizes, Source, Trace, Use,
+    self, Numbering, Object, Operation, Role, Search, Sizes, Source, TableShape, Trace, Use,
 };
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
@@ -26,14 +26,14 @@ pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL
 
 /// A table that the file leaves, and that is built beside the application's.
 #[derive(Clone, Debug)]
-pub(crate) struct Copy {
+pub(crate) struct CopyPlan {
     pub(crate) object: usize,
     /// Its name after the file.
     pub name: String,
     /// Its name before the file, if it exists then.
     pub(crate) former_name: Option<String>,
-    pub(crate) shape: Shape,
-    pub(crate) kind: Layout,
+    pub(crate) shape: TableShape,
+    pub(crate) layout: CopyLayout,
     /// The numbers of the columns that are stored, those of the key first.
     pub(crate) columns: Vec<usize>,
     pub(crate) flow: Flow,
@@ -42,7 +42,7 @@ pub(crate) struct Copy {
     pub why_whole: Option<(usize, &'static str)>,
 }
 
-impl Copy {
+impl CopyPlan {
     /// Whether it takes the values of `STORED` columns from its slices, instead of computing them.
     fn keeps_stored(&self) -> bool {
         self.columns.iter().any(|at| self.shape.columns[*at].is_stored)
@@ -50,7 +50,7 @@ impl Copy {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Layout {
+pub(crate) enum CopyLayout {
     Table(Storage),
     Search(Search),
 }
@@ -65,14 +65,14 @@ pub(crate) struct Prebuilt {
 
 /// A row of the application's `sqlite_schema`.
 #[derive(Clone, Debug)]
-pub(crate) struct Definition {
+pub(crate) struct SchemaEntry {
     pub kind: String,
     pub name: String,
     pub table: String,
     pub sql: String,
 }
 
-impl Definition {
+impl SchemaEntry {
     pub fn is_unique_index(&self) -> bool {
         self.kind == "index" && self.sql.starts_with("CREATE UNIQUE")
     }
@@ -90,13 +90,13 @@ pub(crate) struct Plan {
     pub(crate) numberings: Vec<Numbering>,
     /// The computed objects.
     pub(crate) computed: BTreeSet<usize>,
-    pub copies: Vec<Copy>,
+    pub copies: Vec<CopyPlan>,
     pub(crate) all_checks: Vec<Check>,
     pub(crate) skips_errors: bool,
     pub(crate) prebuilt: Vec<Prebuilt>,
     pub(crate) references: Vec<Reference>,
     /// The definitions of the objects before the file, and of all views and triggers.
-    pub(crate) definitions: Vec<Definition>,
+    pub(crate) definitions: Vec<SchemaEntry>,
     /// For each source, the columns that slices need not load.
     pub(crate) unused: Vec<BTreeSet<usize>>,
     /// The most rows of a table that counts as small.
@@ -105,7 +105,7 @@ pub(crate) struct Plan {
 }
 
 /// What a plan is made from.
-pub(crate) struct Input<'i> {
+pub(crate) struct PlanInput<'i> {
     pub live: &'i Connection,
     /// An empty database with the schema that the steps find, if that is not the one of `live`.
     pub schema: Option<&'i Connection>,
@@ -121,7 +121,7 @@ pub(crate) struct Input<'i> {
 
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
-    pub(crate) fn new(input: &Input<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
+    pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
         let plan = Self::with(input, small, sizes, true)?;
         if plan.can_keep_ids() { Ok(plan) } else { Self::with(input, small, sizes, false) }
     }
@@ -130,18 +130,19 @@ impl Plan {
     /// ranks, which must be exact.
     fn can_keep_ids(&self) -> bool {
         self.numberings.iter().enumerate().all(|(n, numbering)| {
-            let reads = |copy: &&Copy| self.objects[copy.object].uses.contains(&Use::Numbering(n));
+            let reads =
+                |copy: &&CopyPlan| self.objects[copy.object].uses.contains(&Use::Numbering(n));
             self.copies.iter().any(|copy| copy.object == numbering.object)
                 && !self.copies.iter().filter(reads).any(|copy| copy.flow.is_whole())
         })
     }
 
-    fn with(input: &Input<'_>, small: u64, sizes: &mut Sizes, keeps_ids: bool) -> Result<Self> {
+    fn with(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes, keeps_ids: bool) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
         let mut definitions = schema.all(what, sql, [], |row| {
             let (kind, name, table, sql) = row.try_into()?;
-            Ok(Definition { kind, name, table, sql })
+            Ok(SchemaEntry { kind, name, table, sql })
         })?;
         let empty = copy_schema(schema, input.equipment)?;
         let Trace {
@@ -181,7 +182,7 @@ impl Plan {
             obstacle,
         };
         plan.mark_pragma_readers(input.steps);
-        while plan.spread(input) {}
+        while plan.mark_computed(input) {}
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
@@ -207,7 +208,7 @@ impl Plan {
     }
 
     /// The last step that writes a copy, or that checks or rewrites its rows.
-    pub(crate) fn last_step(&self, copy: &Copy) -> usize {
+    pub(crate) fn last_step(&self, copy: &CopyPlan) -> usize {
         let concerns = |operation: &&Operation| match &operation.role {
             Role::Rows(rows) => rows.writes.contains(&copy.object),
             Role::Define { object, visits_rows } => *object == copy.object && *visits_rows,
@@ -276,7 +277,7 @@ impl Plan {
     pub(crate) fn inherited_indexes(&self) -> Vec<&str> {
         let mut names = Vec::new();
         for copy in &self.copies {
-            let Layout::Table(storage) = &copy.kind else { continue };
+            let CopyLayout::Table(storage) = &copy.layout else { continue };
             names.extend(
                 copy.inheritance.indexes.iter().map(|one| storage.indexes[one.at].name.as_str()),
             );
@@ -285,7 +286,7 @@ impl Plan {
     }
 
     /// The names of the tables from whose rows a copy derives.
-    pub(crate) fn roots_of(&self, copy: &Copy) -> Vec<&str> {
+    pub(crate) fn roots_of(&self, copy: &CopyPlan) -> Vec<&str> {
         let is_root = |node: &&lineage::Node| {
             node.anchor == lineage::Anchor::Root || copy.flow.roots().next().is_none()
         };
@@ -303,8 +304,8 @@ impl Plan {
         let kept = self.numberings.iter().map(|one| {
             format!("{} {:?}{}", one.reader, one.key, if one.is_ranked { " in order" } else { "" })
         });
-        let options = self.copies.iter().filter_map(|copy| match &copy.kind {
-            Layout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
+        let options = self.copies.iter().filter_map(|copy| match &copy.layout {
+            CopyLayout::Search(search) if !search.options.is_empty() => Some(search.configure("")),
             _ => None,
         });
         let texts: Vec<String> = operations
@@ -356,7 +357,7 @@ impl Plan {
             all.extend(names.into_iter().map(|name| format!("{at} {name}")));
         }
         // Release bcd8b598 has given the copy of a refilled table fingerprints of too few columns.
-        let is_refilled = |copy: &Copy| {
+        let is_refilled = |copy: &CopyPlan| {
             let object = &self.objects[copy.object];
             copy.flow.keeps_keys && object.is_filled && object.source.is_some()
         };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use rusqlite::Connection;
 
 use super::lineage::{Role, Sizes};
-use super::plan::{Input, Plan, SMALL_ROWS_MAX};
+use super::plan::{Plan, PlanInput, SMALL_ROWS_MAX};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, size, used_bytes};
@@ -20,8 +20,8 @@ use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
-use crate::script::cutover::slice::Workshop;
-use crate::script::cutover::special::assigned_ids::kept::Numbers;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::special::assigned_ids::kept::KeptIds;
 use crate::script::ledger::Ledger;
 use crate::script::proof::{Cost, File, Proof};
 
@@ -76,7 +76,7 @@ struct Basis {
 }
 
 impl Survey {
-    /// Plans `steps` as the cut-over that `ledger` has begun, if it has begun one. `schema` is as in [`Input`].
+    /// Plans `steps` as the cut-over that `ledger` has begun, if it has begun one. `schema` is as in [`PlanInput`].
     /// Returns the `earlier` survey of this run if nothing has changed that it depends on.
     pub fn new(
         (live, schema): (&Connection, Option<&Connection>),
@@ -130,18 +130,18 @@ impl Survey {
     }
 
     /// What computes its slices from `live`.
-    pub(crate) fn workshop<'w>(
+    pub(crate) fn slice_runner<'w>(
         &'w self,
         live: &Connection,
         (migration, steps): (&'w Migration, &'w [Step]),
-        (equipment, numbers): (&'w Equipment, &'w Numbers),
+        (equipment, kept_ids): (&'w Equipment, &'w KeptIds),
         options: &RunOptions,
-    ) -> Result<Workshop<'w>, DbError> {
+    ) -> Result<SliceRunner<'w>, DbError> {
         let path = Path::new(live.path().unwrap_or_default());
-        Ok(Workshop {
+        Ok(SliceRunner {
             plan: &self.plan,
             steps,
-            numbers,
+            kept_ids,
             migration,
             db: path.to_owned(),
             encoding: live.setting("encoding")?,
@@ -185,7 +185,7 @@ impl Survey {
         }
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
         let waits = begun.map_or(options.sql.prepare, |state| state.waits);
-        let input = Input {
+        let input = PlanInput {
             live,
             schema,
             steps,

@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use super::lineage::{Anchor, Role, Source, mentions};
-use super::plan::{Definition, Plan};
+use super::plan::{Plan, SchemaEntry};
 use crate::db::Affinity;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::tokens::Tokens;
@@ -31,7 +31,7 @@ pub(crate) fn filler(source: &Source, column: usize) -> &'static str {
 }
 
 /// The number of the column with which an index of `source` begins, if it begins with a plain one.
-pub(crate) fn first_column(source: &Source, index: &Definition) -> Option<usize> {
+pub(crate) fn first_column(source: &Source, index: &SchemaEntry) -> Option<usize> {
     let tokens = Tokens::new(&index.sql).ok()?;
     let first = tokens.find(tokens.all(), "(")? + 1;
     let name = tokens.is_any(first + 1, ", ) asc desc collate").then(|| tokens.name(first))?;
@@ -54,18 +54,18 @@ fn of_source(plan: &Plan, number: usize) -> Option<BTreeSet<usize>> {
     let mut nodes =
         others.flat_map(|part| &part.nodes).chain(checked).filter(|node| node.source == number);
     let is_searched = nodes.all(|node| matches!(node.anchor, Anchor::Node(_)));
-    let may_be_used = |index: &&Definition| {
+    let may_be_used = |index: &&SchemaEntry| {
         index.is_unique_index() || !is_searched || first_column(source, index).is_none_or(is_read)
     };
-    let is_own = |one: &&Definition| {
+    let is_own = |one: &&SchemaEntry| {
         one.kind == "index" && one.table.eq_ignore_ascii_case(&source.table.name)
     };
-    let indexes: Vec<&Definition> =
+    let indexes: Vec<&SchemaEntry> =
         plan.definitions.iter().filter(is_own).filter(may_be_used).collect();
     let keys: Vec<usize> =
         plan.objects[object].shape.as_ref()?.plain_unique_keys().flatten().collect();
     let is_unused = |at: &usize| {
-        let is_indexed = |index: &&Definition| mentions(&index.sql, &[&source.columns[*at].name]);
+        let is_indexed = |index: &&SchemaEntry| mentions(&index.sql, &[&source.columns[*at].name]);
         !is_read(*at) && !keys.contains(at) && !indexes.iter().any(is_indexed)
     };
     Some((0..source.table.columns.len()).filter(is_unused).collect())

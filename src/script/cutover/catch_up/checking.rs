@@ -17,12 +17,12 @@ use crate::job::thresholds::thresholds;
 use crate::script::analyse::rehearse::place;
 use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, Selection};
-use crate::script::cutover::copy::Failure;
+use crate::script::cutover::copy::RowFailure;
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{Input, Limit, Workshop};
-use crate::script::cutover::tables::Site;
-use crate::script::cutover::tables::rows::Rows;
-use crate::script::cutover::tables::write_log::{self, Dirty, WriteLog};
+use crate::script::cutover::slice::{SliceInput, SliceLimit, SliceRunner};
+use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::cutover::tables::write_log::{self, Dirty, SourceLog};
 
 /// How long the slices of one check may take in a round, and those of all checks under the lock.
 const ROUND_TIME: Duration = Duration::from_secs(2);
@@ -57,13 +57,13 @@ struct State {
     delaying: usize,
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Runs `check` for the rows that the images of `logs` affect.
     fn judge(
         &self,
         check: &Check,
-        logs: &[(&WriteLog<'_>, i64)],
-        limit: &Limit,
+        logs: &[(&SourceLog<'_>, i64)],
+        limit: &SliceLimit,
     ) -> Result<Verdict> {
         let judge_flow = |flow: &Flow| {
             let dirty = self.read_within(limit, |conn| {
@@ -74,9 +74,13 @@ impl Workshop<'_> {
                 if limit.is_over() {
                     return Ok(Verdict::Undecided);
                 }
-                let values: Rows =
+                let values: RowBuffer =
                     values.iter().skip(first).take(thresholds().slice_values).collect();
-                self.compute(Input::Check(check, flow, Selection::Values, &values), false, limit)?;
+                self.compute(
+                    SliceInput::Check(check, flow, Selection::Values, &values),
+                    false,
+                    limit,
+                )?;
             }
             Ok(Verdict::Passed)
         };
@@ -92,18 +96,18 @@ impl Workshop<'_> {
     }
 
     /// Runs all checks with all rows.
-    fn check_whole(&self, limit: &Limit) -> Result<()> {
-        let (at, message) = match self.compute(Input::AllChecks, false, limit) {
+    fn check_whole(&self, limit: &SliceLimit) -> Result<()> {
+        let (at, message) = match self.compute(SliceInput::AllChecks, false, limit) {
             Err(RunError::Statement { at, problem }) => (at, problem),
             slice => return slice.map(drop),
         };
         let (mut failure, none) =
-            (Failure { at, table: String::new(), key: None, message }, Rows::default());
+            (RowFailure { at, table: String::new(), key: None, message }, RowBuffer::default());
         for (check, flow) in
             self.plan.checks().flat_map(|check| check.flows.iter().map(move |flow| (check, flow)))
         {
             let compute = |flow: &Flow, selection: Selection<'_>| {
-                self.compute(Input::Check(check, flow, selection, &none), false, limit)
+                self.compute(SliceInput::Check(check, flow, selection, &none), false, limit)
             };
             if self.name_row(flow, &compute, &mut failure)? {
                 break;
@@ -113,18 +117,18 @@ impl Workshop<'_> {
     }
 }
 
-impl Site<'_> {
+impl CutoverTables<'_> {
     /// The checks that are neither due nor given up.
-    fn followed_checks<'s>(&self, shop: &Workshop<'s>) -> Vec<(usize, &'s Check)> {
+    fn followed_checks<'s>(&self, slices: &SliceRunner<'s>) -> Vec<(usize, &'s Check)> {
         let state = self.checks.0.lock();
         let is_followed =
             |(n, _): &(usize, &Check)| !state.due.contains(n) && !state.given_up.contains(n);
-        shop.plan.checks().enumerate().filter(is_followed).collect()
+        slices.plan.checks().enumerate().filter(is_followed).collect()
     }
 
     /// Whether the checks pass with the last writes. Only under the write lock.
-    pub fn passes_checks(&self, conn: &Connection, shop: &Workshop<'_>) -> Result<bool> {
-        let checks = self.followed_checks(shop);
+    pub fn passes_checks(&self, conn: &Connection, slices: &SliceRunner<'_>) -> Result<bool> {
+        let checks = self.followed_checks(slices);
         if !self.checks.0.lock().due.is_empty() {
             return Ok(false);
         }
@@ -132,9 +136,9 @@ impl Site<'_> {
         for log in self.logs.iter().filter(|_| !checks.is_empty()) {
             logs.extend(log.last_of_first(conn, LAST_IMAGES)?.map(|last| (log, last)));
         }
-        let limit = Limit::within(LAST_TIME);
+        let limit = SliceLimit::within(LAST_TIME);
         for (n, check) in checks.into_iter().filter(|_| !logs.is_empty()) {
-            if shop.judge(check, &logs, &limit)? != Verdict::Passed {
+            if slices.judge(check, &logs, &limit)? != Verdict::Passed {
                 let mut state = self.checks.0.lock();
                 (state.delays, state.delaying) = (state.delays + 1, n);
                 return Ok(false);
@@ -147,12 +151,12 @@ impl Site<'_> {
 impl Cutover<'_, '_, '_> {
     /// Runs the checks with all rows, unless an earlier run has and they have followed every write since.
     pub fn check_first(&mut self) -> Result<()> {
-        let count = self.shop.plan.checks().count();
+        let count = self.slices.plan.checks().count();
         if count == 0 || self.state().has_asserted {
             Ok(())
         } else if self.state().is_verified {
             // The writes that are in the logs would make them due again.
-            self.site.checks.0.lock().due.extend(0..count);
+            self.tables.checks.0.lock().due.extend(0..count);
             Ok(())
         } else {
             self.check_whole()
@@ -160,20 +164,20 @@ impl Cutover<'_, '_, '_> {
     }
 
     fn check_whole(&mut self) -> Result<()> {
-        let (shop, limit) = (self.shop, Limit::default());
-        let check = |_: &ReadProgress<'_>| shop.check_whole(&limit);
+        let (slices, limit) = (self.slices, SliceLimit::default());
+        let check = |_: &ReadProgress<'_>| slices.check_whole(&limit);
         run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), check)?;
-        let follows_all = self.site.checks.0.lock().given_up.is_empty();
+        let follows_all = self.tables.checks.0.lock().given_up.is_empty();
         self.update(|state| state.has_asserted = follows_all)
     }
 
     /// Runs the checks for the images of a round, before those are removed.
-    pub fn check_writes(&mut self, logs: &[(&WriteLog<'_>, i64)]) -> Result<()> {
-        for (n, check) in self.site.followed_checks(self.shop) {
-            let verdict = self.shop.judge(check, logs, &Limit::within(ROUND_TIME))?;
+    pub fn check_writes(&mut self, logs: &[(&SourceLog<'_>, i64)]) -> Result<()> {
+        for (n, check) in self.tables.followed_checks(self.slices) {
+            let verdict = self.slices.judge(check, logs, &SliceLimit::within(ROUND_TIME))?;
             if verdict != Verdict::Passed {
                 self.update(|state| state.has_asserted = false)?;
-                let mut state = self.site.checks.0.lock();
+                let mut state = self.tables.checks.0.lock();
                 state.due.insert(n);
                 state.has_failed |= verdict == Verdict::Failed;
             }
@@ -183,7 +187,7 @@ impl Cutover<'_, '_, '_> {
 
     /// Repeats the checks that are due, or gives them up. Only after a round that has taken all earlier writes.
     pub fn check_again(&mut self) -> Result<()> {
-        let mut state = self.site.checks.0.lock();
+        let mut state = self.tables.checks.0.lock();
         let mut due = std::mem::take(&mut state.due);
         let is_hopeful = std::mem::take(&mut state.has_failed) || !state.has_just_repeated;
         let repeats = !due.is_empty() && is_hopeful && state.repeats < REPEATS_MAX;
@@ -200,15 +204,15 @@ impl Cutover<'_, '_, '_> {
         let is_first = state.given_up.is_empty();
         state.given_up.extend(&due);
         drop(state);
-        let Some(check) = due.first().and_then(|n| self.shop.plan.checks().nth(*n)) else {
+        let Some(check) = due.first().and_then(|n| self.slices.plan.checks().nth(*n)) else {
             return Ok(());
         };
         if is_first && !self.runner.job.options.sql.prepare {
-            let step = &self.shop.steps[self.shop.plan.operations[check.operation].step];
+            let step = &self.slices.steps[self.slices.plan.operations[check.operation].step];
             self.runner.job.monitor.warn(&format!(
                 "{}: the copies cannot show whether this statement fails, so it has run with all rows shortly before the \
                  switch; if it is a check, it does not see the application's last writes",
-                place(self.shop.migration, &step.statement)
+                place(self.slices.migration, &step.statement)
             ));
         }
         self.update(|state| state.has_asserted = false)

@@ -12,19 +12,19 @@ use std::time::Instant;
 use rusqlite::Connection;
 
 use self::last_round::LAST_IMAGES;
-use super::analyse::flow::{Flow, Ids, Selection, is_indexed};
-use super::analyse::plan::Copy;
-use super::copy::Failure;
+use super::analyse::flow::{Flow, IdOrigin, Selection, is_indexed};
+use super::analyse::plan::CopyPlan;
+use super::copy::RowFailure;
 use super::run::Cutover;
-use super::slice::{Input, Limit, Slice, Workshop};
+use super::slice::{Slice, SliceInput, SliceLimit, SliceRunner};
 use super::special::assigned_ids::spent::Spent;
 use super::state::prefix;
-use super::tables::Site;
-use super::tables::copy_table::{Applied, Shadow};
-use super::tables::rows::{self, Change, Rows};
+use super::tables::CutoverTables;
+use super::tables::copy_table::{Applied, CopyTable};
+use super::tables::rows::{self, RowBuffer, RowChange};
 use super::tables::skipped::Skipped;
 use super::tables::unique::FOUND_MAX;
-use super::tables::write_log::{self, Dirty, WriteLog};
+use super::tables::write_log::{self, Dirty, SourceLog};
 use crate::db::quote::ident;
 use crate::db::{self, Doing, Sql};
 use crate::job::btree::{self, NewIndex, Writers};
@@ -50,9 +50,9 @@ pub(crate) struct Round {
 }
 
 /// The first images of each log that has any, the ids that were spent, and what those affect in each copy.
-type Affected<'s, 'p> = (Vec<(&'s WriteLog<'p>, i64)>, Vec<Spent>, Vec<Dirty>);
+type Affected<'s, 'p> = (Vec<(&'s SourceLog<'p>, i64)>, Vec<Spent>, Vec<Dirty>);
 
-impl<'p> Site<'p> {
+impl<'p> CutoverTables<'p> {
     pub fn backlog(&self, conn: &Connection) -> Result<u64> {
         Ok(self.logs.iter().map(|log| log.backlog(conn)).sum::<Result<u64, _>>()?)
     }
@@ -60,32 +60,28 @@ impl<'p> Site<'p> {
     pub fn affected(
         &self,
         conn: &Connection,
-        shop: &Workshop<'_>,
+        slices: &SliceRunner<'_>,
         limit: u64,
     ) -> Result<Affected<'_, 'p>> {
         let mut logs = Vec::new();
         for log in &self.logs {
-            shop.check_keys(conn, log, true)?;
+            slices.check_keys(conn, log, true)?;
             logs.extend(log.last_of_first(conn, limit)?.map(|last| (log, last)));
         }
-        let dirty = self
-            .shadows
-            .iter()
-            .map(|shadow| write_log::dirty(conn, &shop.plan.sources, &shadow.copy.flow, &logs));
+        let dirty = self.copies.iter().map(|copy_table| {
+            write_log::dirty(conn, &slices.plan.sources, &copy_table.copy.flow, &logs)
+        });
         let mut dirty = dirty.collect::<Result<Vec<_>, _>>()?;
         let spent = self.spent(conn)?;
         self.add_spent(conn, &spent, &mut dirty)?;
         // Copies that can only be computed whole may share random values, so they are always computed together.
-        if self
-            .shadows
-            .iter()
-            .zip(&dirty)
-            .any(|(shadow, dirty)| shadow.copy.flow.is_whole() && matches!(dirty, Dirty::All))
-        {
-            self.shadows
+        if self.copies.iter().zip(&dirty).any(|(copy_table, dirty)| {
+            copy_table.copy.flow.is_whole() && matches!(dirty, Dirty::All)
+        }) {
+            self.copies
                 .iter()
                 .zip(&mut dirty)
-                .filter(|(shadow, _)| shadow.copy.flow.is_whole())
+                .filter(|(copy_table, _)| copy_table.copy.flow.is_whole())
                 .for_each(|(_, one)| *one = Dirty::All);
         }
         Ok((logs, spent, dirty))
@@ -96,16 +92,17 @@ impl<'p> Site<'p> {
         &self,
         conn: &Connection,
         at: usize,
-        change: &Change,
+        change: &RowChange,
         has_indexes: bool,
     ) -> Result<()> {
-        let shadow = &self.shadows[at];
-        let applied = shadow.apply(conn, change).map_err(|error| shadow.blame(change, error))?;
+        let copy_table = &self.copies[at];
+        let applied =
+            copy_table.apply(conn, change).map_err(|error| copy_table.blame(change, error))?;
         self.row_counts.adjust(conn, at, change, &applied)?;
         match applied {
-            Applied::Stored(key) if has_indexes => self.probe(conn, &shadow.name, &key),
+            Applied::Stored(key) if has_indexes => self.probe(conn, &copy_table.name, &key),
             Applied::Collides(row) => {
-                Ok(self.suspects.add_collision(conn, at, &shadow.facet_of(row))?)
+                Ok(self.suspects.add_collision(conn, at, &copy_table.partition_of(row))?)
             }
             Applied::Stored(_) | Applied::Deleted => Ok(()),
         }
@@ -126,7 +123,7 @@ impl<'p> Site<'p> {
     pub fn remove_images(
         &self,
         conn: &Connection,
-        (log, last): (&WriteLog<'_>, i64),
+        (log, last): (&SourceLog<'_>, i64),
         limit: u64,
     ) -> Result<bool> {
         let keys = log.remove(conn, last, limit)?;
@@ -137,10 +134,10 @@ impl<'p> Site<'p> {
     }
 }
 
-/// The rows of a copy for some values of its facet.
+/// The rows of a copy for some values of its partition key.
 #[derive(Default)]
 pub(crate) struct Computed {
-    rows: Rows,
+    rows: RowBuffer,
     pub skipped: Vec<Skipped>,
 }
 
@@ -148,19 +145,19 @@ impl Computed {
     pub fn changes(
         &self,
         conn: &Connection,
-        shadow: &Shadow<'_>,
-        values: &Rows,
-    ) -> Result<Vec<Change>> {
-        let old = shadow.read_matching(conn, &shadow.name, values)?;
-        Ok(rows::difference(&old, &self.rows, shadow.key))
+        copy_table: &CopyTable<'_>,
+        values: &RowBuffer,
+    ) -> Result<Vec<RowChange>> {
+        let old = copy_table.read_matching(conn, &copy_table.name, values)?;
+        Ok(rows::difference(&old, &self.rows, copy_table.key))
     }
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Reads in one snapshot, until `limit`.
     pub fn read_within<T>(
         &self,
-        limit: &Limit,
+        limit: &SliceLimit,
         work: impl FnOnce(&Connection) -> Result<T>,
     ) -> Result<T> {
         self.readers.read_long(|conn| {
@@ -172,18 +169,18 @@ impl Workshop<'_> {
         })
     }
 
-    /// Computes the rows for some values of a facet. `None` if only all rows together can tell whether they fail.
-    pub fn rows_for(
+    /// Computes the rows for some values of a partition key. `None` if only all rows together can tell whether they fail.
+    pub fn compute_partitions(
         &self,
-        shadow: &Shadow<'_>,
-        values: &Rows,
+        copy_table: &CopyTable<'_>,
+        values: &RowBuffer,
         skips: bool,
-        limit: &Limit,
+        limit: &SliceLimit,
     ) -> Result<Option<Computed>> {
         let (copy, mut computed, mut waiting) =
-            (shadow.copy, Computed::default(), vec![values.clone()]);
+            (copy_table.copy, Computed::default(), vec![values.clone()]);
         while let Some(values) = waiting.pop().filter(|values| !values.is_empty()) {
-            let input = Input::Part(copy, Selection::Values, &values);
+            let input = SliceInput::Part(copy, Selection::Values, &values);
             let slice = match self.compute(input, false, limit) {
                 Err(RunError::Statement { .. }) if self.may_fail_falsely(copy) && !skips => {
                     let Some(slice) = self.compute_closed(copy, &values, limit)? else {
@@ -203,10 +200,10 @@ impl Workshop<'_> {
                         let table = self.root_table(copy);
                         (&table.name, self.shown(table, &rows::position(values.get(0)))?)
                     } else {
-                        (&copy.name, described(copy, values.get(0)))
+                        (&copy.name, describe_partition(copy, values.get(0)))
                     };
                     let failure =
-                        Failure { at, table: table.clone(), key: Some(key), message: problem };
+                        RowFailure { at, table: table.clone(), key: Some(key), message: problem };
                     if !self.is_caused_by_a_root(copy, &failure, limit)? {
                         return Ok(None);
                     }
@@ -218,8 +215,8 @@ impl Workshop<'_> {
                 }
                 slice => slice?,
             };
-            let rows = shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?;
-            if has_strays(&slice, shadow, self.plan.objects[copy.object].parts.len(), &rows)? {
+            let rows = copy_table.read_matching(&slice.conn, &copy_table.in_slice(), &values)?;
+            if has_strays(&slice, copy_table, self.plan.objects[copy.object].parts.len(), &rows)? {
                 return Ok(None);
             }
             rows.iter().for_each(|row| computed.rows.push(row));
@@ -231,15 +228,15 @@ impl Workshop<'_> {
     /// are too many, or if it still fails.
     pub fn compute_closed(
         &self,
-        copy: &Copy,
-        values: &Rows,
-        limit: &Limit,
+        copy: &CopyPlan,
+        values: &RowBuffer,
+        limit: &SliceLimit,
     ) -> Result<Option<Slice>> {
         let mut all: BTreeSet<Vec<u8>> = values.iter().map(<[u8]>::to_vec).collect();
         let mut newest = values.clone();
         for level in 0..CLOSURE_LEVELS {
             let loaded =
-                self.prepare(Input::Part(copy, Selection::Values, &newest), false, limit)?.0;
+                self.prepare(SliceInput::Part(copy, Selection::Values, &newest), false, limit)?.0;
             let found = copy.flow.root_values(&loaded.conn, &self.plan.sources)?;
             newest = found.iter().filter(|value| all.insert(value.to_vec())).collect();
             if all.len() > CLOSURE_VALUES || newest.is_empty() && level == 0 {
@@ -247,8 +244,11 @@ impl Workshop<'_> {
             }
             if newest.is_empty() {
                 let all = all.iter().map(Vec::as_slice).collect();
-                return match self.compute(Input::Part(copy, Selection::Values, &all), false, limit)
-                {
+                return match self.compute(
+                    SliceInput::Part(copy, Selection::Values, &all),
+                    false,
+                    limit,
+                ) {
                     Err(RunError::Statement { .. }) => Ok(None),
                     slice => slice.map(Some),
                 };
@@ -260,40 +260,46 @@ impl Workshop<'_> {
 
 /// Whether the result in a slice has more than the `rows` that its values find. Without look-ups every row has one of the
 /// values, so those others would be lost.
-fn has_strays(slice: &Slice, shadow: &Shadow<'_>, parts: usize, rows: &Rows) -> Result<bool> {
-    let is_alone = parts == 1 && shadow.copy.flow.nodes.len() == 1;
-    let sql = format!("SELECT count(*) FROM main.{}", shadow.in_slice());
+fn has_strays(
+    slice: &Slice,
+    copy_table: &CopyTable<'_>,
+    parts: usize,
+    rows: &RowBuffer,
+) -> Result<bool> {
+    let is_alone = parts == 1 && copy_table.copy.flow.nodes.len() == 1;
+    let sql = format!("SELECT count(*) FROM main.{}", copy_table.in_slice());
     Ok(is_alone && slice.conn.value::<usize>("count rows", &sql, [])? != rows.len())
 }
 
-/// A value of a facet, for people.
-pub(crate) fn described(copy: &Copy, value: &[u8]) -> String {
+/// A value of a partition key, for people.
+pub(crate) fn describe_partition(copy: &CopyPlan, value: &[u8]) -> String {
     let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
-    let pairs = copy.flow.facet.iter().zip(values);
+    let pairs = copy.flow.partition_key.iter().zip(values);
     db::quote::list(pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)))
 }
 
 impl Cutover<'_, '_, '_> {
     /// Deals with the first images of each log.
     pub fn round(&mut self) -> Result<Round> {
-        let (site, shop) = (self.site, self.shop);
+        let (tables, slices) = (self.tables, self.slices);
         // The verification may have given out ids, which the switch should not have to store.
         self.save_ids()?;
         self.read_open_ids();
-        let mut round = Round { backlog: site.backlog(self.runner.job.conn())?, was_whole: false };
-        if round.backlog == 0 && site.spent(self.runner.job.conn())?.is_empty() {
+        let mut round =
+            Round { backlog: tables.backlog(self.runner.job.conn())?, was_whole: false };
+        if round.backlog == 0 && tables.spent(self.runner.job.conn())?.is_empty() {
             return self.check_again().map(|()| round);
         }
         self.build_helpers()?;
-        let takes_all = site.shadows.iter().map(|shadow| &shadow.copy.flow).any(|flow| {
-            flow.is_whole() && !flow.nodes.is_empty() || flow.passes_ids(&shop.plan.sources)
+        let takes_all = tables.copies.iter().map(|copy_table| &copy_table.copy.flow).any(|flow| {
+            flow.is_whole() && !flow.nodes.is_empty() || flow.passes_ids(&slices.plan.sources)
         });
         let images = if takes_all { round.backlog } else { thresholds().round_images };
-        let (logs, spent, dirty) =
-            shop.read_within(&Limit::default(), |conn| site.affected(conn, shop, images))?;
+        let (logs, spent, dirty) = slices
+            .read_within(&SliceLimit::default(), |conn| tables.affected(conn, slices, images))?;
         let mut whole = Vec::new();
         for (at, dirty) in dirty.iter().enumerate() {
-            if site.opens_kept_ids(shop.plan, at, dirty) {
+            if tables.opens_kept_ids(slices.plan, at, dirty) {
                 self.open_ids(at)?;
             }
             if !matches!(dirty, Dirty::Values(values) if self.try_recompute(at, values)?) {
@@ -308,14 +314,14 @@ impl Cutover<'_, '_, '_> {
         self.check_writes(&logs)?;
         for log in logs {
             let is_probed =
-                site.uniques.iter().any(|unique| unique.stored_in == log.0.source.table.name);
+                tables.uniques.iter().any(|unique| unique.stored_in == log.0.source.table.name);
             while self
-                .paced(|conn| site.remove_images(conn, log, if is_probed { 64 } else { 1024 }))?
+                .paced(|conn| tables.remove_images(conn, log, if is_probed { 64 } else { 1024 }))?
             {
             }
         }
         // Longer holds are the only way to gain on a writer that is as fast as the rounds are.
-        let left = site.backlog(self.runner.job.conn())?;
+        let left = tables.backlog(self.runner.job.conn())?;
         let is_losing = left > LAST_IMAGES
             && left > round.backlog.saturating_sub(images.min(round.backlog) / 3);
         self.urgency =
@@ -326,39 +332,50 @@ impl Cutover<'_, '_, '_> {
         Ok(round)
     }
 
-    /// Computes the rows of a copy for some values of its facet again, or else all of its rows.
-    pub fn recompute(&mut self, at: usize, values: &Rows) -> Result<()> {
+    /// Computes the rows of a copy for some values of its partition key again, or else all of its rows.
+    pub fn recompute(&mut self, at: usize, values: &RowBuffer) -> Result<()> {
         if self.try_recompute(at, values)? { Ok(()) } else { self.copy_again(&[at]) }
     }
 
-    fn try_recompute(&mut self, at: usize, values: &Rows) -> Result<bool> {
-        let (shadow, skips) = (&self.site.shadows[at], self.runner.job.options.sql.skip_errors);
-        if shadow.copy.flow.ids != Ids::Given {
+    fn try_recompute(&mut self, at: usize, values: &RowBuffer) -> Result<bool> {
+        let (copy_table, skips) =
+            (&self.tables.copies[at], self.runner.job.options.sql.skip_errors);
+        if copy_table.copy.flow.ids != IdOrigin::Given {
             return self.try_place(at, values);
         }
         for first in (0..values.len()).step_by(thresholds().slice_values) {
-            let values: Rows = values.iter().skip(first).take(thresholds().slice_values).collect();
-            let Some(computed) = self.shop.rows_for(shadow, &values, skips, &Limit::default())?
+            let values: RowBuffer =
+                values.iter().skip(first).take(thresholds().slice_values).collect();
+            let Some(computed) = self.slices.compute_partitions(
+                copy_table,
+                &values,
+                skips,
+                &SliceLimit::default(),
+            )?
             else {
                 return Ok(false);
             };
             self.check_skipped(&computed.skipped)?;
-            let changes = computed.changes(self.runner.job.conn(), shadow, &values)?;
+            let changes = computed.changes(self.runner.job.conn(), copy_table, &values)?;
             self.store(at, &changes, false)?;
-            let (site, skipped) = (self.site, &self.site.skipped);
+            let (tables, skipped) = (self.tables, &self.tables.skipped);
             if !computed.skipped.is_empty() || skipped.has(self.runner.job.conn(), at, &values)? {
                 self.transact_copy(at, |conn, ledger, tally| {
-                    site.unskip(conn, at, Some(&values))?;
-                    site.count_skipped(conn, at, computed.skipped.len().try_into().unwrap_or(0))?;
+                    tables.unskip(conn, at, Some(&values))?;
+                    tables.count_skipped(
+                        conn,
+                        at,
+                        computed.skipped.len().try_into().unwrap_or(0),
+                    )?;
                     Ok(skipped.add((conn, ledger), at, tally.heading, &computed.skipped)?)
                 })?;
             }
             // Other copies may have rows that wait for their keys, or that have moved.
-            if !changes.is_empty() && shadow.copy.flow.keeps_keys {
+            if !changes.is_empty() && copy_table.copy.flow.keeps_keys {
                 super::verify::check_same(
                     self.runner.job.id(),
-                    shadow,
-                    &computed.changes(self.runner.job.conn(), shadow, &values)?,
+                    copy_table,
+                    &computed.changes(self.runner.job.conn(), copy_table, &values)?,
                 )?;
             }
         }
@@ -366,13 +383,13 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Applies changes to a copy at the job's pace. Only a first copy counts against a limit on rows.
-    pub fn store(&mut self, at: usize, mut changes: &[Change], is_first: bool) -> Result<()> {
-        let (site, has_indexes, mut stored) = (self.site, self.has_indexes, 0);
+    pub fn store(&mut self, at: usize, mut changes: &[RowChange], is_first: bool) -> Result<()> {
+        let (tables, has_indexes, mut stored) = (self.tables, self.has_indexes, 0);
         self.save_ids()?;
         while !changes.is_empty() {
             let rows = usize::try_from(self.turn()?).unwrap_or(usize::MAX).min(changes.len());
-            let fresh = |change: &Change| {
-                if let Change::Insert(row) = change { Some(row.clone()) } else { None }
+            let fresh = |change: &RowChange| {
+                if let RowChange::Insert(row) = change { Some(row.clone()) } else { None }
             };
             let time = self.runner.job.pace.budget().time / 2 * self.urgency;
             let done = self.runner.job.session.transact(|conn| {
@@ -382,7 +399,7 @@ impl Cutover<'_, '_, '_> {
                     .collect::<Option<Vec<_>>>()
                     .filter(|_| is_first && !has_indexes)
                 {
-                    site.shadows[at].append(conn, rows.iter().map(Vec::as_slice))?;
+                    tables.copies[at].append(conn, rows.iter().map(Vec::as_slice))?;
                     return Ok(rows.len());
                 }
                 let (began, mut count) = (Instant::now(), 0);
@@ -390,7 +407,7 @@ impl Cutover<'_, '_, '_> {
                     && (count == 0 || began.elapsed() < time)
                     && (!is_first || count < rows)
                 {
-                    site.apply(conn, at, &changes[count], has_indexes)?;
+                    tables.apply(conn, at, &changes[count], has_indexes)?;
                     count += 1;
                 }
                 Ok(count)
@@ -403,7 +420,7 @@ impl Cutover<'_, '_, '_> {
             }..];
             stored += 1;
             if changes.is_empty() || stored % SEGMENTS_BEFORE_MERGE == 0 {
-                self.merge_segments(&site.shadows[at])?;
+                self.merge_segments(&tables.copies[at])?;
             }
         }
         Ok(())
@@ -414,25 +431,27 @@ impl Cutover<'_, '_, '_> {
         if std::mem::replace(&mut self.has_helpers, true) {
             return Ok(());
         }
-        let sources = &self.shop.plan.sources;
+        let sources = &self.slices.plan.sources;
         let is_large = |source: usize| sources[source].rows > thresholds().shared_rows;
-        for shadow in self.site.shadows.iter().filter(|shadow| !shadow.copy.flow.is_whole()) {
-            let flow = &shadow.copy.flow;
+        for copy_table in
+            self.tables.copies.iter().filter(|copy_table| !copy_table.copy.flow.is_whole())
+        {
+            let flow = &copy_table.copy.flow;
             self.build_search_helpers(flow)?;
-            if flow.facet != shadow.copy.shape.key()
+            if flow.partition_key != copy_table.copy.shape.key()
                 && flow.nodes.iter().any(|node| is_large(node.source))
             {
-                let table = shadow.finder.as_ref().unwrap_or(&shadow.name);
-                self.build_helper(table, &shadow.facet(), Writers::Nobody)?;
+                let table = copy_table.finder.as_ref().unwrap_or(&copy_table.name);
+                self.build_helper(table, &copy_table.partition_key(), Writers::Nobody)?;
             }
         }
-        let checked = self.shop.plan.checks().flat_map(|check| &check.flows);
+        let checked = self.slices.plan.checks().flat_map(|check| &check.flows);
         checked.filter(|flow| !flow.is_whole()).try_for_each(|flow| self.build_search_helpers(flow))
     }
 
     fn build_search_helpers(&mut self, flow: &Flow) -> Result<()> {
         for (source, terms, _) in flow.searches() {
-            let source = &self.shop.plan.sources[source];
+            let source = &self.slices.plan.sources[source];
             if source.rows > thresholds().shared_rows {
                 self.build_helper(&source.table.name, &terms, Writers::Application)?;
             }
@@ -456,19 +475,19 @@ impl Cutover<'_, '_, '_> {
 
     /// Searches every unique index for duplicates. Returns whether it has found all of them.
     pub fn search_duplicates(&mut self) -> Result<bool> {
-        let (site, shop, limit) = (self.site, self.shop, Limit::default());
+        let (tables, slices, limit) = (self.tables, self.slices, SliceLimit::default());
         let mut has_all = true;
-        for (number, unique) in site.uniques.iter().enumerate() {
+        for (number, unique) in tables.uniques.iter().enumerate() {
             let search = |_: &crate::job::progress::ReadProgress<'_>| {
-                shop.read_within(&limit, |conn| Ok(unique.search(conn)?))
+                slices.read_within(&limit, |conn| Ok(unique.search(conn)?))
             };
             let found = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), search)?;
             has_all &= found.len() < FOUND_MAX;
             if !found.is_empty() {
                 self.paced(|conn| {
-                    Ok(found
-                        .iter()
-                        .try_for_each(|values| site.suspects.add_duplicate(conn, number, values))?)
+                    Ok(found.iter().try_for_each(|values| {
+                        tables.suspects.add_duplicate(conn, number, values)
+                    })?)
                 })?;
             }
         }

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
-use super::{Input, Limit, Slice, Workshop};
+use super::{Slice, SliceInput, SliceLimit, SliceRunner};
 use crate::db::Range;
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::flow::{Flow, Selection};
 use crate::script::cutover::analyse::lineage::{Anchor, Node, Part, Reach};
-use crate::script::cutover::analyse::plan::Copy;
-use crate::script::cutover::copy::Failure;
-use crate::script::cutover::tables::rows::Rows;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::tables::rows::RowBuffer;
 
 /// The most rows of a table that each try may load whole.
 const WHOLE_ROWS_MAX: u64 = 50_000;
@@ -19,7 +19,7 @@ const WHOLE_ROWS_MAX: u64 = 50_000;
 /// Computes the slice with some root rows of a flow.
 pub(crate) type Compute<'c> = &'c dyn Fn(&Flow, Selection<'_>) -> Result<Slice>;
 
-impl Failure {
+impl RowFailure {
     /// Whether `SQLite` refuses a new column for any table that has rows.
     fn needs_any_row(&self) -> bool {
         self.message.to_ascii_lowercase().starts_with("cannot add a ")
@@ -35,32 +35,38 @@ impl Failure {
     }
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Whether `failure`, of a slice of `copy`, depends on the root rows that the slice has.
     pub fn is_caused_by_a_root(
         &self,
-        copy: &Copy,
-        failure: &Failure,
-        limit: &Limit,
+        copy: &CopyPlan,
+        failure: &RowFailure,
+        limit: &SliceLimit,
     ) -> Result<bool> {
-        let none = Rows::default();
-        let without = || self.compute(Input::Part(copy, Selection::Nothing, &none), false, limit);
+        let none = RowBuffer::default();
+        let without =
+            || self.compute(SliceInput::Part(copy, Selection::Nothing, &none), false, limit);
         Ok(!failure.needs_any_row() && !failure.is_repeated_by(without())?)
     }
 
     /// Looks for the first source row with which computing `copies` fails as the whole has.
-    pub fn blame(&self, copies: &[&Copy], mut failure: Failure, limit: &Limit) -> Result<Failure> {
+    pub fn blame(
+        &self,
+        copies: &[&CopyPlan],
+        mut failure: RowFailure,
+        limit: &SliceLimit,
+    ) -> Result<RowFailure> {
         if failure.message.starts_with("FOREIGN KEY")
             && copies.iter().any(|copy| copy.flow.is_whole() || self.may_fail_falsely(copy))
             && let Some(failure) = self.blame_orphan(copies, &failure, limit)?
         {
             return Ok(failure);
         }
-        let none = Rows::default();
+        let none = RowBuffer::default();
         for copy in copies {
             let compute = |flow: &Flow, selection: Selection<'_>| {
-                let copy = Copy { flow: flow.clone(), ..(*copy).clone() };
-                self.compute(Input::Part(&copy, selection, &none), false, limit)
+                let copy = CopyPlan { flow: flow.clone(), ..(*copy).clone() };
+                self.compute(SliceInput::Part(&copy, selection, &none), false, limit)
             };
             if self.name_row(&copy.flow, &compute, &mut failure)? {
                 break;
@@ -74,7 +80,7 @@ impl Workshop<'_> {
         &self,
         flow: &Flow,
         compute: Compute<'_>,
-        failure: &mut Failure,
+        failure: &mut RowFailure,
     ) -> Result<bool> {
         if failure.needs_any_row() {
             return Ok(false);

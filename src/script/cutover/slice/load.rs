@@ -6,23 +6,23 @@ use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
 use super::table::{Loading, RowTally, SliceTable};
-use super::{Input, Slice, WHAT, Workshop};
+use super::{Slice, SliceInput, SliceRunner, WHAT};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
 use crate::script::cutover::analyse::lineage::{Reach, Use};
-use crate::script::cutover::analyse::plan::Definition;
+use crate::script::cutover::analyse::plan::SchemaEntry;
 use crate::script::cutover::analyse::unused::{filler, first_column};
-use crate::script::cutover::tables::rows::{self, Rows};
+use crate::script::cutover::tables::rows::{self, RowBuffer};
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Copies the source rows, from one snapshot of the application's database.
     ///
     /// # Errors
     /// `SQLite`'s own if a table refuses one of its rows.
-    pub fn load(&self, slice: &mut Slice, input: Input<'_>, loading: Loading) -> Result<()> {
+    pub fn load(&self, slice: &mut Slice, input: SliceInput<'_>, loading: Loading) -> Result<()> {
         db::attach_to_read(&mut slice.conn, &self.db, "live")?;
         let (conn, searches) = (&slice.conn, input.searches());
         conn.execute_batch(
@@ -46,7 +46,7 @@ impl Workshop<'_> {
     fn load_rows(
         &self,
         conn: &Connection,
-        input: Input<'_>,
+        input: SliceInput<'_>,
         loading: Loading,
     ) -> Result<(), DbError> {
         let mut range = None;
@@ -72,7 +72,7 @@ impl Workshop<'_> {
     }
 
     /// For each source of `input`, the texts that follow `FROM` for its rows.
-    fn selections(&self, input: Input<'_>) -> BTreeMap<usize, Vec<String>> {
+    fn selections(&self, input: SliceInput<'_>) -> BTreeMap<usize, Vec<String>> {
         let (sources, mut all) = (&self.plan.sources, BTreeMap::<_, Vec<_>>::new());
         if let Some((flow, selection, _)) = input.part() {
             for (at, node) in flow.nodes.iter().enumerate() {
@@ -130,7 +130,7 @@ impl Workshop<'_> {
     }
 
     /// Whether an index begins with a column that no statement can search by.
-    fn is_on_unused_column(&self, index: &Definition) -> bool {
+    fn is_on_unused_column(&self, index: &SchemaEntry) -> bool {
         let mut sources = self.plan.sources.iter().zip(&self.plan.unused);
         !self.loads_all
             && sources.any(|(source, unused)| {
@@ -140,11 +140,11 @@ impl Workshop<'_> {
     }
 }
 
-fn fill_values(conn: &Connection, flow: &Flow, values: &Rows) -> rusqlite::Result<()> {
+fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::Result<()> {
     if values.is_empty() {
         return Ok(());
     }
-    let count = flow.facet.len();
+    let count = flow.partition_key.len();
     conn.execute_batch(&format!(
         "CREATE TABLE {VALUES} ({})",
         list((1..=count).map(|n| format!("v{n}")))

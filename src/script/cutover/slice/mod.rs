@@ -18,12 +18,12 @@ use rusqlite::config::DbConfig;
 
 use self::table::Loading;
 use super::analyse::checks::Check;
-use super::analyse::flow::{Flow, Ids, Selection};
+use super::analyse::flow::{Flow, IdOrigin, Selection};
 use super::analyse::lineage::{Operation, Role, Use};
-use super::analyse::plan::{Copy, Plan};
+use super::analyse::plan::{CopyPlan, Plan};
 use super::special::assigned_ids::in_slice;
-use super::special::assigned_ids::kept::Numbers;
-use super::tables::rows::Rows;
+use super::special::assigned_ids::kept::KeptIds;
+use super::tables::rows::RowBuffer;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::function::{FunctionError, Remembered};
@@ -41,10 +41,10 @@ pub(crate) const WHAT: &str = "compute a slice of the rows";
 
 /// What computing a slice needs. Any thread may use it.
 #[derive(Clone)]
-pub(crate) struct Workshop<'w> {
+pub(crate) struct SliceRunner<'w> {
     pub plan: &'w Plan,
     pub steps: &'w [Step],
-    pub numbers: &'w Numbers,
+    pub kept_ids: &'w KeptIds,
     pub migration: &'w Migration,
     /// The application's database.
     pub db: PathBuf,
@@ -59,18 +59,18 @@ pub(crate) struct Workshop<'w> {
     pub loads_all: bool,
     /// Whether slices check that inherited indexes fit their rows.
     pub checks_indexes: bool,
-    /// Set by [`Workshop::disinherit`].
+    /// Set by [`SliceRunner::disinherit`].
     pub is_disinherited: Arc<AtomicBool>,
 }
 
 /// What ends a slice early, apart from a signal.
 #[derive(Clone, Default)]
-pub(crate) struct Limit {
+pub(crate) struct SliceLimit {
     pub deadline: Option<Instant>,
     pub leave: Arc<AtomicBool>,
 }
 
-impl Limit {
+impl SliceLimit {
     /// Ends statements after `time`.
     pub fn within(time: Duration) -> Self {
         Self { deadline: Some(Instant::now() + time), ..Self::default() }
@@ -89,19 +89,19 @@ impl Limit {
 
 /// The source rows of a slice.
 #[derive(Clone, Copy)]
-pub(crate) enum Input<'i> {
-    /// The rows that a copy reaches from some roots. The rows have the values of the facet, if that selects them.
-    Part(&'i Copy, Selection<'i>, &'i Rows),
+pub(crate) enum SliceInput<'i> {
+    /// The rows that a copy reaches from some roots. The rows have the values of the partition key, if that selects them.
+    Part(&'i CopyPlan, Selection<'i>, &'i RowBuffer),
     /// The same for one flow of a check.
-    Check(&'i Check, &'i Flow, Selection<'i>, &'i Rows),
+    Check(&'i Check, &'i Flow, Selection<'i>, &'i RowBuffer),
     /// All rows that these copies depend on.
-    All(&'i [&'i Copy]),
+    All(&'i [&'i CopyPlan]),
     /// All rows that the checks depend on.
     AllChecks,
 }
 
-impl<'i> Input<'i> {
-    pub fn copies(&self) -> &[&'i Copy] {
+impl<'i> SliceInput<'i> {
+    pub fn copies(&self) -> &[&'i CopyPlan] {
         match self {
             Self::Part(copy, ..) => std::slice::from_ref(copy),
             Self::Check(..) | Self::AllChecks => &[],
@@ -110,9 +110,9 @@ impl<'i> Input<'i> {
     }
 
     /// The flow of a slice that has only some rows, with its roots.
-    pub fn part(self) -> Option<(&'i Flow, Selection<'i>, &'i Rows)> {
+    pub fn part(self) -> Option<(&'i Flow, Selection<'i>, &'i RowBuffer)> {
         match self {
-            Self::Part(Copy { flow, .. }, selection, values)
+            Self::Part(CopyPlan { flow, .. }, selection, values)
             | Self::Check(_, flow, selection, values) => Some((flow, selection, values)),
             Self::All(_) | Self::AllChecks => None,
         }
@@ -128,7 +128,7 @@ impl<'i> Input<'i> {
 
     /// Whether statements may look up other rows, or their query plans decide the order of ids.
     pub fn searches(self) -> bool {
-        !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1 && copy.flow.ids == Ids::Given)
+        !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1 && copy.flow.ids == IdOrigin::Given)
     }
 }
 
@@ -140,7 +140,7 @@ pub(crate) struct Slice {
     /// The object of which only some rows keep their rowids, and the ids that `SQLite` has assigned there.
     mixed: Option<usize>,
     pub assigned: HashSet<i64>,
-    /// What [`Workshop::inherited_entries`] has found in the application's tables.
+    /// What [`SliceRunner::inherited_entries`] has found in the application's tables.
     pub inherited: Vec<u128>,
     /// Whether it has only some of the rows.
     is_part: bool,
@@ -157,12 +157,17 @@ impl From<FunctionError> for Failed {
     }
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Runs the file on `input`. With `only_schema`, no statement writes rows.
     ///
     /// # Errors
     /// [`RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
-    pub fn compute(&self, input: Input<'_>, only_schema: bool, limit: &Limit) -> Result<Slice> {
+    pub fn compute(
+        &self,
+        input: SliceInput<'_>,
+        only_schema: bool,
+        limit: &SliceLimit,
+    ) -> Result<Slice> {
         let (mut slice, uses) = self.prepare(input, only_schema, limit)?;
         let last = self.run(&mut slice, &uses, input.searches())?;
         if let Some(step) = last {
@@ -180,9 +185,9 @@ impl Workshop<'_> {
     /// A private database with `input`, before the file; and what must run there.
     pub fn prepare<'s>(
         &'s self,
-        input: Input<'_>,
+        input: SliceInput<'_>,
         only_schema: bool,
-        limit: &Limit,
+        limit: &SliceLimit,
     ) -> Result<(Slice, BTreeSet<&'s Use>)> {
         let objects = &self.plan.objects;
         let mut uses: BTreeSet<&Use> =
@@ -202,30 +207,30 @@ impl Workshop<'_> {
 
     fn open_loaded(
         &self,
-        input: Input<'_>,
+        input: SliceInput<'_>,
         uses: &BTreeSet<&Use>,
         loading: Loading,
-        limit: &Limit,
+        limit: &SliceLimit,
     ) -> Result<Slice> {
         let conn = self.open(input.part().is_none(), limit)?;
         let mut slice = Slice {
             conn,
             written: vec![0; self.steps.len()],
             mixed: match input {
-                Input::Part(copy, ..) if copy.flow.ids == Ids::Mixed => Some(copy.object),
+                SliceInput::Part(copy, ..) if copy.flow.ids == IdOrigin::Mixed => Some(copy.object),
                 _ => None,
             },
             assigned: HashSet::new(),
             inherited: Vec::new(),
-            is_part: matches!(input, Input::Part(..)),
+            is_part: matches!(input, SliceInput::Part(..)),
             checked: input.checks(self.plan).iter().map(|check| check.operation).collect(),
         };
         let _ = db::absent::has_compared();
         match input {
-            Input::Part(..) | Input::Check(..) => {
+            SliceInput::Part(..) | SliceInput::Check(..) => {
                 self.readers.read(|_| self.load(&mut slice, input, loading))
             }
-            Input::All(_) | Input::AllChecks => self.load(&mut slice, input, loading),
+            SliceInput::All(_) | SliceInput::AllChecks => self.load(&mut slice, input, loading),
         }?;
         self.complete_schema(&slice.conn, uses, input.searches())?;
         Ok(slice)
@@ -235,7 +240,7 @@ impl Workshop<'_> {
     pub fn inherited_entries(
         &self,
         slice: &Connection,
-        input: Input<'_>,
+        input: SliceInput<'_>,
         is_after: bool,
     ) -> Result<Vec<u128>, DbError> {
         let copies = if self.checks_indexes { input.copies() } else { &[] };
@@ -249,7 +254,7 @@ impl Workshop<'_> {
     }
 
     /// A private database. It moves to a file once it outgrows its cache.
-    pub fn open_empty(&self, is_large: bool, limit: &Limit) -> Result<Connection, DbError> {
+    pub fn open_empty(&self, is_large: bool, limit: &SliceLimit) -> Result<Connection, DbError> {
         let mut conn = db::open_private("").doing(WHAT)?;
         let journal =
             if self.steps.iter().any(|step| step.calls_functions) { "DELETE" } else { "OFF" };
@@ -263,7 +268,7 @@ impl Workshop<'_> {
     }
 
     /// The same with the empty tables of the sources.
-    fn open(&self, is_large: bool, limit: &Limit) -> Result<Connection, DbError> {
+    fn open(&self, is_large: bool, limit: &SliceLimit) -> Result<Connection, DbError> {
         let conn = self.open_empty(is_large, limit)?;
         conn.execute_batch("BEGIN").doing(WHAT)?;
         for table in self.plan.definitions.iter().filter(|one| one.kind == "table") {
@@ -274,7 +279,7 @@ impl Workshop<'_> {
     }
 
     /// Ends the statements of `conn` at a signal, and at `limit`.
-    pub fn limit(&self, conn: &mut Connection, limit: &Limit) -> Result<(), DbError> {
+    pub fn limit(&self, conn: &mut Connection, limit: &SliceLimit) -> Result<(), DbError> {
         let (cancel, limit) = (Arc::clone(&self.cancel), limit.clone());
         conn.progress_handler(
             20_000,

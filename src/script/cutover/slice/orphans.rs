@@ -7,31 +7,31 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::{Input, Limit, Workshop};
+use super::{SliceInput, SliceLimit, SliceRunner};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::{self, DbError, Doing, Position, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::lineage::{Object, Use};
-use crate::script::cutover::analyse::plan::Copy;
-use crate::script::cutover::copy::Failure;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::copy::RowFailure;
 
 const WHAT: &str = "look for a row without its parent";
 /// The references that had no parent before the file.
 const FORMER: &str = "temp._dotfill_orphans";
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// `failure` with its row, if computing `copies` fails only at the end of the file. `None` if a statement fails.
     pub fn blame_orphan(
         &self,
-        copies: &[&Copy],
-        failure: &Failure,
-        limit: &Limit,
-    ) -> Result<Option<Failure>> {
-        let shop = Workshop { loads_all: true, checks_indexes: false, ..self.clone() };
-        let (mut slice, uses) = shop.prepare(Input::All(copies), false, limit)?;
+        copies: &[&CopyPlan],
+        failure: &RowFailure,
+        limit: &SliceLimit,
+    ) -> Result<Option<RowFailure>> {
+        let slices = SliceRunner { loads_all: true, checks_indexes: false, ..self.clone() };
+        let (mut slice, uses) = slices.prepare(SliceInput::All(copies), false, limit)?;
         note_former(&slice.conn)?;
-        match shop.run(&mut slice, &uses, true) {
+        match slices.run(&mut slice, &uses, true) {
             Ok(Some(_)) => {}
             Ok(None) | Err(RunError::Statement { .. }) => return Ok(None),
             Err(error) => return Err(error),
@@ -52,7 +52,7 @@ impl Workshop<'_> {
                     ident(&key.parent)
                 );
                 let (at, table) = (failure.at.clone(), key.child);
-                return Ok(Some(Failure { at, table, key: Some(row), message }));
+                return Ok(Some(RowFailure { at, table, key: Some(row), message }));
             }
         }
         Ok(Some(failure.clone()))
@@ -60,7 +60,7 @@ impl Workshop<'_> {
 }
 
 /// Whether a private database that computes `copies` by `uses` has all rows of `object`.
-fn has_rows(object: &Object, copies: &[&Copy], uses: &BTreeSet<&Use>) -> bool {
+fn has_rows(object: &Object, copies: &[&CopyPlan], uses: &BTreeSet<&Use>) -> bool {
     let is_loaded =
         |source| copies.iter().flat_map(|copy| &copy.flow.nodes).any(|node| node.source == source);
     object.source.is_none_or(is_loaded) && object.uses.iter().all(|used| uses.contains(used))

@@ -15,7 +15,7 @@ use super::WHAT;
 use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema;
-use crate::script::cutover::analyse::lineage::{Shape, Source};
+use crate::script::cutover::analyse::lineage::{Source, TableShape};
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::tables::storage::Storage;
 
@@ -149,7 +149,7 @@ fn create_twin(
     for index in own.filter(|one| one.is_unique_index()) {
         db::absent::naming_functions(conn, || conn.execute_batch(&index.sql)).doing(WHAT)?;
     }
-    let (shape, twin) = (Shape::read(conn, table)?, format!("_dotfill_twin{number}"));
+    let (shape, twin) = (TableShape::read(conn, table)?, format!("_dotfill_twin{number}"));
     let storage = Storage::read_verbatim(conn, &shape)?;
     if !storage.has_twin(&shape) {
         return Ok(None);

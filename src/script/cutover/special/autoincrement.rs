@@ -6,12 +6,12 @@ use super::assigned_ids::kept::counter;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, Table};
 use crate::script::cutover::analyse::lineage::Role;
-use crate::script::cutover::analyse::plan::Copy;
-use crate::script::cutover::slice::{WHAT, Workshop};
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::slice::{SliceRunner, WHAT};
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// The `AUTOINCREMENT` counter of `copy` in a slice, if the file has left out or deleted the row that it has counted last.
-    pub fn lost_id(&self, copy: &Copy, slice: &Connection) -> Result<Option<i64>, DbError> {
+    pub fn lost_id(&self, copy: &CopyPlan, slice: &Connection) -> Result<Option<i64>, DbError> {
         let plan = self.plan;
         let statements = || {
             plan.operations

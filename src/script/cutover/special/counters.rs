@@ -12,19 +12,19 @@ use crate::migration::script::clauses::{Body, Filter};
 use crate::script::analyse::Verb;
 use crate::script::analyse::rebuild::REBUILD;
 use crate::script::analyse::rehearse::Step;
-use crate::script::cutover::analyse::lineage::{Role, Rows, Use};
+use crate::script::cutover::analyse::lineage::{Role, RowAccess, Use};
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::state::{Progress, State};
-use crate::script::cutover::tables::Site;
+use crate::script::cutover::state::{CopyProgress, State};
+use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::Applied;
-use crate::script::cutover::tables::rows::Change;
+use crate::script::cutover::tables::rows::RowChange;
 use crate::script::cutover::tables::skipped::Heading;
 use crate::script::ledger::Ledger;
 
 /// What a transaction has done for one copy.
 pub(crate) struct Tally {
-    pub progress: Progress,
+    pub progress: CopyProgress,
     /// For each step, the rows that it has written since the last transaction; or in all.
     pub written: Vec<u64>,
     pub total_written: Option<Vec<u64>>,
@@ -34,7 +34,7 @@ pub(crate) struct Tally {
 impl Cutover<'_, '_, '_> {
     /// A row of counters for each statement that a copy computes.
     pub fn counters(&self, state: &State) -> Vec<(usize, ChangeRow)> {
-        let (plan, mut changes): (_, Vec<(usize, ChangeRow)>) = (self.shop.plan, Vec::new());
+        let (plan, mut changes): (_, Vec<(usize, ChangeRow)>) = (self.slices.plan, Vec::new());
         for (at, copy) in plan.copies.iter().enumerate() {
             let object = &plan.objects[copy.object];
             let writing = object.uses.iter().filter_map(|used| match used {
@@ -43,7 +43,7 @@ impl Cutover<'_, '_, '_> {
                 }
                 _ => None,
             });
-            for step in writing.chain([plan.last_step(copy)]).map(|step| &self.shop.steps[step]) {
+            for step in writing.chain([plan.last_step(copy)]).map(|step| &self.slices.steps[step]) {
                 let replaces = object.source.is_none()
                     && plan.roots_of(copy).iter().any(|root| root.eq_ignore_ascii_case(&copy.name));
                 let verb = step
@@ -71,8 +71,9 @@ impl Cutover<'_, '_, '_> {
         at: usize,
         body: impl FnOnce(&Connection, &Ledger, &mut Tally) -> Result<()>,
     ) -> Result<Committed<()>> {
-        let (plan, steps, mut changes) = (self.shop.plan, self.shop.steps, self.changes.clone());
-        let last = &steps[self.shop.plan.last_step(&self.shop.plan.copies[at])];
+        let (plan, steps, mut changes) =
+            (self.slices.plan, self.slices.steps, self.changes.clone());
+        let last = &steps[self.slices.plan.last_step(&self.slices.plan.copies[at])];
         let progress = self.state().copies[at].clone();
         let counters =
             changes.iter().find(|(_, one)| one.position == last.position).map(|(_, one)| one.n);
@@ -118,7 +119,7 @@ impl Cutover<'_, '_, '_> {
 
     /// Records what each step has `written` when copy number `at` was computed whole once more, which skips no row.
     pub fn recount(&mut self, at: usize, written: &[u64]) -> Result<()> {
-        let skipped = &self.site.skipped;
+        let skipped = &self.tables.skipped;
         let done = self.transact_copy(at, |conn, _, tally| {
             tally.total_written = Some(written.to_vec());
             skipped.remove(conn, at, None)?;
@@ -130,7 +131,7 @@ impl Cutover<'_, '_, '_> {
 
     /// Counts the rows of each table that a `DELETE` empties. No slice loads them, so none has counted them.
     pub fn count_emptied_tables(&mut self) -> Result<()> {
-        let (plan, steps) = (self.shop.plan, self.shop.steps);
+        let (plan, steps) = (self.slices.plan, self.slices.steps);
         for (at, change) in self.changes.clone() {
             let step = change.position - steps[0].position;
             let Some(table) = emptied_table(plan, steps, step) else { continue };
@@ -149,11 +150,11 @@ impl Cutover<'_, '_, '_> {
 
     /// From now on, keeps the counters current of the statements that write each row of a copy once.
     pub fn count_rows_of_copies(&self) {
-        let (plan, steps) = (self.shop.plan, self.shop.steps);
+        let (plan, steps) = (self.slices.plan, self.slices.steps);
         let counted = self.changes.iter().filter(|(at, change)| {
             writes_every_row(plan, steps, plan.copies[*at].object, change.position)
         });
-        self.site.row_counts.0.get_or_init(|| counted.map(|(at, one)| (*at, one.n)).collect());
+        self.tables.row_counts.0.get_or_init(|| counted.map(|(at, one)| (*at, one.n)).collect());
     }
 }
 
@@ -167,12 +168,12 @@ impl RowCounts {
         &self,
         conn: &Connection,
         at: usize,
-        change: &Change,
+        change: &RowChange,
         applied: &Applied<'_>,
     ) -> Result<(), DbError> {
         let rows = match (change, applied) {
-            (Change::Insert(_), Applied::Stored(_)) => 1,
-            (Change::Delete(_), _) => -1,
+            (RowChange::Insert(_), Applied::Stored(_)) => 1,
+            (RowChange::Delete(_), _) => -1,
             _ => return Ok(()),
         };
         self.add(conn, at, rows)
@@ -186,13 +187,13 @@ impl RowCounts {
     }
 }
 
-impl Site<'_> {
+impl CutoverTables<'_> {
     /// Takes the rows with `keys`, or else all rows, of copy number `at` off the list of skipped rows.
     pub fn unskip(
         &self,
         conn: &Connection,
         at: usize,
-        keys: Option<&crate::script::cutover::tables::rows::Rows>,
+        keys: Option<&crate::script::cutover::tables::rows::RowBuffer>,
     ) -> Result<(), DbError> {
         let rows = self.skipped.remove(conn, at, keys)?;
         self.count_skipped(conn, at, -rows)
@@ -200,7 +201,7 @@ impl Site<'_> {
 
     /// Corrects [`RowCounts`] for so many more skipped rows. Those of a table that is updated stay in its copy, unwritten.
     pub fn count_skipped(&self, conn: &Connection, at: usize, rows: i64) -> Result<(), DbError> {
-        let stays = rows != 0 && self.shadows[at].copy.former_name.is_some();
+        let stays = rows != 0 && self.copies[at].copy.former_name.is_some();
         if stays { self.row_counts.add(conn, at, -rows) } else { Ok(()) }
     }
 }
@@ -213,7 +214,7 @@ fn writes_every_row(plan: &Plan, steps: &[Step], object: usize, position: usize)
         _ => None,
     });
     // The clauses of a statement whose target is `object`, and which replaces no rows.
-    let clauses = |(step, rows): (_, &Rows)| {
+    let clauses = |(step, rows): (_, &RowAccess)| {
         let batched = Step::batched(step).filter(|batched| batched.target.is_some());
         let clauses = batched.filter(|_| rows.writes.len() == 1).map(|batched| &batched.clauses);
         clauses.filter(|clauses| clauses.conflict.as_deref() != Some("REPLACE"))

@@ -8,10 +8,10 @@ use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, KeyKind, Position, Sql};
 use crate::job::error::{Result, RunError};
 use crate::script::analyse::rehearse::place;
-use crate::script::cutover::analyse::plan::Copy;
-use crate::script::cutover::copy::Failure;
-use crate::script::cutover::slice::Workshop;
-use crate::script::cutover::tables::write_log::WriteLog;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::tables::write_log::SourceLog;
 
 const WHAT: &str = "look for invalid UTF-16";
 const PROBLEM: &str =
@@ -49,9 +49,9 @@ pub(crate) fn returns_invalid(
     conn.has(WHAT, &sql, [value])
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Fails as a statement would if the result of `copy` in a slice has such a text.
-    pub fn check_texts(&self, slice: &Connection, copy: &Copy) -> Result<()> {
+    pub fn check_texts(&self, slice: &Connection, copy: &CopyPlan) -> Result<()> {
         if !is_used(slice)? {
             return Ok(());
         }
@@ -66,7 +66,12 @@ impl Workshop<'_> {
 
     /// Fails if a row of a tracked table has such a text in its key: nothing could find that row again. Searches only the
     /// rows in the log if `is_logged`.
-    pub fn check_keys(&self, conn: &Connection, log: &WriteLog<'_>, is_logged: bool) -> Result<()> {
+    pub fn check_keys(
+        &self,
+        conn: &Connection,
+        log: &SourceLog<'_>,
+        is_logged: bool,
+    ) -> Result<()> {
         let table = &log.source.table;
         if table.key_kind != KeyKind::WithoutRowid || !is_used(conn)? {
             return Ok(());
@@ -78,7 +83,7 @@ impl Workshop<'_> {
         }
         let sql = format!("SELECT {key} FROM main.{} WHERE {condition}", table.sql());
         let Some(key) = conn.first(WHAT, &sql, [], db::cells)? else { return Ok(()) };
-        Err(Failure {
+        Err(RowFailure {
             at: place(self.migration, &self.steps[0].statement),
             table: table.name.clone(),
             key: Some(Position(key).to_string()),

@@ -14,8 +14,8 @@ use crate::script::analyse::references::{Dangling, refers};
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::Workshop;
-use crate::script::cutover::tables::Site;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::tables::CutoverTables;
 
 const WHAT: &str = "look for rows that refer to a dropped table";
 
@@ -53,15 +53,16 @@ impl Reference {
     }
 
     /// The index of the rows that refer to the parent.
-    fn index(&self, site: &Site<'_>) -> Option<(NewIndex, Writers)> {
+    fn index(&self, tables: &CutoverTables<'_>) -> Option<(NewIndex, Writers)> {
         let (table, columns, writers) = match &self.child {
-            Child::Copied(at) => (&site.shadows[*at].name, &self.key.columns, Writers::Nobody),
+            Child::Copied(at) => (&tables.copies[*at].name, &self.key.columns, Writers::Nobody),
             Child::Large { table, columns } => (table, columns, Writers::Application),
             Child::Other => return None,
         };
         let terms = list(columns.iter().map(|column| ident(column)));
         let on = format!("{} ({terms}) WHERE {}", ident(table), refers(columns, ""));
-        let name = format!("{}refers_{}", site.prefix, &blake3::hash(on.as_bytes()).to_hex()[..12]);
+        let name =
+            format!("{}refers_{}", tables.prefix, &blake3::hash(on.as_bytes()).to_hex()[..12]);
         let sql = format!("CREATE INDEX {name} ON {on}");
         Some((NewIndex { name, table: table.clone(), sql }, writers))
     }
@@ -104,9 +105,9 @@ impl Child {
 impl Cutover<'_, '_, '_> {
     /// Builds the indexes of referring rows, and drops those that an earlier run with other options has built.
     pub fn index_references(&mut self) -> Result<()> {
-        let references = self.shop.plan.references.iter();
-        let wanted: Vec<_> = references.filter_map(|one| one.index(self.site)).collect();
-        for name in self.site.reference_indexes(self.runner.job.conn())? {
+        let references = self.slices.plan.references.iter();
+        let wanted: Vec<_> = references.filter_map(|one| one.index(self.tables)).collect();
+        for name in self.tables.reference_indexes(self.runner.job.conn())? {
             if wanted.iter().all(|(index, _)| index.name != name) {
                 btree::drop_index(self.runner.job, &name)?;
             }
@@ -123,7 +124,7 @@ impl Cutover<'_, '_, '_> {
     }
 }
 
-impl Site<'_> {
+impl CutoverTables<'_> {
     fn reference_indexes(&self, conn: &Connection) -> Result<Vec<String>> {
         let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index' AND name GLOB ?1";
         Ok(conn.all(WHAT, sql, [format!("{}refers_*", self.prefix)], |row| row.get(0))?)
@@ -131,11 +132,11 @@ impl Site<'_> {
 
     /// Fails if a row refers to a dropped table; else drops the indexes. The switch calls it after the file's statements,
     /// while the copies still have their rows.
-    pub fn check_references(&self, conn: &Connection, shop: &Workshop<'_>) -> Result<()> {
-        for reference in &shop.plan.references {
+    pub fn check_references(&self, conn: &Connection, slices: &SliceRunner<'_>) -> Result<()> {
+        for reference in &slices.plan.references {
             let Reference { step, key, child } = reference;
             let table = match child {
-                Child::Copied(at) => &self.shadows[*at].name,
+                Child::Copied(at) => &self.copies[*at].name,
                 Child::Large { .. } | Child::Other => &key.child,
             };
             let by = reference.index(self).map(|(index, _)| format!("INDEXED BY {}", index.name));
@@ -147,8 +148,8 @@ impl Site<'_> {
                 found => found?,
             };
             if is_found {
-                let step = &shop.steps[*step];
-                let at = place(shop.migration, &step.statement);
+                let step = &slices.steps[*step];
+                let at = place(slices.migration, &step.statement);
                 return Err(RunError::Blocked { at, problem: key.refusal(step).0 });
             }
         }

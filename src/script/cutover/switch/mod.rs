@@ -16,16 +16,16 @@ use rusqlite::Connection;
 
 use super::analyse::layout::stored_index;
 use super::analyse::lineage::{Counter, Kind, Operation, Role};
-use super::analyse::plan::Layout;
+use super::analyse::plan::CopyLayout;
 use super::run::{Around, Cutover};
-use super::slice::Workshop;
+use super::slice::SliceRunner;
 use super::special::autoincrement::highest_id;
 use super::special::counters;
 use super::special::search_index::levels::{self, CAUGHT_UP_LEVEL};
 use super::state::Stage;
 use super::state::Undo;
-use super::tables::Site;
-use super::tables::copy_table::Shadow;
+use super::tables::CutoverTables;
+use super::tables::copy_table::CopyTable;
 use super::tables::storage::{Heir, Index, drop_search_copy, retire, retire_search, swapped};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
@@ -47,20 +47,20 @@ const WHAT: &str = "switch to the copies";
 impl Cutover<'_, '_, '_> {
     /// Switches, unless the copies must catch up first. Returns whether it has.
     pub fn switch(&mut self, around: Option<Around<'_>>) -> Result<bool> {
-        let (site, shop, options) = (self.site, self.shop, self.runner.job.options);
+        let (tables, slices, options) = (self.tables, self.slices, self.runner.job.options);
         let mut changes = self.changes.clone();
-        let keeps_keys = shop.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
+        let keeps_keys = slices.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
         self.runner.job.turn()?;
         db::fire_triggers(self.runner.job.conn(), true)?;
         let mut running = 0;
         let done = self.runner.transact(|conn, ledger| {
             let began = Instant::now();
-            if !site.settle(conn, shop, options.sql.skip_errors)? {
+            if !tables.settle(conn, slices, options.sql.skip_errors)? {
                 return Ok(false);
             }
             let mut switch = |ledger: &mut Ledger| {
                 let mut switch =
-                    Switch { conn, site, shop, running: &mut running, heirs: Vec::new() };
+                    Switch { conn, tables, slices, running: &mut running, heirs: Vec::new() };
                 switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn))?;
                 switch.record(ledger, options)?;
                 counters::complete(conn, &mut changes)?;
@@ -87,16 +87,17 @@ impl Cutover<'_, '_, '_> {
         &mut self,
         look: &mut dyn FnMut(&Connection) -> Result<()>,
     ) -> Result<Option<f64>> {
-        let (site, shop, options) = (self.site, self.shop, self.runner.job.options);
+        let (tables, slices, options) = (self.tables, self.slices, self.runner.job.options);
         let (mut ledger, mut running) = (self.runner.ledger.clone(), 0);
         db::fire_triggers(self.runner.job.conn(), true)?;
         let done = self.paced(|conn| {
             let began = Instant::now();
-            if !site.settle(conn, shop, options.sql.skip_errors)? {
+            if !tables.settle(conn, slices, options.sql.skip_errors)? {
                 return Ok(None);
             }
             conn.execute_batch("SAVEPOINT rehearsal").doing(WHAT)?;
-            let mut switch = Switch { conn, site, shop, running: &mut running, heirs: Vec::new() };
+            let mut switch =
+                Switch { conn, tables, slices, running: &mut running, heirs: Vec::new() };
             switch.run(&mut ledger)?;
             let looking = Instant::now();
             look(conn)?;
@@ -116,15 +117,15 @@ impl Cutover<'_, '_, '_> {
         done.map_err(|error| {
             capture::take_events();
             let _ = self.runner.job.conn().execute_batch("PRAGMA writable_schema = RESET");
-            statement::failure_of_all(self.shop.migration, &self.shop.steps[step], error)
+            statement::failure_of_all(self.slices.migration, &self.slices.steps[step], error)
         })
     }
 }
 
 struct Switch<'s> {
     conn: &'s Connection,
-    site: &'s Site<'s>,
-    shop: &'s Workshop<'s>,
+    tables: &'s CutoverTables<'s>,
+    slices: &'s SliceRunner<'s>,
     /// The number of the step that is running.
     running: &'s mut usize,
     heirs: Vec<Heir>,
@@ -133,15 +134,15 @@ struct Switch<'s> {
 impl Switch<'_> {
     /// Returns what is left to do if the file is the way back from another.
     fn run(&mut self, ledger: &mut Ledger) -> Result<Option<SwitchBack>> {
-        let (conn, plan, steps) = (self.conn, self.shop.plan, self.shop.steps);
-        track::drop_all(conn, &self.site.prefix)?;
-        let back = SwitchBack::begin(conn, self.shop.migration)?;
+        let (conn, plan, steps) = (self.conn, self.slices.plan, self.slices.steps);
+        track::drop_all(conn, &self.tables.prefix)?;
+        let back = SwitchBack::begin(conn, self.slices.migration)?;
         let keeper = plan.keeper(conn, ledger, steps)?;
         // FTS5 writes what it holds in memory at a savepoint.
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
         let is_undoable = ledger.cutover.as_ref().is_some_and(|state| state.is_undoable);
         let highest = self.highest_ids(ledger)?;
-        for (one, _, heir) in self.site.inherited(plan) {
+        for (one, _, heir) in self.tables.inherited(plan) {
             self.heirs.push((Object::existing(conn, &one.from.name)?.rowid, heir));
         }
         for &object in &plan.computed {
@@ -167,7 +168,7 @@ impl Switch<'_> {
                 ledger.done.push(step.statement.digest.clone());
             }
         }
-        self.site.check_references(conn, self.shop)?;
+        self.tables.check_references(conn, self.slices)?;
         self.exchange()?;
         for at in late {
             *self.running = at;
@@ -176,13 +177,13 @@ impl Switch<'_> {
         settings::drop_temporary_objects(conn)?;
         keeper.map_or(Ok(()), |keeper| keeper.finish(conn, ledger))?;
         let undo = is_undoable
-            .then(|| Undo::new(conn, ledger, (self.site, self.shop), first_record))
+            .then(|| Undo::new(conn, ledger, (self.tables, self.slices), first_record))
             .transpose()?;
         ledger.verified = ledger.last_record(conn)?;
         if let Some(state) = &mut ledger.cutover {
             (state.stage, state.undo, state.is_falling_behind) =
                 (Stage::Switched, undo.flatten(), false);
-            let caught_up = self.site.activity.caught_up(conn)?;
+            let caught_up = self.tables.activity.caught_up(conn)?;
             if let Some(proof) = &mut state.proof {
                 proof.rows_after = Some(caught_up.saturating_sub(proof.rows_before));
             }
@@ -192,19 +193,19 @@ impl Switch<'_> {
 
     /// Adds the file to the history of the application's tool, unless statements are left.
     fn record(&self, ledger: &Ledger, options: &RunOptions) -> Result<()> {
-        if statements(self.shop.migration).len()
+        if statements(self.slices.migration).len()
             == ledger.done.len()
-                + self.shop.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
+                + self.slices.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
         {
-            crate::script::history::complete(self.conn, self.shop.migration, options)?;
+            crate::script::history::complete(self.conn, self.slices.migration, options)?;
         }
         Ok(())
     }
 
     /// Moves the rows of a table to a twin of ours. An index of ours that searched them goes with them.
     fn retire(&self, object: usize, name: &str) -> Result<(), DbError> {
-        let (conn, twin) = (self.conn, format!("{}old{object}", self.site.prefix));
-        let is_ours = |index: &Object| index.name.starts_with(&self.site.prefix);
+        let (conn, twin) = (self.conn, format!("{}old{object}", self.tables.prefix));
+        let is_ours = |index: &Object| index.name.starts_with(&self.tables.prefix);
         if retire(conn, name, &twin, &self.heirs)? {
             let helpers = Object::of_table(conn, name)?.into_iter().filter(is_ours);
             return helpers
@@ -223,11 +224,11 @@ impl Switch<'_> {
         operations: &[(usize, &Operation)],
         highest: &[Vec<i64>],
     ) -> Result<bool> {
-        let (conn, plan) = (self.conn, self.shop.plan);
+        let (conn, plan) = (self.conn, self.slices.plan);
         let is_kept = |object: usize| !plan.computed.contains(&object) && !plan.is_small(object);
         let is_computed = operations.iter().any(|(_, one)| plan.is_computed(one));
         for (number, operation) in operations {
-            let ours = format!("{}index{number}", self.site.prefix);
+            let ours = format!("{}index{number}", self.tables.prefix);
             match &operation.role {
                 Role::Define { object, .. } if is_computed => {
                     let created = plan.objects[*object]
@@ -271,7 +272,7 @@ impl Switch<'_> {
                         retire_search(
                             conn,
                             &one.name,
-                            &format!("{}old{object}", self.site.prefix),
+                            &format!("{}old{object}", self.tables.prefix),
                         )?;
                     } else if is_kept(*object) {
                         self.retire(*object, &one.name)?;
@@ -303,15 +304,20 @@ impl Switch<'_> {
 
     /// For each counter of each operation, the highest id that its `INSERT` has counted.
     fn highest_ids(&self, ledger: &Ledger) -> Result<Vec<Vec<i64>>, DbError> {
-        let plan = self.shop.plan;
+        let plan = self.slices.plan;
         let highest = |counter: &Counter| {
-            let copy = self.site.shadows.iter().find(|shadow| shadow.copy.object == counter.object);
-            let copy = copy.map(|shadow| (shadow.name.clone(), &shadow.copy.shape.table));
+            let copy = self
+                .tables
+                .copies
+                .iter()
+                .find(|copy_table| copy_table.copy.object == counter.object);
+            let copy =
+                copy.map(|copy_table| (copy_table.name.clone(), &copy_table.copy.shape.table));
             let source =
                 counter.source.map(|at| &plan.sources[at].table).map(|table| (table.sql(), table));
             let tables = copy.into_iter().chain(source);
             let ids = tables.map(|(name, table)| highest_id(self.conn, &name, table));
-            let kept = self.site.numbers.highest(plan, counter.object).unwrap_or(0);
+            let kept = self.tables.kept_ids.highest(plan, counter.object).unwrap_or(0);
             let copies =
                 ledger.cutover.iter().flat_map(|state| plan.copies.iter().zip(&state.copies));
             let lost = copies
@@ -329,7 +335,7 @@ impl Switch<'_> {
 
     /// Does to `sqlite_sequence` what an `INSERT` of ids up to `highest` does.
     fn raise(&self, counter: &Counter, highest: i64) -> Result<(), DbError> {
-        if self.shop.plan.objects[counter.object].is_temporary {
+        if self.slices.plan.objects[counter.object].is_temporary {
             return Ok(());
         }
         statement::start_counter(self.conn, &counter.name)?;
@@ -346,17 +352,17 @@ impl Switch<'_> {
     fn exchange(&self) -> Result<(), DbError> {
         let (conn, mut rows) = (self.conn, Vec::new());
         conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
-        for shadow in &self.site.shadows {
-            let name = &shadow.copy.name;
-            match &shadow.copy.kind {
-                Layout::Table(storage) => {
-                    rows.extend(storage.exchanged(conn, name, &shadow.name)?);
+        for copy_table in &self.tables.copies {
+            let name = &copy_table.copy.name;
+            match &copy_table.copy.layout {
+                CopyLayout::Table(storage) => {
+                    rows.extend(storage.exchanged(conn, name, &copy_table.name)?);
                 }
-                Layout::Search(_) => {
-                    levels::raise(conn, &shadow.name, CAUGHT_UP_LEVEL)?;
-                    super::special::search_index::adopt_version(conn, name, &shadow.name)?;
+                CopyLayout::Search(_) => {
+                    levels::raise(conn, &copy_table.name, CAUGHT_UP_LEVEL)?;
+                    super::special::search_index::adopt_version(conn, name, &copy_table.name)?;
                     for (inner, own) in db::full_text::fts5_tables(conn, name)? {
-                        rows.extend(swapped(conn, &own, &format!("{}_{inner}", shadow.name))?);
+                        rows.extend(swapped(conn, &own, &format!("{}_{inner}", copy_table.name))?);
                     }
                 }
             }
@@ -366,29 +372,31 @@ impl Switch<'_> {
         }
         schema::write(conn, &rows)?;
         // Such a copy may still have its content, which its index no longer covers: `integrity_check` would report that.
-        for shadow in
-            self.site.shadows.iter().filter(|one| matches!(one.copy.kind, Layout::Search(_)))
+        for copy_table in
+            self.tables.copies.iter().filter(|one| matches!(one.copy.layout, CopyLayout::Search(_)))
         {
-            drop_search_copy(conn, &shadow.name)?;
+            drop_search_copy(conn, &copy_table.name)?;
         }
-        self.site.shadows.iter().try_for_each(|shadow| self.move_helper(shadow))?;
-        self.site.shadows.iter().try_for_each(|shadow| {
+        self.tables.copies.iter().try_for_each(|copy_table| self.move_helper(copy_table))?;
+        self.tables.copies.iter().try_for_each(|copy_table| {
             // A search index would read its content table, which the file may have renamed or dropped.
-            let inner = if matches!(shadow.copy.kind, Layout::Search(_)) { "_data" } else { "" };
-            let table = ident(&format!("{}{inner}", shadow.copy.name));
+            let inner =
+                if matches!(copy_table.copy.layout, CopyLayout::Search(_)) { "_data" } else { "" };
+            let table = ident(&format!("{}{inner}", copy_table.copy.name));
             conn.has(WHAT, &format!("SELECT 1 FROM main.{table}"), []).map(drop)
         })
     }
 
     /// Lets an index by which slices have searched a copy follow its rows, until it is dropped.
-    fn move_helper(&self, shadow: &Shadow<'_>) -> Result<(), DbError> {
-        let (conn, table) = (self.conn, &shadow.copy.name);
+    fn move_helper(&self, copy_table: &CopyTable<'_>) -> Result<(), DbError> {
+        let (conn, table) = (self.conn, &copy_table.copy.name);
         let is_helper =
-            |index: &Object| index.name.starts_with(&format!("{}helper", self.site.prefix));
-        let Some(helper) = Object::of_table(conn, &shadow.name)?.into_iter().find(is_helper) else {
+            |index: &Object| index.name.starts_with(&format!("{}helper", self.tables.prefix));
+        let Some(helper) = Object::of_table(conn, &copy_table.name)?.into_iter().find(is_helper)
+        else {
             return Ok(());
         };
-        let sql = Index::read(conn, &shadow.name, &helper)?.twin(&helper.name, table).sql;
+        let sql = Index::read(conn, &copy_table.name, &helper)?.twin(&helper.name, table).sql;
         let last = "UPDATE main.sqlite_schema SET rowid = (SELECT max(rowid) + 1 FROM main.sqlite_schema), tbl_name = ?2, sql = ?3 WHERE rowid = ?1";
         schema::edit(conn, || conn.execute(last, (helper.rowid, table, sql)).map(drop))
     }

@@ -2,13 +2,13 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::rows::{self, Change, Rows};
+use super::rows::{self, RowBuffer, RowChange};
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Inserts, Range, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::error::RunError;
-use crate::script::cutover::analyse::plan::{Copy, Layout};
+use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::script::cutover::special::assigned_ids::kept::counter;
 use crate::script::cutover::special::autoincrement::highest_id;
 use crate::script::cutover::undo::Fingerprints;
@@ -16,8 +16,8 @@ use crate::script::cutover::undo::Fingerprints;
 const WHAT: &str = "write the copy of a table";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Shadow<'p> {
-    pub copy: &'p Copy,
+pub(crate) struct CopyTable<'p> {
+    pub copy: &'p CopyPlan,
     pub name: String,
     /// How many values its key has.
     pub key: usize,
@@ -25,19 +25,19 @@ pub(crate) struct Shadow<'p> {
     columns: Vec<String>,
     appends: Inserts,
     pub fingerprints: Option<Fingerprints>,
-    /// The table with the rowid and the facet of each row, for a search index: that only finds rows by their rowids.
+    /// The table with the rowid and the partition key of each row, for a search index: that only finds rows by their rowids.
     pub finder: Option<String>,
     /// See [`crate::script::cutover::analyse::plan::Plan::counted_table`].
     pub counted: Option<&'p String>,
 }
 
-impl<'p> Shadow<'p> {
-    pub fn new(copy: &'p Copy, name: String, fingerprints: Option<Fingerprints>) -> Self {
+impl<'p> CopyTable<'p> {
+    pub fn new(copy: &'p CopyPlan, name: String, fingerprints: Option<Fingerprints>) -> Self {
         let columns: Vec<String> =
             copy.columns.iter().map(|at| copy.shape.column_sql(*at)).collect();
-        let is_found = copy.flow.is_whole() || copy.flow.facet == copy.shape.key();
-        let finder =
-            (matches!(copy.kind, Layout::Search(_)) && !is_found).then(|| format!("{name}keys"));
+        let is_found = copy.flow.is_whole() || copy.flow.partition_key == copy.shape.key();
+        let finder = (matches!(copy.layout, CopyLayout::Search(_)) && !is_found)
+            .then(|| format!("{name}keys"));
         // The transaction is rolled back after a failure, so the statement needs no journal of its own.
         let append = format!("INSERT OR FAIL INTO {name} ({})", columns.join(", "));
         let appends = rows::inserts(&append, columns.len());
@@ -60,16 +60,17 @@ impl<'p> Shadow<'p> {
     }
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
-        match &self.copy.kind {
-            Layout::Table(storage) => storage.create(conn, &self.name, false)?,
-            Layout::Search(search) => {
+        match &self.copy.layout {
+            CopyLayout::Table(storage) => storage.create(conn, &self.name, false)?,
+            CopyLayout::Search(search) => {
                 conn.execute_batch(&search.content(&self.name)).doing(WHAT)?;
             }
         }
         if let Some(finder) = &self.finder {
-            let facet = list(self.copy.flow.facet.iter().map(|at| self.copy.shape.column_sql(*at)));
+            let partition_key =
+                list(self.copy.flow.partition_key.iter().map(|at| self.copy.shape.column_sql(*at)));
             conn.execute_batch(&format!(
-                "CREATE TABLE {finder} (_dotfill_id INTEGER PRIMARY KEY, {facet})"
+                "CREATE TABLE {finder} (_dotfill_id INTEGER PRIMARY KEY, {partition_key})"
             ))
             .doing(WHAT)?;
         }
@@ -78,20 +79,20 @@ impl<'p> Shadow<'p> {
 
     /// Its indexes with their numbers, without those that it `inherits`.
     pub fn indexes(&self, inherits: bool) -> Vec<(usize, NewIndex)> {
-        let Layout::Table(storage) = &self.copy.kind else { return Vec::new() };
+        let CopyLayout::Table(storage) = &self.copy.layout else { return Vec::new() };
         let all = storage.twins(&self.name).into_iter().enumerate();
         all.filter(|(at, _)| !inherits || !self.copy.inheritance.has(*at)).collect()
     }
 
-    /// The columns of the facet, each with its collation.
-    pub fn facet(&self) -> Vec<String> {
+    /// The columns of the partition key, each with its collation.
+    pub fn partition_key(&self) -> Vec<String> {
         let shape = &self.copy.shape;
         let term = |at: &usize| {
             let collation = Some(shape.key_collation(*at)).filter(|_| shape.rowid() != Some(*at));
             shape.column_sql(*at)
                 + &collation.map_or(String::new(), |name| format!(" COLLATE {name}"))
         };
-        self.copy.flow.facet.iter().map(term).collect()
+        self.copy.flow.partition_key.iter().map(term).collect()
     }
 
     /// The name of the result in a slice.
@@ -105,7 +106,7 @@ impl<'p> Shadow<'p> {
         conn: &Connection,
         table: &str,
         range: &Range,
-    ) -> Result<Rows, DbError> {
+    ) -> Result<RowBuffer, DbError> {
         let scan = &self.copy.shape.table.scan;
         let sql = format!(
             "SELECT {} FROM {table} WHERE {} ORDER BY {}",
@@ -113,20 +114,20 @@ impl<'p> Shadow<'p> {
             scan.within(range),
             scan.order()
         );
-        let mut rows = Rows::default();
+        let mut rows = RowBuffer::default();
         rows.read(conn, &sql, params_from_iter(range.parameters())).map(|()| rows)
     }
 
-    /// The rows of `table` whose facet has one of `values`, by their rowids if they have any.
+    /// The rows of `table` whose partition key has one of `values`, by their rowids if they have any.
     pub fn read_matching(
         &self,
         conn: &Connection,
         table: &str,
-        values: &Rows,
-    ) -> Result<Rows, DbError> {
+        values: &RowBuffer,
+    ) -> Result<RowBuffer, DbError> {
         let is_required =
-            self.copy.flow.facet.iter().map(|at| self.copy.shape.columns[*at].is_not_null);
-        let terms = self.facet().into_iter().zip(is_required).zip(1..);
+            self.copy.flow.partition_key.iter().map(|at| self.copy.shape.columns[*at].is_not_null);
+        let terms = self.partition_key().into_iter().zip(is_required).zip(1..);
         let condition = all(terms.map(|((term, is_required), n)| {
             format!("{term} {} ?{n}", if is_required { "=" } else { "IS" })
         }));
@@ -137,7 +138,7 @@ impl<'p> Shadow<'p> {
             None => condition,
         };
         let sql = format!("SELECT {} FROM {table} WHERE {condition}", self.columns.join(", "));
-        let mut rows = Rows::default();
+        let mut rows = RowBuffer::default();
         values.iter().try_for_each(|value| {
             rows.read(conn, &sql, params_from_iter(rows::position(value).0))
         })?;
@@ -148,21 +149,28 @@ impl<'p> Shadow<'p> {
         Ok(sorted.into_iter().collect())
     }
 
-    /// The values of the facet in a row.
-    pub fn facet_of(&self, row: &[u8]) -> Vec<u8> {
+    /// The values of the partition key in a row.
+    pub fn partition_of(&self, row: &[u8]) -> Vec<u8> {
         let cells: Vec<&[u8]> = rows::cells(row).map(|(_, bytes)| bytes).collect();
         let place = |at: &usize| self.copy.columns.iter().position(|column| column == at);
-        self.copy.flow.facet.iter().filter_map(place).flat_map(|at| cells[at]).copied().collect()
+        self.copy
+            .flow
+            .partition_key
+            .iter()
+            .filter_map(place)
+            .flat_map(|at| cells[at])
+            .copied()
+            .collect()
     }
 
     /// Lets the finder know a row that was stored.
-    fn note_facet(&self, conn: &Connection, row: &[u8]) -> Result<(), DbError> {
+    fn note_partition(&self, conn: &Connection, row: &[u8]) -> Result<(), DbError> {
         let Some(finder) = &self.finder else { return Ok(()) };
         let sql = format!(
             "REPLACE INTO {finder} VALUES ({})",
-            parameters(1 + self.copy.flow.facet.len())
+            parameters(1 + self.copy.flow.partition_key.len())
         );
-        let values = [rows::split(row, self.key).0, &self.facet_of(row)].concat();
+        let values = [rows::split(row, self.key).0, &self.partition_of(row)].concat();
         conn.run(WHAT, &sql, params_from_iter(rows::position(&values).0)).map(drop)
     }
 
@@ -174,14 +182,18 @@ impl<'p> Shadow<'p> {
     ) -> Result<(), DbError> {
         let values = rows.clone().flat_map(rows::cells).map(|(value, _)| value);
         self.appends.run(conn, rows.clone().count(), values).doing(WHAT)?;
-        rows.clone().try_for_each(|row| self.note_facet(conn, row))?;
+        rows.clone().try_for_each(|row| self.note_partition(conn, row))?;
         self.fingerprints.as_ref().map_or(Ok(()), |one| one.record(conn, rows))
     }
 
     /// Applies one change.
-    pub fn apply<'c>(&self, conn: &Connection, change: &'c Change) -> Result<Applied<'c>, DbError> {
+    pub fn apply<'c>(
+        &self,
+        conn: &Connection,
+        change: &'c RowChange,
+    ) -> Result<Applied<'c>, DbError> {
         match change {
-            Change::Delete(key) => {
+            RowChange::Delete(key) => {
                 let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at(1));
                 conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
                 if let Some(finder) = &self.finder {
@@ -191,14 +203,15 @@ impl<'p> Shadow<'p> {
                 self.fingerprints.iter().try_for_each(|one| one.forget(conn, key))?;
                 Ok(Applied::Deleted)
             }
-            Change::Update { old, new } => self.update(conn, old, new),
-            Change::Insert(row) => self.insert(conn, row),
+            RowChange::Update { old, new } => self.update(conn, old, new),
+            RowChange::Insert(row) => self.insert(conn, row),
         }
     }
 
     /// Names the row in the `error` of applying `change`. A copy has no constraints, so an index has failed for that row.
-    pub fn blame(&self, change: &Change, error: DbError) -> RunError {
-        let (Change::Delete(row) | Change::Insert(row) | Change::Update { new: row, .. }) = change;
+    pub fn blame(&self, change: &RowChange, error: DbError) -> RunError {
+        let (RowChange::Delete(row) | RowChange::Insert(row) | RowChange::Update { new: row, .. }) =
+            change;
         match &error {
             DbError::Sql { source, .. } if error.is_row_error() => RunError::Index {
                 index: self.name.clone(),
@@ -241,7 +254,7 @@ impl<'p> Shadow<'p> {
                 .and_then(|()| update.raw_execute())
                 .doing(WHAT)?;
         }
-        self.note_facet(conn, new)?;
+        self.note_partition(conn, new)?;
         self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(new)))?;
         Ok(Applied::Stored(key.to_vec()))
     }
@@ -263,7 +276,7 @@ impl<'p> Shadow<'p> {
 
     fn insert<'c>(&self, conn: &Connection, row: &'c [u8]) -> Result<Applied<'c>, DbError> {
         let (key, rest) = rows::split(row, self.key);
-        let mut other = Rows::default();
+        let mut other = RowBuffer::default();
         let select = format!(
             "SELECT {} FROM {} WHERE {}",
             self.columns.join(", "),
@@ -286,7 +299,7 @@ impl<'p> Shadow<'p> {
             key.to_vec()
         };
         let row = [&key, rest].concat();
-        self.note_facet(conn, &row)?;
+        self.note_partition(conn, &row)?;
         self.fingerprints.iter().try_for_each(|one| one.record(conn, std::iter::once(&row[..])))?;
         Ok(Applied::Stored(key))
     }

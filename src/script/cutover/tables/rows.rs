@@ -14,12 +14,12 @@ use crate::db::{self, DbError, Inserts, Position};
 const STATEMENT_ROWS: usize = 32;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Rows {
+pub(crate) struct RowBuffer {
     bytes: Vec<u8>,
     ends: Vec<usize>,
 }
 
-impl Rows {
+impl RowBuffer {
     /// Appends the rows of a query.
     pub fn read(
         &mut self,
@@ -63,7 +63,7 @@ impl Rows {
     }
 }
 
-impl<'r> FromIterator<&'r [u8]> for Rows {
+impl<'r> FromIterator<&'r [u8]> for RowBuffer {
     fn from_iter<I: IntoIterator<Item = &'r [u8]>>(rows: I) -> Self {
         let mut all = Self::default();
         rows.into_iter().for_each(|row| all.push(row));
@@ -116,7 +116,7 @@ pub(crate) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
 
 /// What is done to one row of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Change {
+pub(crate) enum RowChange {
     /// Of the row with this key.
     Delete(Vec<u8>),
     /// A NULL in place of its rowid lets `SQLite` choose one.
@@ -128,23 +128,25 @@ pub(crate) enum Change {
 }
 
 /// The changes that turn `old` into `new`, deletions first. Keys have `key` values.
-pub(crate) fn difference(old: &Rows, new: &Rows, key: usize) -> Vec<Change> {
+pub(crate) fn difference(old: &RowBuffer, new: &RowBuffer, key: usize) -> Vec<RowChange> {
     if old == new {
         return Vec::new();
     }
     // Usually few rows differ, and the others are at the same places.
     let differs = |at: &usize| *at >= old.len().min(new.len()) || old.get(*at) != new.get(*at);
-    let [old, new]: [Rows; 2] =
+    let [old, new]: [RowBuffer; 2] =
         [old, new].map(|all| (0..all.len()).filter(differs).map(|at| all.get(at)).collect());
     let mut left: HashMap<&[u8], &[u8]> = old.iter().map(|row| (split(row, key).0, row)).collect();
     let mut changes = Vec::new();
     for row in new.iter() {
         match left.remove(split(row, key).0) {
-            None => changes.push(Change::Insert(row.to_vec())),
+            None => changes.push(RowChange::Insert(row.to_vec())),
             Some(same) if same == row => {}
-            Some(other) => changes.push(Change::Update { old: other.to_vec(), new: row.to_vec() }),
+            Some(other) => {
+                changes.push(RowChange::Update { old: other.to_vec(), new: row.to_vec() })
+            }
         }
     }
     let gone = old.iter().map(|row| split(row, key).0).filter(|own| left.contains_key(own));
-    gone.map(|own| Change::Delete(own.to_vec())).chain(changes).collect()
+    gone.map(|own| RowChange::Delete(own.to_vec())).chain(changes).collect()
 }

@@ -2,10 +2,10 @@
 
 use rusqlite::Connection;
 
-use super::rows::Rows;
+use super::rows::RowBuffer;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::script::conflicts::left::LeftRow;
-use crate::script::cutover::copy::Failure;
+use crate::script::cutover::copy::RowFailure;
 use crate::script::ledger::Ledger;
 
 const WHAT: &str = "list a skipped row";
@@ -14,7 +14,7 @@ const WHAT: &str = "list a skipped row";
 pub(crate) struct Skipped {
     /// Its key in the write log, which may not be the one that people know.
     pub key: Vec<u8>,
-    pub failure: Failure,
+    pub failure: RowFailure,
 }
 
 /// The statement under which the skipped rows of a copy are listed.
@@ -80,7 +80,7 @@ impl SkippedRows {
     }
 
     /// Whether copy number `at` has skipped a row with one of `keys`.
-    pub fn has(&self, conn: &Connection, at: usize, keys: &Rows) -> Result<bool, DbError> {
+    pub fn has(&self, conn: &Connection, at: usize, keys: &RowBuffer) -> Result<bool, DbError> {
         Ok(!self.among(conn, at, Some(keys))?.is_empty())
     }
 
@@ -90,7 +90,7 @@ impl SkippedRows {
         &self,
         conn: &Connection,
         at: usize,
-        keys: Option<&Rows>,
+        keys: Option<&RowBuffer>,
     ) -> Result<i64, DbError> {
         let (Self { name, left }, mut rows) = (self, 0);
         for key in self.among(conn, at, keys)? {
@@ -116,7 +116,7 @@ impl SkippedRows {
         &self,
         conn: &Connection,
         at: usize,
-        keys: Option<&Rows>,
+        keys: Option<&RowBuffer>,
     ) -> Result<Vec<Vec<u8>>, DbError> {
         if !db::has_table(conn, &self.name)? {
             return Ok(Vec::new());

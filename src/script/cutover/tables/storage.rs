@@ -8,7 +8,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Object};
 use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::analyse::lineage::{Column, SAFE_TEXT, Shape};
+use crate::script::cutover::analyse::lineage::{Column, SAFE_TEXT, TableShape};
 
 const WHAT: &str = "exchange a table with its copy";
 
@@ -117,19 +117,19 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub fn read(conn: &Connection, shape: &Shape) -> Result<Self, DbError> {
+    pub fn read(conn: &Connection, shape: &TableShape) -> Result<Self, DbError> {
         Self::read_with(conn, shape, |column| column.is_generated)
     }
 
     /// The same for a twin in which a `STORED` column is an ordinary one. It keeps a value that another version of `SQLite`
     /// has computed.
-    pub fn read_verbatim(conn: &Connection, shape: &Shape) -> Result<Self, DbError> {
+    pub fn read_verbatim(conn: &Connection, shape: &TableShape) -> Result<Self, DbError> {
         Self::read_with(conn, shape, |column| column.is_generated && !column.is_stored)
     }
 
     fn read_with(
         conn: &Connection,
-        shape: &Shape,
+        shape: &TableShape,
         is_computed: fn(&Column) -> bool,
     ) -> Result<Self, DbError> {
         let table = &shape.table;
@@ -179,7 +179,7 @@ impl Storage {
 
     /// Whether a twin can store what it stores. The automatic indexes of a `WITHOUT ROWID` table ignore a `DESC` in its
     /// key, and no `CREATE INDEX` does.
-    pub fn has_twin(&self, shape: &Shape) -> bool {
+    pub fn has_twin(&self, shape: &TableShape) -> bool {
         let is_automatic = |index: &Index| index.name.starts_with("sqlite_autoindex_");
         self.has_rowid
             || !shape.table.scan.terms.iter().any(|term| term.descending)
@@ -270,7 +270,7 @@ pub(crate) fn retire(
     twin: &str,
     heirs: &[Heir],
 ) -> Result<bool, DbError> {
-    let shape = Shape::read(conn, table)?;
+    let shape = TableShape::read(conn, table)?;
     let mut storage = Storage::read(conn, &shape)?;
     if !storage.has_twin(&shape) {
         return Ok(false);

@@ -5,7 +5,7 @@
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::rows::{self, Rows};
+use super::rows::{self, RowBuffer};
 use super::storage::Index;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Sql, Table};
@@ -18,7 +18,7 @@ pub(crate) const FOUND_MAX: usize = 64;
 
 /// A unique index, and the index of ours that has its entries.
 #[derive(Clone, Debug)]
-pub(crate) struct Unique<'p> {
+pub(crate) struct UniqueIndex<'p> {
     pub index: &'p Index,
     /// The definition of its table, and the table that has the rows now.
     pub table: &'p Table,
@@ -28,7 +28,7 @@ pub(crate) struct Unique<'p> {
     pub step: usize,
 }
 
-impl Unique<'_> {
+impl UniqueIndex<'_> {
     fn terms(&self) -> impl Iterator<Item = &String> {
         self.index.terms.iter().map(|(sql, _)| sql)
     }
@@ -47,7 +47,7 @@ impl Unique<'_> {
     }
 
     /// Some values that several rows have.
-    pub fn search(&self, conn: &Connection) -> Result<Rows, DbError> {
+    pub fn search(&self, conn: &Connection) -> Result<RowBuffer, DbError> {
         let (terms, known) =
             (self.values(conn)?, all(self.terms().map(|term| format!("{term} IS NOT NULL"))));
         let (table, ours, condition) = (ident(&self.stored_in), &self.ours, self.condition());
@@ -56,7 +56,7 @@ impl Unique<'_> {
         let sql = format!(
             "SELECT {terms} FROM {table} INDEXED BY {ours} WHERE {condition} GROUP BY {numbers} HAVING count(*) > 1 AND {known} LIMIT {FOUND_MAX}"
         );
-        let mut found = Rows::default();
+        let mut found = RowBuffer::default();
         found.read(conn, &sql, []).map(|()| found)
     }
 
@@ -120,7 +120,7 @@ impl Unique<'_> {
     }
 }
 
-/// Values that may be duplicates: of the unique index with a number from 0 on, or of the facet of the copy with a number
+/// Values that may be duplicates: of the unique index with a number from 0 on, or of the partition key of the copy with a number
 /// from -1 down, one of whose rows has the key of another.
 pub(crate) struct Suspects(pub String);
 
@@ -150,12 +150,12 @@ impl Suspects {
         &self,
         conn: &Connection,
         copy: usize,
-        facet: &[u8],
+        partition_key: &[u8],
     ) -> Result<(), DbError> {
         conn.run(
             WHAT,
             &format!("INSERT OR IGNORE INTO {} VALUES (-1 - ?1, ?2)", self.0),
-            (copy, facet),
+            (copy, partition_key),
         )
         .map(drop)
     }

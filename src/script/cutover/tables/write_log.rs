@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::rows::Rows;
+use super::rows::RowBuffer;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Sql};
@@ -18,11 +18,11 @@ use crate::script::cutover::special::utf16;
 
 const WHAT: &str = "read the application's writes";
 
-/// The most values of one facet that are held in memory. If more are affected, all rows are computed again.
+/// The most values of one partition key that are held in memory. If more are affected, all rows are computed again.
 const DIRTY_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
-pub(crate) struct WriteLog<'p> {
+pub(crate) struct SourceLog<'p> {
     pub number: usize,
     pub source: &'p Source,
     pub name: String,
@@ -31,7 +31,7 @@ pub(crate) struct WriteLog<'p> {
     id: &'static str,
 }
 
-impl<'p> WriteLog<'p> {
+impl<'p> SourceLog<'p> {
     pub fn new(number: usize, source: &'p Source, name: String, columns: BTreeSet<usize>) -> Self {
         let is_free =
             |id: &&str| !columns.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(id));
@@ -107,12 +107,12 @@ impl<'p> WriteLog<'p> {
     }
 
     /// Deletes at most `limit` images, up to number `last`. Returns the keys of their rows.
-    pub fn remove(&self, conn: &Connection, last: i64, limit: u64) -> Result<Rows, DbError> {
+    pub fn remove(&self, conn: &Connection, last: i64, limit: u64) -> Result<RowBuffer, DbError> {
         let (name, id, key) = (&self.name, self.id, self.source.table.scan.columns());
         let sql = format!(
             "DELETE FROM {name} WHERE {id} <= min(?1, (SELECT min({id}) FROM {name}) + ?2 - 1) RETURNING {key}"
         );
-        let mut keys = Rows::default();
+        let mut keys = RowBuffer::default();
         keys.read(conn, &sql, (last, limit)).map(|()| keys)
     }
 
@@ -156,8 +156,8 @@ pub(crate) fn backlog(conn: &Connection, n: i64) -> Result<u64, DbError> {
 /// The rows of a copy that must be computed again.
 #[derive(Debug)]
 pub(crate) enum Dirty {
-    /// Those with these values of the facet.
-    Values(Rows),
+    /// Those with these values of the partition key.
+    Values(RowBuffer),
     All,
 }
 
@@ -166,9 +166,9 @@ pub(crate) fn dirty(
     conn: &Connection,
     sources: &[Source],
     flow: &Flow,
-    logs: &[(&WriteLog<'_>, i64)],
+    logs: &[(&SourceLog<'_>, i64)],
 ) -> Result<Dirty, DbError> {
-    let (mut values, mut queries) = (Rows::default(), 0);
+    let (mut values, mut queries) = (RowBuffer::default(), 0);
     let mut concerned = flow
         .nodes
         .iter()
@@ -201,7 +201,7 @@ pub(crate) fn dirty(
                 // A value that has changed on its way here would select no row.
                 values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last]).and_then(|()| {
                     Ok(values.len() >= DIRTY_MAX
-                        || utf16::returns_invalid(conn, (&sql, flow.facet.len()), *last)?)
+                        || utf16::returns_invalid(conn, (&sql, flow.partition_key.len()), *last)?)
                 })
             }
         };

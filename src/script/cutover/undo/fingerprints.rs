@@ -6,8 +6,8 @@ use rusqlite::{Connection, params_from_iter};
 use super::WHAT;
 use crate::db::{self, DbError, Doing, Inserts, KeyKind, Sql, Table};
 use crate::script::analyse::query::guards;
-use crate::script::cutover::analyse::plan::{Copy, Layout, Plan};
-use crate::script::cutover::tables::rows::{self, Rows};
+use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::undo::block::fingerprint;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
@@ -27,11 +27,11 @@ pub(crate) struct Fingerprints {
 
 impl Fingerprints {
     /// `None` if a rollback leaves the table as it is: only triggers have written it, or it goes as a whole.
-    pub fn of(plan: &Plan, copy: &Copy, name: String) -> Option<Self> {
+    pub fn of(plan: &Plan, copy: &CopyPlan, name: String) -> Option<Self> {
         let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
         let is_written =
             object.source.is_none() || object.changes_rows || !object.updated.is_empty();
-        if matches!(copy.kind, Layout::Search(_)) || !is_written {
+        if matches!(copy.layout, CopyLayout::Search(_)) || !is_written {
             return None;
         }
         let stored: Vec<String> =
@@ -80,7 +80,7 @@ impl Fingerprints {
         conn: &Connection,
         rows: impl Iterator<Item = &'r [u8]>,
     ) -> Result<(), DbError> {
-        let (mut records, mut cells) = (Rows::default(), Vec::new());
+        let (mut records, mut cells) = (RowBuffer::default(), Vec::new());
         let (mut record, mut bytes) = (Vec::new(), Vec::new());
         for row in rows {
             cells.clear();

@@ -16,9 +16,9 @@ use rusqlite::Connection;
 pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
 pub(crate) use self::since::{INSERTED, check_rows_are_known, list_inserted};
-use super::slice::Workshop;
+use super::slice::SliceRunner;
 use super::state::{Pass, Undo};
-use super::tables::Site;
+use super::tables::CutoverTables;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Position, Sql, Table};
 use crate::job::btree::schema::Object;
@@ -39,21 +39,21 @@ impl Undo {
     pub(super) fn new(
         conn: &Connection,
         ledger: &Ledger,
-        (site, shop): (&Site<'_>, &Workshop<'_>),
+        (tables, slices): (&CutoverTables<'_>, &SliceRunner<'_>),
         first: i64,
     ) -> Result<Option<Self>, DbError> {
-        let (plan, mut passes) = (shop.plan, Vec::new());
-        let mut shadows: Vec<_> = site
-            .shadows
+        let (plan, mut passes) = (slices.plan, Vec::new());
+        let mut copies: Vec<_> = tables
+            .copies
             .iter()
-            .filter_map(|shadow| Some((shadow.copy, shadow.fingerprints.as_ref()?)))
+            .filter_map(|copy_table| Some((copy_table.copy, copy_table.fingerprints.as_ref()?)))
             .collect();
-        shadows.sort_by_key(|(copy, _)| plan.last_step(copy));
-        for (copy, prints) in shadows {
+        copies.sort_by_key(|(copy, _)| plan.last_step(copy));
+        for (copy, prints) in copies {
             let (object, table) = (&plan.objects[copy.object], &copy.shape.table);
             let stored: Vec<String> =
                 table.stored_columns().map(|column| column.name.clone()).collect();
-            let former = object.source.map(|_| format!("{}old{}", site.prefix, copy.object));
+            let former = object.source.map(|_| format!("{}old{}", tables.prefix, copy.object));
             let origin = |name: &String| {
                 Some(
                     plan.sources[object.source?].columns
@@ -75,7 +75,7 @@ impl Undo {
             for (verb, columns, guards, _) in shapes.into_iter().filter(|shape| shape.3) {
                 let origins = guards.iter().chain(&columns).map(origin).collect();
                 let (position, shape) = (
-                    shop.steps[plan.last_step(copy)].position,
+                    slices.steps[plan.last_step(copy)].position,
                     Shape { table: copy.name.clone(), verb, columns, guards },
                 );
                 passes.push(Pass {

@@ -17,7 +17,7 @@ use crate::job::error::Result;
 use crate::script::analyse::Verb;
 use crate::script::cutover::analyse::plan::SMALL_ROWS_MAX;
 use crate::script::cutover::state::{Pass, Undo};
-use crate::script::cutover::tables::rows::Rows;
+use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::ledger::Ledger;
 
 /// A table in which a row may have the key that another had before, and to which rows refer.
@@ -198,7 +198,7 @@ fn name(key: &ForeignKey) -> String {
 
 /// The fingerprint of all values of a reference, if its table is small enough to be written in the switch.
 fn small_fingerprint(conn: &Connection, key: &ForeignKey) -> Result<Option<i64>, DbError> {
-    let (columns, child, mut rows) = (columns(key), ident(&key.child), Rows::default());
+    let (columns, child, mut rows) = (columns(key), ident(&key.child), RowBuffer::default());
     let sql = format!(
         "SELECT * FROM (SELECT {columns} FROM main.{child} LIMIT {SMALL_ROWS_MAX} + 1) ORDER BY {columns}"
     );

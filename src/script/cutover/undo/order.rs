@@ -8,7 +8,7 @@ use rusqlite::Connection;
 
 use crate::db::{DbError, Sql};
 use crate::script::analyse::Verb;
-use crate::script::cutover::analyse::plan::{Copy, Plan};
+use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
 
 const WHAT: &str = "order the undo log";
@@ -21,7 +21,7 @@ pub(super) fn sort(conn: &Connection, plan: &Plan, passes: &mut Vec<Pass>) -> Re
         for (parent, column) in
             conn.all(WHAT, sql, [&child.name], |row| <(String, String)>::try_from(row))?
         {
-            let is_parent = |copy: &&Copy| copy.name.eq_ignore_ascii_case(&parent);
+            let is_parent = |copy: &&CopyPlan| copy.name.eq_ignore_ascii_case(&parent);
             let Some(parent) = plan.copies.iter().find(is_parent) else { continue };
             let is_own = parent.object == child.object;
             let unique = "SELECT 1 FROM pragma_index_list(?1, 'main') WHERE \"unique\"";

@@ -10,7 +10,7 @@ use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Range, Splitter, Table};
 use crate::script::analyse::Verb;
 use crate::script::cutover::state::Pass;
-use crate::script::cutover::tables::rows::{self, Rows};
+use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::key::Key;
 use crate::script::undo::block::Block;
 use crate::script::undo::emptied::Defaults;
@@ -101,7 +101,7 @@ impl Pass {
         prints: &Table,
         (former, origins): (Option<&Table>, &[Option<String>]),
         range: &Range,
-    ) -> Result<Rows, DbError> {
+    ) -> Result<RowBuffer, DbError> {
         // One query cannot have all that of the widest tables. Both halves have the same rows.
         let before = prints.scan.terms.len() + 2;
         if origins.len() > 1 && before + origins.len() > db::COLUMNS_MAX {
@@ -110,7 +110,7 @@ impl Pass {
                 [first, second].map(|half| self.read(conn, prints, (former, half), range));
             let second = second?;
             let rest: HashMap<_, _> = second.iter().map(|row| rows::split(row, before)).collect();
-            let mut whole = Rows::default();
+            let mut whole = RowBuffer::default();
             for row in first?.iter() {
                 whole.push(&[row, rest[rows::split(row, before).0]].concat());
             }
@@ -154,7 +154,7 @@ impl Pass {
                 )
             }
         };
-        let mut rows = Rows::default();
+        let mut rows = RowBuffer::default();
         rows.read(conn, &sql, params_from_iter(range.parameters())).map(|()| rows)
     }
 }

@@ -10,8 +10,8 @@ use crate::db::{self, DbError, Position, Splitter, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::script::analyse::Verb;
 use crate::script::conflicts::left::{INSERTED_SINCE, LeftRow};
-use crate::script::cutover::analyse::flow::Ids;
-use crate::script::cutover::analyse::plan::{Copy, Plan};
+use crate::script::cutover::analyse::flow::IdOrigin;
+use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::state::Pass;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
@@ -24,13 +24,13 @@ pub(crate) const INSERTED: i64 = -5;
 const RANGE_ROWS: u64 = 1000;
 
 /// Whether a row of a copy may have another key than it had before the file.
-pub(super) fn may_move_rows(plan: &Plan, copy: &Copy) -> bool {
+pub(super) fn may_move_rows(plan: &Plan, copy: &CopyPlan) -> bool {
     let object = &plan.objects[copy.object];
     if object.source.is_none() || copy.flow.keeps_keys {
         return false;
     }
     let own = object.parts.iter().filter(|part| part.root() == object.source).count();
-    let is_refilled = own > 1 || object.parts.len() == 1 || copy.flow.ids == Ids::Assigned;
+    let is_refilled = own > 1 || object.parts.len() == 1 || copy.flow.ids == IdOrigin::Assigned;
     object.sets_key || object.is_filled && is_refilled
 }
 

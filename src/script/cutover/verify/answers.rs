@@ -11,14 +11,14 @@ const WHAT: &str = "keep the answers of functions";
 
 impl Cutover<'_, '_, '_> {
     fn answers_table(&self) -> String {
-        format!("{}answers", self.site.prefix)
+        format!("{}answers", self.tables.prefix)
     }
 
     /// Whether a proof would call the user's functions again for rows that an earlier run has computed.
     pub fn lacks_answers(&self) -> bool {
         self.is_continued
             && !self.state().has_answers
-            && self.shop.steps.iter().any(|step| step.calls_functions)
+            && self.slices.steps.iter().any(|step| step.calls_functions)
     }
 
     /// Stores the answers that this run has got, unless those of an earlier run are lost.
@@ -27,7 +27,7 @@ impl Cutover<'_, '_, '_> {
             return Ok(());
         }
         let table = self.answers_table();
-        while let Some(block) = self.shop.functions.take_unsaved()? {
+        while let Some(block) = self.slices.functions.take_unsaved()? {
             self.paced(|conn| {
                 conn.execute_batch(&format!("CREATE TABLE IF NOT EXISTS {table} (data)"))
                     .doing(WHAT)?;
@@ -53,7 +53,7 @@ impl Cutover<'_, '_, '_> {
                 .conn()
                 .first(WHAT, &sql, [last], |row| <(i64, Vec<u8>)>::try_from(row))?
         {
-            self.shop.functions.restore(&block)?;
+            self.slices.functions.restore(&block)?;
             self.runner.job.wait_while_paused()?;
             last = rowid;
         }

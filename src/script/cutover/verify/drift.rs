@@ -12,8 +12,8 @@ use crate::job::btree::schema::Object;
 use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::analyse::lineage::Source;
 use crate::script::cutover::state::{Filled, State};
-use crate::script::cutover::tables::Site;
-use crate::script::cutover::tables::write_log::WriteLog;
+use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::tables::write_log::SourceLog;
 
 const WHAT: &str = "look for changes of the schema";
 
@@ -34,7 +34,7 @@ pub(crate) fn distrust_after_change(state: &mut State, version: i64) {
     }
 }
 
-impl Site<'_> {
+impl CutoverTables<'_> {
     /// Whether rows may have changed without our triggers, or an index of ours is on another table.
     pub fn has_drifted(&self, conn: &Connection, filled: &Filled) -> Result<bool, DbError> {
         for index in &self.prebuilt {
@@ -73,14 +73,14 @@ impl Site<'_> {
 }
 
 /// Whether the table is younger than its log. A tool that rebuilds a table also creates our triggers again.
-fn was_created_again(conn: &Connection, log: &WriteLog<'_>) -> Result<bool, DbError> {
+fn was_created_again(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbError> {
     let place = |name: &str| Object::existing(conn, name).map(|table| table.rowid);
     Ok(place(&log.source.table.name)? > place(&log.name)?)
 }
 
 /// Whether a trigger of the application may keep a write and prevent ours from running. The youngest trigger fires first,
 /// and `RAISE(IGNORE)` or a conflict that is resolved by `FAIL` abandons the others.
-fn may_be_cut_off(conn: &Connection, log: &WriteLog<'_>) -> Result<bool, DbError> {
+fn may_be_cut_off(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbError> {
     let sql = "SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
                AND name NOT GLOB '_dotfill*' AND rowid > (SELECT rowid FROM sqlite_schema WHERE name = ?2)";
     let texts = |row: &rusqlite::Row<'_>| row.get::<_, String>(0);
@@ -104,7 +104,7 @@ fn may_have(sql: &str, words: &str) -> bool {
 /// Whether a column that had values has none any more, apart from the rows that are computed again anyway.
 ///
 /// `ADD COLUMN` appends. So to drop a column and restore the table's text, all later columns must be added again too.
-fn was_emptied(conn: &Connection, log: &WriteLog<'_>, column: &str) -> Result<bool, DbError> {
+fn was_emptied(conn: &Connection, log: &SourceLog<'_>, column: &str) -> Result<bool, DbError> {
     let (source, key) = (log.source, log.source.table.scan.columns());
     let Some(at) = source.columns.iter().position(|one| one.name == column) else {
         return Ok(true);

@@ -20,12 +20,12 @@ use rusqlite::params_from_iter;
 
 use super::analyse::flow::filter;
 use super::analyse::lineage::Use;
-use super::analyse::plan::Copy;
+use super::analyse::plan::CopyPlan;
 use super::run::Cutover;
-use super::slice::{Limit, Workshop};
+use super::slice::{SliceLimit, SliceRunner};
 use super::state::Stage;
-use super::tables::copy_table::Shadow;
-use super::tables::rows::{self, Change, Rows};
+use super::tables::copy_table::CopyTable;
+use super::tables::rows::{self, RowBuffer, RowChange};
 use super::tables::write_log::{self, Dirty};
 use crate::db::quote::list;
 use crate::db::{self, Doing, Range, Splitter};
@@ -38,9 +38,9 @@ const ALL_COLUMNS_EVERY: u64 = 16;
 
 impl Cutover<'_, '_, '_> {
     /// Whether computing a copy again would pay for calls that an earlier run has made.
-    pub fn calls_functions(&self, copy: &Copy) -> bool {
-        let plan = self.shop.plan;
-        let calls = |at: &usize| self.shop.steps[plan.operations[*at].step].calls_functions;
+    pub fn calls_functions(&self, copy: &CopyPlan) -> bool {
+        let plan = self.slices.plan;
+        let calls = |at: &usize| self.slices.steps[plan.operations[*at].step].calls_functions;
         plan.objects[copy.object]
             .uses
             .iter()
@@ -48,8 +48,8 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Whether computing a copy again costs no calls, and gives the same rows.
-    pub fn is_repeatable(&self, copy: &Copy) -> bool {
-        let plan = self.shop.plan;
+    pub fn is_repeatable(&self, copy: &CopyPlan) -> bool {
+        let plan = self.slices.plan;
         let differs = |at: &usize| plan.volatile.contains(at);
         !self.calls_functions(copy)
             && !plan.objects[copy.object]
@@ -59,20 +59,29 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Fails unless a range of a copy has exactly `rows`.
-    pub fn read_back(&self, shadow: &Shadow<'_>, range: &Range, rows: &Rows) -> Result<()> {
-        let stored = shadow.read_range(self.runner.job.conn(), &shadow.name, range)?;
-        check_same(self.runner.job.id(), shadow, &rows::difference(&stored, rows, shadow.key))
+    pub fn read_back(
+        &self,
+        copy_table: &CopyTable<'_>,
+        range: &Range,
+        rows: &RowBuffer,
+    ) -> Result<()> {
+        let stored = copy_table.read_range(self.runner.job.conn(), &copy_table.name, range)?;
+        check_same(
+            self.runner.job.id(),
+            copy_table,
+            &rows::difference(&stored, rows, copy_table.key),
+        )
     }
 
     /// Checks that the indexes which the copies take over are sound, where the file would build them anew.
     pub fn verify_indexes(&mut self) -> Result<()> {
         // What an index can inherit may differ between runs, as when a backup has a newer file format.
-        for (_, _, heir) in self.site.inherited(self.shop.plan) {
+        for (_, _, heir) in self.tables.inherited(self.slices.plan) {
             if db::definition(self.runner.job.conn(), "index", &heir.name)?.is_some() {
-                return Err(self.shop.disinherit());
+                return Err(self.slices.disinherit());
             }
         }
-        for (one, table, _) in self.site.inherited(self.shop.plan) {
+        for (one, table, _) in self.tables.inherited(self.slices.plan) {
             if self.state().is_verified || !one.is_new && !self.state().may_lack_writes {
                 continue;
             }
@@ -82,7 +91,7 @@ impl Cutover<'_, '_, '_> {
                 &one.from.name,
                 &one.from.twin("_dotfill_same", table),
             )? {
-                return Err(self.shop.disinherit());
+                return Err(self.slices.disinherit());
             }
         }
         Ok(())
@@ -95,39 +104,40 @@ impl Cutover<'_, '_, '_> {
         self.enter(Stage::Verifying)?;
         let may_lack_writes = self.state().may_lack_writes;
         let skips = self.runner.job.options.sql.skip_errors;
-        for at in 0..self.site.shadows.len() {
-            if may_lack_writes && self.shop.plan.keeps_ids_of(self.site.shadows[at].copy) {
+        for at in 0..self.tables.copies.len() {
+            if may_lack_writes && self.slices.plan.keeps_ids_of(self.tables.copies[at].copy) {
                 self.open_ids(at)?;
             }
         }
         let is_waiting = |at: &usize| {
             self.state().copies[*at].by_ranges
-                && (may_lack_writes || !self.calls_functions(&self.shop.plan.copies[*at]))
+                && (may_lack_writes || !self.calls_functions(&self.slices.plan.copies[*at]))
         };
-        for at in (0..self.site.shadows.len()).filter(is_waiting).collect::<Vec<_>>() {
-            let copy = self.site.shadows[at].copy;
+        for at in (0..self.tables.copies.len()).filter(is_waiting).collect::<Vec<_>>() {
+            let copy = self.tables.copies[at].copy;
             // Slices with random values or functions cannot tell which rows such a copy should have.
-            let is_exact = self.shop.plan.objects[copy.object].parts[0].is_exact;
+            let is_exact = self.slices.plan.objects[copy.object].parts[0].is_exact;
             if may_lack_writes && !is_exact && !self.is_repeatable(copy) && !skips {
                 self.copy_whole(&[at], false)?;
                 continue;
             }
-            let mut query = self.forecast(copy).filter(|_| !skips || self.is_repeatable(copy));
+            let mut query =
+                self.expected_rows_sql(copy).filter(|_| !skips || self.is_repeatable(copy));
             // Slices would call the functions again for every row.
             if !self.calls_functions(copy)
                 && let Some(query) = query.take()
-                && self.unexplained(at, Some(&query))?.is_empty()
+                && self.find_mismatched_keys(at, Some(&query))?.is_empty()
             {
                 continue;
             }
             // A write through a BLOB handle fires no trigger. What is wrong again after its repair has another cause.
-            let keys = self.unexplained(at, query.as_deref())?;
+            let keys = self.find_mismatched_keys(at, query.as_deref())?;
             if !keys.is_empty() {
                 self.recompute(at, &keys)?;
-                let keys = self.unexplained(at, query.as_deref())?;
-                let wrong: Vec<Change> =
-                    keys.iter().map(|key| Change::Delete(key.to_vec())).collect();
-                check_same(self.runner.job.id(), &self.site.shadows[at], &wrong)?;
+                let keys = self.find_mismatched_keys(at, query.as_deref())?;
+                let wrong: Vec<RowChange> =
+                    keys.iter().map(|key| RowChange::Delete(key.to_vec())).collect();
+                check_same(self.runner.job.id(), &self.tables.copies[at], &wrong)?;
             }
         }
         self.update(|state| (state.is_verified, state.may_lack_writes) = (true, false))
@@ -138,8 +148,8 @@ impl Cutover<'_, '_, '_> {
     /// It is allowed only if each source row that meets a filter gives exactly one row, and each stored column is an
     /// expression of that row which gives the same value every time. The columns that the user's functions may compute are
     /// NULL, and are not compared.
-    fn forecast(&self, copy: &Copy) -> Option<String> {
-        let [part] = &self.shop.plan.objects[copy.object].parts[..] else { return None };
+    fn expected_rows_sql(&self, copy: &CopyPlan) -> Option<String> {
+        let [part] = &self.slices.plan.objects[copy.object].parts[..] else { return None };
         let calls_functions = self.calls_functions(copy);
         let value = |at: &usize| match part.values[*at].rooted() {
             Some(lineage) => Some(lineage.sql.clone()),
@@ -147,34 +157,39 @@ impl Cutover<'_, '_, '_> {
         };
         let values: Vec<String> = copy.columns.iter().map(value).collect::<Option<_>>()?;
         // The plus signs keep SQLite from searching by the filter instead of the key.
-        let (table, filter) = (self.shop.root_table(copy).sql(), filter(&copy.flow.nodes[0], "+"));
+        let (table, filter) =
+            (self.slices.root_table(copy).sql(), filter(&copy.flow.nodes[0], "+"));
         (part.is_exact && (calls_functions || self.is_repeatable(copy)))
             .then(|| format!("SELECT {} FROM main.{table} WHERE {filter}", list(values)))
     }
 
     /// The keys of the rows of a copy that differ from a new computation, although no recorded write affects them.
-    fn unexplained(&mut self, at: usize, forecast: Option<&str>) -> Result<Rows> {
-        let mut keys = match self.differing(at, forecast) {
+    fn find_mismatched_keys(
+        &mut self,
+        at: usize,
+        expected_rows_sql: Option<&str>,
+    ) -> Result<RowBuffer> {
+        let mut keys = match self.find_differing_keys(at, expected_rows_sql) {
             // Only all rows together can tell whether that row fails.
             Err(RunError::Statement { .. })
-                if self.shop.may_fail_falsely(self.site.shadows[at].copy) =>
+                if self.slices.may_fail_falsely(self.tables.copies[at].copy) =>
             {
-                return self.copy_whole(&[at], false).map(|()| Rows::default());
+                return self.copy_whole(&[at], false).map(|()| RowBuffer::default());
             }
             keys => keys?,
         };
         if keys.is_empty() {
-            return Ok(Rows::default());
+            return Ok(RowBuffer::default());
         }
         self.build_helpers()?;
-        let logs: Vec<_> = self.site.logs.iter().map(|log| (log, i64::MAX)).collect();
-        let dirty = self.shop.readers.read_long(|conn| {
-            self.shop.equipment.equip(conn)?;
+        let logs: Vec<_> = self.tables.logs.iter().map(|log| (log, i64::MAX)).collect();
+        let dirty = self.slices.readers.read_long(|conn| {
+            self.slices.equipment.equip(conn)?;
             let snapshot = conn.unchecked_transaction().doing("begin a snapshot")?;
             Ok(write_log::dirty(
                 &snapshot,
-                &self.shop.plan.sources,
-                &self.site.shadows[at].copy.flow,
+                &self.slices.plan.sources,
+                &self.tables.copies[at].copy.flow,
                 &logs,
             )?)
         })?;
@@ -185,13 +200,17 @@ impl Cutover<'_, '_, '_> {
         Ok(keys.iter().map(Vec::as_slice).collect())
     }
 
-    fn differing(&mut self, at: usize, forecast: Option<&str>) -> Result<HashSet<Vec<u8>>> {
-        let (shop, shadow, skips) =
-            (self.shop, &self.site.shadows[at], self.runner.job.options.sql.skip_errors);
+    fn find_differing_keys(
+        &mut self,
+        at: usize,
+        expected_rows_sql: Option<&str>,
+    ) -> Result<HashSet<Vec<u8>>> {
+        let (slices, copy_table, skips) =
+            (self.slices, &self.tables.copies[at], self.runner.job.options.sql.skip_errors);
         let (rows, threads, limit) = (
-            self.root_rows(shadow.copy)? * 3 / 2 + 1,
+            self.root_rows(copy_table.copy)? * 3 / 2 + 1,
             self.runner.job.threads_beside_writers(),
-            Limit::default(),
+            SliceLimit::default(),
         );
         self.runner.job.pace.stage(
             monitor::Stage::Verifying,
@@ -199,8 +218,8 @@ impl Cutover<'_, '_, '_> {
             self.runner.ledger.cutover.as_ref().map_or(0, |state| state.copies[at].rows_total),
         );
         let cut = |hand_out: HandOut<'_, Range>| {
-            let end = shop.readers.split(
-                Splitter::new(shop.root_table(shadow.copy), rows, None).weighing(8),
+            let end = slices.readers.split(
+                Splitter::new(slices.root_table(copy_table.copy), rows, None).weighing(8),
                 hand_out,
             )?;
             hand_out(Range { rows: 0, ..Range::beyond(end) });
@@ -208,35 +227,42 @@ impl Cutover<'_, '_, '_> {
         };
         // Of rows with random values, only the columns that derive from the source row alone can be compared.
         let (is_repeatable, values) = (
-            self.is_repeatable(shadow.copy),
-            &shop.plan.objects[shadow.copy.object].parts[0].values,
+            self.is_repeatable(copy_table.copy),
+            &slices.plan.objects[copy_table.copy.object].parts[0].values,
         );
-        let is_wrong = |change: &&Change| match change {
+        let is_wrong = |change: &&RowChange| match change {
             _ if is_repeatable => true,
-            Change::Update { old, new } => {
-                let mut cells = rows::cells(old).zip(rows::cells(new)).zip(&shadow.copy.columns);
+            RowChange::Update { old, new } => {
+                let mut cells =
+                    rows::cells(old).zip(rows::cells(new)).zip(&copy_table.copy.columns);
                 cells.any(|((old, new), at)| old.1 != new.1 && values[*at].rooted().is_some())
             }
-            Change::Insert(_) | Change::Delete(_) => {
-                shop.plan.objects[shadow.copy.object].parts[0].is_exact
+            RowChange::Insert(_) | RowChange::Delete(_) => {
+                slices.plan.objects[copy_table.copy.object].parts[0].is_exact
             }
         };
-        let slices = AtomicU64::new(0);
+        let computed = AtomicU64::new(0);
         let work = |range: Range| {
-            let stored =
-                shop.readers.read(|conn| Ok(shadow.read_range(conn, &shadow.name, &range)?))?;
-            let expected = forecast.map(|query| shop.foretell(shadow.copy, query, &range));
+            let stored = slices
+                .readers
+                .read(|conn| Ok(copy_table.read_range(conn, &copy_table.name, &range)?))?;
+            let expected = expected_rows_sql
+                .map(|query| slices.read_expected_rows(copy_table.copy, query, &range));
             if let Some(expected) = expected.transpose()?.flatten() {
-                let changes = rows::difference(&stored, &expected, shadow.key);
+                let changes = rows::difference(&stored, &expected, copy_table.key);
                 // So many would rather come from a wrong query than from the application.
                 if changes.iter().filter(is_wrong).count() <= stored.len() / 4 {
                     return Ok((range.rows, changes, None));
                 }
             }
-            let loads_all = slices.fetch_add(1, Relaxed).is_multiple_of(ALL_COLUMNS_EVERY);
-            let piece =
-                Workshop { loads_all, ..shop.clone() }.piece(shadow, &range, skips, &limit)?;
-            Ok((range.rows, rows::difference(&stored, &piece.rows, shadow.key), piece.failure))
+            let loads_all = computed.fetch_add(1, Relaxed).is_multiple_of(ALL_COLUMNS_EVERY);
+            let result = SliceRunner { loads_all, ..slices.clone() }
+                .compute_range(copy_table, &range, skips, &limit)?;
+            Ok((
+                range.rows,
+                rows::difference(&stored, &result.rows, copy_table.key),
+                result.failure,
+            ))
         };
         std::thread::scope(|scope| {
             let (mut results, mut keys) =
@@ -250,7 +276,10 @@ impl Cutover<'_, '_, '_> {
                     return Err(failure.into());
                 }
                 keys.extend(
-                    changes.iter().filter(is_wrong).map(|change| key_of(shadow, change).to_vec()),
+                    changes
+                        .iter()
+                        .filter(is_wrong)
+                        .map(|change| key_of(copy_table, change).to_vec()),
                 );
                 self.runner.job.pace.passed(rows);
             })();
@@ -260,10 +289,15 @@ impl Cutover<'_, '_, '_> {
     }
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// The rows that the forecast `query` gives for a range; `None` if it fails for them.
-    fn foretell(&self, copy: &Copy, query: &str, range: &Range) -> Result<Option<Rows>> {
-        let (scan, mut rows) = (&self.root_table(copy).scan, Rows::default());
+    fn read_expected_rows(
+        &self,
+        copy: &CopyPlan,
+        query: &str,
+        range: &Range,
+    ) -> Result<Option<RowBuffer>> {
+        let (scan, mut rows) = (&self.root_table(copy).scan, RowBuffer::default());
         let sql = format!("{query} AND {} ORDER BY {}", scan.within(range), scan.order());
         self.readers.read(|conn| {
             self.equipment.equip(conn)?;
@@ -275,21 +309,26 @@ impl Workshop<'_> {
     }
 }
 
-fn key_of<'c>(shadow: &Shadow<'_>, change: &'c Change) -> &'c [u8] {
-    let (Change::Delete(row) | Change::Insert(row) | Change::Update { new: row, .. }) = change;
-    rows::split(row, shadow.key).0
+fn key_of<'c>(copy_table: &CopyTable<'_>, change: &'c RowChange) -> &'c [u8] {
+    let (RowChange::Delete(row) | RowChange::Insert(row) | RowChange::Update { new: row, .. }) =
+        change;
+    rows::split(row, copy_table.key).0
 }
 
 /// Fails if a copy needs any of `changes` although it has just been written.
-pub(crate) fn check_same(id: &str, shadow: &Shadow<'_>, changes: &[Change]) -> Result<()> {
+pub(crate) fn check_same(
+    id: &str,
+    copy_table: &CopyTable<'_>,
+    changes: &[RowChange],
+) -> Result<()> {
     let Some(first) = changes.first() else { return Ok(()) };
     Err(RunError::Unverified {
         migration: id.to_owned(),
         rows: changes.len() as u64,
         example: Some(format!(
             "row ({}) of the copy of table {}",
-            rows::position(key_of(shadow, first)),
-            shadow.in_slice()
+            rows::position(key_of(copy_table, first)),
+            copy_table.in_slice()
         )),
         diverged: false,
         remedy: format!(

@@ -11,11 +11,11 @@ use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
 use crate::job::throttle::Tuning;
 use crate::script::analyse::rehearse::place;
-use crate::script::cutover::analyse::plan::{Copy, Plan};
-use crate::script::cutover::copy::Failure;
+use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::script::cutover::copy::RowFailure;
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::Limit;
-use crate::script::cutover::tables::Site;
+use crate::script::cutover::slice::SliceLimit;
+use crate::script::cutover::tables::CutoverTables;
 use crate::script::ledger::proof::{Outcome, Record};
 use crate::script::proof::{Candidate, CopiedTable, Cost, File, Halt, Ids, Proof, Verdict, Watch};
 
@@ -34,13 +34,17 @@ enum Attempt {
 const WAL_IS_FULL: Stop = Stop::Window(String::new());
 
 impl Plan {
-    /// What the proof hears of the plan. Without a `site`, that only serves an estimate.
-    pub(crate) fn candidate(&self, site: Option<&Site<'_>>) -> Candidate {
-        let prefix = site.map_or("", |site| &site.prefix);
-        let copied = |(at, copy): (usize, &Copy)| CopiedTable {
+    /// What the proof hears of the plan. Without a `tables`, that only serves an estimate.
+    pub(crate) fn candidate(&self, tables: Option<&CutoverTables<'_>>) -> Candidate {
+        let prefix = tables.map_or("", |tables| &tables.prefix);
+        let copied = |(at, copy): (usize, &CopyPlan)| CopiedTable {
             table: copy.name.clone(),
             stored_in: format!("{prefix}copy{at}"),
-            kept: copy.inheritance.kept.clone().filter(|_| site.is_some_and(|site| site.inherits)),
+            kept: copy
+                .inheritance
+                .kept
+                .clone()
+                .filter(|_| tables.is_some_and(|tables| tables.inherits)),
         };
         let computed = self.operations.iter().filter(|one| self.is_computed(one));
         Candidate {
@@ -115,7 +119,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     fn why_not_prove(&self, earlier: &Record) -> Result<Option<(Outcome, String)>> {
-        let (options, plan) = (&self.runner.job.options.sql, self.shop.plan);
+        let (options, plan) = (&self.runner.job.options.sql, self.slices.plan);
         let is_over_budget = earlier
             .exceeded_budget
             .zip(options.bytes_written_max)
@@ -128,7 +132,7 @@ impl Cutover<'_, '_, '_> {
             () if is_over_budget => {
                 (Outcome::Skipped, "the proof writes more than --bytes-written-max allows")
             }
-            () if self.site.skipped.has_any(self.runner.job.conn())? => {
+            () if self.tables.skipped.has_any(self.runner.job.conn())? => {
                 (Outcome::Undecided, "rows were skipped, for which the file in one go fails")
             }
             () if self.lacks_answers() && !options.prove && earlier.outcome != Outcome::Failed => (
@@ -183,7 +187,7 @@ impl Cutover<'_, '_, '_> {
                 }
                 Attempt::Skipped(why) => (Outcome::Skipped, why),
                 Attempt::Ended(Ok(Verdict::Equal { keeps_columns: false, .. })) => {
-                    return Err(self.shop.disinherit());
+                    return Err(self.slices.disinherit());
                 }
                 Attempt::Ended(Ok(Verdict::Equal { has_other_ids: true, .. }))
                     if !self.has_open_ids() =>
@@ -238,11 +242,11 @@ impl Cutover<'_, '_, '_> {
     }
 
     fn has_open_ids(&self) -> bool {
-        let assigns = |copy: &Copy| {
-            copy.flow.ids != crate::script::cutover::analyse::flow::Ids::Given
-                || self.shop.plan.keeps_ids_of(copy)
+        let assigns = |copy: &CopyPlan| {
+            copy.flow.ids != crate::script::cutover::analyse::flow::IdOrigin::Given
+                || self.slices.plan.keeps_ids_of(copy)
         };
-        self.shop
+        self.slices
             .plan
             .copies
             .iter()
@@ -252,12 +256,13 @@ impl Cutover<'_, '_, '_> {
 
     /// Catches up, takes a snapshot, and compares. Adds its cost and its moment to `record`.
     fn attempt(&mut self, ids: Ids, record: &mut Record) -> Result<Attempt> {
-        let (site, shop, watch) = (self.site, self.shop, Arc::<Watch>::default());
-        let file = File { steps: shop.steps, equipment: shop.equipment, functions: shop.functions };
-        let candidate = shop.plan.candidate(Some(site));
+        let (tables, slices, watch) = (self.tables, self.slices, Arc::<Watch>::default());
+        let file =
+            File { steps: slices.steps, equipment: slices.equipment, functions: slices.functions };
+        let candidate = slices.plan.candidate(Some(tables));
         db::release_free_memory();
         let prepared = run_cancellable(self.runner.job, &watch.leave, &mut |_| Ok(()), |_| {
-            shop.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, &watch)))
+            slices.readers.read_long(|live| Ok(Proof::prepare(live, &file, &candidate, &watch)))
         })?;
         let mut proof = match prepared {
             Ok(proof) => proof,
@@ -276,7 +281,7 @@ impl Cutover<'_, '_, '_> {
         }
         let is_settled = self.converge(&mut |this| {
             let begun = this.rehearse_switch(&mut |switched| {
-                record.rows_before = site.activity.caught_up(switched)?;
+                record.rows_before = tables.activity.caught_up(switched)?;
                 Ok(proof.begin(switched)?)
             });
             Ok(begun?.is_some())
@@ -287,8 +292,9 @@ impl Cutover<'_, '_, '_> {
         let ids = if self.has_open_ids() { Ids::MayDiffer } else { ids };
         self.runner.job.pace.stage(monitor::Stage::Comparing, 0, cost.rows);
         let mut supervisor = Supervisor::new(self.runner.job, &watch, cost);
-        let decide =
-            |_: &crate::job::progress::ReadProgress<'_>| Ok(proof.decide(&shop.readers, ids, room));
+        let decide = |_: &crate::job::progress::ReadProgress<'_>| {
+            Ok(proof.decide(&slices.readers, ids, room))
+        };
         let verdict = run_cancellable(
             self.runner.job,
             &watch.leave,
@@ -301,14 +307,14 @@ impl Cutover<'_, '_, '_> {
 
     /// The error of a file that fails on the snapshot, with its row if slices can find that.
     fn name_row(&mut self, step: usize, message: String) -> Result<RunError> {
-        let (shop, limit) = (self.shop, Limit::default());
-        let at = place(shop.migration, &shop.steps[step].statement);
+        let (slices, limit) = (self.slices, SliceLimit::default());
+        let at = place(slices.migration, &slices.steps[step].statement);
         let (copies, failure) = (
-            Vec::from_iter(&shop.plan.copies),
-            Failure { at, table: String::new(), key: None, message },
+            Vec::from_iter(&slices.plan.copies),
+            RowFailure { at, table: String::new(), key: None, message },
         );
         let blame =
-            |_: &crate::job::progress::ReadProgress<'_>| shop.blame(&copies, failure, &limit);
+            |_: &crate::job::progress::ReadProgress<'_>| slices.blame(&copies, failure, &limit);
         Ok(run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), blame)?.into())
     }
 
@@ -318,7 +324,7 @@ impl Cutover<'_, '_, '_> {
 
     /// Tells `status` that a stage begins, unless it shows that already.
     pub fn announce_stage(&mut self, is_proving: bool) -> Result<()> {
-        let activity = &self.site.activity;
+        let activity = &self.tables.activity;
         let shown = activity.progress(self.runner.job.conn())?;
         if shown.is_proving != is_proving || shown.rows_total > 0 {
             let done = self

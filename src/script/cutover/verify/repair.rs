@@ -7,10 +7,10 @@ use crate::db::{self, Datum, Doing, Sql};
 use crate::job::btree;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::analyse::flow::Ids;
-use crate::script::cutover::analyse::plan::{Copy, Layout};
+use crate::script::cutover::analyse::flow::IdOrigin;
+use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::tables::rows::Rows;
+use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::ledger::cutover::differences_table;
 use crate::script::proof::{Difference, Differences};
 
@@ -26,7 +26,7 @@ impl Cutover<'_, '_, '_> {
             .job
             .monitor
             .note("some rows differ from the file in one go: they are computed again");
-        let copies = &self.shop.plan.copies;
+        let copies = &self.slices.plan.copies;
         let mut waiting: Vec<BTreeSet<Vec<u8>>> = vec![BTreeSet::new(); copies.len()];
         let mut whole = BTreeSet::new();
         differences.each(&mut |difference| {
@@ -34,16 +34,19 @@ impl Cutover<'_, '_, '_> {
                 return Ok(());
             };
             let copy = &copies[at];
-            let facets =
-                difference.rows.iter().flatten().map(|row| facet_of(copy, difference.columns, row));
+            let partitions = difference
+                .rows
+                .iter()
+                .flatten()
+                .map(|row| partition_of(copy, difference.columns, row));
             // Only all rows together get the ids of the file in one go.
             let needs_all = copy.flow.is_whole()
-                || copy.flow.ids != Ids::Given && !self.state().are_ids_open(at);
-            match facets
+                || copy.flow.ids != IdOrigin::Given && !self.state().are_ids_open(at);
+            match partitions
                 .collect::<Option<Vec<_>>>()
                 .filter(|_| !needs_all && difference.table != COUNTERS)
             {
-                Some(facets) => waiting[at].extend(facets),
+                Some(partitions) => waiting[at].extend(partitions),
                 None => _ = whole.insert(at),
             }
             if waiting[at].len() >= thresholds().slice_values {
@@ -72,13 +75,13 @@ impl Cutover<'_, '_, '_> {
             return Ok(());
         }
         self.build_helpers()?;
-        self.recompute(at, &values.iter().map(Vec::as_slice).collect::<Rows>())
+        self.recompute(at, &values.iter().map(Vec::as_slice).collect::<RowBuffer>())
     }
 
     /// Stores all differences for `--left`. Returns a sentence with their number and the first one.
     pub fn list_differences(&mut self, differences: &Differences) -> Result<String> {
         self.forget_differences()?;
-        let (table, shop) = (differences_table(self.runner.ledger.n), self.shop);
+        let (table, slices) = (differences_table(self.runner.ledger.n), self.slices);
         let create = format!("CREATE TABLE {table} (line, table_name, key, reason)");
         self.paced(|conn| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
         let insert = format!("INSERT INTO {table} VALUES (?1, ?2, ?3, ?4)");
@@ -90,8 +93,8 @@ impl Cutover<'_, '_, '_> {
         let (mut batch, mut first, mut count) = (Vec::new(), None, 0_u64);
         differences.each(&mut |difference| {
             first.get_or_insert_with(|| difference.summary());
-            let copy = shop.plan.copies.iter().find(|copy| concerns(copy, &difference));
-            let step = &shop.steps[copy.map_or(0, |copy| shop.plan.last_step(copy))];
+            let copy = slices.plan.copies.iter().find(|copy| concerns(copy, &difference));
+            let step = &slices.steps[copy.map_or(0, |copy| slices.plan.last_step(copy))];
             batch.push((
                 step.statement.line,
                 difference.table.to_owned(),
@@ -115,7 +118,7 @@ impl Cutover<'_, '_, '_> {
 const COUNTERS: &str = "sqlite_sequence";
 
 /// Whether a difference is in the rows of `copy`, or in its counter.
-fn concerns(copy: &Copy, difference: &Difference<'_>) -> bool {
+fn concerns(copy: &CopyPlan, difference: &Difference<'_>) -> bool {
     let name = Datum::Text(copy.name.clone().into_bytes());
     copy.name.eq_ignore_ascii_case(difference.table)
         || difference.table == COUNTERS
@@ -123,16 +126,16 @@ fn concerns(copy: &Copy, difference: &Difference<'_>) -> bool {
 }
 
 /// The values by which the slices of `copy` find a `row` of the proof, if it has them.
-fn facet_of(copy: &Copy, columns: &[String], row: &[Datum]) -> Option<Vec<u8>> {
+fn partition_of(copy: &CopyPlan, columns: &[String], row: &[Datum]) -> Option<Vec<u8>> {
     let value = |at: &usize| {
-        let place = match copy.kind {
+        let place = match copy.layout {
             // The rowid comes first in the content of a search index, and in its entries.
-            Layout::Search(_) => (copy.shape.rowid() == Some(*at)).then_some(0)?,
-            Layout::Table(_) => columns
+            CopyLayout::Search(_) => (copy.shape.rowid() == Some(*at)).then_some(0)?,
+            CopyLayout::Table(_) => columns
                 .iter()
                 .position(|name| name.eq_ignore_ascii_case(&copy.shape.columns[*at].name))?,
         };
         row.get(place).cloned()
     };
-    Some(db::encoded(&copy.flow.facet.iter().map(value).collect::<Option<Vec<_>>>()?))
+    Some(db::encoded(&copy.flow.partition_key.iter().map(value).collect::<Option<Vec<_>>>()?))
 }

@@ -2,7 +2,7 @@
 
 use sqlite3_parser::ast::{Upsert, UpsertDo};
 
-use super::catalog::{Kind, Shape};
+use super::catalog::{Kind, TableShape};
 use super::columns::column_name;
 use super::part::{Opaque, Part};
 use super::scope::operands;
@@ -14,7 +14,7 @@ use crate::db::{self, DbError, KeyKind};
 use crate::migration::script::tokens::Tokens;
 
 /// Whether value number `at` of a row is an assigned id, or may be generated from one.
-pub(super) fn is_from_assigned(shape: Option<&Shape>, row: &[Value], at: usize) -> bool {
+pub(super) fn is_from_assigned(shape: Option<&TableShape>, row: &[Value], at: usize) -> bool {
     let is_generated =
         shape.and_then(|one| one.columns.get(at)).is_some_and(|one| one.is_generated);
     row[at].is_assigned || is_generated && row.iter().any(|one| one.is_assigned)
@@ -71,7 +71,7 @@ impl Tracer<'_> {
     pub(super) fn note_ids(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         columns: &[usize],
         added: &[Part],
     ) -> Result<bool, Opaque> {

@@ -92,7 +92,7 @@ pub(crate) struct Object {
     /// Its name before the file, if it existed.
     pub former_name: Option<String>,
     pub source: Option<usize>,
-    pub shape: Option<Shape>,
+    pub shape: Option<TableShape>,
     pub parts: Vec<Part>,
     pub uses: BTreeSet<Use>,
     /// The columns that statements and foreign key actions set; not those that triggers set.
@@ -113,14 +113,14 @@ pub(crate) struct Object {
 
 /// The present definition of an ordinary table.
 #[derive(Clone, Debug)]
-pub(crate) struct Shape {
+pub(crate) struct TableShape {
     pub table: Table,
     /// Its columns; then its hidden rowid, if it has one.
     pub columns: Vec<Column>,
     pub(super) unique_keys: Vec<UniqueKey>,
 }
 
-impl Shape {
+impl TableShape {
     pub fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
         let (what, table) = ("read the definition of a table", Table::read_to_index(conn, name)?);
         let (mut columns, mut stored) = (Vec::new(), Vec::<usize>::new());
@@ -206,7 +206,7 @@ impl Shape {
 }
 
 impl Object {
-    pub(super) fn new(name: &str, kind: Kind, shape: Option<Shape>) -> Self {
+    pub(super) fn new(name: &str, kind: Kind, shape: Option<TableShape>) -> Self {
         Self {
             name: name.to_owned(),
             kind,
@@ -245,7 +245,7 @@ impl Tracer<'_> {
             _ if is_internal => Object::new(name, Kind::Internal, None),
             None => return Ok(None),
             Some([kind, ..]) if kind == "view" => return Ok(None),
-            Some([_, name, _]) => match Shape::read(&self.scratch, &name) {
+            Some([_, name, _]) => match TableShape::read(&self.scratch, &name) {
                 Err(DbError::Unusable { .. }) => Object::new(&name, Kind::Foreign, None),
                 shape => self.source(shape?)?,
             },
@@ -269,8 +269,8 @@ impl Tracer<'_> {
         parents.iter().try_for_each(|parent| self.object(parent).map(drop))
     }
 
-    fn source(&mut self, shape: Shape) -> Result<Object, DbError> {
-        let Shape { table, columns, unique_keys } = shape.clone();
+    fn source(&mut self, shape: TableShape) -> Result<Object, DbError> {
+        let TableShape { table, columns, unique_keys } = shape.clone();
         let count = format!(
             "SELECT count(*) FROM (SELECT 1 FROM {} NOT INDEXED LIMIT {COUNTED_MAX})",
             table.sql()
@@ -299,7 +299,7 @@ impl Tracer<'_> {
     }
 
     /// The object of that name and its definition, if its rows can be traced.
-    pub(super) fn table(&mut self, name: &str) -> Result<(usize, Shape), Opaque> {
+    pub(super) fn table(&mut self, name: &str) -> Result<(usize, TableShape), Opaque> {
         let found = self.object(name);
         let found = self.checked(found)?.and_then(|at| Some((at, self.objects[at].shape.clone()?)));
         found.ok_or(Opaque("it uses a view or a virtual table"))
@@ -322,7 +322,7 @@ impl Tracer<'_> {
     }
 
     /// The rows of an object, which the statement needs from now on.
-    pub(super) fn read(&mut self, object: usize, shape: &Shape) -> Relation {
+    pub(super) fn read(&mut self, object: usize, shape: &TableShape) -> Relation {
         let Object { uses, parts, .. } = &self.objects[object];
         self.used.extend(uses.iter().cloned());
         self.statement.rows.reads.insert(object);

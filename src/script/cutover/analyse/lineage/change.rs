@@ -3,7 +3,7 @@
 use sqlite3_parser::ast::{Expr, FromClause, Operator, Set};
 
 use super::Tracer;
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::join::{Item, Join};
 use super::part::{Opaque, Part};
 use super::reactions::Event;
@@ -72,7 +72,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn remove_rows(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         before: &[Part],
         mut deleted: Vec<Part>,
         deletes_all: bool,
@@ -168,7 +168,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn change_rows(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         before: &[Part],
         (mut columns, chosen): (Vec<usize>, &[Chosen]),
         mut updated: Vec<Part>,

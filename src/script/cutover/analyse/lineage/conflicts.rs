@@ -2,7 +2,7 @@
 
 use sqlite3_parser::ast::{Expr, ResolveType, Stmt, Upsert, UpsertDo};
 
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::part::{Opaque, Part, group};
 use super::reactions::Event;
 use super::scope::{Binding, SAFE_TEXT, Scope, unquoted};
@@ -21,7 +21,7 @@ fn key_of(key: &[(usize, String)], row: &[Value]) -> Vec<Value> {
 }
 
 /// Whether `expr` only trims column number `at`, or changes its case. Applied again, it changes nothing.
-fn normalises(expr: &Expr<'_>, shape: &Shape, at: usize) -> bool {
+fn normalises(expr: &Expr<'_>, shape: &TableShape, at: usize) -> bool {
     match expr {
         Expr::FunctionCall { name, args: Some([inner]), filter_over: None, .. } => {
             let is_named = |one: &str| one.eq_ignore_ascii_case(name.0);
@@ -39,7 +39,12 @@ pub(super) fn ignores(upsert: &Upsert<'_>) -> bool {
 }
 
 /// Whether the second of two rows with the same values in the `given` columns is sure to be left out.
-fn drops_repeats(shape: &Shape, part: &Part, given: &[usize], upsert: Option<&Upsert<'_>>) -> bool {
+fn drops_repeats(
+    shape: &TableShape,
+    part: &Part,
+    given: &[usize],
+    upsert: Option<&Upsert<'_>>,
+) -> bool {
     let is_given = |(at, _): &(usize, String)| {
         given.contains(at)
             && (part.is_not_null(&part.values[*at]) || shape.columns[*at].is_not_null)
@@ -265,7 +270,7 @@ impl<'a> Tracer<'a> {
     /// The columns that `DO UPDATE` sets.
     fn upserted_columns(
         &mut self,
-        shape: &Shape,
+        shape: &TableShape,
         upsert: Option<&'a Upsert<'a>>,
     ) -> Result<Vec<usize>, Opaque> {
         let mut columns = Vec::new();

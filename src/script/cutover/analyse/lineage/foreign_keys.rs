@@ -3,7 +3,7 @@
 //! Written rows are as in [`super::reactions`].
 
 use super::Tracer;
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::change::Chosen;
 use super::part::{Link, Opaque, Part, Reach};
 use super::reactions::Event;
@@ -17,7 +17,7 @@ use crate::script::analyse::rehearse::Step;
 pub(super) struct Reference {
     key: ForeignKey,
     object: usize,
-    shape: Shape,
+    shape: TableShape,
     /// The columns of the key in this table, and in the other one.
     pub own: Vec<usize>,
     other: Vec<usize>,
@@ -40,7 +40,7 @@ fn by_key(
     values: &[&Value],
     other: &Part,
     columns: &[usize],
-    (parent, key): (&Shape, &[usize]),
+    (parent, key): (&TableShape, &[usize]),
 ) -> Vec<Link> {
     let mut links = vec![Link::default()];
     for ((value, column), key) in values.iter().zip(columns).zip(key) {
@@ -63,7 +63,7 @@ impl Tracer<'_> {
     pub(super) fn references(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         to_parents: bool,
     ) -> Result<Vec<Reference>, Opaque> {
         let mut all = Vec::new();
@@ -94,7 +94,7 @@ impl Tracer<'_> {
     pub(super) fn guard_keys(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         event: &Event,
         rows: &mut [Part],
     ) -> Result<(), Opaque> {
@@ -160,7 +160,7 @@ impl Tracer<'_> {
     pub(super) fn link_former_parents(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         event: &Event,
         rows: &mut [Part],
     ) -> Result<(), Opaque> {
@@ -173,7 +173,7 @@ impl Tracer<'_> {
     }
 
     /// Whether the statement can violate a foreign key while it deletes rows of `object`.
-    fn may_violate(&mut self, object: usize, shape: &Shape) -> Result<bool, Opaque> {
+    fn may_violate(&mut self, object: usize, shape: &TableShape) -> Result<bool, Opaque> {
         Ok(self.statement.any_defers_keys
             || self.statement.will_write.len() > 1
             || !self.references(object, shape, false)?.is_empty())
@@ -220,7 +220,11 @@ impl Tracer<'_> {
     }
 
     /// Makes the rows of a table that refers to itself depend on their parents, which the same statement may insert.
-    pub(super) fn link_own_parents(&mut self, object: usize, shape: &Shape) -> Result<(), Opaque> {
+    pub(super) fn link_own_parents(
+        &mut self,
+        object: usize,
+        shape: &TableShape,
+    ) -> Result<(), Opaque> {
         for parent in
             self.references(object, shape, true)?.iter().filter(|parent| parent.object == object)
         {
@@ -244,7 +248,7 @@ impl Tracer<'_> {
 
     fn link_each_result(
         &mut self,
-        link: fn(&mut Self, usize, &Shape, &mut [Part]) -> Result<(), Opaque>,
+        link: fn(&mut Self, usize, &TableShape, &mut [Part]) -> Result<(), Opaque>,
     ) {
         for object in 0..self.objects.len() {
             let one = &self.objects[object];
@@ -264,7 +268,7 @@ impl Tracer<'_> {
     fn link_final_parents(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         parts: &mut [Part],
     ) -> Result<(), Opaque> {
         let parents = self.references(object, shape, true)?;
@@ -276,7 +280,7 @@ impl Tracer<'_> {
     fn link_repairs(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         parts: &mut [Part],
     ) -> Result<(), Opaque> {
         for child in self.references(object, shape, false)? {
@@ -310,7 +314,7 @@ impl Tracer<'_> {
     pub(super) fn run_actions(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         event: &Event,
         rows: &[Part],
     ) -> Result<(), Opaque> {
@@ -329,7 +333,7 @@ impl Tracer<'_> {
     fn children_of(
         &mut self,
         child: &Reference,
-        parent: &Shape,
+        parent: &TableShape,
         rows: &[Part],
     ) -> Result<(Vec<Part>, Vec<Part>), Opaque> {
         let mut before = self.read(child.object, &child.shape).parts;
@@ -353,7 +357,7 @@ impl Tracer<'_> {
     fn act(
         &mut self,
         child: &Reference,
-        parent: &Shape,
+        parent: &TableShape,
         event: &Event,
         rows: &[Part],
     ) -> Result<(), Opaque> {

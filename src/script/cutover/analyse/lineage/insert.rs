@@ -3,7 +3,7 @@
 use sqlite3_parser::ast::{DistinctNames, Select, Upsert};
 
 use super::Tracer;
-use super::catalog::{Kind, Shape};
+use super::catalog::{Kind, TableShape};
 use super::join::{Item, Join};
 use super::part::{Opaque, Part};
 use super::reactions::Event;
@@ -207,7 +207,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// The source whose every rowid these rows have, if there is one.
-    fn copied_source(&self, shape: &Shape, added: &[Part]) -> Option<usize> {
+    fn copied_source(&self, shape: &TableShape, added: &[Part]) -> Option<usize> {
         let [part] = added else { return None };
         let (root, id) =
             (part.root()?, part.values[shape.columns.len() + shape.rowid()?].rooted()?);

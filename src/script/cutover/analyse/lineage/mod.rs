@@ -44,7 +44,7 @@ use sqlite3_parser::ast::{Cmd, CommonTableExpr, Stmt};
 use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
 
-pub(crate) use self::catalog::{Kind, Object, Shape, Source};
+pub(crate) use self::catalog::{Kind, Object, Source, TableShape};
 pub(crate) use self::numbering::Numbering;
 use self::part::Opaque;
 pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
@@ -90,7 +90,7 @@ impl Operation {
         Some((name, rowid))
     }
 
-    /// See [`Rows::nullable_ids`].
+    /// See [`RowAccess::nullable_ids`].
     pub fn nullable_ids(&self) -> &[(String, String)] {
         if let Role::Rows(rows) = &self.role { &rows.nullable_ids } else { &[] }
     }
@@ -125,12 +125,12 @@ pub(crate) enum Role {
     Create(Use),
     /// Drops a trigger or a view.
     Drop,
-    Rows(Rows),
+    Rows(RowAccess),
 }
 
 /// A statement that reads or writes rows.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Rows {
+pub(crate) struct RowAccess {
     pub reads: BTreeSet<usize>,
     pub writes: BTreeSet<usize>,
     /// The columns that it reads, each by its object and its name in lower case.

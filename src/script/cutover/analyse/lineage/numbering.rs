@@ -3,11 +3,11 @@
 //! Such an id depends on all rows before it. Once it is kept for its row (see [`crate::script::cutover::special::assigned_ids::kept`]), it only
 //! depends on the columns that identify that row.
 
-use super::catalog::{Kind, Shape};
+use super::catalog::{Kind, TableShape};
 use super::part::{Anchor, Link, Part, group};
 use super::sorting::SortKey;
 use super::value::Value;
-use super::{Role, Rows, Tracer, Use};
+use super::{Role, RowAccess, Tracer, Use};
 use crate::db::KeyKind;
 use crate::db::quote::ident;
 
@@ -43,7 +43,7 @@ pub(crate) struct Numbering {
 
 impl Tracer<'_> {
     /// Notes that the running statement adds rows with assigned ids to `object`.
-    pub(super) fn note_assigning(&mut self, object: usize, shape: &Shape, is_direct: bool) {
+    pub(super) fn note_assigning(&mut self, object: usize, shape: &TableShape, is_direct: bool) {
         let (at, object) = (self.operations.len(), &mut self.objects[object]);
         let is_assigned = |part: &Part| part.values.iter().any(|value| value.is_assigned);
         if !object.parts.iter().any(is_assigned) {
@@ -107,7 +107,10 @@ impl Tracer<'_> {
     }
 
     /// The statements from operation number `first` on, with their numbers.
-    pub(super) fn statements_from(&self, first: usize) -> impl Iterator<Item = (usize, &Rows)> {
+    pub(super) fn statements_from(
+        &self,
+        first: usize,
+    ) -> impl Iterator<Item = (usize, &RowAccess)> {
         self.operations.iter().enumerate().skip(first).filter_map(|(at, one)| match &one.role {
             Role::Rows(rows) => Some((at, rows)),
             _ => None,
@@ -138,7 +141,7 @@ impl Tracer<'_> {
     ///
     /// Two kinds are safe. One column names the source row, and the rows are sorted by nothing but that column or the
     /// source's key. Or each row stands for a group of source rows, as in a lookup table. Otherwise there are none.
-    fn identifying(&self, shape: &Shape, parts: &[Part]) -> Vec<usize> {
+    fn identifying(&self, shape: &TableShape, parts: &[Part]) -> Vec<usize> {
         let Some(first) = parts.first() else { return Vec::new() };
         let sql = |part: &Part, at: usize| Some(part.values[at].rooted()?.sql.clone());
         let is_constant = |value: &Value| value.rooted().is_some_and(|one| one.node.is_none());

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use sqlite3_parser::ast::{Expr, Operator, ResolveType};
 
 use super::Tracer;
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::join::Join;
 use super::part::{Opaque, Part};
 use super::scope::{Binding, Found, ROWID, Relative, Scope};
@@ -64,14 +64,14 @@ impl Order {
 }
 
 /// `columns`, and the other columns of a binding that may change with them.
-fn changing(shape: &Shape, columns: &[usize]) -> Vec<usize> {
+fn changing(shape: &TableShape, columns: &[usize]) -> Vec<usize> {
     let generated = (0..shape.columns.len()).filter(|at| shape.columns[*at].is_generated);
     let rowid = shape.rowid().filter(|at| columns.contains(at)).map(|_| shape.table.columns.len());
     columns.iter().copied().chain(generated).chain(rowid).collect()
 }
 
 /// Whether the conditions of a trigger's statement name the row that has fired it, by a unique key.
-fn names_fired_row(shape: &Shape, join: &Join<'_>, scope: &Scope<'_>) -> bool {
+fn names_fired_row(shape: &TableShape, join: &Join<'_>, scope: &Scope<'_>) -> bool {
     let column = |expr: &Expr<'_>, is_fired: bool| {
         let Some(Some(Found::Column(binding, at))) = scope.resolve(expr) else { return None };
         let name = binding.names.get(at).map_or(ROWID[0], String::as_str);
@@ -171,7 +171,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn check_update(
         &self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         columns: &[usize],
     ) -> Result<(), Opaque> {
         let searched = self.statement.order.searched.get(&object);

@@ -6,7 +6,7 @@ use rusqlite::config::DbConfig;
 use sqlite3_parser::ast::{Expr, Stmt, TriggerCmd, TriggerEvent, TriggerTime};
 
 use super::assigned::is_from_assigned;
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::foreign_keys::Reference;
 use super::join::{Item, Join};
 use super::part::{Opaque, Part};
@@ -38,7 +38,7 @@ pub(super) struct Trigger<'a> {
 }
 
 /// Written rows as a trigger names them.
-pub(super) fn fired(shape: &Shape, rows: &[Part]) -> Relation {
+pub(super) fn fired(shape: &TableShape, rows: &[Part]) -> Relation {
     let mut columns: Vec<(&str, usize)> =
         shape.table.columns.iter().map(|one| one.name.as_str()).zip(0..).collect();
     columns.extend(shape.rowid().into_iter().flat_map(|at| ROWID.map(|name| (name, at))));
@@ -74,7 +74,7 @@ impl<'a> Tracer<'a> {
     fn triggers(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         event: &Event,
     ) -> Result<Vec<Trigger<'a>>, Opaque> {
         let (table, mut all) = (self.objects[object].name.clone(), Vec::new());
@@ -115,7 +115,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn has_reactions(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         deletes: bool,
         columns: &[usize],
     ) -> Result<bool, Opaque> {
@@ -135,7 +135,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn guard(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         event: &Event,
         rows: &mut [Part],
     ) -> Result<(), Opaque> {
@@ -181,7 +181,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn react(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         event: &Event,
         rows: &[Part],
     ) -> Result<(), Opaque> {

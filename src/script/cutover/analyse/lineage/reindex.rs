@@ -10,7 +10,7 @@
 
 use sqlite3_parser::ast::{Expr, OneSelect, Operator, ResolveType, TriggerCmd};
 
-use super::catalog::{Kind, Shape};
+use super::catalog::{Kind, TableShape};
 use super::columns::column_name;
 use super::part::{Opaque, Part};
 use super::reactions::{Trigger, fired};
@@ -155,7 +155,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn leave_out_reindexing(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         columns: &[usize],
         triggers: &mut Vec<Trigger<'a>>,
     ) -> Result<(), Opaque> {
@@ -196,7 +196,12 @@ impl<'a> Tracer<'a> {
         Ok(())
     }
 
-    fn unchanged_row(&self, object: usize, shape: &Shape, columns: &[usize]) -> Scope<'static> {
+    fn unchanged_row(
+        &self,
+        object: usize,
+        shape: &TableShape,
+        columns: &[usize],
+    ) -> Scope<'static> {
         let value = |at: usize| match &self.objects[object].parts[..] {
             _ if columns.contains(&at) => Value::default(),
             [part] if part.values[at].rooted().is_some() => part.values[at].clone(),

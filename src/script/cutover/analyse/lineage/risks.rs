@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use sqlite3_parser::ast::{Expr, Stmt};
 
 use super::alike::text_argument;
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::part::{Anchor, Node, Opaque, Part};
 use super::scope::{Binding, Scope};
 use super::statement::mentions;
 use super::value::{Collation, Value};
 use super::write::resolves;
-use super::{Role, Rows, Tracer, Use};
+use super::{Role, RowAccess, Tracer, Use};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::Ddl;
@@ -69,7 +69,7 @@ enum Term<'a> {
 }
 
 impl UniqueKey<'_> {
-    fn values(&self, shape: &Shape, row: &[Value]) -> Vec<Value> {
+    fn values(&self, shape: &TableShape, row: &[Value]) -> Vec<Value> {
         let value = |(term, collation): &(Term<'_>, String)| {
             let value = match term {
                 Term::Column(at) => row[*at].clone(),
@@ -98,7 +98,7 @@ fn calls_what_may_fail(sql: &str) -> bool {
 
 /// Whether an `UPDATE` can take away a value of `key` that one of its `rows` has, and that another one may get. A value
 /// that is only trimmed, or changes its case, would be a duplicate afterwards too.
-fn may_pass_on(key: &UniqueKey<'_>, shape: &Shape, row: &Part) -> bool {
+fn may_pass_on(key: &UniqueKey<'_>, shape: &TableShape, row: &Part) -> bool {
     let (old, new) = row.values.split_at(shape.columns.len());
     let (old, new) = (key.values(shape, old), key.values(shape, new));
     let was_null = |value: &Value| {
@@ -152,7 +152,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn note_risks(
         &mut self,
         sql: &str,
-        rows: &Rows,
+        rows: &RowAccess,
         through: &BTreeSet<String>,
         duplicates: Vec<Risk>,
     ) -> Result<(), DbError> {
@@ -176,7 +176,7 @@ impl<'a> Tracer<'a> {
     fn may_fail(
         &self,
         sql: &str,
-        rows: &Rows,
+        rows: &RowAccess,
         through: &BTreeSet<String>,
     ) -> Result<bool, DbError> {
         let definition = |kind: &str, name: &str| db::definition(&self.scratch, kind, name);
@@ -229,7 +229,7 @@ impl<'a> Tracer<'a> {
     pub(super) fn note_inserted_keys(
         &mut self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         parts: &[Part],
     ) -> Result<(), Opaque> {
         let keys = self.unique_keys(object, shape);
@@ -243,7 +243,7 @@ impl<'a> Tracer<'a> {
     /// The same for an `UPDATE` of `columns`. Each of `updated` has the old values and then the new ones.
     pub(super) fn note_updated_keys(
         &mut self,
-        (object, shape): (usize, &Shape),
+        (object, shape): (usize, &TableShape),
         columns: &[usize],
         updated: &[Part],
         parts: &[Part],
@@ -289,7 +289,7 @@ impl<'a> Tracer<'a> {
     fn duplicates(
         &self,
         object: usize,
-        shape: &Shape,
+        shape: &TableShape,
         key: &UniqueKey<'_>,
         cause: Cause,
         parts: &[Part],
@@ -308,7 +308,11 @@ impl<'a> Tracer<'a> {
         (!linked.is_empty() && !is_unique).then(|| self.risk(object, cause, &linked))
     }
 
-    fn unique_keys(&self, object: usize, shape: &Shape) -> Result<Vec<UniqueKey<'a>>, DbError> {
+    fn unique_keys(
+        &self,
+        object: usize,
+        shape: &TableShape,
+    ) -> Result<Vec<UniqueKey<'a>>, DbError> {
         let rowid = |at| UniqueKey {
             index: String::new(),
             terms: vec![(Term::Column(at), "BINARY".to_owned())],

@@ -2,7 +2,7 @@
 
 use rusqlite::Connection;
 
-use super::catalog::{Kind, Object, Shape};
+use super::catalog::{Kind, Object, TableShape};
 use super::search::Command;
 use super::value::{Class, Collation, Column, Lineage, Value};
 use super::{Operation, Role, Search, Tracer, Use};
@@ -33,10 +33,10 @@ pub(super) fn default_of(column: &Column) -> Value {
     value.stored_in(column)
 }
 
-fn stand_in(search: &Search, name: &str) -> Result<(String, Shape), DbError> {
+fn stand_in(search: &Search, name: &str) -> Result<(String, TableShape), DbError> {
     let (sql, apart) = (search.stand_in(name), Connection::open_in_memory().doing(WHAT)?);
     apart.execute_batch(&sql).doing(WHAT)?;
-    Ok((sql, Shape::read(&apart, name)?))
+    Ok((sql, TableShape::read(&apart, name)?))
 }
 
 impl Tracer<'_> {
@@ -136,7 +136,7 @@ impl Tracer<'_> {
         name: &str,
         sql: &str,
     ) -> Result<(String, Role), DbError> {
-        let (kind, sql, shape) = match (Shape::read(&self.scratch, name), Search::read(sql)) {
+        let (kind, sql, shape) = match (TableShape::read(&self.scratch, name), Search::read(sql)) {
             (Err(DbError::Unusable { .. }), Some(search)) => {
                 let (sql, shape) = stand_in(&search, name)?;
                 (Kind::Search(search), sql, Some(shape))
@@ -155,7 +155,7 @@ impl Tracer<'_> {
     fn reshape(&mut self, object: usize, is_needed: bool) -> Result<(), DbError> {
         let object = &mut self.objects[object];
         match &object.kind {
-            Kind::Table => object.shape = Some(Shape::read(&self.scratch, &object.name)?),
+            Kind::Table => object.shape = Some(TableShape::read(&self.scratch, &object.name)?),
             Kind::Search(search) => object.shape = Some(stand_in(search, &object.name)?.1),
             Kind::Internal | Kind::Foreign => {}
         }

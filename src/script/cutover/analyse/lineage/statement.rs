@@ -11,7 +11,7 @@ use super::part::{Opaque, Part};
 use super::scope::ROWID;
 use super::search::Command;
 use super::value::Value;
-use super::{Operation, Role, Rows, Tracer, Use};
+use super::{Operation, Role, RowAccess, Tracer, Use};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
@@ -33,7 +33,7 @@ const WHAT: &str = "rehearse a statement";
 pub(super) struct Current {
     /// Its text. Tracing may make it also copy rowids.
     pub sql: String,
-    pub rows: Rows,
+    pub rows: RowAccess,
     /// The objects that `SQLite` says it can write.
     pub will_write: BTreeSet<usize>,
     /// Those that tracing has found it to leave as they are.
@@ -205,7 +205,7 @@ impl Tracer<'_> {
         for (table, column) in &accesses.columns {
             rows.columns.extend(self.object(table)?.map(|at| (at, column.to_ascii_lowercase())));
         }
-        let rows = Rows { opaque, ..rows };
+        let rows = RowAccess { opaque, ..rows };
         self.note_risks(&sql, &rows, &accesses.through, duplicates)?;
         self.operations.push(Operation { step, sql, role: Role::Rows(rows) });
         Ok(())

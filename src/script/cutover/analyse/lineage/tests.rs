@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rusqlite::Connection;
 
-use super::{Anchor, Cause, Object, Reach, Role, Rows, Sizes, Trace, trace};
+use super::{Anchor, Cause, Object, Reach, Role, RowAccess, Sizes, Trace, trace};
 use crate::function::AskOptions;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -36,7 +36,7 @@ impl Trace {
         self.objects.iter().rfind(|object| object.name == name).expect(name)
     }
 
-    fn last_statement(&self) -> &Rows {
+    fn last_statement(&self) -> &RowAccess {
         let rows = self.operations.iter().rev().find_map(|one| match &one.role {
             Role::Rows(rows) => Some(rows),
             _ => None,

@@ -3,7 +3,7 @@
 use sqlite3_parser::ast::{InsertBody, ResolveType, Stmt};
 
 use super::Tracer;
-use super::catalog::Shape;
+use super::catalog::TableShape;
 use super::part::{Opaque, Part};
 use super::scope::unquoted;
 use super::select::Relation;
@@ -11,7 +11,7 @@ use super::select::Relation;
 /// The table that a statement writes.
 pub(super) struct Target<'t> {
     pub object: usize,
-    pub shape: Shape,
+    pub shape: TableShape,
     pub alias: String,
     /// The rows for which a trigger runs the statement.
     pub fired: Option<&'t Relation>,
@@ -87,7 +87,7 @@ impl Tracer<'_> {
     }
 
     /// Replaces the parts of an object, which then needs all that the statement has used.
-    pub(super) fn store(&mut self, object: usize, shape: &Shape, mut parts: Vec<Part>) {
+    pub(super) fn store(&mut self, object: usize, shape: &TableShape, mut parts: Vec<Part>) {
         for part in &mut parts {
             part.values.truncate(shape.columns.len());
             part.volatile.extend(self.statement.is_volatile.then_some(self.operations.len()));

@@ -19,10 +19,10 @@ use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
 use crate::job::progress::ReadProgress;
 use crate::script::cutover::analyse::lineage::{Numbering, Use};
-use crate::script::cutover::analyse::plan::{Copy, Plan};
-use crate::script::cutover::copy::Failure;
+use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::script::cutover::copy::RowFailure;
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{Input, Limit, Workshop};
+use crate::script::cutover::slice::{SliceInput, SliceLimit, SliceRunner};
 
 const WHAT: &str = "keep the ids of new rows";
 
@@ -50,7 +50,7 @@ struct Found {
 
 /// The table `(numbering, row, id)`. The empty `row` has the highest id; it is written last, when all others exist.
 #[derive(Default)]
-pub(crate) struct Numbers {
+pub(crate) struct KeptIds {
     /// `None` if the file keeps no ids, or keeps them only in memory.
     pub table: Option<String>,
     known: Mutex<Known>,
@@ -64,7 +64,7 @@ struct Known {
     fresh: BTreeMap<Name, i64>,
 }
 
-impl Numbers {
+impl KeptIds {
     pub fn new(plan: &Plan, table: String) -> Self {
         Self { table: (!plan.numberings.is_empty()).then_some(table), known: Mutex::default() }
     }
@@ -194,7 +194,7 @@ fn move_rows(slice: &Connection, numbering: &Numbering, highest: i64) -> Result<
     db::fire_triggers(slice, true)
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// Does what a slice must do for its ids before operation number `at`. `floors` is what earlier calls have found.
     /// Returns false if the ids are not stored yet: the slice then ends here, and has them in [`FOUND`].
     pub fn number(
@@ -227,7 +227,7 @@ impl Workshop<'_> {
                 );
                 return Err(RunError::TakenBack { message });
             }
-            if self.numbers.known.lock().highest.len() <= n {
+            if self.kept_ids.known.lock().highest.len() <= n {
                 return list_ids(slice, (n, numbering), floor).map(|()| false);
             }
             self.renumber(slice, (n, numbering), floor, highest)?;
@@ -236,7 +236,7 @@ impl Workshop<'_> {
     }
 
     /// The copies whose ids numbering number `n` keeps.
-    fn numbered(&self, n: usize) -> Vec<&Copy> {
+    fn numbered(&self, n: usize) -> Vec<&CopyPlan> {
         self.plan
             .copies
             .iter()
@@ -258,7 +258,7 @@ impl Workshop<'_> {
         let (insert, mut highest) =
             (format!("INSERT INTO {MOVES} (own, id) VALUES (?1, ?2)"), highest.max(0));
         each_batch(slice, numbering, floor, &mut |rows| {
-            let ids = self.readers.read(|live| self.numbers.assign(live, rows, floor))?;
+            let ids = self.readers.read(|live| self.kept_ids.assign(live, rows, floor))?;
             for (Found { own, .. }, id) in rows.iter().zip(ids).filter(|(row, id)| row.own != *id) {
                 highest = highest.max(id);
                 slice.run(WHAT, &insert, (own, id))?;
@@ -289,44 +289,45 @@ fn list_ids(slice: &Connection, numbering: (usize, &Numbering), floor: i64) -> R
 impl Cutover<'_, '_, '_> {
     /// Stores the ids that `SQLite` assigns to the rows as they are now, unless an earlier run has.
     pub fn keep_ids(&mut self) -> Result<()> {
-        let numbers = &self.site.numbers;
-        for n in 0..self.shop.plan.numberings.len() {
-            if let Some(highest) = numbers.read(self.runner.job.conn(), n, &[])? {
-                numbers.known.lock().highest.push(highest);
+        let kept_ids = &self.tables.kept_ids;
+        for n in 0..self.slices.plan.numberings.len() {
+            if let Some(highest) = kept_ids.read(self.runner.job.conn(), n, &[])? {
+                kept_ids.known.lock().highest.push(highest);
                 continue;
             }
             let sql = format!(
                 "DELETE FROM {0} WHERE numbering = ?1 AND row IN (SELECT row FROM {0} WHERE numbering = ?1 LIMIT {BATCH_IDS})",
-                numbers.name()
+                kept_ids.name()
             );
             while self.paced(|conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
             let slice = self.compute_ids(n)?;
-            let counter = counter(&slice, &self.shop.plan.numberings[n].table)?;
+            let counter = counter(&slice, &self.slices.plan.numberings[n].table)?;
             let highest = self.store_ids(n, &slice)?.max(counter);
-            numbers.known.lock().highest.push(highest);
-            self.paced(|conn| Ok(numbers.write(conn, &[])?))?;
+            kept_ids.known.lock().highest.push(highest);
+            self.paced(|conn| Ok(kept_ids.write(conn, &[])?))?;
         }
         Ok(())
     }
 
     /// A private database in which the file has run on all rows, up to the first reader of numbering number `n`.
     fn compute_ids(&mut self, n: usize) -> Result<Connection> {
-        let (shop, limit) = (self.shop, Limit::default());
-        let copies = shop.numbered(n);
-        let compute = |_: &ReadProgress<'_>| match shop.compute(Input::All(&copies), false, &limit)
-        {
-            Err(RunError::Statement { at, problem }) => {
-                let failure = Failure { at, table: String::new(), key: None, message: problem };
-                Err(shop.blame(&copies, failure, &limit)?.into())
-            }
-            slice => slice.map(|slice| slice.conn),
-        };
+        let (slices, limit) = (self.slices, SliceLimit::default());
+        let copies = slices.numbered(n);
+        let compute =
+            |_: &ReadProgress<'_>| match slices.compute(SliceInput::All(&copies), false, &limit) {
+                Err(RunError::Statement { at, problem }) => {
+                    let failure =
+                        RowFailure { at, table: String::new(), key: None, message: problem };
+                    Err(slices.blame(&copies, failure, &limit)?.into())
+                }
+                slice => slice.map(|slice| slice.conn),
+            };
         run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), compute)
     }
 
     /// Stores the ids of [`FOUND`] in key order. Returns the highest.
     fn store_ids(&mut self, n: usize, slice: &Connection) -> Result<i64> {
-        let (numbers, mut highest) = (&self.site.numbers, 0);
+        let (kept_ids, mut highest) = (&self.tables.kept_ids, 0);
         let mut select =
             slice.prepare(&format!("SELECT row, id FROM {FOUND} ORDER BY row")).doing(WHAT)?;
         let mut ids =
@@ -336,17 +337,17 @@ impl Cutover<'_, '_, '_> {
                 ids.by_ref().take(BATCH_IDS / 2).collect::<rusqlite::Result<_>>().doing(WHAT)?;
             let Some(last) = batch.iter().map(|(_, id)| *id).max() else { return Ok(highest) };
             highest = highest.max(last);
-            self.paced(|conn| Ok(numbers.write(conn, &batch)?))?;
+            self.paced(|conn| Ok(kept_ids.write(conn, &batch)?))?;
         }
     }
 
     /// Commits the ids that slices have given out. It must precede the storing of their rows.
     pub fn save_ids(&mut self) -> Result<()> {
-        let numbers = &self.site.numbers;
+        let kept_ids = &self.tables.kept_ids;
         // Each of these ids is on another page.
-        for ids in numbers.fresh().chunks(64) {
-            self.paced(|conn| Ok(numbers.write(conn, ids)?))?;
-            let fresh = &mut numbers.known.lock().fresh;
+        for ids in kept_ids.fresh().chunks(64) {
+            self.paced(|conn| Ok(kept_ids.write(conn, ids)?))?;
+            let fresh = &mut kept_ids.known.lock().fresh;
             for (name, id) in ids {
                 if fresh.get(name) == Some(id) {
                     fresh.remove(name);

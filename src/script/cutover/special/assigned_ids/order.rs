@@ -21,20 +21,20 @@ use crate::db::quote::list;
 use crate::db::{self, DbError, KeyKind, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::analyse::flow::{Flow, Ids, Selection, VALUES};
+use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection, VALUES};
 use crate::script::cutover::analyse::lineage::{Anchor, Reach, Role, Source};
-use crate::script::cutover::analyse::plan::{Copy, Layout, Plan};
+use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{Input, Limit, Slice, Workshop};
+use crate::script::cutover::slice::{Slice, SliceInput, SliceLimit, SliceRunner};
 use crate::script::cutover::special::autoincrement::highest_id;
-use crate::script::cutover::tables::Site;
-use crate::script::cutover::tables::copy_table::Shadow;
-use crate::script::cutover::tables::rows::{self, Change, Rows};
-use crate::script::cutover::tables::write_log::{Dirty, WriteLog};
+use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::cutover::tables::rows::{self, RowBuffer, RowChange};
+use crate::script::cutover::tables::write_log::{Dirty, SourceLog};
 
 const WHAT: &str = "keep the order of new ids";
 
-/// The table of a slice with each value of the facet that a written source row has had.
+/// The table of a slice with each value of the partition key that a written source row has had.
 const IMAGES: &str = "temp._dotfill_images";
 
 /// What a run knows of the ids of the copies, which it names by their numbers.
@@ -46,11 +46,11 @@ pub(crate) struct IdOrder {
     sorted: Mutex<BTreeSet<usize>>,
 }
 
-/// How a copy gets the rows for some values of its facet.
+/// How a copy gets the rows for some values of its partition key.
 pub(crate) enum Placement {
-    Changes(Vec<Change>),
+    Changes(Vec<RowChange>),
     /// The same, but its ids must first become open.
-    Opening(Vec<Change>),
+    Opening(Vec<RowChange>),
     /// Other rows must get other ids too.
     Reordered,
     /// Only all rows together can tell.
@@ -60,7 +60,7 @@ pub(crate) enum Placement {
 /// The rows next to some rows of a copy.
 #[derive(Default)]
 struct Neighbours {
-    /// Their values of the facet.
+    /// Their values of the partition key.
     values: BTreeSet<Vec<u8>>,
     /// The ids after which some are missing. An id there also counts rows that the file has left out.
     before_gaps: HashSet<i64>,
@@ -68,7 +68,7 @@ struct Neighbours {
 
 impl Plan {
     /// Whether `SQLite` assigns the ids of `copy`, and later statements read them: see [`super::kept`].
-    pub(crate) fn keeps_ids_of(&self, copy: &Copy) -> bool {
+    pub(crate) fn keeps_ids_of(&self, copy: &CopyPlan) -> bool {
         self.numberings.iter().any(|one| one.object == copy.object)
     }
 
@@ -78,13 +78,13 @@ impl Plan {
     }
 
     /// Whether an `ORDER BY` decides the order of the rows of `copy`.
-    fn sorts(&self, copy: &Copy) -> bool {
+    fn sorts(&self, copy: &CopyPlan) -> bool {
         self.objects[copy.object].parts.iter().any(|part| !part.sorted_by.is_empty())
     }
 }
 
 impl Flow {
-    /// Whether an update can take the rows of root number `at` to another value of the facet. The row of a group does not
+    /// Whether an update can take the rows of root number `at` to another value of the partition key. The row of a group does not
     /// move: it belongs to its value.
     fn can_move(&self, at: usize, sources: &[Source]) -> bool {
         let root = &self.nodes[at];
@@ -100,21 +100,21 @@ impl Flow {
             && !sources[root.source].table.scan.terms.iter().all(|term| has_key(&term.sql))
     }
 
-    /// Whether ids pass between values of the facet. One slice must then have all values that the logs name.
+    /// Whether ids pass between values of the partition key. One slice must then have all values that the logs name.
     pub(crate) fn passes_ids(&self, sources: &[Source]) -> bool {
         !self.is_whole()
             && match self.ids {
-                Ids::Given => false,
-                Ids::Assigned => self.roots().any(|at| self.can_move(at, sources)),
-                Ids::Mixed => true,
+                IdOrigin::Given => false,
+                IdOrigin::Assigned => self.roots().any(|at| self.can_move(at, sources)),
+                IdOrigin::Mixed => true,
             }
     }
 }
 
-impl Site<'_> {
+impl CutoverTables<'_> {
     /// Whether `dirty` makes the kept ids of copy number `at` open. They stay with their rows, whatever the order is now.
     pub fn opens_kept_ids(&self, plan: &Plan, at: usize, dirty: &Dirty) -> bool {
-        plan.keeps_ids_of(self.shadows[at].copy)
+        plan.keeps_ids_of(self.copies[at].copy)
             && self.id_order.exact.lock().contains(&at)
             && !matches!(dirty, Dirty::Values(values) if values.is_empty())
     }
@@ -123,37 +123,39 @@ impl Site<'_> {
     pub fn place(
         &self,
         conn: &Connection,
-        shop: &Workshop<'_>,
-        (at, values): (usize, &Rows),
-        limit: &Limit,
+        slices: &SliceRunner<'_>,
+        (at, values): (usize, &RowBuffer),
+        limit: &SliceLimit,
     ) -> Result<Placement> {
-        let shadow = &self.shadows[at];
+        let copy_table = &self.copies[at];
         // Nothing promises which hidden rowids an ordinary table gets.
-        let is_hidden = matches!(shadow.copy.kind, Layout::Table(_))
-            && shadow.copy.shape.table.key_kind == KeyKind::Rowid;
+        let is_hidden = matches!(copy_table.copy.layout, CopyLayout::Table(_))
+            && copy_table.copy.shape.table.key_kind == KeyKind::Rowid;
         let is_exact = !is_hidden && self.id_order.exact.lock().contains(&at);
-        let neighbours = if is_exact || shadow.copy.flow.is_one_list {
-            shadow.neighbours(conn, values)?
+        let neighbours = if is_exact || copy_table.copy.flow.is_one_list {
+            copy_table.neighbours(conn, values)?
         } else {
             Neighbours::default()
         };
         let wanted = values.iter().chain(neighbours.values.iter().map(Vec::as_slice)).collect();
-        let Some(slice) = self.compute_with_logs(shop, shadow, &wanted, limit)? else {
+        let Some(slice) = self.compute_with_logs(slices, copy_table, &wanted, limit)? else {
             // This names the row that fails, if it is one of these.
-            return shop.rows_for(shadow, values, false, limit).map(|_| Placement::Undecided);
+            return slices
+                .compute_partitions(copy_table, values, false, limit)
+                .map(|_| Placement::Undecided);
         };
-        let mut values = Rows::default();
+        let mut values = RowBuffer::default();
         values.read(&slice.conn, &format!("SELECT DISTINCT * FROM {VALUES}"), [])?;
-        let stored = shadow.read_matching(conn, &shadow.name, &values)?;
-        let computed = shadow.read_matching(&slice.conn, &shadow.in_slice(), &values)?;
+        let stored = copy_table.read_matching(conn, &copy_table.name, &values)?;
+        let computed = copy_table.read_matching(&slice.conn, &copy_table.in_slice(), &values)?;
         let is_assigned =
-            |id| shadow.copy.flow.ids == Ids::Assigned || slice.assigned.contains(&id);
+            |id| copy_table.copy.flow.ids == IdOrigin::Assigned || slice.assigned.contains(&id);
         let batch = Batch {
-            stored: shadow.with_ids(&stored, &|_| false),
-            computed: shadow.with_ids(&computed, &is_assigned),
+            stored: copy_table.with_ids(&stored, &|_| false),
+            computed: copy_table.with_ids(&computed, &is_assigned),
             moves: &moves(&slice)?,
         };
-        let spent = shadow.counted.map(|table| counter(conn, table)).transpose()?.unwrap_or(0);
+        let spent = copy_table.counted.map(|table| counter(conn, table)).transpose()?.unwrap_or(0);
         if is_exact && let Some(places) = batch.place_exactly(spent) {
             let is_before_gap = |(row, id): (&Row<'_>, &Option<i64>)| {
                 row.is_assigned && id.is_some_and(|id| neighbours.before_gaps.contains(&id))
@@ -167,13 +169,14 @@ impl Site<'_> {
             });
         }
         // The file's rows come after those that keep their ids.
-        let given = given_source(shop.plan, shadow.copy).map(|at| &shop.plan.sources[at].table);
+        let given =
+            given_source(slices.plan, copy_table.copy).map(|at| &slices.plan.sources[at].table);
         let highest = given.map(|table| highest_id(conn, &table.sql(), table)).transpose()?;
         let places = batch.place_freely(spent.max(highest.unwrap_or(0)));
         let changes = batch.changes(&places);
-        Ok(if shadow.copy.flow.is_one_list && !batch.is_in_order(&places) {
+        Ok(if copy_table.copy.flow.is_one_list && !batch.is_in_order(&places) {
             Placement::Reordered
-        } else if shadow.collides(conn, &changes)? {
+        } else if copy_table.collides(conn, &changes)? {
             Placement::Undecided
         } else if is_exact {
             Placement::Opening(changes)
@@ -185,16 +188,16 @@ impl Site<'_> {
     /// A slice for at least `values`, which are then in [`VALUES`]. `None` if it fails.
     fn compute_with_logs(
         &self,
-        shop: &Workshop<'_>,
-        shadow: &Shadow<'_>,
-        values: &Rows,
-        limit: &Limit,
+        slices: &SliceRunner<'_>,
+        copy_table: &CopyTable<'_>,
+        values: &RowBuffer,
+        limit: &SliceLimit,
     ) -> Result<Option<Slice>> {
-        let (copy, sql) = (shadow.copy, self.logged_values(shop.plan, shadow));
-        let shop = Workshop { adds_values: &sql, ..shop.clone() };
-        match shop.compute(Input::Part(copy, Selection::Values, values), false, limit) {
-            Err(RunError::Statement { .. }) if shop.may_fail_falsely(copy) => {
-                match shop.compute_closed(copy, values, limit) {
+        let (copy, sql) = (copy_table.copy, self.logged_values(slices.plan, copy_table));
+        let slices = SliceRunner { adds_values: &sql, ..slices.clone() };
+        match slices.compute(SliceInput::Part(copy, Selection::Values, values), false, limit) {
+            Err(RunError::Statement { .. }) if slices.may_fail_falsely(copy) => {
+                match slices.compute_closed(copy, values, limit) {
                     Err(RunError::Statement { .. }) => Ok(None),
                     slice => slice,
                 }
@@ -206,14 +209,16 @@ impl Site<'_> {
 
     /// The statements that fill [`IMAGES`] in the snapshot of a slice, and add the values with which ids may be exchanged:
     /// those between which source rows have moved, and those of the rows whose ids the application has taken.
-    fn logged_values(&self, plan: &Plan, shadow: &Shadow<'_>) -> String {
-        let (flow, shape) = (&shadow.copy.flow, &shadow.copy.shape);
+    fn logged_values(&self, plan: &Plan, copy_table: &CopyTable<'_>) -> String {
+        let (flow, shape) = (&copy_table.copy.flow, &copy_table.copy.shape);
         let log_of = |source: usize| self.logs.iter().find(|log| log.number == source);
-        let names = list((1..=flow.facet.len()).map(|n| format!("v{n}")));
+        let names = list((1..=flow.partition_key.len()).map(|n| format!("v{n}")));
         let mut all = vec![format!("CREATE TABLE {IMAGES} (root, {names})")];
         for at in flow.roots().filter(|at| flow.can_move(*at, &plan.sources)) {
             let root = &flow.nodes[at];
-            let Some(WriteLog { name, number, source, .. }) = log_of(root.source) else { continue };
+            let Some(SourceLog { name, number, source, .. }) = log_of(root.source) else {
+                continue;
+            };
             let key = source.table.scan.terms.iter().map(|term| format!("quote({})", term.sql));
             let key = key.collect::<Vec<_>>().join(" || ' ' || ");
             let values = list(root.keys.iter().map(|key| key.to.clone()));
@@ -222,11 +227,11 @@ impl Site<'_> {
             ));
         }
         all.push(format!("INSERT INTO {VALUES} SELECT DISTINCT {names} FROM {IMAGES}"));
-        if let Some(log) = given_source(plan, shadow.copy).and_then(log_of) {
-            let facet = list(flow.facet.iter().map(|at| shape.column_sql(*at)));
+        if let Some(log) = given_source(plan, copy_table.copy).and_then(log_of) {
+            let partition_key = list(flow.partition_key.iter().map(|at| shape.column_sql(*at)));
             all.push(format!(
-                "INSERT INTO {VALUES} SELECT {facet} FROM live.{} WHERE {} IN (SELECT {} FROM live.{})",
-                shadow.name,
+                "INSERT INTO {VALUES} SELECT {partition_key} FROM live.{} WHERE {} IN (SELECT {} FROM live.{})",
+                copy_table.name,
                 shape.table.scan.columns(),
                 log.source.table.scan.columns(),
                 log.name
@@ -237,14 +242,14 @@ impl Site<'_> {
 }
 
 /// The source whose rows keep their ids in `copy`, if there is one.
-fn given_source(plan: &Plan, copy: &Copy) -> Option<usize> {
+fn given_source(plan: &Plan, copy: &CopyPlan) -> Option<usize> {
     let rowid = copy.shape.rowid()?;
     plan.objects[copy.object].parts.iter().find(|part| !part.values[rowid].is_assigned)?.root()
 }
 
 /// The moves of the source rows in [`IMAGES`].
 fn moves(slice: &Slice) -> Result<Vec<Move>, DbError> {
-    let (mut images, mut first, mut moves) = (Rows::default(), HashMap::new(), Vec::new());
+    let (mut images, mut first, mut moves) = (RowBuffer::default(), HashMap::new(), Vec::new());
     images.read(&slice.conn, &format!("SELECT * FROM {IMAGES}"), [])?;
     for (root, value) in images.iter().map(|image| rows::split(image, 1)) {
         let other = *first.entry(root).or_insert(value);
@@ -257,30 +262,30 @@ fn id_of(row: &[u8]) -> Option<i64> {
     db::decode(row)?.0.as_i64().ok()
 }
 
-impl Shadow<'_> {
-    fn with_ids<'r>(&self, rows: &'r Rows, is_assigned: &dyn Fn(i64) -> bool) -> Vec<Row<'r>> {
+impl CopyTable<'_> {
+    fn with_ids<'r>(&self, rows: &'r RowBuffer, is_assigned: &dyn Fn(i64) -> bool) -> Vec<Row<'r>> {
         let row = |bytes| {
             let id = id_of(bytes).expect("a row of a table with rowids begins with its rowid");
-            Row { id, bytes, facet: self.facet_of(bytes), is_assigned: is_assigned(id) }
+            Row { id, bytes, partition_key: self.partition_of(bytes), is_assigned: is_assigned(id) }
         };
         rows.iter().map(row).collect()
     }
 
     /// The neighbours of its rows for `values`; of one list also the last row, which new ones follow.
-    fn neighbours(&self, conn: &Connection, values: &Rows) -> Result<Neighbours, DbError> {
+    fn neighbours(&self, conn: &Connection, values: &RowBuffer) -> Result<Neighbours, DbError> {
         let shape = &self.copy.shape;
-        let (key, facet) = (shape.table.scan.columns(), &self.copy.flow.facet);
-        let facet = list(facet.iter().map(|at| shape.column_sql(*at)));
+        let (key, partition_key) = (shape.table.scan.columns(), &self.copy.flow.partition_key);
+        let partition_key = list(partition_key.iter().map(|at| shape.column_sql(*at)));
         let ids: BTreeSet<i64> =
             self.read_matching(conn, &self.name, values)?.iter().filter_map(id_of).collect();
         let mut neighbours = Neighbours::default();
         for (step, sign, direction) in [(-1, "<", "DESC"), (1, ">", "ASC")] {
             let sql = format!(
-                "SELECT {key}, {facet} FROM {} WHERE {key} {sign} ?1 ORDER BY {key} {direction} LIMIT 1",
+                "SELECT {key}, {partition_key} FROM {} WHERE {key} {sign} ?1 ORDER BY {key} {direction} LIMIT 1",
                 self.name
             );
             for &id in ids.iter().filter(|id| !ids.contains(&id.wrapping_add(step))) {
-                let mut found = Rows::default();
+                let mut found = RowBuffer::default();
                 found.read(conn, &sql, [id])?;
                 let Some(row) = found.iter().next() else { continue };
                 neighbours.values.insert(rows::split(row, 1).1.to_vec());
@@ -289,8 +294,9 @@ impl Shadow<'_> {
             }
         }
         if self.copy.flow.is_one_list {
-            let sql = format!("SELECT {facet} FROM {} ORDER BY {key} DESC LIMIT 1", self.name);
-            let mut last = Rows::default();
+            let sql =
+                format!("SELECT {partition_key} FROM {} ORDER BY {key} DESC LIMIT 1", self.name);
+            let mut last = RowBuffer::default();
             last.read(conn, &sql, [])?;
             neighbours.values.extend(last.iter().map(<[u8]>::to_vec));
         }
@@ -298,10 +304,10 @@ impl Shadow<'_> {
     }
 
     /// Whether one of `changes` inserts a row whose id another row has.
-    fn collides(&self, conn: &Connection, changes: &[Change]) -> Result<bool, DbError> {
+    fn collides(&self, conn: &Connection, changes: &[RowChange]) -> Result<bool, DbError> {
         let key = self.copy.shape.table.scan.columns();
         for change in changes {
-            if let Change::Insert(row) = change
+            if let RowChange::Insert(row) = change
                 && let Some(id) = id_of(row)
                 && conn.has(WHAT, &format!("SELECT 1 FROM {} WHERE {key} = ?1", self.name), [id])?
             {
@@ -315,8 +321,8 @@ impl Shadow<'_> {
 impl Cutover<'_, '_, '_> {
     /// Lets the site know which ids are stored as open.
     pub fn read_open_ids(&self) {
-        let exact = (0..self.site.shadows.len()).filter(|at| !self.state().are_ids_open(*at));
-        *self.site.id_order.exact.lock() = exact.collect();
+        let exact = (0..self.tables.copies.len()).filter(|at| !self.state().are_ids_open(*at));
+        *self.tables.id_order.exact.lock() = exact.collect();
     }
 
     /// Stores that the ids of copy number `at` may differ from those of the file in one go.
@@ -327,24 +333,29 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Computes the rows for `values` again in a copy with assigned ids. Returns false if it must be computed whole.
-    pub fn try_place(&mut self, at: usize, values: &Rows) -> Result<bool> {
-        let (site, shop, copy) = (self.site, self.shop, self.site.shadows[at].copy);
-        let size = if copy.flow.passes_ids(&shop.plan.sources) {
+    pub fn try_place(&mut self, at: usize, values: &RowBuffer) -> Result<bool> {
+        let (tables, slices, copy) = (self.tables, self.slices, self.tables.copies[at].copy);
+        let size = if copy.flow.passes_ids(&slices.plan.sources) {
             usize::MAX
         } else {
             thresholds().slice_values
         };
         let mut first = 0;
         while first < values.len() {
-            let some: Rows = values.iter().skip(first).take(size).collect();
-            match site.place(self.runner.job.conn(), shop, (at, &some), &Limit::default())? {
+            let some: RowBuffer = values.iter().skip(first).take(size).collect();
+            match tables.place(
+                self.runner.job.conn(),
+                slices,
+                (at, &some),
+                &SliceLimit::default(),
+            )? {
                 Placement::Changes(changes) => self.store(at, &changes, false)?,
                 Placement::Opening(changes) => {
                     self.open_ids(at)?;
                     self.store(at, &changes, false)?;
                 }
                 Placement::Reordered
-                    if !shop.plan.sorts(copy) && !site.id_order.sorted.lock().insert(at) =>
+                    if !slices.plan.sorts(copy) && !tables.id_order.sorted.lock().insert(at) =>
                 {
                     self.open_ids(at)?;
                     continue;
@@ -359,7 +370,7 @@ impl Cutover<'_, '_, '_> {
     /// Computes `copies` whole once more. Rows with assigned ids then change places, so a copy that a kill leaves half
     /// done lacks some of them, which no log would tell. Such a copy counts as not copied meanwhile.
     pub fn copy_again(&mut self, copies: &[usize]) -> Result<()> {
-        let assigns = |at: &usize| self.site.shadows[*at].copy.flow.ids != Ids::Given;
+        let assigns = |at: &usize| self.tables.copies[*at].copy.flow.ids != IdOrigin::Given;
         let moving: Vec<usize> = copies.iter().copied().filter(assigns).collect();
         if moving.is_empty() {
             return self.copy_whole(copies, false);

@@ -1,13 +1,13 @@
 //! Chooses the ids of rows that were computed again, from those that the copy has for them. Runs no SQL.
 //!
-//! Rows belong together if they have the same value of the facet, or if a source row has moved between their values. Such a
+//! Rows belong together if they have the same value of the partition key, or if a source row has moved between their values. Such a
 //! group takes its former ids in ascending order, in the order in which the slice has inserted its rows. Further rows
 //! get new ids, which are the highest. So a group always has the order of its slice.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use crate::db::{self, Datum};
-use crate::script::cutover::tables::rows::{self, Change};
+use crate::script::cutover::tables::rows::{self, RowChange};
 
 /// How far a row looks for an equal one among the former rows of its group.
 const LOOK_AHEAD: usize = 256;
@@ -16,7 +16,7 @@ const LOOK_AHEAD: usize = 256;
 pub(crate) struct Row<'r> {
     pub id: i64,
     pub bytes: &'r [u8],
-    pub facet: Vec<u8>,
+    pub partition_key: Vec<u8>,
     /// Whether `SQLite` has chosen its id in the slice. It is false for a row of the copy.
     pub is_assigned: bool,
 }
@@ -27,10 +27,10 @@ impl Row<'_> {
     }
 }
 
-/// Two values of the facet that one source row has had.
+/// Two values of the partition key that one source row has had.
 pub(crate) type Move = (Vec<u8>, Vec<u8>);
 
-/// The rows for some values of the facet, each list by ascending id.
+/// The rows for some values of the partition key, each list by ascending id.
 pub(crate) struct Batch<'b> {
     pub stored: Vec<Row<'b>>,
     pub computed: Vec<Row<'b>>,
@@ -54,7 +54,7 @@ impl Batch<'_> {
         let mut gains: HashMap<&[u8], i64> = HashMap::new();
         for (rows, step) in [(&self.stored, -1), (&self.computed, 1)] {
             for row in rows {
-                *gains.entry(&row.facet).or_default() += step;
+                *gains.entry(&row.partition_key).or_default() += step;
             }
         }
         // A value without rows may link two others.
@@ -68,15 +68,15 @@ impl Batch<'_> {
         let given: HashSet<i64> = given.map(|row| row.id).collect();
         let mut pools: HashMap<&[u8], Pool<'_>> = HashMap::new();
         for row in self.stored.iter().filter(|row| row.id > floor && !given.contains(&row.id)) {
-            pools.entry(groups.of(&row.facet)).or_default().free.push_back(row);
+            pools.entry(groups.of(&row.partition_key)).or_default().free.push_back(row);
         }
         for row in self.computed.iter().filter(|row| row.is_assigned) {
-            pools.entry(groups.of(&row.facet)).or_default().waiting += 1;
+            pools.entry(groups.of(&row.partition_key)).or_default().waiting += 1;
         }
         let mut places = Vec::new();
         for row in &self.computed {
             places.push(if row.is_assigned {
-                pools.get_mut(groups.of(&row.facet)).and_then(|pool| pool.take(row))
+                pools.get_mut(groups.of(&row.partition_key)).and_then(|pool| pool.take(row))
             } else {
                 Some(row.id)
             });
@@ -97,7 +97,7 @@ impl Batch<'_> {
     }
 
     /// The changes that store the computed rows at `places`: deletions first, and rows with new ids last.
-    pub fn changes(&self, places: &Places) -> Vec<Change> {
+    pub fn changes(&self, places: &Places) -> Vec<RowChange> {
         let mut left: HashMap<i64, &[u8]> =
             self.stored.iter().map(|row| (row.id, row.bytes)).collect();
         let (mut placed, mut appended) = (Vec::new(), Vec::new());
@@ -105,14 +105,14 @@ impl Batch<'_> {
             let new =
                 [&db::encoded(&[id.map_or(Datum::Null, Datum::Integer)]), row.values()].concat();
             match id.map(|id| left.remove(&id)) {
-                None => appended.push(Change::Insert(new)),
-                Some(None) => placed.push(Change::Insert(new)),
+                None => appended.push(RowChange::Insert(new)),
+                Some(None) => placed.push(RowChange::Insert(new)),
                 Some(Some(old)) if old == new => {}
-                Some(Some(old)) => placed.push(Change::Update { old: old.to_vec(), new }),
+                Some(Some(old)) => placed.push(RowChange::Update { old: old.to_vec(), new }),
             }
         }
         let gone = self.stored.iter().filter(|row| left.contains_key(&row.id));
-        let deletions = gone.map(|row| Change::Delete(rows::split(row.bytes, 1).0.to_vec()));
+        let deletions = gone.map(|row| RowChange::Delete(rows::split(row.bytes, 1).0.to_vec()));
         deletions.chain(placed).chain(appended).collect()
     }
 }
@@ -135,7 +135,7 @@ impl Pool<'_> {
     }
 }
 
-/// For each value of the facet that moves connect with others, the one that stands for all of them.
+/// For each value of the partition key that moves connect with others, the one that stands for all of them.
 struct Groups<'g>(HashMap<&'g [u8], &'g [u8]>);
 
 impl<'g> Groups<'g> {

@@ -21,8 +21,8 @@ use rusqlite::Connection;
 use crate::db::quote::{ident, list};
 use crate::db::{Affinity, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::analyse::lineage::{Kind, Role, Shape};
-use crate::script::cutover::analyse::plan::{Copy, Layout, Plan};
+use crate::script::cutover::analyse::lineage::{Kind, Role, TableShape};
+use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::storage::{Index, Storage};
 use crate::script::proof::KeptColumns;
@@ -51,14 +51,15 @@ pub(crate) struct Inherited {
 
 /// A copy that keeps all rows of its source, and for each of its columns the one of the source whose values it has.
 struct Pair<'p> {
-    shapes: [&'p Shape; 2],
+    shapes: [&'p TableShape; 2],
     origins: Vec<Option<usize>>,
 }
 
 impl Inheritance {
     /// What `copy` can take. The databases have the schema before and after the file.
-    pub fn of(plan: &Plan, copy: &Copy, schemas: [&Connection; 2]) -> Result<Self, DbError> {
-        let (Layout::Table(storage), [part]) = (&copy.kind, &plan.objects[copy.object].parts[..])
+    pub fn of(plan: &Plan, copy: &CopyPlan, schemas: [&Connection; 2]) -> Result<Self, DbError> {
+        let (CopyLayout::Table(storage), [part]) =
+            (&copy.layout, &plan.objects[copy.object].parts[..])
         else {
             return Ok(Self::default());
         };
@@ -67,7 +68,7 @@ impl Inheritance {
             return Ok(Self::default());
         };
         let source = &plan.sources[root];
-        let shape = Shape::read(schemas[0], &source.table.name)?;
+        let shape = TableShape::read(schemas[0], &source.table.name)?;
         let former = Storage::read(schemas[0], &shape)?;
         let origin = |at: usize| {
             let lineage = part.values[at].rooted().filter(|one| one.node.is_some())?;
@@ -109,7 +110,7 @@ impl Inheritance {
             source: source.table.name.clone(),
             columns: before.iter().zip(&columns).map(names).collect(),
         });
-        let query = |shape: &Shape, columns: Vec<usize>, rows: String| {
+        let query = |shape: &TableShape, columns: Vec<usize>, rows: String| {
             let columns = list(columns.iter().map(|at| shape.column_sql(*at)));
             format!("SELECT {columns} FROM {rows} ORDER BY {}", shape.table.scan.order())
         };

@@ -22,12 +22,12 @@ use crate::job::progress::ReadProgress;
 use crate::job::thresholds::thresholds;
 use crate::job::{btree, monitor};
 use crate::script::cutover::analyse::lineage::Search;
-use crate::script::cutover::analyse::plan::Layout;
+use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{Limit, Workshop};
+use crate::script::cutover::slice::{SliceLimit, SliceRunner};
 use crate::script::cutover::state::Stage;
-use crate::script::cutover::tables::copy_table::Shadow;
-use crate::script::cutover::tables::rows::{self, Rows};
+use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::storage::swapped;
 
 const WHAT: &str = "build a search index";
@@ -59,28 +59,34 @@ pub(crate) fn adopt_version(conn: &Connection, name: &str, copy: &str) -> Result
 impl Cutover<'_, '_, '_> {
     /// Gives every copy of an FTS5 table its index, unless it has one.
     pub fn load_search_indexes(&mut self) -> Result<()> {
-        for shadow in &self.site.shadows {
-            let Layout::Search(search) = &shadow.copy.kind else { continue };
-            if Object::existing(self.runner.job.conn(), &shadow.name)?.root_page == 0 {
+        for copy_table in &self.tables.copies {
+            let CopyLayout::Search(search) = &copy_table.copy.layout else { continue };
+            if Object::existing(self.runner.job.conn(), &copy_table.name)?.root_page == 0 {
                 continue;
             }
             self.enter(Stage::Loading)?;
             self.runner.job.pace.stage(monitor::Stage::Building, 0, 0);
-            let (shop, limit) = (self.shop, Limit::default());
-            let build =
-                |progress: &ReadProgress<'_>| shop.build_search(shadow, search, &limit, progress);
+            let (slices, limit) = (self.slices, SliceLimit::default());
+            let build = |progress: &ReadProgress<'_>| {
+                slices.build_search(copy_table, search, &limit, progress)
+            };
             let private = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), build)?;
             for inner in FTS5_TABLES {
-                self.load_inner(&private, shadow, inner)?;
+                self.load_inner(&private, copy_table, inner)?;
             }
-            self.paced(|conn| Ok(assemble(conn, shadow, search)?))?;
+            self.paced(|conn| Ok(assemble(conn, copy_table, search)?))?;
         }
         Ok(())
     }
 
     /// Copies one inner table of the private index, if it has that one, and reads it back.
-    fn load_inner(&mut self, private: &Connection, shadow: &Shadow<'_>, inner: &str) -> Result<()> {
-        let (from, to) = (format!("{PRIVATE}_{inner}"), loaded(shadow, inner));
+    fn load_inner(
+        &mut self,
+        private: &Connection,
+        copy_table: &CopyTable<'_>,
+        inner: &str,
+    ) -> Result<()> {
+        let (from, to) = (format!("{PRIVATE}_{inner}"), loaded(copy_table, inner));
         let Some(sql) = db::definition(private, "table", &from)? else { return Ok(()) };
         btree::drop_table(self.runner.job, &to)?;
         self.paced(|conn| Ok(conn.execute_batch(&sql.replacen(&from, &to, 1)).doing(WHAT)?))?;
@@ -92,7 +98,7 @@ impl Cutover<'_, '_, '_> {
             (std::collections::VecDeque::new(), Xxh3::new(), Vec::new());
         loop {
             while steps.len() < STEPS_AHEAD {
-                let (mut step, mut bytes) = (Rows::default(), 0);
+                let (mut step, mut bytes) = (RowBuffer::default(), 0);
                 while bytes < STEP_BYTES
                     && let Some(next) = all.next().doing(WHAT)?
                 {
@@ -121,9 +127,9 @@ impl Cutover<'_, '_, '_> {
                 Ok(())
             })?;
         }
-        let (shop, limit) = (self.shop, Limit::default());
+        let (slices, limit) = (self.slices, SliceLimit::default());
         let read = |_: &ReadProgress<'_>| {
-            shop.read_within(&limit, |conn| Ok(rows::hash(conn, &format!("SELECT * FROM {to}"))?))
+            slices.read_within(&limit, |conn| Ok(rows::hash(conn, &format!("SELECT * FROM {to}"))?))
         };
         if run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), read)?
             == hash.digest128()
@@ -133,16 +139,16 @@ impl Cutover<'_, '_, '_> {
         Err(RunError::Unverified {
             migration: self.runner.job.id().to_owned(),
             rows: 1,
-            example: Some(format!("a page of the search index {}", shadow.in_slice())),
+            example: Some(format!("a page of the search index {}", copy_table.in_slice())),
             diverged: false,
             remedy: "the application's tables are unchanged; repeat the command".to_owned(),
         })
     }
 
     /// Merges the segments that changes have added to the index of a copy, in short transactions.
-    pub fn merge_segments(&mut self, shadow: &Shadow<'_>) -> Result<()> {
-        let Layout::Search(_) = shadow.copy.kind else { return Ok(()) };
-        let (name, mut pages) = (&shadow.name, 8_u32);
+    pub fn merge_segments(&mut self, copy_table: &CopyTable<'_>) -> Result<()> {
+        let CopyLayout::Search(_) = copy_table.copy.layout else { return Ok(()) };
+        let (name, mut pages) = (&copy_table.name, 8_u32);
         let merge = format!("INSERT INTO {name} ({name}, rank) VALUES ('merge', ?1)");
         let mut has_more = self.has_indexes;
         while has_more {
@@ -168,13 +174,13 @@ impl Cutover<'_, '_, '_> {
     }
 }
 
-impl Workshop<'_> {
+impl SliceRunner<'_> {
     /// A private database with the index of the rows of a copy, in one segment.
     fn build_search(
         &self,
-        shadow: &Shadow<'_>,
+        copy_table: &CopyTable<'_>,
         search: &Search,
-        limit: &Limit,
+        limit: &SliceLimit,
         progress: &ReadProgress<'_>,
     ) -> Result<Connection> {
         let private = self.open_empty(true, limit)?;
@@ -185,15 +191,15 @@ impl Workshop<'_> {
                 "BEGIN; {create}; {options} {command}, rank) VALUES ('hashsize', 8388608)"
             ))
             .doing(WHAT)?;
-        let table = self.readers.read(|conn| Ok(Table::read_to_index(conn, &shadow.name)?))?;
+        let table = self.readers.read(|conn| Ok(Table::read_to_index(conn, &copy_table.name)?))?;
         let (mut ranges, insert) = (
             Splitter::new(&table, thresholds().snapshot_rows, None).weighing(8),
-            shadow.insert_into(PRIVATE),
+            copy_table.insert_into(PRIVATE),
         );
         let mut next = |conn: &mut Connection| {
             Ok(ranges
                 .next_range(conn)?
-                .map(|range| shadow.read_range(conn, &shadow.name, &range))
+                .map(|range| copy_table.read_range(conn, &copy_table.name, &range))
                 .transpose()?)
         };
         while let Some(some) = self.readers.read(&mut next)? {
@@ -211,13 +217,13 @@ impl Workshop<'_> {
 }
 
 /// The table that holds the rows of an inner table until the copy is assembled.
-fn loaded(shadow: &Shadow<'_>, inner: &str) -> String {
-    format!("{}new{inner}", shadow.name)
+fn loaded(copy_table: &CopyTable<'_>, inner: &str) -> String {
+    format!("{}new{inner}", copy_table.name)
 }
 
 /// Replaces the ordinary table of a copy with an FTS5 table that has its rows and the loaded index.
-fn assemble(conn: &Connection, shadow: &Shadow<'_>, search: &Search) -> Result<(), DbError> {
-    let (name, content) = (&shadow.name, loaded(shadow, "content"));
+fn assemble(conn: &Connection, copy_table: &CopyTable<'_>, search: &Search) -> Result<(), DbError> {
+    let (name, content) = (&copy_table.name, loaded(copy_table, "content"));
     let (sql, plain) = (Some(search.content(&content)), Object::existing(conn, name)?);
     schema::write(conn, &[Object { name: content.clone(), table: content, sql, ..plain }])?;
     let (create, options) = (search.copy(name), options_of_copy(search, name));
@@ -225,7 +231,7 @@ fn assemble(conn: &Connection, shadow: &Shadow<'_>, search: &Search) -> Result<(
         .doing(WHAT)?;
     let (mut rows, mut drops) = (Vec::new(), Vec::new());
     for (inner, own) in fts5_tables(conn, name)? {
-        let loaded = loaded(shadow, inner);
+        let loaded = loaded(copy_table, inner);
         rows.extend(swapped(conn, &own, &loaded)?);
         drops.push(format!("DROP TABLE {loaded};"));
     }
