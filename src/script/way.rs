@@ -275,7 +275,7 @@ fn cut_over_if_possible(
         .plan
         .obstacle
         .clone()
-        .or(counting.map(|at| (at, "it depends on the order of all writes".to_owned())))
+        .or(counting.map(|at| (at.into(), "it depends on the order of all writes".to_owned())))
     {
         return locks(&steps[at], why);
     }
@@ -315,7 +315,7 @@ fn only_maintains(ledger: &Ledger, steps: &[Step]) -> Option<Choice> {
 
 /// Whether step number `at` writes rows in the switch, as it is written.
 fn is_in_switch(survey: &Survey, steps: &[Step], at: usize) -> bool {
-    steps[at].statement.action == Action::Rows && !survey.plan.computes_step(at)
+    steps[at].statement.action == Action::Rows && !survey.plan.computes_step(at.into())
 }
 
 /// Refuses a statement without an online way that cannot keep to the user's `--max-lock`. Adds a warning to one that

@@ -34,6 +34,7 @@ mod catch_up;
 mod clean_up;
 mod copy;
 mod finish;
+mod index_types;
 mod run;
 mod slice;
 mod special;

@@ -11,6 +11,7 @@ use super::analyse::lineage::Anchor;
 use super::analyse::plan::CopyPlan;
 use super::analyse::survey::{self, Survey, with_wal, without_wal};
 use super::copy::RowFailure;
+use super::index_types::SourceId;
 use super::slice::SliceRunner;
 use super::special::assigned_ids::kept::counter;
 use super::state::{CopyProgress, Stage, State, VERSION};
@@ -255,7 +256,7 @@ impl Cutover<'_, '_, '_> {
     /// Counts the rows of a copy, and decides whether ranges are the cheaper way to compute it.
     fn survey_copy(&self, copy: &CopyPlan) -> Result<CopyProgress> {
         let (conn, plan, flow) = (self.runner.job.conn(), self.slices.plan, &copy.flow);
-        let count = |source: usize| plan.sources[source].table.count_rows(conn);
+        let count = |source: SourceId| plan.sources[source].table.count_rows(conn);
         let rows_total =
             flow.roots().map(|root| count(flow.nodes[root].source)).sum::<Result<u64, _>>()?;
         let mut by_ranges = flow.keeps_keys
@@ -280,7 +281,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// How many rows the sample of a copy's root table has, and how many of each other source its slice would load.
-    pub fn sample_reach(&self, copy: &CopyPlan) -> Result<(u64, Vec<(usize, u64)>)> {
+    pub fn sample_reach(&self, copy: &CopyPlan) -> Result<(u64, Vec<(SourceId, u64)>)> {
         let (conn, flow, mut reached) = (self.runner.job.conn(), &copy.flow, Vec::new());
         let first = Splitter::new(self.slices.root_table(copy), 256, None).next_range(conn)?;
         let Some(range) = first else { return Ok((1, reached)) };

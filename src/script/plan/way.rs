@@ -91,7 +91,7 @@ impl Tried<'_> {
         for copy in &survey.plan.copies {
             plan.copies.push(copy.name.clone());
             let Some((step, why)) =
-                copy.why_whole.and_then(|(at, why)| Some((self.steps.get(at)?, why)))
+                copy.why_whole.and_then(|(at, why)| Some((self.steps.get(at.index())?, why)))
             else {
                 continue;
             };

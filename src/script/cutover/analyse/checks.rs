@@ -10,6 +10,7 @@ use super::lineage::{Anchor, Cause, Node, Part, Reach, Risk, Role, Sizes, Use};
 use super::plan::{CopyPlan, Plan};
 use crate::db::DbError;
 use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::storage::may_fail;
 
 /// An operation that runs only to see whether it fails.
@@ -17,7 +18,7 @@ use crate::script::cutover::tables::storage::may_fail;
 pub(crate) struct Check {
     pub operation: usize,
     pub uses: BTreeSet<Use>,
-    pub sources: BTreeSet<usize>,
+    pub sources: BTreeSet<SourceId>,
     /// One for each part of its rows. Its partition key is the key of the root.
     pub flows: Vec<Flow>,
     parts: Vec<Part>,

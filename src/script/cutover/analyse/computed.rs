@@ -9,11 +9,12 @@ use super::lineage::{self, Kind, Operation, Role, RowAccess, Use};
 use super::plan::{Obstacle, Plan, PlanInput};
 use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::switch::dangling::Reference;
 use crate::script::cutover::tables::storage::may_fail;
 
 impl Plan {
-    pub(crate) fn is_small(&self, object: usize) -> bool {
+    pub(crate) fn is_small(&self, object: ObjectId) -> bool {
         let object = &self.objects[object];
         let own = object.source.into_iter();
         let read = object
@@ -35,7 +36,7 @@ impl Plan {
     }
 
     /// Whether copies stand in for step number `step`, so that the switch does not run it.
-    pub(crate) fn computes_step(&self, step: usize) -> bool {
+    pub(crate) fn computes_step(&self, step: StepId) -> bool {
         self.operations.iter().any(|one| one.step == step && self.is_computed(one))
     }
 
@@ -59,7 +60,7 @@ impl Plan {
         rows.writes.iter().any(|at| self.holds_counters(*at))
     }
 
-    pub(crate) fn holds_counters(&self, object: usize) -> bool {
+    pub(crate) fn holds_counters(&self, object: ObjectId) -> bool {
         self.objects[object].name.eq_ignore_ascii_case("sqlite_sequence")
     }
 
@@ -72,7 +73,7 @@ impl Plan {
     /// Whether operation number `at` reads the counters between two inserts into the same copy. The switch knows only the
     /// highest id of both, and counts that at the first one.
     fn reads_counter_early(&self, at: usize, rows: &RowAccess) -> bool {
-        let counted = |operations: &[Operation]| -> BTreeSet<usize> {
+        let counted = |operations: &[Operation]| -> BTreeSet<ObjectId> {
             let computed = operations.iter().filter(|one| self.is_computed(one));
             let counters = computed.flat_map(|one| match &one.role {
                 Role::Rows(rows) => &rows.counters[..],
@@ -102,7 +103,7 @@ impl Plan {
     ) -> bool {
         let needed: BTreeSet<&Use> =
             self.computed.iter().flat_map(|at| &self.objects[*at].uses).collect();
-        let mut found: Vec<usize> = Vec::new();
+        let mut found: Vec<ObjectId> = Vec::new();
         for (at, operation) in self.operations.iter().enumerate() {
             match &operation.role {
                 Role::Rows(rows) if !self.is_internal(rows) => {

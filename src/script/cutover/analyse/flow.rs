@@ -5,10 +5,11 @@
 
 use rusqlite::Connection;
 
-use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Source, TableShape};
+use super::lineage::{Anchor, Key, Kind, Node, Object, Part, Reach, Sizes, Sources, TableShape};
 use crate::db::quote::{all, ident, list};
 use crate::db::{DbError, KeyKind, Range, Sql, Table};
 use crate::job::thresholds::thresholds;
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows::RowBuffer;
 
 /// The table that holds the values of the partition key in a slice.
@@ -115,7 +116,7 @@ impl Flow {
     /// The flow of a table that the file leaves. `is_shared` if it must be computed together with others.
     pub fn new(
         (live, sizes): (&Connection, &mut Sizes),
-        sources: &[Source],
+        sources: &Sources,
         object: &Object,
         shape: &TableShape,
         is_shared: bool,
@@ -144,7 +145,7 @@ impl Flow {
     /// The flow of a check, which stores nothing. Its slices are cut by the key of the root.
     pub fn of_check(
         (live, sizes): (&Connection, &mut Sizes),
-        sources: &[Source],
+        sources: &Sources,
         part: &Part,
     ) -> Result<Self, DbError> {
         // Rows without a root need no slices. A write that their filters leave out does not concern them.
@@ -168,7 +169,7 @@ impl Flow {
             flow.partition_key = (0..root.keys.len()).collect();
             flow.limit_shared_rows((live, sizes), sources)?;
         }
-        let scans = |(source, terms, _): &(usize, Vec<String>, bool)| {
+        let scans = |(source, terms, _): &(SourceId, Vec<String>, bool)| {
             terms.is_empty() && sources[*source].rows > thresholds().shared_rows
         };
         if flow.searches().iter().any(scans) {
@@ -181,7 +182,7 @@ impl Flow {
     fn limit_shared_rows(
         &mut self,
         (live, sizes): (&Connection, &mut Sizes),
-        sources: &[Source],
+        sources: &Sources,
     ) -> Result<(), DbError> {
         for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
             let source = &sources[node.source];
@@ -241,7 +242,7 @@ impl Flow {
     }
 
     /// Whether `conn` has a row because of which the result can only be computed whole.
-    pub fn is_vetoed(&self, conn: &Connection, sources: &[Source]) -> Result<bool, DbError> {
+    pub fn is_vetoed(&self, conn: &Connection, sources: &Sources) -> Result<bool, DbError> {
         for node in self.nodes.iter().filter(|node| node.reach == Reach::Veto) {
             let (table, filter) = (sources[node.source].table.sql(), filter(node, ""));
             if conn.has(
@@ -272,7 +273,7 @@ impl Flow {
     /// What follows `FROM` for the rows of node number `at` in a slice; `None` if it has none. The tables are in `schema`.
     pub fn rows(
         &self,
-        sources: &[Source],
+        sources: &Sources,
         schema: &str,
         at: usize,
         selection: Selection<'_>,
@@ -307,7 +308,7 @@ impl Flow {
 
     /// The values of the partition key in all rows that `conn` has of the roots' tables, up to one for which an expression fails:
     /// the statement itself may pass over that row.
-    pub fn root_values(&self, conn: &Connection, sources: &[Source]) -> Result<RowBuffer, DbError> {
+    pub fn root_values(&self, conn: &Connection, sources: &Sources) -> Result<RowBuffer, DbError> {
         let mut values = RowBuffer::default();
         for root in self.roots() {
             let all = format!("main.{}", sources[self.nodes[root].source].table.sql());
@@ -322,7 +323,7 @@ impl Flow {
     }
 
     /// What depends on `rows`, which are rows of node number `at`, or old and new images of them.
-    pub fn dependents(&self, sources: &[Source], at: usize, rows: &str) -> Dependents {
+    pub fn dependents(&self, sources: &Sources, at: usize, rows: &str) -> Dependents {
         let node = &self.nodes[at];
         match node.anchor {
             Anchor::Root => {
@@ -341,7 +342,7 @@ impl Flow {
 
     /// The searches that slices make: the source, the terms, and whether they lead away from a root. Leaves out those on
     /// expressions that no index should have.
-    pub fn searches(&self) -> Vec<(usize, Vec<String>, bool)> {
+    pub fn searches(&self) -> Vec<(SourceId, Vec<String>, bool)> {
         let mut all = Vec::new();
         for node in self.nodes.iter().filter(|node| !node.keys.is_empty()) {
             let terms = |side: fn(&Key) -> &String| -> Vec<String> {
@@ -373,7 +374,7 @@ pub(crate) fn filter(node: &Node, prefix: &str) -> String {
 }
 
 /// Who chooses the rowids; `None` if the rows that keep theirs cannot be told from the others.
-fn ids(sources: &[Source], parts: &[Part], shape: &TableShape) -> Option<IdOrigin> {
+fn ids(sources: &Sources, parts: &[Part], shape: &TableShape) -> Option<IdOrigin> {
     let Some(rowid) = shape.rowid() else { return Some(IdOrigin::Given) };
     let given: Vec<&Part> = parts.iter().filter(|part| !part.values[rowid].is_assigned).collect();
     match given[..] {
@@ -384,7 +385,7 @@ fn ids(sources: &[Source], parts: &[Part], shape: &TableShape) -> Option<IdOrigi
     }
 }
 
-fn keeps_keys(sources: &[Source], part: &Part, shape: &TableShape) -> bool {
+fn keeps_keys(sources: &Sources, part: &Part, shape: &TableShape) -> bool {
     let Some(source) = part.root().map(|root| &sources[root].table) else { return false };
     let (own, theirs) = (&shape.table.scan.terms, &source.scan.terms);
     let is_same = |((at, own), theirs): ((usize, &crate::db::ScanTerm), &crate::db::ScanTerm)| {
@@ -398,7 +399,7 @@ fn keeps_keys(sources: &[Source], part: &Part, shape: &TableShape) -> bool {
 
 /// [`Part::list_columns`] of each part whose declared ids are assigned.
 fn lists(
-    sources: &[Source],
+    sources: &Sources,
     object: &Object,
     shape: &TableShape,
 ) -> impl Iterator<Item = Vec<usize>> {
@@ -410,12 +411,12 @@ fn lists(
 
 /// The columns that cut a result into the smallest partitions; none if it cannot be cut.
 fn partition_key(
-    sources: &[Source],
+    sources: &Sources,
     object: &Object,
     shape: &TableShape,
     ids: IdOrigin,
 ) -> Vec<usize> {
-    let rooted: Vec<(usize, &Part)> =
+    let rooted: Vec<(SourceId, &Part)> =
         object.parts.iter().filter_map(|part| Some((part.root()?, part))).collect();
     let lineages = |at: usize| rooted.iter().map(move |(_, part)| part.values[at].rooted());
     let is_candidate = |at: &usize| {
@@ -431,7 +432,7 @@ fn partition_key(
         ids == IdOrigin::Mixed && shape.rowid().is_some_and(|at| part.values[at].is_assigned)
     };
     let sql = |part: &Part, at: usize| part.values[at].rooted().map(|one| one.sql.clone());
-    let is_named = |at: usize, (root, part): &(usize, &Part)| {
+    let is_named = |at: usize, (root, part): &(SourceId, &Part)| {
         part.is_not_null(&part.values[at])
             && sources[*root].is_named_by(&Vec::from_iter(sql(part, at)))
     };
@@ -475,7 +476,7 @@ fn partition_key(
         );
     }
     let cuts = |choice: &Vec<usize>| {
-        let cuts_part = |(_, part): &(usize, &Part)| {
+        let cuts_part = |(_, part): &(SourceId, &Part)| {
             choice.iter().any(|at| part.values[*at].rooted().is_some_and(|one| one.node.is_some()))
         };
         !rooted.is_empty()

@@ -6,6 +6,7 @@ use super::lineage::{Kind, Operation, Role};
 use super::plan::{Obstacle, Plan};
 use crate::db::quote::ident;
 use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::index_types::{ObjectId, StepId};
 
 /// The pragmas whose tables read the rows of the application's tables.
 const CHECKS: [&str; 3] =
@@ -35,9 +36,9 @@ impl Plan {
     /// not copied, and time only for small ones.
     pub(crate) fn trial_without_rows(
         &self,
-        trials: &[(usize, Option<BTreeSet<usize>>)],
+        trials: &[(StepId, Option<BTreeSet<ObjectId>>)],
     ) -> Option<Obstacle> {
-        let is_at_hand = |at: &usize| {
+        let is_at_hand = |at: &ObjectId| {
             !matches!(self.objects[*at].kind, Kind::Foreign | Kind::Search(_))
                 && !self.computed.contains(at)
                 && self.is_small(*at)
@@ -53,7 +54,7 @@ impl Plan {
 
     /// The first step that would have another meaning in the switch.
     pub(crate) fn misread_step(&self, steps: &[Step]) -> Option<Obstacle> {
-        steps.iter().enumerate().find_map(|(at, step)| {
+        StepId::enumerate(steps).find_map(|(at, step)| {
             let hides = step.hides.first().map(|name| {
                 format!("a temporary object has the same name as the ordinary {}", ident(name))
             });

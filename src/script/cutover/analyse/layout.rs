@@ -14,6 +14,7 @@ use crate::job::error::Result;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::copy_schema;
 use crate::script::connection::Equipment;
+use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::inherited_indexes::matching::Inheritance;
 use crate::script::cutover::tables::storage::{Index, Storage};
 
@@ -24,7 +25,7 @@ impl Plan {
         scratch: &Connection,
         (mut shared, unread): (BTreeSet<usize>, &BTreeSet<usize>),
     ) -> Result<()> {
-        let lasting: Vec<usize> =
+        let lasting: Vec<ObjectId> =
             self.computed.iter().copied().filter(|at| self.objects[*at].lasts()).collect();
         let users = |at: &usize| {
             lasting
@@ -42,7 +43,8 @@ impl Plan {
                     .iter()
                     .filter_map(|used| if let Use::Operation(at) = used { Some(*at) } else { None })
             };
-            let last = operations().next_back().map_or(0, |at| self.operations[at].step);
+            let last =
+                operations().next_back().map_or(StepId::FIRST, |at| self.operations[at].step);
             let is_shared = operations().any(|at| shared.contains(&at));
             let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
             let keeps_stored = one.source.is_some() && !may_follow_new_ids(&shape, &flow);

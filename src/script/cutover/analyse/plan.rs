@@ -4,11 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
+use typed_index_collections::TiVec;
 
 use super::checks::Check;
 use super::flow::Flow;
 use super::lineage::{
-    self, Numbering, Object, Operation, Role, Search, Sizes, Source, TableShape, Trace, Use,
+    self, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace, Use,
 };
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
@@ -17,6 +18,7 @@ use crate::migration::script::Temporary;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
+use crate::script::cutover::index_types::{ObjectId, SourceId, StepId};
 use crate::script::cutover::special::inherited_indexes::matching::Inheritance;
 use crate::script::cutover::switch::dangling::Reference;
 use crate::script::cutover::tables::storage::{Index, Storage};
@@ -27,7 +29,7 @@ pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL
 /// A table that the file leaves, and that is built beside the application's.
 #[derive(Clone, Debug)]
 pub(crate) struct CopyPlan {
-    pub(crate) object: usize,
+    pub(crate) object: ObjectId,
     /// Its name after the file.
     pub name: String,
     /// Its name before the file, if it exists then.
@@ -39,7 +41,7 @@ pub(crate) struct CopyPlan {
     pub(crate) flow: Flow,
     pub(crate) inheritance: Inheritance,
     /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
-    pub why_whole: Option<(usize, &'static str)>,
+    pub why_whole: Option<(StepId, &'static str)>,
 }
 
 impl CopyPlan {
@@ -59,7 +61,7 @@ pub(crate) enum CopyLayout {
 #[derive(Clone, Debug)]
 pub(crate) struct Prebuilt {
     pub operation: usize,
-    pub source: usize,
+    pub source: SourceId,
     pub index: Index,
 }
 
@@ -79,17 +81,17 @@ impl SchemaEntry {
 }
 
 /// Why a file cannot cut over: the number of the step, and the reason.
-pub(crate) type Obstacle = (usize, String);
+pub(crate) type Obstacle = (StepId, String);
 
 #[derive(Debug)]
 pub(crate) struct Plan {
-    pub(crate) sources: Vec<Source>,
-    pub(crate) objects: Vec<Object>,
+    pub(crate) sources: Sources,
+    pub(crate) objects: TiVec<ObjectId, Object>,
     pub(crate) operations: Vec<Operation>,
     pub(crate) volatile: BTreeSet<usize>,
     pub(crate) numberings: Vec<Numbering>,
     /// The computed objects.
-    pub(crate) computed: BTreeSet<usize>,
+    pub(crate) computed: BTreeSet<ObjectId>,
     pub copies: Vec<CopyPlan>,
     pub(crate) all_checks: Vec<Check>,
     pub(crate) skips_errors: bool,
@@ -98,7 +100,7 @@ pub(crate) struct Plan {
     /// The definitions of the objects before the file, and of all views and triggers.
     pub(crate) definitions: Vec<SchemaEntry>,
     /// For each source, the columns that slices need not load.
-    pub(crate) unused: Vec<BTreeSet<usize>>,
+    pub(crate) unused: TiVec<SourceId, BTreeSet<usize>>,
     /// The most rows of a table that counts as small.
     pub(crate) small: u64,
     pub obstacle: Option<Obstacle>,
@@ -177,7 +179,7 @@ impl Plan {
             prebuilt,
             references: Vec::new(),
             definitions,
-            unused: Vec::new(),
+            unused: TiVec::new(),
             small,
             obstacle,
         };
@@ -208,7 +210,7 @@ impl Plan {
     }
 
     /// The last step that writes a copy, or that checks or rewrites its rows.
-    pub(crate) fn last_step(&self, copy: &CopyPlan) -> usize {
+    pub(crate) fn last_step(&self, copy: &CopyPlan) -> StepId {
         let concerns = |operation: &&Operation| match &operation.role {
             Role::Rows(rows) => rows.writes.contains(&copy.object),
             Role::Define { object, visits_rows } => *object == copy.object && *visits_rows,
@@ -217,7 +219,7 @@ impl Plan {
         let creates = |operation: &&Operation| matches!(operation.role, Role::CreateIndex { object, .. } if object == copy.object);
         let last =
             self.operations.iter().rfind(concerns).or_else(|| self.operations.iter().find(creates));
-        last.map_or(0, |operation| operation.step)
+        last.map_or(StepId::FIRST, |operation| operation.step)
     }
 
     /// The last operation that creates an index of this name.
@@ -236,8 +238,8 @@ impl Plan {
     }
 
     /// The sources whose writes matter, each with the numbers of the columns whose old values do.
-    pub(crate) fn tracked(&self) -> BTreeMap<usize, BTreeSet<usize>> {
-        let mut tracked: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
+    pub(crate) fn tracked(&self) -> BTreeMap<SourceId, BTreeSet<usize>> {
+        let mut tracked: BTreeMap<SourceId, BTreeSet<usize>> = BTreeMap::new();
         let unique = self
             .prebuilt
             .iter()
@@ -269,7 +271,7 @@ impl Plan {
     /// The names of the tables whose writes are tracked, or that are replaced.
     pub(crate) fn tables(&self) -> Vec<String> {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
-        let all: BTreeSet<usize> = self.tracked().into_keys().chain(computed).collect();
+        let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect();
         all.into_iter().map(|at| self.sources[at].table.name.clone()).collect()
     }
 
@@ -290,7 +292,7 @@ impl Plan {
         let is_root = |node: &&lineage::Node| {
             node.anchor == lineage::Anchor::Root || copy.flow.roots().next().is_none()
         };
-        let roots: BTreeSet<usize> =
+        let roots: BTreeSet<SourceId> =
             copy.flow.nodes.iter().filter(is_root).map(|node| node.source).collect();
         roots.into_iter().map(|at| self.sources[at].table.name.as_str()).collect()
     }

@@ -20,6 +20,7 @@ use crate::job::thresholds::thresholds;
 use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
+use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::special::assigned_ids::kept::KeptIds;
 use crate::script::ledger::Ledger;
@@ -210,8 +211,8 @@ impl Survey {
     }
 
     /// Why the copies may never have every write, and the step that is to blame.
-    pub fn why_overtaken(&self) -> (usize, &'static str) {
-        let last = self.plan.copies.last().map_or(0, |copy| self.plan.last_step(copy));
+    pub fn why_overtaken(&self) -> (StepId, &'static str) {
+        let last = self.plan.copies.last().map_or(StepId::FIRST, |copy| self.plan.last_step(copy));
         self.plan
             .copies
             .iter()
@@ -222,12 +223,14 @@ impl Survey {
     /// The tables whose rows the file moves into others, or rewrites.
     pub fn replaced_tables(&self) -> Vec<&str> {
         let plan = &self.plan;
-        let is_read = |at: &usize| {
+        let is_read = |at: &ObjectId| {
             plan.operations
                 .iter()
                 .any(|one| matches!(&one.role, Role::Rows(rows) if rows.reads.contains(at)))
         };
-        let replaced = (0..plan.objects.len())
+        let replaced = plan
+            .objects
+            .keys()
             .filter(|at| plan.computed.contains(at) || plan.objects[*at].is_dropped && is_read(at));
         replaced.filter_map(|at| plan.objects[at].former_name.as_deref()).collect()
     }
@@ -235,7 +238,7 @@ impl Survey {
     /// Whether step number `at` runs on copies, and not in the switch.
     pub fn computes(&self, at: usize) -> bool {
         let plan = &self.plan;
-        plan.operations.iter().filter(|one| one.step == at).any(|one| match one.role {
+        plan.operations.iter().filter(|one| one.step.index() == at).any(|one| match one.role {
             Role::Define { object, .. } | Role::CreateIndex { object, .. } => {
                 plan.computed.contains(&object)
             }
@@ -248,7 +251,7 @@ impl Survey {
         let plan = &self.plan;
         plan.copies
             .iter()
-            .map(|copy| (copy.name.as_str(), plan.last_step(copy), plan.roots_of(copy)))
+            .map(|copy| (copy.name.as_str(), plan.last_step(copy).index(), plan.roots_of(copy)))
     }
 
     /// The disk that the copies and their indexes need, about. Reads a few pages of each table, once.

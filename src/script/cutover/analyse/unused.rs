@@ -9,15 +9,18 @@
 
 use std::collections::BTreeSet;
 
+use typed_index_collections::TiVec;
+
 use super::lineage::{Anchor, Role, Source, mentions};
 use super::plan::{Plan, SchemaEntry};
 use crate::db::Affinity;
 use crate::job::thresholds::thresholds;
 use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::index_types::{ObjectId, SourceId};
 
 /// For each source, the numbers of its unused columns.
-pub(crate) fn columns(plan: &Plan) -> Vec<BTreeSet<usize>> {
-    (0..plan.sources.len()).map(|number| of_source(plan, number).unwrap_or_default()).collect()
+pub(crate) fn columns(plan: &Plan) -> TiVec<SourceId, BTreeSet<usize>> {
+    plan.sources.keys().map(|number| of_source(plan, number).unwrap_or_default()).collect()
 }
 
 /// What a slice stores in an unused column: a value of its type.
@@ -38,9 +41,9 @@ pub(crate) fn first_column(source: &Source, index: &SchemaEntry) -> Option<usize
     source.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&name))
 }
 
-fn of_source(plan: &Plan, number: usize) -> Option<BTreeSet<usize>> {
+fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     let source = &plan.sources[number];
-    let object = plan.objects.iter().position(|one| one.source == Some(number))?;
+    let object = plan.objects.position(|one| one.source == Some(number))?;
     let has_generated = source.columns.iter().any(|column| column.is_generated);
     if source.rows <= thresholds().shared_rows || has_generated || plan.computed.contains(&object) {
         return None;
@@ -73,7 +76,7 @@ fn of_source(plan: &Plan, number: usize) -> Option<BTreeSet<usize>> {
 
 /// The names in lower case of the columns of `object` that the file reads. `None` if it does anything else to that table
 /// but drop it.
-fn read_columns(plan: &Plan, object: usize) -> Option<BTreeSet<&String>> {
+fn read_columns(plan: &Plan, object: ObjectId) -> Option<BTreeSet<&String>> {
     let mut read = BTreeSet::new();
     for operation in &plan.operations {
         match &operation.role {

@@ -15,6 +15,7 @@ use self::last_round::LAST_IMAGES;
 use super::analyse::flow::{Flow, IdOrigin, Selection, is_indexed};
 use super::analyse::plan::CopyPlan;
 use super::copy::RowFailure;
+use super::index_types::SourceId;
 use super::run::Cutover;
 use super::slice::{Slice, SliceInput, SliceLimit, SliceRunner};
 use super::special::assigned_ids::spent::Spent;
@@ -432,7 +433,7 @@ impl Cutover<'_, '_, '_> {
             return Ok(());
         }
         let sources = &self.slices.plan.sources;
-        let is_large = |source: usize| sources[source].rows > thresholds().shared_rows;
+        let is_large = |source: SourceId| sources[source].rows > thresholds().shared_rows;
         for copy_table in
             self.tables.copies.iter().filter(|copy_table| !copy_table.copy.flow.is_whole())
         {

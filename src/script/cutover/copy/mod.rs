@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::analyse::flow::Selection;
 use super::analyse::lineage::{Anchor, Use};
 use super::analyse::plan::CopyPlan;
+use super::index_types::SourceId;
 use super::run::Cutover;
 use super::slice::{Slice, SliceInput, SliceLimit, SliceRunner};
 use super::state::{CopyProgress, Stage};
@@ -148,8 +149,8 @@ impl SliceRunner<'_> {
     /// only all rows together can assign.
     pub fn may_fail_falsely(&self, copy: &CopyPlan) -> bool {
         let is_root =
-            |source: usize| copy.flow.roots().any(|root| copy.flow.nodes[root].source == source);
-        let is_written = |source: usize| {
+            |source: SourceId| copy.flow.roots().any(|root| copy.flow.nodes[root].source == source);
+        let is_written = |source: SourceId| {
             self.plan.objects.iter().any(|one| one.source == Some(source) && !one.uses.is_empty())
         };
         let gives_null = |used: &Use| matches!(used, Use::Operation(at) if !self.plan.operations[*at].nullable_ids().is_empty());

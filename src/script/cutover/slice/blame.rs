@@ -11,6 +11,7 @@ use crate::script::cutover::analyse::flow::{Flow, Selection};
 use crate::script::cutover::analyse::lineage::{Anchor, Node, Part, Reach};
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows::RowBuffer;
 
 /// The most rows of a table that each try may load whole.
@@ -111,13 +112,13 @@ impl SliceRunner<'_> {
     /// `flow`; and then for each of its sources one that has this root, and all rows of the others. Leaves out those whose
     /// slices would be large.
     fn flows_to_try(&self, flow: &Flow) -> Vec<Flow> {
-        let is_small = |source: &usize| self.plan.sources[*source].rows <= WHOLE_ROWS_MAX;
+        let is_small = |source: &SourceId| self.plan.sources[*source].rows <= WHOLE_ROWS_MAX;
         let mut shared = flow.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere);
         let is_light = !flow.is_whole()
             || shared.all(|node| node.reach == Reach::Any || is_small(&node.source));
-        let sources: BTreeSet<usize> = flow.nodes.iter().map(|node| node.source).collect();
-        let rooted_in = |root: &usize| {
-            let node = |source: &usize| Node {
+        let sources: BTreeSet<SourceId> = flow.nodes.iter().map(|node| node.source).collect();
+        let rooted_in = |root: &SourceId| {
+            let node = |source: &SourceId| Node {
                 anchor: if source == root { Anchor::Root } else { Anchor::Everywhere },
                 ..Part::of_source(*source, Vec::new()).nodes.remove(0)
             };

@@ -15,6 +15,7 @@ use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
 use crate::script::cutover::analyse::lineage::{Reach, Use};
 use crate::script::cutover::analyse::plan::SchemaEntry;
 use crate::script::cutover::analyse::unused::{filler, first_column};
+use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 
 impl SliceRunner<'_> {
@@ -33,7 +34,7 @@ impl SliceRunner<'_> {
             if error.is_refusal() && loading == Loading::Direct {
                 error.into()
             } else {
-                self.failure(0, error.into())
+                self.failure(StepId::FIRST, error.into())
             }
         })?;
         slice.inherited = self.inherited_entries(conn, input, false)?;
@@ -72,7 +73,7 @@ impl SliceRunner<'_> {
     }
 
     /// For each source of `input`, the texts that follow `FROM` for its rows.
-    fn selections(&self, input: SliceInput<'_>) -> BTreeMap<usize, Vec<String>> {
+    fn selections(&self, input: SliceInput<'_>) -> BTreeMap<SourceId, Vec<String>> {
         let (sources, mut all) = (&self.plan.sources, BTreeMap::<_, Vec<_>>::new());
         if let Some((flow, selection, _)) = input.part() {
             for (at, node) in flow.nodes.iter().enumerate() {

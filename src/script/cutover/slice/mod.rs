@@ -21,6 +21,7 @@ use super::analyse::checks::Check;
 use super::analyse::flow::{Flow, IdOrigin, Selection};
 use super::analyse::lineage::{Operation, Role, Use};
 use super::analyse::plan::{CopyPlan, Plan};
+use super::index_types::{ObjectId, StepId};
 use super::special::assigned_ids::in_slice;
 use super::special::assigned_ids::kept::KeptIds;
 use super::tables::rows::RowBuffer;
@@ -138,7 +139,7 @@ pub(crate) struct Slice {
     /// For each step, the rows that it has written.
     pub written: Vec<u64>,
     /// The object of which only some rows keep their rowids, and the ids that `SQLite` has assigned there.
-    mixed: Option<usize>,
+    mixed: Option<ObjectId>,
     pub assigned: HashSet<i64>,
     /// What [`SliceRunner::inherited_entries`] has found in the application's tables.
     pub inherited: Vec<u128>,
@@ -295,7 +296,7 @@ impl SliceRunner<'_> {
         slice: &mut Slice,
         uses: &BTreeSet<&Use>,
         searches: bool,
-    ) -> Result<Option<usize>> {
+    ) -> Result<Option<StepId>> {
         let (conn, operations) = (&slice.conn, &self.plan.operations);
         let is_used = |at: usize| uses.contains(&Use::Operation(at));
         let last = (0..operations.len())
@@ -315,7 +316,7 @@ impl SliceRunner<'_> {
                     for object in &rows.writes {
                         exists &= db::has_table(conn, &self.plan.objects[*object].name)?;
                     }
-                    let is_own = |object: &usize| self.plan.holds_counters(*object);
+                    let is_own = |object: &ObjectId| self.plan.holds_counters(*object);
                     at < last && exists && rows.reads.union(&rows.writes).all(is_own)
                 }
                 _ if slice.checked.contains(&at) => true,
@@ -344,7 +345,7 @@ impl SliceRunner<'_> {
                 let noted = slice.mixed.and_then(|object| operation.inserts_into(object));
                 let execute =
                     || in_slice::refusing(conn, refused, || self.execute(conn, operation));
-                slice.written[operation.step] +=
+                slice.written[operation.step.index()] +=
                     in_slice::noting(conn, noted, &mut slice.assigned, execute)
                         .map_err(|error| self.failure(operation.step, error))?;
             }
@@ -352,18 +353,18 @@ impl SliceRunner<'_> {
                 return Ok(None);
             }
         }
-        Ok(Some(operations.get(last).map_or(0, |operation| operation.step)))
+        Ok(Some(operations.get(last).map_or(StepId::FIRST, |operation| operation.step)))
     }
 
     /// Whether a slice has a table for `object` at operation number `at`. A search index that exists has none before its stand-in.
-    fn has_table(&self, at: usize, object: usize) -> bool {
+    fn has_table(&self, at: usize, object: ObjectId) -> bool {
         let creates = |one: &Operation| matches!(one.role, Role::StandIn { object: other } if other == object);
         self.plan.objects[object].shape.is_some() && !self.plan.operations[at..].iter().any(creates)
     }
 
     /// Whether operation number `at` drops a column whose name `object` does not use again. Once no statement needs rows
     /// any more, not reading that column has the same effect, and rewrites no row.
-    fn only_hides(&self, at: usize, object: usize) -> bool {
+    fn only_hides(&self, at: usize, object: ObjectId) -> bool {
         let ddl = |operation: &Operation| self.steps[operation.step].ddl();
         let is_rowid = |name: &str| db::ROWID.iter().any(|one| one.eq_ignore_ascii_case(name));
         let drops = |operation: &Operation| matches!(ddl(operation), Some(Ddl::DropColumn { column, .. }) if !is_rowid(column));
@@ -392,7 +393,7 @@ impl SliceRunner<'_> {
     }
 
     /// Names the statement in an error that its rows have caused.
-    pub fn failure(&self, step: usize, error: RunError) -> RunError {
+    pub fn failure(&self, step: StepId, error: RunError) -> RunError {
         let problem = match error {
             RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
                 db::expr::plain(&source)

@@ -17,6 +17,7 @@ use crate::db::{self, DbError, Doing, Range};
 use crate::job::btree::schema;
 use crate::script::cutover::analyse::lineage::{Source, TableShape};
 use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::storage::Storage;
 
 /// How the rows get into their table.
@@ -70,7 +71,7 @@ impl<'p> SliceTable<'p> {
     pub fn new(
         conn: &Connection,
         plan: &'p Plan,
-        number: usize,
+        number: SourceId,
         loading: Loading,
         value: &dyn Fn(usize) -> String,
     ) -> Result<Self, DbError> {
@@ -142,7 +143,7 @@ impl<'p> SliceTable<'p> {
 fn create_twin(
     conn: &Connection,
     plan: &Plan,
-    number: usize,
+    number: SourceId,
 ) -> Result<Option<(String, Storage)>, DbError> {
     let table = &plan.sources[number].table.name;
     let own = plan.definitions.iter().filter(|one| one.table.eq_ignore_ascii_case(table));

@@ -14,6 +14,7 @@ use crate::script::analyse::rebuild::REBUILD;
 use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::analyse::lineage::{Role, RowAccess, Use};
 use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::run::Cutover;
 use crate::script::cutover::state::{CopyProgress, State};
 use crate::script::cutover::tables::CutoverTables;
@@ -208,7 +209,7 @@ impl CutoverTables<'_> {
 
 /// Whether the statement at `position` writes as many rows as the file leaves in `object`: it updates all of them, or is
 /// alone in filling a new table, and no later statement adds or removes any.
-fn writes_every_row(plan: &Plan, steps: &[Step], object: usize, position: usize) -> bool {
+fn writes_every_row(plan: &Plan, steps: &[Step], object: ObjectId, position: usize) -> bool {
     let writers = plan.operations.iter().filter_map(|operation| match &operation.role {
         Role::Rows(rows) if rows.writes.contains(&object) => Some((&steps[operation.step], rows)),
         _ => None,

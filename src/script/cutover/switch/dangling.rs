@@ -13,6 +13,7 @@ use crate::job::thresholds::thresholds;
 use crate::script::analyse::references::{Dangling, refers};
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::run::Cutover;
 use crate::script::cutover::slice::SliceRunner;
 use crate::script::cutover::tables::CutoverTables;
@@ -23,7 +24,7 @@ const WHAT: &str = "look for rows that refer to a dropped table";
 #[derive(Debug)]
 pub(crate) struct Reference {
     /// The number of the step that drops the parent.
-    step: usize,
+    step: StepId,
     key: Dangling,
     child: Child,
 }
@@ -41,7 +42,7 @@ enum Child {
 
 impl Reference {
     pub fn all(plan: &Plan, live: &Connection, steps: &[Step]) -> Vec<Self> {
-        let enforcing = steps.iter().enumerate().filter(|(_, step)| step.statement.foreign_keys);
+        let enforcing = StepId::enumerate(steps).filter(|(_, step)| step.statement.foreign_keys);
         let keys = enforcing.flat_map(|(at, step)| step.dangling.iter().map(move |key| (at, key)));
         keys.map(|(step, key)| Self { step, key: key.clone(), child: Child::of(plan, live, key) })
             .collect()

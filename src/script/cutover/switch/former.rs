@@ -21,7 +21,7 @@ impl Plan {
         if !ledger.needs_way_back() {
             return Ok(None);
         }
-        let touched = self.objects.iter().enumerate().filter_map(|(at, object)| {
+        let touched = self.objects.iter_enumerated().filter_map(|(at, object)| {
             let name = object
                 .former_name
                 .clone()

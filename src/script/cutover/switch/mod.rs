@@ -17,6 +17,7 @@ use rusqlite::Connection;
 use super::analyse::layout::stored_index;
 use super::analyse::lineage::{Counter, Kind, Operation, Role};
 use super::analyse::plan::CopyLayout;
+use super::index_types::{ObjectId, StepId};
 use super::run::{Around, Cutover};
 use super::slice::SliceRunner;
 use super::special::autoincrement::highest_id;
@@ -52,7 +53,7 @@ impl Cutover<'_, '_, '_> {
         let keeps_keys = slices.plan.copies.iter().all(|copy| copy.flow.keeps_keys);
         self.runner.job.turn()?;
         db::fire_triggers(self.runner.job.conn(), true)?;
-        let mut running = 0;
+        let mut running = StepId::FIRST;
         let done = self.runner.transact(|conn, ledger| {
             let began = Instant::now();
             if !tables.settle(conn, slices, options.sql.skip_errors)? {
@@ -88,7 +89,7 @@ impl Cutover<'_, '_, '_> {
         look: &mut dyn FnMut(&Connection) -> Result<()>,
     ) -> Result<Option<f64>> {
         let (tables, slices, options) = (self.tables, self.slices, self.runner.job.options);
-        let (mut ledger, mut running) = (self.runner.ledger.clone(), 0);
+        let (mut ledger, mut running) = (self.runner.ledger.clone(), StepId::FIRST);
         db::fire_triggers(self.runner.job.conn(), true)?;
         let done = self.paced(|conn| {
             let began = Instant::now();
@@ -113,7 +114,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// Names the step that has failed, and makes the connection forget the schema that was rolled back.
-    fn after_failure<T>(&self, done: Result<T>, step: usize) -> Result<T> {
+    fn after_failure<T>(&self, done: Result<T>, step: StepId) -> Result<T> {
         done.map_err(|error| {
             capture::take_events();
             let _ = self.runner.job.conn().execute_batch("PRAGMA writable_schema = RESET");
@@ -127,7 +128,7 @@ struct Switch<'s> {
     tables: &'s CutoverTables<'s>,
     slices: &'s SliceRunner<'s>,
     /// The number of the step that is running.
-    running: &'s mut usize,
+    running: &'s mut StepId,
     heirs: Vec<Heir>,
 }
 
@@ -154,7 +155,7 @@ impl Switch<'_> {
         }
         let (mut counts, mut late) = (Counts::new(steps), Vec::new());
         let first_record = ledger.last_record(conn)?;
-        for (at, step) in steps.iter().enumerate() {
+        for (at, step) in StepId::enumerate(steps) {
             *self.running = at;
             let operations: Vec<_> =
                 plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
@@ -164,7 +165,7 @@ impl Switch<'_> {
                 statement::run_whole(conn, ledger, step, (&mut counts, is_undoable))?;
             }
             // Statements at the end that run afterwards record themselves.
-            if steps[at..].iter().any(|step| step.upkeep().is_none()) {
+            if steps[at.index()..].iter().any(|step| step.upkeep().is_none()) {
                 ledger.done.push(step.statement.digest.clone());
             }
         }
@@ -203,7 +204,7 @@ impl Switch<'_> {
     }
 
     /// Moves the rows of a table to a twin of ours. An index of ours that searched them goes with them.
-    fn retire(&self, object: usize, name: &str) -> Result<(), DbError> {
+    fn retire(&self, object: ObjectId, name: &str) -> Result<(), DbError> {
         let (conn, twin) = (self.conn, format!("{}old{object}", self.tables.prefix));
         let is_ours = |index: &Object| index.name.starts_with(&self.tables.prefix);
         if retire(conn, name, &twin, &self.heirs)? {
@@ -225,7 +226,7 @@ impl Switch<'_> {
         highest: &[Vec<i64>],
     ) -> Result<bool> {
         let (conn, plan) = (self.conn, self.slices.plan);
-        let is_kept = |object: usize| !plan.computed.contains(&object) && !plan.is_small(object);
+        let is_kept = |object: ObjectId| !plan.computed.contains(&object) && !plan.is_small(object);
         let is_computed = operations.iter().any(|(_, one)| plan.is_computed(one));
         for (number, operation) in operations {
             let ours = format!("{}index{number}", self.tables.prefix);

@@ -143,7 +143,7 @@ pub(crate) fn difference(old: &RowBuffer, new: &RowBuffer, key: usize) -> Vec<Ro
             None => changes.push(RowChange::Insert(row.to_vec())),
             Some(same) if same == row => {}
             Some(other) => {
-                changes.push(RowChange::Update { old: other.to_vec(), new: row.to_vec() })
+                changes.push(RowChange::Update { old: other.to_vec(), new: row.to_vec() });
             }
         }
     }

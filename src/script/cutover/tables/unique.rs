@@ -9,6 +9,7 @@ use super::rows::{self, RowBuffer};
 use super::storage::Index;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Sql, Table};
+use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::special::utf16;
 
 const WHAT: &str = "look for duplicates";
@@ -25,7 +26,7 @@ pub(crate) struct UniqueIndex<'p> {
     pub stored_in: String,
     pub ours: String,
     /// The step that an error names.
-    pub step: usize,
+    pub step: StepId,
 }
 
 impl UniqueIndex<'_> {

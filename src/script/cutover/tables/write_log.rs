@@ -13,7 +13,8 @@ use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Sql};
 use crate::job::track::Triggers;
 use crate::script::cutover::analyse::flow::{Dependents, Flow, compared, filter};
-use crate::script::cutover::analyse::lineage::{Anchor, Key, Node, Reach, Source};
+use crate::script::cutover::analyse::lineage::{Anchor, Key, Node, Reach, Source, Sources};
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::special::utf16;
 
 const WHAT: &str = "read the application's writes";
@@ -23,7 +24,7 @@ const DIRTY_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct SourceLog<'p> {
-    pub number: usize,
+    pub number: SourceId,
     pub source: &'p Source,
     pub name: String,
     columns: Vec<usize>,
@@ -32,7 +33,12 @@ pub(crate) struct SourceLog<'p> {
 }
 
 impl<'p> SourceLog<'p> {
-    pub fn new(number: usize, source: &'p Source, name: String, columns: BTreeSet<usize>) -> Self {
+    pub fn new(
+        number: SourceId,
+        source: &'p Source,
+        name: String,
+        columns: BTreeSet<usize>,
+    ) -> Self {
         let is_free =
             |id: &&str| !columns.iter().any(|at| source.columns[*at].name.eq_ignore_ascii_case(id));
         let id = ["_rowid_", "oid", "rowid"].into_iter().find(is_free).unwrap_or("_rowid_");
@@ -164,7 +170,7 @@ pub(crate) enum Dirty {
 /// The rows of `flow` that the images of each log affect, up to its number. Only while the caller holds one snapshot.
 pub(crate) fn dirty(
     conn: &Connection,
-    sources: &[Source],
+    sources: &Sources,
     flow: &Flow,
     logs: &[(&SourceLog<'_>, i64)],
 ) -> Result<Dirty, DbError> {

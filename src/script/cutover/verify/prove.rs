@@ -13,6 +13,7 @@ use crate::job::throttle::Tuning;
 use crate::script::analyse::rehearse::place;
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::run::Cutover;
 use crate::script::cutover::slice::SliceLimit;
 use crate::script::cutover::tables::CutoverTables;
@@ -49,7 +50,7 @@ impl Plan {
         let computed = self.operations.iter().filter(|one| self.is_computed(one));
         Candidate {
             copies: self.copies.iter().enumerate().map(copied).collect(),
-            left_out_steps: computed.map(|one| one.step).collect(),
+            left_out_steps: computed.map(|one| one.step.index()).collect(),
         }
     }
 }
@@ -233,7 +234,7 @@ impl Cutover<'_, '_, '_> {
                     "the disk is too small for a scratch copy of the tables".to_owned(),
                 ),
                 Attempt::Ended(Err(Halt::Fails { step, message })) => {
-                    return Err(self.name_row(step, message)?);
+                    return Err(self.name_row(step.into(), message)?);
                 }
                 Attempt::Ended(Err(Halt::Error(error))) => return Err(error),
             };
@@ -306,7 +307,7 @@ impl Cutover<'_, '_, '_> {
     }
 
     /// The error of a file that fails on the snapshot, with its row if slices can find that.
-    fn name_row(&mut self, step: usize, message: String) -> Result<RunError> {
+    fn name_row(&mut self, step: StepId, message: String) -> Result<RunError> {
         let (slices, limit) = (self.slices, SliceLimit::default());
         let at = place(slices.migration, &slices.steps[step].statement);
         let (copies, failure) = (

@@ -9,6 +9,7 @@ use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::flow::IdOrigin;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
+use crate::script::cutover::index_types::StepId;
 use crate::script::cutover::run::Cutover;
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::ledger::cutover::differences_table;
@@ -94,7 +95,8 @@ impl Cutover<'_, '_, '_> {
         differences.each(&mut |difference| {
             first.get_or_insert_with(|| difference.summary());
             let copy = slices.plan.copies.iter().find(|copy| concerns(copy, &difference));
-            let step = &slices.steps[copy.map_or(0, |copy| slices.plan.last_step(copy))];
+            let step =
+                &slices.steps[copy.map_or(StepId::FIRST, |copy| slices.plan.last_step(copy))];
             batch.push((
                 step.statement.line,
                 difference.table.to_owned(),

@@ -9,12 +9,12 @@ use super::join::Join;
 use super::part::{Anchor, Key, Node, Part, Reach};
 use super::scope::{ROWID, SAFE_TEXT, Scope, operands};
 use super::value::{Class, Lineage, Value};
-use super::{Source, Tracer};
+use super::{Sources, Tracer};
 use crate::migration::script::tokens::Tokens;
 
 impl Part {
     /// Notes that the rows with the same `values` become one row, which has nothing else from their witnesses.
-    pub fn merge_equal(&mut self, sources: &[Source], values: &[Value]) {
+    pub fn merge_equal(&mut self, sources: &Sources, values: &[Value]) {
         if let Some(alike) = self.merged_by(sources, values).filter(|_| self.is_plain()) {
             self.alike = alike;
         }
@@ -26,7 +26,7 @@ impl Part {
     }
 
     /// The expressions that decide whether the `values` of two rows are equal, if several witnesses can agree in them.
-    fn merged_by(&self, sources: &[Source], values: &[Value]) -> Option<Vec<String>> {
+    fn merged_by(&self, sources: &Sources, values: &[Value]) -> Option<Vec<String>> {
         // Values that are equal must also be identical, unlike 1 and 1.0.
         let exact = |value: &Value| {
             let lineage = value.rooted()?;

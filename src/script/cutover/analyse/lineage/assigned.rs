@@ -12,6 +12,7 @@ use super::write::Target;
 use super::{Counter, Tracer};
 use crate::db::{self, DbError, KeyKind};
 use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::index_types::{ObjectId, SourceId};
 
 /// Whether value number `at` of a row is an assigned id, or may be generated from one.
 pub(super) fn is_from_assigned(shape: Option<&TableShape>, row: &[Value], at: usize) -> bool {
@@ -49,15 +50,15 @@ fn checked_names(definition: &str) -> Vec<String> {
 
 impl Tracer<'_> {
     /// Whether a table has `AUTOINCREMENT`.
-    pub(super) fn has_counter(&self, object: usize) -> Result<bool, DbError> {
+    pub(super) fn has_counter(&self, object: ObjectId) -> Result<bool, DbError> {
         let sql = db::definition(&self.scratch, "table", &self.objects[object].name)?;
         Ok(sql.is_some_and(|sql| mentions(&sql, &["autoincrement"])))
     }
 
     pub(super) fn note_counter(
         &mut self,
-        object: usize,
-        source: Option<usize>,
+        object: ObjectId,
+        source: Option<SourceId>,
         assigns: bool,
     ) -> Result<(), DbError> {
         if self.has_counter(object)? {
@@ -70,7 +71,7 @@ impl Tracer<'_> {
     /// Notes who chooses the ids of `added`, whose values are those of `columns`. Returns whether `SQLite` may.
     pub(super) fn note_ids(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         columns: &[usize],
         added: &[Part],

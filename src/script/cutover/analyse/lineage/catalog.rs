@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
+use typed_index_collections::TiVec;
 
 use super::assigned::is_from_assigned;
 use super::numbering::Assigning;
@@ -14,12 +15,15 @@ use super::{Search, Tracer, Use};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, Doing, KeyKind, Sql, Table};
+use crate::script::cutover::index_types::{ObjectId, SourceId};
 
 /// Rows are counted up to this number.
 const COUNTED_MAX: u64 = 100_000;
 
 /// The columns of a unique key, each with its collation. `None` for an index with an expression or a condition.
 pub(super) type UniqueKey = Option<Vec<(usize, String)>>;
+
+pub(crate) type Sources = TiVec<SourceId, Source>;
 
 /// A table before the file.
 #[derive(Clone, Debug)]
@@ -91,7 +95,7 @@ pub(crate) struct Object {
     pub kind: Kind,
     /// Its name before the file, if it existed.
     pub former_name: Option<String>,
-    pub source: Option<usize>,
+    pub source: Option<SourceId>,
     pub shape: Option<TableShape>,
     pub parts: Vec<Part>,
     pub uses: BTreeSet<Use>,
@@ -235,9 +239,9 @@ impl Object {
 
 impl Tracer<'_> {
     /// The object that has this name now. A table that no statement has named so far becomes a source.
-    pub(super) fn object(&mut self, name: &str) -> Result<Option<usize>, DbError> {
+    pub(super) fn object(&mut self, name: &str) -> Result<Option<ObjectId>, DbError> {
         let is_named = |one: &Object| !one.is_dropped && one.name.eq_ignore_ascii_case(name);
-        if let Some(at) = self.objects.iter().position(is_named) {
+        if let Some(at) = self.objects.position(is_named) {
             return Ok(Some(at));
         }
         let is_internal = name.get(..7).is_some_and(|head| head.eq_ignore_ascii_case("sqlite_"));
@@ -251,14 +255,13 @@ impl Tracer<'_> {
             },
         };
         object.former_name = Some(object.name.clone());
-        self.objects.push(object);
-        let at = self.objects.len() - 1;
+        let at = self.objects.push_and_get_key(object);
         self.name_parents(at)?;
         Ok(Some(at))
     }
 
     /// Makes objects of the tables that `object` refers to: a statement on it does not compile without them.
-    pub(super) fn name_parents(&mut self, object: usize) -> Result<(), DbError> {
+    pub(super) fn name_parents(&mut self, object: ObjectId) -> Result<(), DbError> {
         let sql = "SELECT DISTINCT \"table\" FROM pragma_foreign_key_list(?1)";
         if self.objects[object].shape.is_none() || !self.statement.any_checks_keys {
             return Ok(());
@@ -285,11 +288,11 @@ impl Tracer<'_> {
         let source = Source { table, columns, unique_keys, rows };
         let value = |(at, column)| Value::of_source(column, source.column_sql(at));
         let part = Part::of_source(
-            self.sources.len(),
+            self.sources.next_key(),
             source.columns.iter().enumerate().map(value).collect(),
         );
         let object = Object {
-            source: Some(self.sources.len()),
+            source: Some(self.sources.next_key()),
             origins: (0..source.columns.len()).map(Some).collect(),
             parts: vec![part],
             ..Object::new(&source.table.name, Kind::Table, Some(shape))
@@ -299,7 +302,7 @@ impl Tracer<'_> {
     }
 
     /// The object of that name and its definition, if its rows can be traced.
-    pub(super) fn table(&mut self, name: &str) -> Result<(usize, TableShape), Opaque> {
+    pub(super) fn table(&mut self, name: &str) -> Result<(ObjectId, TableShape), Opaque> {
         let found = self.object(name);
         let found = self.checked(found)?.and_then(|at| Some((at, self.objects[at].shape.clone()?)));
         found.ok_or(Opaque("it uses a view or a virtual table"))
@@ -322,7 +325,7 @@ impl Tracer<'_> {
     }
 
     /// The rows of an object, which the statement needs from now on.
-    pub(super) fn read(&mut self, object: usize, shape: &TableShape) -> Relation {
+    pub(super) fn read(&mut self, object: ObjectId, shape: &TableShape) -> Relation {
         let Object { uses, parts, .. } = &self.objects[object];
         self.used.extend(uses.iter().cloned());
         self.statement.rows.reads.insert(object);

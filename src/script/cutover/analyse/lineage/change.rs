@@ -10,6 +10,7 @@ use super::reactions::Event;
 use super::scope::{Scope, either, unquoted};
 use super::value::Value;
 use super::write::Target;
+use crate::script::cutover::index_types::ObjectId;
 
 /// Which rows of a part an `UPDATE` sets.
 pub(super) enum Chosen {
@@ -71,7 +72,7 @@ impl<'a> Tracer<'a> {
     /// Removes rows from an object whose parts are `before`. `deleted` has, for each of these, what the choice depends on.
     pub(super) fn remove_rows(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         before: &[Part],
         mut deleted: Vec<Part>,
@@ -167,7 +168,7 @@ impl<'a> Tracer<'a> {
     /// Sets `columns` in an object whose parts are `before`. Each of `updated` has the old values and then the new ones.
     pub(super) fn change_rows(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         before: &[Part],
         (mut columns, chosen): (Vec<usize>, &[Chosen]),

@@ -12,11 +12,12 @@ use crate::db::DbError;
 use crate::db::foreign_keys::{Action, ForeignKey};
 use crate::migration::script::Ddl;
 use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::index_types::ObjectId;
 
 /// A foreign key, with the table at its other end.
 pub(super) struct Reference {
     key: ForeignKey,
-    object: usize,
+    object: ObjectId,
     shape: TableShape,
     /// The columns of the key in this table, and in the other one.
     pub own: Vec<usize>,
@@ -62,7 +63,7 @@ impl Tracer<'_> {
     /// The foreign keys by which `object` refers to its parents, or its children refer to it.
     pub(super) fn references(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         to_parents: bool,
     ) -> Result<Vec<Reference>, Opaque> {
@@ -93,7 +94,7 @@ impl Tracer<'_> {
     /// Makes written rows depend on the parents and children that decide whether they may be written.
     pub(super) fn guard_keys(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         event: &Event,
         rows: &mut [Part],
@@ -159,7 +160,7 @@ impl Tracer<'_> {
     /// violations, and takes a row whose parent is missing from a slice for one that is being repaired.
     pub(super) fn link_former_parents(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         event: &Event,
         rows: &mut [Part],
@@ -173,7 +174,7 @@ impl Tracer<'_> {
     }
 
     /// Whether the statement can violate a foreign key while it deletes rows of `object`.
-    fn may_violate(&mut self, object: usize, shape: &TableShape) -> Result<bool, Opaque> {
+    fn may_violate(&mut self, object: ObjectId, shape: &TableShape) -> Result<bool, Opaque> {
         Ok(self.statement.any_defers_keys
             || self.statement.will_write.len() > 1
             || !self.references(object, shape, false)?.is_empty())
@@ -222,7 +223,7 @@ impl Tracer<'_> {
     /// Makes the rows of a table that refers to itself depend on their parents, which the same statement may insert.
     pub(super) fn link_own_parents(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
     ) -> Result<(), Opaque> {
         for parent in
@@ -248,9 +249,9 @@ impl Tracer<'_> {
 
     fn link_each_result(
         &mut self,
-        link: fn(&mut Self, usize, &TableShape, &mut [Part]) -> Result<(), Opaque>,
+        link: fn(&mut Self, ObjectId, &TableShape, &mut [Part]) -> Result<(), Opaque>,
     ) {
-        for object in 0..self.objects.len() {
+        for object in self.objects.keys() {
             let one = &self.objects[object];
             let Some(shape) = one.shape.clone().filter(|_| one.lasts() && !one.uses.is_empty())
             else {
@@ -267,7 +268,7 @@ impl Tracer<'_> {
 
     fn link_final_parents(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         parts: &mut [Part],
     ) -> Result<(), Opaque> {
@@ -279,7 +280,7 @@ impl Tracer<'_> {
     /// Makes parents whose change has left orphans depend on the later statements that may repair these.
     fn link_repairs(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         parts: &mut [Part],
     ) -> Result<(), Opaque> {
@@ -313,7 +314,7 @@ impl Tracer<'_> {
     /// Traces what foreign key actions write for `rows`.
     pub(super) fn run_actions(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         event: &Event,
         rows: &[Part],

@@ -17,6 +17,7 @@ use crate::migration::script::Action;
 use crate::migration::script::clauses::{Body, Clauses, RowByRow};
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::cut;
+use crate::script::cutover::index_types::SourceId;
 
 impl<'a> Tracer<'a> {
     pub(super) fn insert(
@@ -207,7 +208,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// The source whose every rowid these rows have, if there is one.
-    fn copied_source(&self, shape: &TableShape, added: &[Part]) -> Option<usize> {
+    fn copied_source(&self, shape: &TableShape, added: &[Part]) -> Option<SourceId> {
         let [part] = added else { return None };
         let (root, id) =
             (part.root()?, part.values[shape.columns.len() + shape.rowid()?].rooted()?);

@@ -43,8 +43,9 @@ use rusqlite::Connection;
 use sqlite3_parser::ast::{Cmd, CommonTableExpr, Stmt};
 use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
+use typed_index_collections::TiVec;
 
-pub(crate) use self::catalog::{Kind, Object, Source, TableShape};
+pub(crate) use self::catalog::{Kind, Object, Source, Sources, TableShape};
 pub(crate) use self::numbering::Numbering;
 use self::part::Opaque;
 pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
@@ -57,6 +58,7 @@ use crate::db::{DbError, Sql};
 use crate::function::Remembered;
 use crate::job::error::Result;
 use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::index_types::{ObjectId, SourceId, StepId};
 pub(crate) use crate::script::ledger::cutover::Sizes;
 
 /// The most queries and triggers that are traced for one statement.
@@ -77,14 +79,14 @@ pub(crate) enum Use {
 #[derive(Clone, Debug)]
 pub(crate) struct Operation {
     /// Its step, by its place among those that were traced.
-    pub step: usize,
+    pub step: StepId,
     pub sql: String,
     pub role: Role,
 }
 
 impl Operation {
     /// The name of `object` and its rowid as SQL, if it inserts there.
-    pub fn inserts_into(&self, object: usize) -> Option<(&str, &str)> {
+    pub fn inserts_into(&self, object: ObjectId) -> Option<(&str, &str)> {
         let Role::Rows(rows) = &self.role else { return None };
         let (_, name, rowid) = rows.inserted.iter().find(|(other, ..)| *other == object)?;
         Some((name, rowid))
@@ -100,25 +102,25 @@ impl Operation {
 pub(crate) enum Role {
     /// Creates or alters a table. `visits_rows` if it checks or rewrites them.
     Define {
-        object: usize,
+        object: ObjectId,
         visits_rows: bool,
     },
     DropTable {
-        object: usize,
+        object: ObjectId,
     },
     /// Creates the stand-in of a search index that exists.
     StandIn {
-        object: usize,
+        object: ObjectId,
     },
     /// `is_on_source` if the statement would also run before the file.
     CreateIndex {
-        object: usize,
+        object: ObjectId,
         name: String,
         is_unique: bool,
         is_on_source: bool,
     },
     DropIndex {
-        object: usize,
+        object: ObjectId,
         name: String,
     },
     /// Creates a trigger or a view.
@@ -131,10 +133,10 @@ pub(crate) enum Role {
 /// A statement that reads or writes rows.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RowAccess {
-    pub reads: BTreeSet<usize>,
-    pub writes: BTreeSet<usize>,
+    pub reads: BTreeSet<ObjectId>,
+    pub writes: BTreeSet<ObjectId>,
     /// The columns that it reads, each by its object and its name in lower case.
-    pub columns: BTreeSet<(usize, String)>,
+    pub columns: BTreeSet<(ObjectId, String)>,
     /// The most rows of a source that it goes through.
     pub size: u64,
     /// The tables with `AUTOINCREMENT` into which it inserts.
@@ -144,7 +146,7 @@ pub(crate) struct RowAccess {
     /// The tables, each with its rowid as SQL, for which it gives ids that may be NULL. `SQLite` would assign those.
     pub nullable_ids: Vec<(String, String)>,
     /// The objects with rowids into which it inserts, each with its name and its rowid as SQL.
-    pub inserted: BTreeSet<(usize, String, String)>,
+    pub inserted: BTreeSet<(ObjectId, String, String)>,
     /// Why it depends on all rows that it can read, if it does.
     pub opaque: Option<&'static str>,
     /// Why it cannot run in a private database, if it cannot.
@@ -154,11 +156,11 @@ pub(crate) struct RowAccess {
 /// A row of `sqlite_sequence` that an `INSERT` raises.
 #[derive(Clone, Debug)]
 pub(crate) struct Counter {
-    pub object: usize,
+    pub object: ObjectId,
     /// The table's name at that statement.
     pub name: String,
     /// The source whose every rowid it inserts, if it does.
-    pub source: Option<usize>,
+    pub source: Option<SourceId>,
     /// Whether it may take ids from the counter.
     pub assigns: bool,
 }
@@ -166,8 +168,8 @@ pub(crate) struct Counter {
 /// What a file does to rows.
 #[derive(Debug)]
 pub(crate) struct Trace {
-    pub sources: Vec<Source>,
-    pub objects: Vec<Object>,
+    pub sources: Sources,
+    pub objects: TiVec<ObjectId, Object>,
     pub operations: Vec<Operation>,
     /// Operations whose values differ each time they run.
     pub volatile: BTreeSet<usize>,
@@ -178,7 +180,7 @@ pub(crate) struct Trace {
     pub numberings: Vec<Numbering>,
     pub risks: Vec<Risk>,
     /// The steps that the file rolls back, each with the objects that it uses if they are known.
-    pub trials: Vec<(usize, Option<BTreeSet<usize>>)>,
+    pub trials: Vec<(StepId, Option<BTreeSet<ObjectId>>)>,
     /// An empty database with the schema that the file leaves. Temporary tables are ordinary ones there.
     pub scratch: Connection,
 }
@@ -203,8 +205,8 @@ pub(crate) fn trace(
         last_rowid_reader: OnceCell::new(),
         scratch,
         sizes,
-        sources: Vec::new(),
-        objects: Vec::new(),
+        sources: TiVec::new(),
+        objects: TiVec::new(),
         operations: Vec::new(),
         volatile: BTreeSet::new(),
         shared: BTreeSet::new(),
@@ -221,9 +223,9 @@ pub(crate) fn trace(
         unresolved: 0,
     };
     let mut trials = Vec::new();
-    for at in 0..steps.len() {
-        tracer.later = &steps[at + 1..];
-        if let Some(trial) = &steps[at].trial {
+    for (at, step) in StepId::enumerate(steps) {
+        tracer.later = &steps[at.index() + 1..];
+        if let Some(trial) = &step.trial {
             trials.push((
                 at,
                 trial.tables.as_ref().map(|names| tracer.objects_of(names)).transpose()?,
@@ -265,15 +267,15 @@ struct Tracer<'a> {
     /// The steps after the one that is being traced.
     later: &'a [Step],
     /// The last step that names a rowid.
-    last_rowid_reader: OnceCell<Option<usize>>,
+    last_rowid_reader: OnceCell<Option<StepId>>,
     scratch: Connection,
     sizes: &'a mut Sizes,
     /// Name, number of arguments, whether it is an aggregate, and whether it is deterministic.
     functions: Vec<(String, i64, bool, bool)>,
     /// The user's functions whose answers to this statement are not remembered.
     volatile_calls: Vec<String>,
-    sources: Vec<Source>,
-    objects: Vec<Object>,
+    sources: Sources,
+    objects: TiVec<ObjectId, Object>,
     operations: Vec<Operation>,
     volatile: BTreeSet<usize>,
     shared: BTreeSet<usize>,
@@ -282,7 +284,7 @@ struct Tracer<'a> {
     risks: Vec<Risk>,
     keeps_ids: bool,
     /// A parent, its child, and an operation that may leave rows of the child without their parent.
-    orphaned: BTreeSet<(usize, usize, usize)>,
+    orphaned: BTreeSet<(ObjectId, ObjectId, usize)>,
     /// An error of the database, behind an [`Opaque`].
     failure: Option<DbError>,
     statement: statement::Current,

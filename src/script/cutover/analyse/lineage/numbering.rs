@@ -10,6 +10,7 @@ use super::value::Value;
 use super::{Role, RowAccess, Tracer, Use};
 use crate::db::KeyKind;
 use crate::db::quote::ident;
+use crate::script::cutover::index_types::ObjectId;
 
 /// The statements that have let `SQLite` assign the ids of a table.
 #[derive(Clone, Debug)]
@@ -26,7 +27,7 @@ pub(crate) struct Assigning {
 /// The rows of a table whose ids are kept.
 #[derive(Clone, Debug)]
 pub(crate) struct Numbering {
-    pub object: usize,
+    pub object: ObjectId,
     /// Before operation number `first`, the query `floor` finds the highest id that is not assigned.
     pub first: usize,
     pub floor: String,
@@ -43,7 +44,7 @@ pub(crate) struct Numbering {
 
 impl Tracer<'_> {
     /// Notes that the running statement adds rows with assigned ids to `object`.
-    pub(super) fn note_assigning(&mut self, object: usize, shape: &TableShape, is_direct: bool) {
+    pub(super) fn note_assigning(&mut self, object: ObjectId, shape: &TableShape, is_direct: bool) {
         let (at, object) = (self.operations.len(), &mut self.objects[object]);
         let is_assigned = |part: &Part| part.values.iter().any(|value| value.is_assigned);
         if !object.parts.iter().any(is_assigned) {
@@ -60,7 +61,7 @@ impl Tracer<'_> {
     }
 
     /// Keeps the assigned ids of `object` from the running statement on. `None` if that is not known to be right.
-    pub(super) fn keep_ids(&mut self, object: usize) -> Option<()> {
+    pub(super) fn keep_ids(&mut self, object: ObjectId) -> Option<()> {
         let one = self.objects[object].clone();
         let (shape, assigning) = (one.shape?, one.assigning?);
         let (rowid, given) = (shape.rowid()?, assigning.given);
@@ -118,7 +119,7 @@ impl Tracer<'_> {
     }
 
     /// Whether no foreign key has relied on the assigned ids so far, and all of them are above the older ones.
-    fn is_undisturbed(&self, object: usize, assigning: &Assigning) -> bool {
+    fn is_undisturbed(&self, object: ObjectId, assigning: &Assigning) -> bool {
         let first = if self.statement.any_defers_keys { 0 } else { assigning.first };
         let sql = "SELECT 1 FROM sqlite_schema, pragma_foreign_key_list(name) WHERE type = 'table' AND \"table\" = ?1 COLLATE NOCASE";
         let has_children = crate::db::Sql::has(
@@ -177,7 +178,7 @@ impl Tracer<'_> {
     }
 
     /// How many parts of `object` come before those with kept ids, if nothing has written it since these were first read.
-    pub(super) fn parts_before_kept(&self, object: usize) -> Option<usize> {
+    pub(super) fn parts_before_kept(&self, object: ObjectId) -> Option<usize> {
         let numbering = self.numberings.iter().find(|one| one.object == object)?;
         let is_written = self.statement.will_write.contains(&object)
             || self

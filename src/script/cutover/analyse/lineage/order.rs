@@ -14,6 +14,7 @@ use super::join::Join;
 use super::part::{Opaque, Part};
 use super::scope::{Binding, Found, ROWID, Relative, Scope};
 use super::write::{Target, resolves};
+use crate::script::cutover::index_types::ObjectId;
 
 const READS_OTHER_ROWS: Opaque = Opaque("it reads what it writes for other rows");
 
@@ -21,15 +22,15 @@ const READS_OTHER_ROWS: Opaque = Opaque("it reads what it writes for other rows"
 #[derive(Default)]
 pub(super) struct Order {
     /// The table and the columns of an `UPDATE`, while its values are traced.
-    setting: Option<(usize, Vec<usize>)>,
+    setting: Option<(ObjectId, Vec<usize>)>,
     /// Whether those values read such a column in the row's group.
     reads_group: bool,
     /// The table of a trigger's statement, while its condition is traced.
-    searching: Option<usize>,
+    searching: Option<ObjectId>,
     /// The tables, and their columns, that are read again for each row.
-    searched: BTreeMap<usize, BTreeSet<usize>>,
+    searched: BTreeMap<ObjectId, BTreeSet<usize>>,
     /// The tables whose triggers are running, and whether later rows of the statement exist there already.
-    pub firing: Vec<(usize, bool)>,
+    pub firing: Vec<(ObjectId, bool)>,
     /// The conflict clause that overrides those of the triggers' statements.
     pub conflict: Option<ResolveType>,
 }
@@ -141,7 +142,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// Refuses a query of a table that the statement's triggers or foreign keys write meanwhile.
-    pub(super) fn check_query(&mut self, object: usize) -> Result<(), Opaque> {
+    pub(super) fn check_query(&mut self, object: ObjectId) -> Result<(), Opaque> {
         let statement = &mut self.statement;
         match statement.order.setting {
             _ if !statement.will_write.contains(&object) => Ok(()),
@@ -158,7 +159,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// Refuses to let a trigger insert rows that the search for a later row may find. A conflict clause searches too.
-    pub(super) fn check_insert(&mut self, object: usize, resolves: bool) -> Result<(), Opaque> {
+    pub(super) fn check_insert(&mut self, object: ObjectId, resolves: bool) -> Result<(), Opaque> {
         let searched = &mut self.statement.order.searched;
         if searched.contains_key(&object) {
             return Err(Opaque("a trigger inserts into a table that the statement searches"));
@@ -170,7 +171,7 @@ impl<'a> Tracer<'a> {
     /// Refuses to let a trigger or a foreign key set a column that is read for a later row.
     pub(super) fn check_update(
         &self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         columns: &[usize],
     ) -> Result<(), Opaque> {

@@ -6,9 +6,10 @@
 
 use std::collections::BTreeSet;
 
-use super::Source;
 use super::sorting::SortKey;
 use super::value::Value;
+use super::{Source, Sources};
+use crate::script::cutover::index_types::SourceId;
 
 /// The most nodes of one part. A chain of statements can double them at each step.
 const NODES_MAX: usize = 64;
@@ -59,7 +60,7 @@ pub(crate) enum Reach {
 /// Rows of one source table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
-    pub source: usize,
+    pub source: SourceId,
     pub anchor: Anchor,
     pub keys: Vec<Key>,
     /// Conditions that a row must meet to matter.
@@ -163,7 +164,7 @@ pub(crate) struct Part {
 
 impl Part {
     /// All rows of a source table.
-    pub fn of_source(source: usize, values: Vec<Value>) -> Self {
+    pub fn of_source(source: SourceId, values: Vec<Value>) -> Self {
         let (keys, filter) = (Vec::new(), Vec::new());
         let root = Node { source, anchor: Anchor::Root, keys, filter, reach: Reach::Rows };
         Self { nodes: vec![root], values, is_exact: true, ..Self::default() }
@@ -171,7 +172,7 @@ impl Part {
 
     /// Rows that each depend on all rows of `parts`.
     pub fn of_all<'p>(
-        sources: &[Source],
+        sources: &Sources,
         parts: impl IntoIterator<Item = &'p Self>,
         values: Vec<Value>,
     ) -> Result<Self, Opaque> {
@@ -183,7 +184,7 @@ impl Part {
     }
 
     /// The source table of its root.
-    pub fn root(&self) -> Option<usize> {
+    pub fn root(&self) -> Option<SourceId> {
         self.nodes.first().filter(|node| node.anchor == Anchor::Root).map(|node| node.source)
     }
 
@@ -208,7 +209,7 @@ impl Part {
     /// Makes this part depend on the rows of `other` that `link` reaches. Returns where the nodes of `other` are now.
     pub fn graft(
         &mut self,
-        sources: &[Source],
+        sources: &Sources,
         other: &Self,
         link: &Link,
     ) -> Result<Vec<usize>, Opaque> {
@@ -233,7 +234,7 @@ impl Part {
     }
 
     /// Adds a node, unless another one reaches its rows. Returns its place.
-    pub fn add(&mut self, sources: &[Source], node: Node) -> Result<usize, Opaque> {
+    pub fn add(&mut self, sources: &Sources, node: Node) -> Result<usize, Opaque> {
         if let Anchor::Node(at) = node.anchor
             && self.nodes[at].source == node.source
         {
@@ -265,7 +266,7 @@ impl Part {
 
 /// Makes each row of `parts` depend on the rows that have the same values in `columns`.
 pub(crate) fn group(
-    sources: &[Source],
+    sources: &Sources,
     parts: &mut [Part],
     columns: &[usize],
     is_null_equal: bool,

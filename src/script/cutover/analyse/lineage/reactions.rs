@@ -15,6 +15,7 @@ use super::select::Relation;
 use super::{Tracer, Use};
 use crate::db::Sql;
 use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::index_types::ObjectId;
 
 pub(super) enum Event {
     Insert,
@@ -73,7 +74,7 @@ impl<'a> Tracer<'a> {
     /// The triggers that fire for an event, apart from those that are running.
     fn triggers(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         event: &Event,
     ) -> Result<Vec<Trigger<'a>>, Opaque> {
@@ -114,7 +115,7 @@ impl<'a> Tracer<'a> {
     /// Whether a conflict clause that deletes rows, or sets `columns`, fires triggers or concerns children.
     pub(super) fn has_reactions(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         deletes: bool,
         columns: &[usize],
@@ -134,7 +135,7 @@ impl<'a> Tracer<'a> {
     /// Makes written rows depend on what decides whether they may be written, and whether their triggers fire.
     pub(super) fn guard(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         event: &Event,
         rows: &mut [Part],
@@ -180,7 +181,7 @@ impl<'a> Tracer<'a> {
     /// Traces what triggers and foreign key actions write for `rows`.
     pub(super) fn react(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         event: &Event,
         rows: &[Part],
@@ -219,7 +220,7 @@ impl<'a> Tracer<'a> {
         &mut self,
         command: &'a TriggerCmd<'a>,
         fired: &Relation,
-        before: Option<usize>,
+        before: Option<ObjectId>,
     ) -> Result<(), Opaque> {
         let (name, conflict) = match command {
             TriggerCmd::Insert { tbl_name, or_conflict, .. }

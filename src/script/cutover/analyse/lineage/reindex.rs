@@ -19,6 +19,7 @@ use super::value::{Class, Lineage, Value};
 use super::{Role, Search, Tracer};
 use crate::db::Sql;
 use crate::db::quote::{all, ident, list};
+use crate::script::cutover::index_types::ObjectId;
 
 /// The entry in the sizes for an index that has the values of its table. No table is so small that it is counted again.
 const IS_CURRENT: u64 = 1 << 32;
@@ -47,7 +48,7 @@ enum Command {
 
 /// The statements of the triggers on one index, in the order in which they run.
 struct Sequence {
-    index: usize,
+    index: ObjectId,
     search: Search,
     commands: Vec<(Place, Command)>,
 }
@@ -145,7 +146,7 @@ fn read_command(scope: &Scope<'_>, index: &str, command: &TriggerCmd<'_>) -> Opt
 
 /// An `UPDATE` whose triggers are judged.
 struct Update<'u> {
-    object: usize,
+    object: ObjectId,
     /// Its `old` and `new` rows. A column that it sets has no lineage.
     scope: Scope<'u>,
 }
@@ -154,7 +155,7 @@ impl<'a> Tracer<'a> {
     /// Removes from `triggers`, which fire when `columns` of `object` are set, those that are known to change nothing.
     pub(super) fn leave_out_reindexing(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         columns: &[usize],
         triggers: &mut Vec<Trigger<'a>>,
@@ -198,7 +199,7 @@ impl<'a> Tracer<'a> {
 
     fn unchanged_row(
         &self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         columns: &[usize],
     ) -> Scope<'static> {
@@ -221,7 +222,7 @@ impl<'a> Tracer<'a> {
     fn written_indexes(
         &mut self,
         commands: &[TriggerCmd<'_>],
-    ) -> Result<Option<Vec<(usize, Search)>>, Opaque> {
+    ) -> Result<Option<Vec<(ObjectId, Search)>>, Opaque> {
         let mut indexes = Vec::new();
         for command in commands {
             let (TriggerCmd::Insert { tbl_name, .. }

@@ -18,6 +18,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::{self, DbError, Sql};
 use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::index_types::{ObjectId, SourceId};
 
 const WHAT: &str = "list unique indexes";
 
@@ -43,13 +44,13 @@ pub(crate) enum Cause {
 #[derive(Clone, Debug)]
 pub(crate) struct Risk {
     pub operation: usize,
-    pub object: usize,
+    pub object: ObjectId,
     pub cause: Cause,
     /// The rows for which it can happen. They have no values.
     pub parts: Vec<Part>,
     /// What must run for it to happen, and the sources that those operations need.
     pub uses: BTreeSet<Use>,
-    pub sources: BTreeSet<usize>,
+    pub sources: BTreeSet<SourceId>,
     /// Whether a later operation may remove rows of the object, change their unique keys, or drop a unique index.
     pub is_hidden: bool,
 }
@@ -115,7 +116,7 @@ fn may_pass_on(key: &UniqueKey<'_>, shape: &TableShape, row: &Part) -> bool {
     !old.iter().any(was_null) && !old.iter().zip(&new).all(is_normalised)
 }
 
-fn sources_of(parts: &[Part]) -> BTreeSet<usize> {
+fn sources_of(parts: &[Part]) -> BTreeSet<SourceId> {
     parts.iter().flat_map(|part| &part.nodes).map(|node| node.source).collect()
 }
 
@@ -129,7 +130,7 @@ fn of_whole_sources(parts: &[Part]) -> Part {
 }
 
 impl<'a> Tracer<'a> {
-    fn risk(&self, object: usize, cause: Cause, all: &[Part]) -> Risk {
+    fn risk(&self, object: ObjectId, cause: Cause, all: &[Part]) -> Risk {
         let mut parts = Vec::new();
         for Part { nodes, filter, alike, .. } in all.iter().filter(|part| !part.nodes.is_empty()) {
             let (nodes, filter, alike) = (nodes.clone(), filter.clone(), alike.clone());
@@ -142,7 +143,7 @@ impl<'a> Tracer<'a> {
     }
 
     /// Notes that the duplicates which earlier operations may leave in `object` can disappear.
-    pub(super) fn hide_duplicates(&mut self, object: usize) {
+    pub(super) fn hide_duplicates(&mut self, object: ObjectId) {
         for risk in self.risks.iter_mut().filter(|risk| risk.object == object) {
             risk.is_hidden = true;
         }
@@ -228,7 +229,7 @@ impl<'a> Tracer<'a> {
     /// Notes the duplicates that an `INSERT` without a conflict clause may leave among the `parts` of its table.
     pub(super) fn note_inserted_keys(
         &mut self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         parts: &[Part],
     ) -> Result<(), Opaque> {
@@ -243,7 +244,7 @@ impl<'a> Tracer<'a> {
     /// The same for an `UPDATE` of `columns`. Each of `updated` has the old values and then the new ones.
     pub(super) fn note_updated_keys(
         &mut self,
-        (object, shape): (usize, &TableShape),
+        (object, shape): (ObjectId, &TableShape),
         columns: &[usize],
         updated: &[Part],
         parts: &[Part],
@@ -288,7 +289,7 @@ impl<'a> Tracer<'a> {
     /// The risk that rows of `parts` have the same `key`; `None` if no two can.
     fn duplicates(
         &self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
         key: &UniqueKey<'_>,
         cause: Cause,
@@ -310,7 +311,7 @@ impl<'a> Tracer<'a> {
 
     fn unique_keys(
         &self,
-        object: usize,
+        object: ObjectId,
         shape: &TableShape,
     ) -> Result<Vec<UniqueKey<'a>>, DbError> {
         let rowid = |at| UniqueKey {

@@ -11,6 +11,7 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::strict;
+use crate::script::cutover::index_types::{ObjectId, StepId};
 
 const WHAT: &str = "rehearse a change of the schema";
 
@@ -43,8 +44,8 @@ impl Tracer<'_> {
     /// Treats a search index that exists as a new one, if `sql` builds it anew from another table.
     pub(super) fn adopt_search(
         &mut self,
-        step: usize,
-        at: usize,
+        step: StepId,
+        at: ObjectId,
         sql: &str,
     ) -> Result<(), DbError> {
         let object = &mut self.objects[at];
@@ -70,7 +71,7 @@ impl Tracer<'_> {
     /// Applies a change of the schema that has an effect. `sql` names no temporary object.
     pub(super) fn change_schema(
         &mut self,
-        step: usize,
+        step: StepId,
         ddl: &Ddl,
         sql: &str,
     ) -> Result<(), DbError> {
@@ -145,14 +146,16 @@ impl Tracer<'_> {
             (shape, _) => (Kind::Table, sql.to_owned(), Some(shape?)),
         };
         let is_temporary = self.statement.is_temporary;
-        self.objects.push(Object { is_temporary, ..Object::new(name, kind, shape) });
-        let object = self.objects.len() - 1;
+        let object = self
+            .objects
+            .push_and_get_key(Object { is_temporary, ..Object::new(name, kind, shape) });
+
         self.name_parents(object)?;
         Ok((sql, Role::Define { object, visits_rows: false }))
     }
 
     /// Reads the definition of a table again. `is_needed` if its rows depend on the operation that comes next.
-    fn reshape(&mut self, object: usize, is_needed: bool) -> Result<(), DbError> {
+    fn reshape(&mut self, object: ObjectId, is_needed: bool) -> Result<(), DbError> {
         let object = &mut self.objects[object];
         match &object.kind {
             Kind::Table => object.shape = Some(TableShape::read(&self.scratch, &object.name)?),
@@ -163,7 +166,7 @@ impl Tracer<'_> {
         Ok(())
     }
 
-    fn alter(&mut self, at: usize, ddl: &Ddl, sql: &str) -> Result<Role, DbError> {
+    fn alter(&mut self, at: ObjectId, ddl: &Ddl, sql: &str) -> Result<Role, DbError> {
         let has = |words: &str| {
             Tokens::new(sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.is_any(at, words)))
         };

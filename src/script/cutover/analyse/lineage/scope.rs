@@ -5,6 +5,7 @@ use sqlite3_parser::ast::{Expr, Literal, Operator, UnaryOperator};
 use super::value::{Class, Collation, Lineage, Value};
 use crate::db::Affinity;
 use crate::db::quote::{ident, list};
+use crate::script::cutover::index_types::ObjectId;
 
 /// The names of a rowid.
 pub(super) const ROWID: [&str; 3] = ["rowid", "oid", "_rowid_"];
@@ -39,7 +40,7 @@ pub(super) struct Binding {
     pub values: Vec<Value>,
     /// The columns that `USING` has merged into earlier ones.
     pub merged: Vec<String>,
-    pub object: Option<usize>,
+    pub object: Option<ObjectId>,
     pub relative: Relative,
     /// Further names of its last value, which `*` leaves out.
     pub hidden: &'static [&'static str],

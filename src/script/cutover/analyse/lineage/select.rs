@@ -16,6 +16,7 @@ use super::value::{Lineage, Value};
 use super::{Tracer, Use};
 use crate::db::Sql;
 use crate::job::thresholds::thresholds;
+use crate::script::cutover::index_types::ObjectId;
 
 /// How deep views, subqueries and triggers may be nested.
 const DEPTH_MAX: usize = 12;
@@ -26,7 +27,7 @@ pub(super) struct Relation {
     pub names: Vec<String>,
     pub parts: Vec<Part>,
     /// The table, if it is one.
-    pub object: Option<usize>,
+    pub object: Option<ObjectId>,
     pub has_rowid: bool,
 }
 

@@ -2,7 +2,7 @@
 
 use sqlite3_parser::ast::{Expr, Literal};
 
-use super::Source;
+use super::Sources;
 use super::columns::column_name;
 use super::part::Part;
 use super::scope::{ROWID, Scope};
@@ -24,7 +24,7 @@ impl Part {
     /// the rows of one witness, and a random order has no meaning.
     pub(super) fn sort(
         &mut self,
-        sources: &[Source],
+        sources: &Sources,
         (order, scope): (&[&Expr<'_>], &Scope<'_>),
         (names, values): (&[String], &[Value]),
     ) {
@@ -62,7 +62,7 @@ impl Part {
 
     /// If its rows are sorted by something that they do not store, as the items of lists are by a position that is left out:
     /// the columns that earlier terms sort by. Rows that agree in those form one list.
-    pub fn list_columns(&self, sources: &[Source]) -> Option<Vec<usize>> {
+    pub fn list_columns(&self, sources: &Sources) -> Option<Vec<usize>> {
         let key = sources[self.root()?].table.scan.columns();
         let column = |sql: &str| {
             self.values.iter().position(|value| value.rooted().is_some_and(|one| one.sql == sql))

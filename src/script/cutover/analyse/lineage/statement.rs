@@ -24,6 +24,7 @@ use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::joined::Joined;
 use crate::script::analyse::rehearse::{Step, cut};
 use crate::script::analyse::{self, settings};
+use crate::script::cutover::index_types::{ObjectId, SourceId, StepId};
 
 const WHAT: &str = "rehearse a statement";
 
@@ -35,9 +36,9 @@ pub(super) struct Current {
     pub sql: String,
     pub rows: RowAccess,
     /// The objects that `SQLite` says it can write.
-    pub will_write: BTreeSet<usize>,
+    pub will_write: BTreeSet<ObjectId>,
     /// Those that tracing has found it to leave as they are.
-    pub unaffected: BTreeSet<usize>,
+    pub unaffected: BTreeSet<ObjectId>,
     /// The triggers and foreign key actions that are running.
     pub firing: Vec<String>,
     /// The triggers that run in its place, if it writes a view.
@@ -46,7 +47,7 @@ pub(super) struct Current {
     /// The duplicates for which it may fail.
     pub duplicates: Vec<super::Risk>,
     /// The table whose new ids it has tried to read.
-    pub ids_of: Option<usize>,
+    pub ids_of: Option<ObjectId>,
     pub foreign_keys: Option<Vec<ForeignKey>>,
     pub effort: u32,
     pub checks_keys: bool,
@@ -101,7 +102,12 @@ pub(crate) fn mentions(sql: &str, words: &[&str]) -> bool {
 }
 
 impl Tracer<'_> {
-    pub(super) fn step(&mut self, steps: &[Step], at: usize, functions: &Remembered) -> Result<()> {
+    pub(super) fn step(
+        &mut self,
+        steps: &[Step],
+        at: StepId,
+        functions: &Remembered,
+    ) -> Result<()> {
         let step = &steps[at];
         let sql = without_temporary(&step.whole_sql());
         let new = |sql: String| Current {
@@ -125,7 +131,8 @@ impl Tracer<'_> {
         for sql in statements {
             self.volatile_calls = functions.volatile_calls(&sql)?;
             let is_volatile = self.is_volatile(&sql, false);
-            let last = || steps.iter().rposition(|step| mentions(&step.sql, &ROWID));
+            let last =
+                || steps.iter().rposition(|step| mentions(&step.sql, &ROWID)).map(StepId::from);
             let may_keep_rowids = *self.last_rowid_reader.get_or_init(last) <= Some(at);
             self.rows(at, &|| Current { may_keep_rowids, is_volatile, ..new(sql.clone()) })?;
         }
@@ -133,7 +140,7 @@ impl Tracer<'_> {
     }
 
     /// The statements that do in a private database what `sql` does. Creates the table of a `CREATE TABLE .. AS`.
-    fn row_statements(&mut self, step: usize, sql: String) -> Result<Vec<String>, DbError> {
+    fn row_statements(&mut self, step: StepId, sql: String) -> Result<Vec<String>, DbError> {
         let Clauses { table, body, .. } = cut(&sql);
         if let Body::Insert { select, create: Some(head), .. } = body {
             if db::relation(&self.scratch, &table)?.is_some() {
@@ -163,12 +170,12 @@ impl Tracer<'_> {
     pub(super) fn objects_of(
         &mut self,
         names: &BTreeSet<String>,
-    ) -> Result<BTreeSet<usize>, DbError> {
+    ) -> Result<BTreeSet<ObjectId>, DbError> {
         names.iter().filter_map(|name| self.object(name).transpose()).collect()
     }
 
     /// Traces a statement that writes rows, and adds its operation.
-    fn rows(&mut self, step: usize, begin: &dyn Fn() -> Current) -> Result<(), DbError> {
+    fn rows(&mut self, step: StepId, begin: &dyn Fn() -> Current) -> Result<(), DbError> {
         self.statement = begin();
         let accesses = self.accesses()?;
         let (reads, writes) =
@@ -181,7 +188,7 @@ impl Tracer<'_> {
                 break None;
             };
             self.failure.take().map_or(Ok(()), Err)?;
-            self.objects[..before.len()].clone_from_slice(&before);
+            self.objects[..before.next_key()].clone_from_slice(&before);
             (self.defined, self.depth) = (Vec::new(), 0);
             let ids_of = self.statement.ids_of;
             if !ids_of.is_some_and(|object| self.fix_ids(object) || self.keep_ids(object).is_some())
@@ -223,7 +230,7 @@ impl Tracer<'_> {
 
     /// If a table derives from few rows, makes each of its rows depend on all of them: its new ids are then the same in
     /// every slice. Returns whether that has changed anything.
-    fn fix_ids(&mut self, object: usize) -> bool {
+    fn fix_ids(&mut self, object: ObjectId) -> bool {
         let parts = &self.objects[object].parts;
         let values = parts.first().map(|part| part.values.clone()).unwrap_or_default();
         let values =
@@ -242,8 +249,8 @@ impl Tracer<'_> {
     /// Makes every row that the statement can write depend on every row that it can read.
     fn depend_on_all(
         &mut self,
-        reads: &BTreeSet<usize>,
-        writes: &BTreeSet<usize>,
+        reads: &BTreeSet<ObjectId>,
+        writes: &BTreeSet<ObjectId>,
         through: &BTreeSet<String>,
     ) -> Result<(), DbError> {
         self.used = BTreeSet::from([Use::Operation(self.operations.len())]);
@@ -278,7 +285,7 @@ impl Tracer<'_> {
                     |used: &Use| if let Use::Operation(at) = used { Some(*at) } else { None };
                 self.shared.extend(object.uses.iter().filter_map(operation));
             }
-            let sources: BTreeSet<usize> =
+            let sources: BTreeSet<SourceId> =
                 object.parts.iter().flat_map(|part| &part.nodes).map(|node| node.source).collect();
             for source in sources {
                 let node = super::Node {

@@ -1,6 +1,7 @@
 //! What is known of one value: of which source row it is a function, and how it compares.
 
 use crate::db::Affinity;
+use crate::script::cutover::index_types::ObjectId;
 
 /// What a value is stored as, apart from NULL, blobs, and text that is no number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,7 +170,7 @@ pub(crate) struct Value {
     /// Whether it is a column's default that differs each time.
     pub is_random: bool,
     /// The object with kept ids from which it was read: it is NULL, or the id of a row that its part reaches.
-    pub id_of: Option<usize>,
+    pub id_of: Option<ObjectId>,
     /// For a column that an `UPDATE` has left without a lineage: it is NULL or equals one of these, if there are any.
     /// Foreign keys follow them. No expression passes them on.
     pub choices: Vec<Lineage>,

@@ -18,6 +18,7 @@ use super::select::{arms, order_terms};
 use super::write::Target;
 use crate::db::{self, DbError};
 use crate::migration::script::tokens::Tokens;
+use crate::script::cutover::index_types::ObjectId;
 
 fn set_values<'a>(sets: &'a [Set<'a>]) -> Vec<&'a Expr<'a>> {
     sets.iter().map(|set| &set.expr).collect()
@@ -153,7 +154,7 @@ impl<'a> Tracer<'a> {
     /// triggers that it goes `through`, or in the defaults of the objects that it `writes`.
     pub(super) fn share_random_values(
         &mut self,
-        writes: &BTreeSet<usize>,
+        writes: &BTreeSet<ObjectId>,
         through: &BTreeSet<String>,
     ) -> Result<(), DbError> {
         let shapes = writes.iter().filter_map(|at| self.objects[*at].shape.as_ref());

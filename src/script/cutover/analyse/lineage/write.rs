@@ -7,10 +7,11 @@ use super::catalog::TableShape;
 use super::part::{Opaque, Part};
 use super::scope::unquoted;
 use super::select::Relation;
+use crate::script::cutover::index_types::ObjectId;
 
 /// The table that a statement writes.
 pub(super) struct Target<'t> {
-    pub object: usize,
+    pub object: ObjectId,
     pub shape: TableShape,
     pub alias: String,
     /// The rows for which a trigger runs the statement.
@@ -87,7 +88,7 @@ impl Tracer<'_> {
     }
 
     /// Replaces the parts of an object, which then needs all that the statement has used.
-    pub(super) fn store(&mut self, object: usize, shape: &TableShape, mut parts: Vec<Part>) {
+    pub(super) fn store(&mut self, object: ObjectId, shape: &TableShape, mut parts: Vec<Part>) {
         for part in &mut parts {
             part.values.truncate(shape.columns.len());
             part.volatile.extend(self.statement.is_volatile.then_some(self.operations.len()));

@@ -21,6 +21,7 @@ use crate::job::progress::ReadProgress;
 use crate::script::cutover::analyse::lineage::{Numbering, Use};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::run::Cutover;
 use crate::script::cutover::slice::{SliceInput, SliceLimit, SliceRunner};
 
@@ -77,7 +78,7 @@ impl KeptIds {
     }
 
     /// The highest id that was given out for `object`, if its ids are kept.
-    pub fn highest(&self, plan: &Plan, object: usize) -> Option<i64> {
+    pub fn highest(&self, plan: &Plan, object: ObjectId) -> Option<i64> {
         let at = plan.numberings.iter().position(|one| one.object == object)?;
         self.known.lock().highest.get(at).copied()
     }

@@ -22,8 +22,9 @@ use crate::db::{self, DbError, KeyKind, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection, VALUES};
-use crate::script::cutover::analyse::lineage::{Anchor, Reach, Role, Source};
+use crate::script::cutover::analyse::lineage::{Anchor, Reach, Role, Sources};
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::run::Cutover;
 use crate::script::cutover::slice::{Slice, SliceInput, SliceLimit, SliceRunner};
 use crate::script::cutover::special::autoincrement::highest_id;
@@ -86,7 +87,7 @@ impl Plan {
 impl Flow {
     /// Whether an update can take the rows of root number `at` to another value of the partition key. The row of a group does not
     /// move: it belongs to its value.
-    fn can_move(&self, at: usize, sources: &[Source]) -> bool {
+    fn can_move(&self, at: usize, sources: &Sources) -> bool {
         let root = &self.nodes[at];
         let has_key = |sql: &String| root.keys.iter().any(|key| key.to == *sql);
         let is_group = self.nodes.iter().any(|node| {
@@ -101,7 +102,7 @@ impl Flow {
     }
 
     /// Whether ids pass between values of the partition key. One slice must then have all values that the logs name.
-    pub(crate) fn passes_ids(&self, sources: &[Source]) -> bool {
+    pub(crate) fn passes_ids(&self, sources: &Sources) -> bool {
         !self.is_whole()
             && match self.ids {
                 IdOrigin::Given => false,
@@ -211,7 +212,7 @@ impl CutoverTables<'_> {
     /// those between which source rows have moved, and those of the rows whose ids the application has taken.
     fn logged_values(&self, plan: &Plan, copy_table: &CopyTable<'_>) -> String {
         let (flow, shape) = (&copy_table.copy.flow, &copy_table.copy.shape);
-        let log_of = |source: usize| self.logs.iter().find(|log| log.number == source);
+        let log_of = |source: SourceId| self.logs.iter().find(|log| log.number == source);
         let names = list((1..=flow.partition_key.len()).map(|n| format!("v{n}")));
         let mut all = vec![format!("CREATE TABLE {IMAGES} (root, {names})")];
         for at in flow.roots().filter(|at| flow.can_move(*at, &plan.sources)) {
@@ -242,7 +243,7 @@ impl CutoverTables<'_> {
 }
 
 /// The source whose rows keep their ids in `copy`, if there is one.
-fn given_source(plan: &Plan, copy: &CopyPlan) -> Option<usize> {
+fn given_source(plan: &Plan, copy: &CopyPlan) -> Option<SourceId> {
     let rowid = copy.shape.rowid()?;
     plan.objects[copy.object].parts.iter().find(|part| !part.values[rowid].is_assigned)?.root()
 }

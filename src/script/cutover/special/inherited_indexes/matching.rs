@@ -23,6 +23,7 @@ use crate::db::{Affinity, DbError, Sql};
 use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::analyse::lineage::{Kind, Role, TableShape};
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::storage::{Index, Storage};
 use crate::script::proof::KeptColumns;
@@ -138,8 +139,8 @@ impl Inheritance {
 }
 
 /// Whether the switch takes the rows of a source away, and writes none of them before that.
-fn is_given_up(plan: &Plan, source: usize) -> bool {
-    let Some(at) = plan.objects.iter().position(|one| one.source == Some(source)) else {
+fn is_given_up(plan: &Plan, source: SourceId) -> bool {
+    let Some(at) = plan.objects.position(|one| one.source == Some(source)) else {
         return false;
     };
     let writes = |role: &Role| matches!(role, Role::Rows(rows) if rows.writes.contains(&at));
