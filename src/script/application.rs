@@ -18,8 +18,7 @@ use crate::job::application::{Application, Mismatch};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Upkeep};
+use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
 
 /// Refuses what the application could not use, or adds warnings to the steps if the options allow
 /// it. `scratch` has the schema that the steps leave, and `before` is the one that they find.
@@ -90,17 +89,18 @@ fn quoted_json<'d>(
     if !nested_json::differs_in(application.assumed_version()) {
         return Vec::new();
     }
-    let differs = |sql: &str| nested_json::with_json_calls(sql).is_some();
-    let is_affected = |sql: &str| differs(sql) || nested_json::has_unnested(sql);
-    let affected: Vec<&Definition> = schema.filter(|one| is_affected(&one.sql)).collect();
+    let differs = |sql: &ParsedSql| nested_json::with_json_calls(sql).is_some();
+    let is_affected = |sql: &ParsedSql| differs(sql) || nested_json::has_unnested(sql);
+    let parsed = schema.map(|one| (one, ParsedSql::new(&one.sql)));
+    let affected: Vec<_> = parsed.filter(|(_, sql)| is_affected(sql)).collect();
     let uses = |step: &Step, one: &Definition| {
-        let is_named = |tokens: Tokens<'_>| tokens.all().any(|at| one.is("view", &tokens.name(at)));
         let mut fired = step.effects().into_iter().flat_map(|effects| effects.triggers.keys());
-        fired.any(|name| one.is("trigger", name)) || Tokens::new(&step.sql).is_ok_and(is_named)
+        fired.any(|name| one.is("trigger", name))
+            || one.kind == "view" && step.sql.mentions(&[&one.name])
     };
     let mismatch = |(at, step): (usize, &Step)| {
-        let used = affected.iter().filter(|one| uses(step, one));
-        let used = used.map(|one| (one.title(), differs(&one.sql)));
+        let used = affected.iter().filter(|(one, _)| uses(step, one));
+        let used = used.map(|(one, sql)| (one.title(), differs(sql)));
         let own = is_affected(&step.sql).then(|| ("this statement".to_owned(), differs(&step.sql)));
         let (title, is_sure) = used.chain(own).min_by_key(|(_, is_sure)| !is_sure)?;
         let problem = format!(

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::analyse::Refusal;
 use super::analyse::counts;
-use super::analyse::rehearse::{Step, cut, place, refused};
+use super::analyse::rehearse::{Step, place, refused};
 use super::cutover::{self, Outcome, Survey};
 use super::ledger::Ledger;
 use super::locked::afterwards::blocking_name;
@@ -20,7 +20,6 @@ use crate::db::{self, DbError};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl, Temporary};
 pub(crate) use crate::script::ledger::forms::Recorded;
 
@@ -63,9 +62,7 @@ impl Choice {
 
 /// Why a statement is not known to be safe in place, beside an application. `earlier` are the statements before it.
 pub(super) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> {
-    let has = |words: &str| {
-        Tokens::new(&step.sql).is_ok_and(|tokens| tokens.all().any(|at| tokens.is_any(at, words)))
-    };
+    let has = |words: &str| step.sql.has_any(words);
     let is_new = |table: &str| {
         let creates = |ddl| matches!(ddl, Ddl::Create { kind, name } if kind == "table" && name.eq_ignore_ascii_case(table));
         earlier.iter().any(|step| step.is_effective && step.schema_change().is_some_and(creates))
@@ -77,7 +74,7 @@ pub(super) fn why_not_in_place(step: &Step, earlier: &[Step]) -> Option<String> 
         _ if step.not_in_place.is_some() || step.prefers_one_transaction => {
             "needs the file to be one transaction"
         }
-        (Action::Rows, _) if has("'rebuild'") && locked::estimate::is_search_command(&step.sql) => {
+        (Action::Rows, _) if has("'rebuild'") && step.sql.is_search_command() => {
             "builds a search index anew"
         }
         (Action::Rows | Action::Header(_) | Action::Afterwards(_) | Action::Other, _) => {
@@ -411,7 +408,7 @@ fn run_trivial(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Result<()> {
     // The survey has measured ordinary tables, but cannot tell the size of a virtual one.
     let mut writes_virtual_table = false;
     for step in steps.iter().filter(|step| step.statement.action == Action::Rows) {
-        let target = db::relation(runner.job.conn(), &cut(&step.sql).table)?;
+        let target = db::relation(runner.job.conn(), &step.sql.clauses().table)?;
         writes_virtual_table |= target.is_some_and(|[kind, ..]| kind == "virtual");
     }
     if !writes_virtual_table {

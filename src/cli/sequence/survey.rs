@@ -14,7 +14,6 @@ use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql};
 use crate::job::state::Phase;
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl};
 use crate::migration::tools::{State, order};
 
@@ -238,7 +237,7 @@ fn application_tables(conn: &Connection) -> Result<HashSet<String>, DbError> {
 /// `tables`: the folder was written for a database that has it.
 fn created(file: &Migration, tables: &mut HashSet<String>) -> Option<String> {
     for statement in &file.script()?.statements {
-        let Ok(tokens) = Tokens::new(&statement.text) else { continue };
+        let tokens = statement.text.tokens();
         let is_create = tokens.is(0, "create") && tokens.is(tokens.skip(1, "virtual"), "table");
         let name = match &statement.action {
             Action::Schema(Ddl::RenameTable { to, .. }) => Some(to.clone()),

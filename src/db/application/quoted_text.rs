@@ -11,8 +11,8 @@ use rusqlite::config::DbConfig::SQLITE_DBCONFIG_DQS_DML;
 
 use super::settings::Choice;
 use crate::db::quote::ident;
-use crate::db::sql_tokens::tokens;
 use crate::db::{DbError, Doing, Sql};
+use crate::migration::script::ParsedSql;
 
 const WHAT: &str = "look for double-quoted text in views";
 
@@ -37,16 +37,13 @@ pub(crate) fn accept_for_views(conn: &Connection) -> Result<(), DbError> {
 }
 
 /// `sql` for `conn`: if that accepts double-quoted text, with backticks, which always quote a name.
-pub(crate) fn with_strict_names(conn: &Connection, sql: &str) -> String {
-    let mut strict = sql.to_owned();
-    if Choice::ReadQuotedText.is_made(conn) {
-        for (_, place) in tokens(sql).into_iter().rev() {
-            let quoted = sql[place.clone()].strip_prefix('"');
-            if let Some(name) = quoted.and_then(|rest| rest.strip_suffix('"')) {
-                let name = name.replace("\"\"", "\"").replace('`', "``");
-                strict.replace_range(place, &format!("`{name}`"));
-            }
-        }
+pub(crate) fn with_strict_names(conn: &Connection, sql: &ParsedSql) -> ParsedSql {
+    if !Choice::ReadQuotedText.is_made(conn) {
+        return sql.clone();
     }
-    strict
+    let tokens = sql.tokens();
+    let quoted = tokens.all().filter(|at| tokens.word(*at).starts_with('"'));
+    let edit =
+        |at| (tokens.bytes(&(at..at + 1)), format!("`{}`", tokens.name(at).replace('`', "``")));
+    sql.edited(quoted.map(edit).collect())
 }

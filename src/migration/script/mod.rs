@@ -5,6 +5,7 @@
 mod action;
 mod attach;
 pub(crate) mod clauses;
+mod parsed;
 mod pragma;
 pub(super) mod saved;
 mod temporary;
@@ -18,6 +19,7 @@ use std::path::Path;
 use self::action::Meaning;
 pub(crate) use self::action::{Action, Ddl, Upkeep};
 pub(crate) use self::attach::Attachment;
+pub(crate) use self::parsed::ParsedSql;
 use self::pragma::{Pragmas, Settings};
 use self::temporary::Temporaries;
 pub(crate) use self::temporary::Temporary;
@@ -45,7 +47,7 @@ pub struct Script {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Statement {
     /// As written, without the semicolon.
-    pub text: String,
+    pub text: ParsedSql,
     /// The line on which it begins, from 1.
     pub line: usize,
     pub action: Action,
@@ -177,7 +179,7 @@ fn read_statements(sql: &str, tokens: &Tokens<'_>) -> Result<Vec<Statement>, (us
             Meaning::Controls(Control::Commit) => pragmas.set_in_transaction(false),
             Meaning::Controls(_) | Meaning::Setting => {}
             Meaning::Does(action) => statements.push(Statement {
-                text: tokens.text(span.clone()).to_owned(),
+                text: ParsedSql::new(tokens.text(span.clone())),
                 line,
                 temporary: temporaries.follow(tokens, span.clone(), &action),
                 action,

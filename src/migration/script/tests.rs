@@ -7,7 +7,7 @@ use crate::migration::Migration;
 fn statements(text: &str) -> Vec<(usize, String)> {
     let migration = Migration::parse(text, Path::new("m.sql")).expect("a file");
     let script = migration.script().expect("SQL");
-    script.statements.iter().map(|one| (one.line, one.text.clone())).collect()
+    script.statements.iter().map(|one| (one.line, one.text.to_string())).collect()
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! SQL text as tokens with their places, so that a statement can be cut into clauses that keep the author's own
 //! text. `SQLite` itself judges the grammar.
 
+use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::migration::lexer::{self, Malformed};
@@ -8,30 +9,46 @@ use crate::migration::lexer::{self, Malformed};
 /// Consecutive tokens, by their numbers.
 pub(crate) type Span = Range<usize>;
 
+/// Where a token is in its text.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    bytes: Range<usize>,
+    /// For an opening parenthesis, the number of the closing one; for any other token, its own number.
+    close: usize,
+}
+
+impl Place {
+    pub fn find_all(sql: &str) -> Result<Vec<Self>, Malformed> {
+        let (mut places, mut open) = (Vec::<Self>::new(), Vec::new());
+        for (number, bytes) in lexer::places(sql).enumerate() {
+            let bytes = bytes?;
+            match &sql[bytes.clone()] {
+                "(" => open.push(number),
+                ")" => open.pop().into_iter().for_each(|first| places[first].close = number),
+                ";" => open.clear(),
+                _ => {}
+            }
+            places.push(Self { bytes, close: number });
+        }
+        Ok(places)
+    }
+}
+
 /// The tokens of a text, without white space and comments.
 #[derive(Debug)]
 pub(crate) struct Tokens<'t> {
     sql: &'t str,
-    places: Vec<Range<usize>>,
-    /// For an opening parenthesis, the number of the closing one; for any other token, its own number.
-    ends: Vec<usize>,
+    places: Cow<'t, [Place]>,
 }
 
 impl<'t> Tokens<'t> {
+    /// Scans a text that is read only once. A statement of a file keeps its tokens: see [`super::ParsedSql`].
     pub fn new(sql: &'t str) -> Result<Self, Malformed> {
-        let mut tokens = Self { sql, places: Vec::new(), ends: Vec::new() };
-        let mut open = Vec::new();
-        for (number, place) in lexer::places(sql).enumerate() {
-            tokens.places.push(place?);
-            tokens.ends.push(number);
-            match tokens.word(number) {
-                "(" => open.push(number),
-                ")" => open.pop().into_iter().for_each(|first| tokens.ends[first] = number),
-                ";" => open.clear(),
-                _ => {}
-            }
-        }
-        Ok(tokens)
+        Ok(Self { sql, places: Place::find_all(sql)?.into() })
+    }
+
+    pub(super) fn with_places(sql: &'t str, places: &'t [Place]) -> Self {
+        Self { sql, places: places.into() }
     }
 
     /// All tokens.
@@ -41,7 +58,7 @@ impl<'t> Tokens<'t> {
 
     /// The text of one token; empty after the last.
     pub fn word(&self, at: usize) -> &'t str {
-        self.places.get(at).map_or("", |place| &self.sql[place.clone()])
+        self.places.get(at).map_or("", |place| &self.sql[place.bytes.clone()])
     }
 
     /// Whether a token is this keyword or sign.
@@ -75,7 +92,7 @@ impl<'t> Tokens<'t> {
     pub fn bytes(&self, span: &Span) -> Range<usize> {
         let last =
             span.end.min(self.places.len()).checked_sub(1).filter(|last| *last >= span.start);
-        last.map_or(0..0, |last| self.places[span.start].start..self.places[last].end)
+        last.map_or(0..0, |last| self.places[span.start].bytes.start..self.places[last].bytes.end)
     }
 
     /// The text of some tokens.
@@ -85,7 +102,7 @@ impl<'t> Tokens<'t> {
 
     /// The number of the parenthesis that closes the one at `open`.
     pub fn close(&self, open: usize) -> usize {
-        self.ends.get(open).copied().unwrap_or(open)
+        self.places.get(open).map_or(open, |place| place.close)
     }
 
     /// The tokens between the parenthesis at `open` and the one that closes it.

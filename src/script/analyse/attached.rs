@@ -12,7 +12,6 @@ use super::Refusal;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::options::RunOptions;
-use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Attachment, Statement, Upkeep};
 
 /// The most databases that `SQLite` attaches to one connection.
@@ -104,7 +103,7 @@ impl Attached {
 
     /// Refuses a pragma or maintenance that names an attached database, or a table or an index that only such a one has.
     fn check_upkeep(&self, scratch: &Connection, statement: &Statement) -> Result<(), Refusal> {
-        let Ok(tokens) = Tokens::new(&statement.text) else { return Ok(()) };
+        let tokens = statement.text.tokens();
         let (object, is_check) = match statement.action {
             Action::Afterwards(Upkeep::Analyze | Upkeep::Reindex) => (tokens.name(1), false),
             Action::Afterwards(Upkeep::CheckForeignKeys | Upkeep::CheckIntegrity) => {

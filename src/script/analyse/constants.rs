@@ -6,15 +6,16 @@ use std::ops::Range;
 use rusqlite::Connection;
 
 use crate::db::{self, Affinity, Datum};
+use crate::migration::script::ParsedSql;
 use crate::migration::script::tokens::{Span, Tokens};
 
 /// `sql` with each time that a date function is given passed through `_dotfill_now`.
-pub(crate) fn with_one_instant(sql: &str) -> String {
-    let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
+pub(crate) fn with_one_instant(sql: &ParsedSql) -> ParsedSql {
+    let tokens = sql.tokens();
     let mut edits = Vec::new();
-    for at in tokens.all() {
-        let called = tokens.call(at);
-        let clock = db::clock::CLOCKS.iter().find(|(name, ..)| Some(*name) == called.as_deref());
+    for call in sql.calls() {
+        let at = call.at;
+        let clock = db::clock::CLOCKS.iter().find(|(name, ..)| *name == call.name);
         // A table, a type or a WITH clause may have such a name, too.
         let is_name = tokens.is_any(at.wrapping_sub(1), "into as with recursive");
         let Some(&(_, time, modifier)) = clock.filter(|_| !is_name) else { continue };
@@ -36,7 +37,7 @@ pub(crate) fn with_one_instant(sql: &str) -> String {
             }
         }
     }
-    tokens.replaced(edits)
+    sql.edited(edits)
 }
 
 /// The largest value that takes the place of its subquery, in bytes.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use rusqlite::Connection;
 
 use super::rehearse::{Step, run_to_end};
-use crate::migration::script::tokens::Tokens;
+use crate::migration::script::ParsedSql;
 
 /// The counters of a connection that has run only the file.
 #[derive(Clone, Copy, Debug, Default)]
@@ -28,10 +28,15 @@ impl Counts {
 
     /// Runs `sql`, which calls the functions itself and does not store calls in a definition. `is_counted` says that
     /// it is an `INSERT`, an `UPDATE` or a `DELETE`.
-    pub fn run(&mut self, conn: &Connection, sql: &str, is_counted: bool) -> rusqlite::Result<()> {
-        let Some(tokens) = self.are_read.then(|| Tokens::new(sql).ok()).flatten() else {
+    pub fn run(
+        &mut self,
+        conn: &Connection,
+        sql: &ParsedSql,
+        is_counted: bool,
+    ) -> rusqlite::Result<()> {
+        if !self.are_read {
             return run_to_end(conn, sql);
-        };
+        }
         // The last rowid changes while a statement runs, so the connection must hold it.
         conn.execute_batch(&format!(
             "CREATE TEMP TABLE IF NOT EXISTS _dotfill_rowid (x);
@@ -39,13 +44,13 @@ impl Counts {
             self.last_rowid
         ))?;
         // A bare number would name a column in ORDER BY.
-        let edit = |(place, name): (Range<usize>, String)| match name.as_str() {
+        let edit = |(place, name): (Range<usize>, &str)| match name {
             "changes" => Some((place, format!("(0 + {})", self.changes))),
             "total_changes" => Some((place, format!("(0 + {})", self.total_changes))),
             _ => None,
         };
         let before = conn.total_changes();
-        run_to_end(conn, &tokens.replaced(calls(&tokens).into_iter().filter_map(edit).collect()))?;
+        run_to_end(conn, &sql.edited(calls(sql).filter_map(edit).collect()))?;
         if is_counted {
             (self.last_rowid, self.changes) = (conn.last_insert_rowid(), conn.changes());
             self.total_changes += conn.total_changes() - before;
@@ -55,26 +60,26 @@ impl Counts {
 }
 
 /// The first of those three functions that `sql` calls.
-pub(crate) fn first_call(sql: &str) -> Option<String> {
-    calls(&Tokens::new(sql).ok()?).into_iter().next().map(|(_, name)| name)
+pub(crate) fn first_call(sql: &ParsedSql) -> Option<&str> {
+    calls(sql).next().map(|(_, name)| name)
 }
 
 /// Whether `step` calls `last_insert_rowid()` and may insert several rows, each of which changes its value.
 pub(crate) fn reads_own_rowids(step: &Step) -> bool {
-    let Ok(tokens) = Tokens::new(&step.sql) else { return false };
+    let tokens = step.sql.tokens();
     let has_several = |values: usize| tokens.is(tokens.close(values + 1) + 1, ",");
-    let is_insert = tokens.find(tokens.all(), "into").is_some();
-    let is_set = tokens.find(tokens.all(), "from union").is_some();
-    calls(&tokens).iter().any(|(_, name)| name == "last_insert_rowid")
+    let is_insert = step.sql.has_clause("into");
+    let is_set = step.sql.has_clause("from union");
+    calls(&step.sql).any(|(_, name)| name == "last_insert_rowid")
         && is_insert
         && (is_set || tokens.find(tokens.all(), "values").is_some_and(has_several))
 }
 
-fn calls(tokens: &Tokens<'_>) -> Vec<(Range<usize>, String)> {
-    let call = |at: usize| {
-        let name = tokens.call(at).filter(|_| tokens.is(at + 2, ")"))?;
-        let is_counter = ["last_insert_rowid", "changes", "total_changes"].contains(&name.as_str());
-        is_counter.then(|| (tokens.bytes(&(at..at + 3)), name))
-    };
-    tokens.all().filter_map(call).collect()
+fn calls(sql: &ParsedSql) -> impl Iterator<Item = (Range<usize>, &str)> {
+    sql.calls().iter().filter_map(|call| {
+        let (tokens, name) = (sql.tokens(), call.name.as_str());
+        let is_counter = ["last_insert_rowid", "changes", "total_changes"].contains(&name);
+        (is_counter && tokens.is(call.at + 2, ")"))
+            .then(|| (tokens.bytes(&(call.at..call.at + 3)), name))
+    })
 }

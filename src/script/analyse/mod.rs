@@ -5,6 +5,7 @@ pub(crate) mod attached;
 pub(crate) mod calls;
 pub(crate) mod constants;
 pub(crate) mod counts;
+pub(crate) mod creation;
 pub(crate) mod explain;
 mod hidden;
 pub(crate) mod joined;
@@ -30,13 +31,13 @@ use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::analyse::query::{Query, Rows, declared};
-use super::analyse::rehearse::cut;
 use crate::db::effects::{Effects, TableWrites, Writes};
 use crate::db::expr::plain;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Pick, Position, Range, Sql, Table};
 use crate::function::{Calls, Functions};
+use crate::migration::script::ParsedSql;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
 pub(crate) use crate::script::ledger::forms::Verb;
@@ -92,14 +93,14 @@ impl From<DbError> for Refusal {
 pub(crate) fn analyse(
     scratch: &mut Connection,
     functions: &Functions,
-    sql: &str,
+    sql: &ParsedSql,
 ) -> Result<Option<Batched>, Refusal> {
     let (sql, calls) = super::analyse::calls::find(scratch, functions, sql)?;
     if calls.is_empty() {
-        return analyse_clauses(scratch, cut(&sql), &sql, calls);
+        return analyse_clauses(scratch, &sql, calls);
     }
     let sql = selecting_values(&sql);
-    let batched = analyse_clauses(scratch, cut(&sql), &sql, calls)?;
+    let batched = analyse_clauses(scratch, &sql, calls)?;
     batched.map(Some).ok_or_else(|| {
         Refusal(
             "this statement runs under the write lock, where your functions are never called; store their results in a table \
@@ -110,23 +111,22 @@ pub(crate) fn analyse(
 }
 
 /// An `INSERT .. VALUES` as an `INSERT .. SELECT`, which is evaluated outside the lock.
-fn selecting_values(sql: &str) -> String {
-    let tokens = Tokens::new(sql).ok().filter(|_| cut(sql).body == Body::Values);
-    let edited = tokens.and_then(|tokens| {
-        let start = tokens.find(tokens.all(), "values")?;
-        let end = tokens.find(start..tokens.all().end, "on returning").unwrap_or(tokens.all().end);
-        let select = format!("SELECT * FROM ({}) WHERE 1 ", tokens.text(start..end));
-        Some(tokens.replaced(vec![(tokens.bytes(&(start..end)), select)]))
-    });
-    edited.unwrap_or_else(|| sql.to_owned())
+fn selecting_values(sql: &ParsedSql) -> ParsedSql {
+    let tokens = sql.tokens();
+    let Some(start) = tokens.find(tokens.all(), "values").filter(|_| sql.inserts_values()) else {
+        return sql.clone();
+    };
+    let end = tokens.find(start..tokens.all().end, "on returning").unwrap_or(tokens.all().end);
+    let select = format!("SELECT * FROM ({}) WHERE 1 ", tokens.text(start..end));
+    sql.edited(vec![(tokens.bytes(&(start..end)), select)])
 }
 
 fn analyse_clauses(
     scratch: &mut Connection,
-    clauses: Clauses,
-    sql: &str,
+    sql: &ParsedSql,
     calls: Calls,
 ) -> Result<Option<Batched>, Refusal> {
+    let clauses = sql.clauses().clone();
     let relation = db::relation(scratch, &clauses.table)?;
     let is_table = relation.is_some_and(|[kind, ..]| kind == "table");
     if clauses.table.to_ascii_lowercase().starts_with("sqlite_") {
@@ -149,7 +149,7 @@ fn analyse_clauses(
     let refers = "SELECT 1 FROM pragma_foreign_key_list(?1) WHERE \"table\" = ?1 COLLATE NOCASE";
     let mut batched = Batched {
         defers_foreign_keys: scratch.has("list foreign keys", refers, [&clauses.table])?,
-        is_repeatable: !is_random(sql),
+        is_repeatable: !sql.is_random(),
         own_reads: BTreeSet::new(),
         value_reads: BTreeSet::new(),
         other_reads: reads(scratch, &query.sql(Rows::All, false))?,
@@ -162,13 +162,6 @@ fn analyse_clauses(
     batched.separate_own_reads(scratch)?;
     batched.query.follows_plan = order::differs_from_plan(&batched, scratch)?;
     Ok(Some(batched))
-}
-
-/// Whether SQL calls one of `SQLite`'s random functions.
-pub(crate) fn is_random(sql: &str) -> bool {
-    Tokens::new(sql).is_ok_and(|all| {
-        all.all().any(|at| all.is_any(at, "random randomblob") && all.is(at + 1, "("))
-    })
 }
 
 /// What a statement reads, also through views.

@@ -4,6 +4,7 @@
 use std::ops::Range;
 
 use crate::db::SqliteVersion;
+use crate::migration::script::ParsedSql;
 use crate::migration::script::tokens::{Span, Tokens};
 
 /// Functions whose result is JSON or NULL.
@@ -25,15 +26,14 @@ pub(crate) fn differs_in(version: SqliteVersion) -> bool {
 }
 
 /// `sql` with `json()` around each such subquery, so that every version nests its value. `None` if it has none.
-pub(crate) fn with_json_calls(sql: &str) -> Option<String> {
-    let tokens = Tokens::new(sql).ok()?;
-    let (edits, _) = nest(&tokens);
-    (!edits.is_empty()).then(|| tokens.replaced(edits))
+pub(crate) fn with_json_calls(sql: &ParsedSql) -> Option<ParsedSql> {
+    let (edits, _) = nest(&sql.tokens());
+    (!edits.is_empty()).then(|| sql.edited(edits))
 }
 
 /// Whether `sql` has a subquery with JSON that [`with_json_calls`] must leave as it is written.
-pub(crate) fn has_unnested(sql: &str) -> bool {
-    Tokens::new(sql).is_ok_and(|tokens| nest(&tokens).1)
+pub(crate) fn has_unnested(sql: &ParsedSql) -> bool {
+    nest(&sql.tokens()).1
 }
 
 /// The edits that nest the JSON of subqueries, and whether they leave any out.

@@ -1,7 +1,6 @@
 //! Recognises a `SELECT` that a file has only for its output, which dotfill does not show.
 
 use super::rehearse::Step;
-use crate::migration::script::tokens::Tokens;
 
 /// What may come before a parenthesis in such a query: functions that nobody calls for an effect or an error, and keywords.
 const HARMLESS: &str = "count min max sum total avg length typeof coalesce ifnull nullif lower upper round group_concat \
@@ -9,9 +8,7 @@ const HARMLESS: &str = "count min max sum total avg length typeof coalesce ifnul
 
 /// Whether `step` is a query whose only result is its rows. Running it would hold the write lock for nothing.
 pub(crate) fn is_only_output(step: &Step) -> bool {
-    let is_harmless = |tokens: Tokens<'_>| {
-        tokens.is(0, "select")
-            && tokens.all().all(|at| !tokens.is(at + 1, "(") || tokens.is_any(at, HARMLESS))
-    };
-    Tokens::new(&step.sql).is_ok_and(is_harmless)
+    let tokens = step.sql.tokens();
+    tokens.is(0, "select")
+        && tokens.all().all(|at| !tokens.is(at + 1, "(") || tokens.is_any(at, HARMLESS))
 }

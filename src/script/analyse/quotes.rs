@@ -4,6 +4,7 @@
 
 use rusqlite::Connection;
 
+use crate::migration::script::ParsedSql;
 use crate::migration::script::tokens::Tokens;
 
 /// What `SQLite` adds to `no such column` if the name is in double quotes.
@@ -13,10 +14,10 @@ pub(super) const HINT: &str = " - should this be a string literal in single-quot
 /// whose tokens correspond to those of `sql`, on a connection that refuses such text.
 pub(super) fn with_single_quotes(
     scratch: &Connection,
-    sql: &str,
-    compiled: impl Fn(&str) -> String,
-) -> String {
-    let mut sql = quote_values(sql).unwrap_or_else(|| sql.to_owned());
+    sql: &ParsedSql,
+    compiled: impl Fn(&ParsedSql) -> ParsedSql,
+) -> ParsedSql {
+    let mut sql = quote_values(sql).unwrap_or_else(|| sql.clone());
     // Each round removes one pair of double quotes.
     while let Some(edited) = quote_next(scratch, &sql, &compiled(&sql)) {
         sql = edited;
@@ -29,25 +30,25 @@ fn single_quoted(tokens: &Tokens<'_>, at: usize) -> (std::ops::Range<usize>, Str
 }
 
 /// Rewrites a list of `VALUES` in one pass, since no column is in scope there.
-fn quote_values(sql: &str) -> Option<String> {
-    let tokens = Tokens::new(sql).ok()?;
+fn quote_values(sql: &ParsedSql) -> Option<ParsedSql> {
+    let tokens = sql.tokens();
     let values = tokens.find(tokens.all(), "values")?..tokens.all().end;
     if values.clone().any(|at| tokens.is_any(at, "select on returning in as collate")) {
         return None;
     }
     let texts = values.filter(|at| tokens.word(*at).starts_with('"') && !tokens.is(at + 1, "("));
-    Some(tokens.replaced(texts.map(|at| single_quoted(&tokens, at)).collect()))
+    Some(sql.edited(texts.map(|at| single_quoted(&tokens, at)).collect()))
 }
 
-fn quote_next(scratch: &Connection, sql: &str, compiled: &str) -> Option<String> {
+fn quote_next(scratch: &Connection, sql: &ParsedSql, compiled: &ParsedSql) -> Option<ParsedSql> {
     let Err(rusqlite::Error::SqlInputError { msg, offset, .. }) = scratch.prepare(compiled) else {
         return None;
     };
-    let (tokens, theirs) = (Tokens::new(sql).ok()?, Tokens::new(compiled).ok()?);
+    let (tokens, theirs) = (sql.tokens(), compiled.tokens());
     let offset = usize::try_from(offset).ok().filter(|_| msg.starts_with("no such column"))?;
     let at = theirs.all().find(|at| theirs.bytes(&(*at..at + 1)).start == offset)?;
     (tokens.word(at).starts_with('"')
         && !tokens.is(at + 1, ".")
         && tokens.name(at) == theirs.name(at))
-    .then(|| tokens.replaced(vec![single_quoted(&tokens, at)]))
+    .then(|| sql.edited(vec![single_quoted(&tokens, at)]))
 }

@@ -8,8 +8,7 @@ use crate::db::effects::TableWrites;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident};
 use crate::db::{self, DbError, Sql};
-use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Statement, Temporary};
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary};
 use crate::script::warning::Concern;
 
 /// A foreign key that refers to a dropped table at the end of the file.
@@ -161,8 +160,7 @@ pub(super) fn deferred_keys(scratch: &Connection, step: &Step) -> Result<Vec<For
     for key in ForeignKey::all(scratch)?.into_iter().filter(may_violate) {
         let definition =
             db::relation(scratch, &key.child)?.map(|[.., sql]| sql).unwrap_or_default();
-        let is_deferred = Tokens::new(&definition)
-            .is_ok_and(|tokens| tokens.all().any(|at| tokens.skip(at, "initially deferred") > at));
+        let is_deferred = ParsedSql::new(definition).has_phrase("initially deferred");
         keys.extend((defers_all || is_deferred).then_some(key));
     }
     Ok(keys)

@@ -8,6 +8,7 @@ use super::attached::{self, Attached};
 use super::calls;
 use super::constants::with_one_instant;
 use super::counts;
+use super::creation::Creation;
 use super::explain::{explained, faulty_line};
 use super::schema_edits::SchemaEdits;
 pub(crate) use super::step::{How, Step};
@@ -22,7 +23,7 @@ use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::script::clauses::{Body, Clauses};
 use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Statement, Temporary, Upkeep};
+use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
@@ -197,7 +198,7 @@ pub(crate) fn prepared(
     if (options.sql.double_quoted_text || ledger.double_quoted_text)
         && matches!(statement.action, Action::Rows | Action::Other)
     {
-        let compiled = |sql: &str| {
+        let compiled = |sql: &ParsedSql| {
             let strict = quoted_text::with_strict_names(scratch, sql);
             calls::find(scratch, &options.functions, &strict).map_or(strict, |found| found.0)
         };
@@ -306,7 +307,7 @@ pub(crate) fn cut(sql: &str) -> Clauses {
 fn rehearse_rows(
     scratch: &mut Connection,
     functions: &Functions,
-    (step, written): (&mut Step, &str),
+    (step, written): (&mut Step, &ParsedSql),
     has_begun: bool,
 ) -> Result<(), Refusal> {
     let (written, calls) = &calls::find(scratch, functions, written)?;
@@ -318,7 +319,7 @@ fn rehearse_rows(
     }
     let mut create = None;
     if is_create && !has_begun {
-        let (table, empty, _) = split_creation(written)
+        let Creation { table, create: empty, .. } = Creation::of(written)
             .ok_or_else(|| Refusal("syntax error; correct the statement".to_owned()))?;
         if !is_temporary && db::relation(scratch, &table)?.is_some() {
             return Ok(());
@@ -341,7 +342,7 @@ fn rehearse_rows(
         }
     }
     let (sql, _) = calls::find(scratch, functions, &step.sql)?;
-    let sql = split_creation(&sql).map_or(sql, |(.., fill)| fill);
+    let sql = Creation::of(&sql).map_or(sql, |creation| creation.fill);
     // What SQLite cannot compile as it is written runs in no way.
     let effects = Effects::of(scratch, &sql);
     let effects =
@@ -351,22 +352,6 @@ fn rehearse_rows(
         run_to_end(scratch, &sql)?;
     }
     Ok(())
-}
-
-/// Of `CREATE TABLE .. AS`: the table, a statement that creates it without rows, and one that fills it.
-pub(crate) fn split_creation(sql: &str) -> Option<(String, String, String)> {
-    let Clauses { table, body: Body::Insert { select, create: Some(head), .. }, .. } = cut(sql)
-    else {
-        return None;
-    };
-    let tokens = Tokens::new(&head).ok()?;
-    let is_temporary = tokens.is_any(1, "temp temporary")
-        || tokens
-            .all()
-            .any(|at| tokens.is(at + 1, ".") && tokens.name(at).eq_ignore_ascii_case("temp"));
-    let schema = if is_temporary { "temp" } else { "main" };
-    let fill = format!("INSERT INTO {schema}.{} {select}", ident(&table));
-    Some((table, format!("{head} SELECT * FROM ({select}) LIMIT 0"), fill))
 }
 
 /// Creates a table of `CREATE TABLE .. AS` again, with columns that are named after the calls as they were written.
@@ -379,7 +364,7 @@ fn without_calls(scratch: &Connection, table: &str) -> Result<String, Refusal> {
 }
 
 /// Has `SQLite` judge the statement as it is written.
-fn check_compiles(scratch: &mut Connection, written: &str) -> Result<(), Refusal> {
+fn check_compiles(scratch: &mut Connection, written: &ParsedSql) -> Result<(), Refusal> {
     let Err(error) = scratch.prepare(written).map(drop) else { return Ok(()) };
     let message = db::expr::plain(&error);
     // A view is writable only while its triggers are on.
@@ -387,11 +372,11 @@ fn check_compiles(scratch: &mut Connection, written: &str) -> Result<(), Refusal
         return Ok(Effects::of(scratch, written).map(drop)?);
     }
     // This build of SQLite has no ORDER BY and LIMIT on UPDATE and DELETE; the query that stands for them has.
-    let order = match cut(written).body {
-        Body::Update { filter, .. } | Body::Delete(filter) => filter.order,
-        Body::Insert { .. } | Body::Values => String::new(),
+    let order = match &written.clauses().body {
+        Body::Update { filter, .. } | Body::Delete(filter) => filter.order.as_str(),
+        Body::Insert { .. } | Body::Values => "",
     };
-    match written.strip_suffix(&order).filter(|_| !order.is_empty()) {
+    match written.strip_suffix(order).filter(|_| !order.is_empty()) {
         Some(unordered) => Ok(scratch.prepare(unordered).map(drop)?),
         None => Err(error.into()),
     }
@@ -399,7 +384,7 @@ fn check_compiles(scratch: &mut Connection, written: &str) -> Result<(), Refusal
 
 /// Refuses dotfill's own names.
 fn check_names(statement: &Statement) -> Result<(), Refusal> {
-    let Ok(tokens) = Tokens::new(&statement.text) else { return Ok(()) };
+    let tokens = statement.text.tokens();
     for at in tokens.all().filter(|at| !tokens.word(*at).starts_with('\'')) {
         let name = tokens.name(at).to_ascii_lowercase();
         if name.starts_with("_dotfill") {

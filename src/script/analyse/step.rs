@@ -2,10 +2,10 @@
 
 use rusqlite::Connection;
 
+use super::creation::Creation;
 use super::query::Rows;
 use super::rebuild::{Part, REBUILD};
 use super::references::Dangling;
-use super::rehearse::{cut, split_creation};
 use super::rolled_back::Trial;
 use super::{Batched, Reads, Refusal};
 use crate::db::effects::Effects;
@@ -13,8 +13,7 @@ use crate::db::quote::ident;
 use crate::db::{DbError, Table};
 use crate::job::state::ChangeRow;
 use crate::migration::script::clauses::Body;
-use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Statement, Temporary, Upkeep};
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement, Temporary, Upkeep};
 
 /// One statement, as it will run.
 #[derive(Clone, Debug)]
@@ -25,7 +24,7 @@ pub(crate) struct Step {
     /// With the settings of this run.
     pub statement: Statement,
     /// Its text, with one instant in place of the clock.
-    pub sql: String,
+    pub sql: ParsedSql,
     pub how: How,
     /// False for a change of the schema that `IF EXISTS` or `IF NOT EXISTS` makes void.
     pub is_effective: bool,
@@ -67,7 +66,7 @@ impl Default for How {
 }
 
 impl Step {
-    pub fn new(position: usize, statement: Statement, sql: String, how: How) -> Self {
+    pub fn new(position: usize, statement: Statement, sql: ParsedSql, how: How) -> Self {
         Self {
             position,
             statement,
@@ -112,7 +111,7 @@ impl Step {
         if self.statement.action != Action::Rows || self.statement.temporary == Temporary::Target {
             return self.ddl().cloned();
         }
-        let (name, ..) = self.begins_with("create").then(|| split_creation(&self.sql))??;
+        let name = Creation::of(&self.sql)?.table;
         Some(Ddl::Create { kind: "table".to_owned(), name })
     }
 
@@ -135,8 +134,7 @@ impl Step {
     /// The table of a `CREATE INDEX`.
     pub fn indexed_table(&self) -> Option<String> {
         let is_index = matches!(self.ddl(), Some(Ddl::Create { kind, .. }) if kind == "index");
-        let tokens = Tokens::new(&self.sql).ok().filter(|_| is_index)?;
-        tokens.find(tokens.all(), "on").map(|on| tokens.name(on + 1))
+        is_index.then(|| self.sql.owning_table())?
     }
 
     /// The row of counters of a statement that runs in batches, with the rows that its table has now.
@@ -194,12 +192,12 @@ impl Step {
         self.statement.settings.writable_schema
             && self.statement.action == Action::Rows
             && ["sqlite_schema", "sqlite_master"]
-                .contains(&cut(&self.sql).table.to_ascii_lowercase().as_str())
+                .contains(&self.sql.clauses().table.to_ascii_lowercase().as_str())
     }
 
     /// Its text as one statement for this build of `SQLite`, which has no `ORDER BY` and `LIMIT` on `UPDATE` and `DELETE`.
-    pub fn whole_sql(&self) -> String {
-        self.without_limit().unwrap_or_else(|| self.sql.clone())
+    pub fn whole_sql(&self) -> ParsedSql {
+        self.without_limit().map_or_else(|| self.sql.clone(), ParsedSql::new)
     }
 
     fn without_limit(&self) -> Option<String> {
@@ -207,7 +205,7 @@ impl Step {
         let (Body::Update { filter, .. } | Body::Delete(filter)) = &batched.clauses.body else {
             return None;
         };
-        let (table, tokens) = (batched.driver()?, Tokens::new(&self.sql).ok()?);
+        let (table, tokens) = (batched.driver()?, self.sql.tokens());
         let end = tokens.find(tokens.all(), "where returning order limit")?;
         let key =
             table.scan.qualified(&ident(batched.clauses.alias.as_ref().unwrap_or(&table.name)));

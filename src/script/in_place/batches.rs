@@ -18,7 +18,7 @@ use crate::job::error::Result;
 use crate::job::monitor::Stage;
 use crate::job::ordered::{Cut, ordered};
 use crate::job::state::{ChangeRow, Counters, Phase};
-use crate::migration::script::tokens::Tokens;
+use crate::migration::script::ParsedSql;
 use crate::script::analyse::constants::constants;
 use crate::script::analyse::rehearse::{Step, copy_schema, refused, run_to_end};
 use crate::script::analyse::{Batched, Reads, Refusal, Verb, analyse};
@@ -107,7 +107,7 @@ fn begin(
     let (step, id) = (&steps[0], runner.job.id());
     let known = runner.ledger.current.clone();
     if let Some(known) = known.as_ref().filter(|known| known.digest == step.statement.digest) {
-        let batched = reanalyse(runner, step, rehearsed, &known.sql, None)?;
+        let batched = reanalyse(runner, step, rehearsed, &ParsedSql::new(&known.sql), None)?;
         accept_correction(runner, step, &batched, known)?;
         return Ok(batched);
     }
@@ -140,7 +140,7 @@ fn begin(
     others.retain(|table, _| Some(table) != driver.as_ref());
     let current = Current {
         digest: step.statement.digest.clone(),
-        sql,
+        sql: sql.to_string(),
         verb: batched.verb,
         driver,
         is_whole,
@@ -186,16 +186,15 @@ pub(super) fn with_constants(
     runner: &mut Runner<'_, '_>,
     step: &Step,
     with: &str,
-) -> Result<String> {
-    let has_subquery = |tokens: Tokens<'_>| tokens.all().any(|at| tokens.is_subquery(at));
-    if !Tokens::new(&step.sql).is_ok_and(has_subquery) {
+) -> Result<ParsedSql> {
+    if !step.sql.has_subquery() {
         return Ok(step.sql.clone());
     }
     let scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;
     let (sql, calls) =
         crate::script::analyse::calls::find(&scratch, &runner.job.options.functions, &step.sql)
             .map_err(|refusal| refused(runner.job.migration, &step.statement, refusal))?;
-    let Ok(tokens) = Tokens::new(&sql) else { return Ok(step.sql.clone()) };
+    let tokens = sql.tokens();
     let constants = constants(&scratch, &tokens, with);
     let reading = Reading::new(runner);
     let mut resolver = calls.resolver(reading.ask_options());
@@ -215,8 +214,8 @@ pub(super) fn with_constants(
         }
         Ok(edits)
     })?;
-    let sql = tokens.replaced(edits);
-    Ok(if calls.is_empty() { sql } else { function::restore_names(&sql) })
+    let sql = sql.edited(edits);
+    Ok(if calls.is_empty() { sql } else { ParsedSql::new(function::restore_names(&sql)) })
 }
 
 /// The analysis of `sql`, which is the statement of `step` with its constants.
@@ -224,10 +223,10 @@ fn reanalyse(
     runner: &Runner<'_, '_>,
     step: &Step,
     rehearsed: &Batched,
-    sql: &str,
+    sql: &ParsedSql,
     create: Option<&str>,
 ) -> Result<Batched> {
-    if sql == step.sql {
+    if *sql == step.sql {
         return Ok(rehearsed.clone());
     }
     let mut scratch = copy_schema(runner.job.conn(), &runner.ledger.equipment(runner.job.options))?;

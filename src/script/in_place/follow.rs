@@ -18,7 +18,7 @@ use crate::migration::script::{Action, Statement};
 use crate::migration::{Migration, MigrationError};
 use crate::script::analyse::constants::with_one_instant;
 use crate::script::analyse::rehearse::{
-    How, Step, copy_schema, cut, place, prepared, refused, statements,
+    How, Step, copy_schema, place, prepared, refused, statements,
 };
 use crate::script::analyse::{Refusal, analyse};
 use crate::script::conflicts::left::shown;
@@ -35,10 +35,10 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 const ROUNDS: usize = 64;
 
 /// The `UPDATE`s of a file, with their positions.
-fn updates(migration: &Migration) -> Vec<(usize, &Statement, Clauses)> {
+fn updates(migration: &Migration) -> Vec<(usize, &Statement, &Clauses)> {
     let all =
         statements(migration).iter().enumerate().filter(|(_, one)| one.action == Action::Rows);
-    let all = all.map(|(position, one)| (position, one, cut(&one.text)));
+    let all = all.map(|(position, one)| (position, one, one.text.clauses()));
     all.filter(|(.., clauses)| {
         matches!(clauses.body, Body::Update { .. }) && !clauses.table.starts_with("sqlite_")
     })
@@ -47,7 +47,7 @@ fn updates(migration: &Migration) -> Vec<(usize, &Statement, Clauses)> {
 
 /// The tables that following a file tracks.
 pub(crate) fn tables(migration: &Migration) -> Vec<String> {
-    updates(migration).into_iter().map(|(.., clauses)| clauses.table).collect()
+    updates(migration).into_iter().map(|(.., clauses)| clauses.table.clone()).collect()
 }
 
 /// Refuses a file that cannot be followed.

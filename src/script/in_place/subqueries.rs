@@ -13,7 +13,7 @@ use crate::migration::script::clauses::Body;
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{Action, Ddl};
 use crate::script::analyse::constants::uncorrelated;
-use crate::script::analyse::rehearse::{Step, cut};
+use crate::script::analyse::rehearse::Step;
 use crate::script::runner::Runner;
 
 /// A table with fewer rows is read under the lock.
@@ -27,17 +27,13 @@ pub(super) fn may_be_slow(conn: &Connection, steps: &[Step], at: usize) -> bool 
         let sql = format!("SELECT 1 FROM main.{} LIMIT 1 OFFSET {ROWS_MIN}", ident(table));
         conn.has("count rows", &sql, []).unwrap_or(false)
     };
-    let has_query = |tokens: &Tokens<'_>| tokens.all().any(|at| tokens.is_subquery(at));
-    let is_candidate = step.statement.action == Action::Rows && !reads.is_empty();
-    let Some(tokens) =
-        is_candidate.then(|| Tokens::new(&step.sql).ok()).flatten().filter(has_query)
-    else {
+    if step.statement.action != Action::Rows || reads.is_empty() || !step.sql.has_subquery() {
         return false;
-    };
-    let clauses = cut(&step.sql);
+    }
+    let (tokens, clauses) = (step.sql.tokens(), step.sql.clauses());
     // These clauses see the rows that the statement has already written.
-    let reads_own_rows = tokens.find(tokens.all(), "on returning").is_some()
-        && reads.keys().any(|table| step.changes(table));
+    let reads_own_rows =
+        step.sql.has_clause("on returning") && reads.keys().any(|table| step.changes(table));
     // A stored value is no longer marked as JSON.
     let has_json = tokens.all().any(|at| {
         tokens.is(at, "->") || tokens.call(at).is_some_and(|name| name.starts_with("json"))
@@ -86,7 +82,7 @@ fn only_looks_up(conn: &Connection, tokens: &Tokens<'_>, with: &str) -> bool {
 /// the application's latest writes.
 pub(super) fn evaluated(runner: &mut Runner<'_, '_>, step: &Step) -> Result<Step> {
     let began = Instant::now();
-    let sql = with_constants(runner, step, &cut(&step.sql).with)?;
+    let sql = with_constants(runner, step, &step.sql.clauses().with)?;
     let is_slow = began.elapsed() > runner.job.options.sql.effective_max_lock() / 4;
     Ok(if is_slow { Step { sql, ..step.clone() } } else { step.clone() })
 }

@@ -6,8 +6,7 @@ use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError};
 use crate::job::options::RunOptions;
-use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::{Step, cut};
+use crate::script::analyse::rehearse::Step;
 use crate::script::locked::estimate;
 use crate::script::warning::Concern;
 
@@ -67,8 +66,7 @@ fn removes_parents(step: &Step, key: &ForeignKey) -> bool {
     let effects = step.effects().into_iter().filter(|_| step.statement.foreign_keys);
     let mut written = effects.flat_map(|all| all.triggers.values().chain([&all.direct])).flatten();
     written.any(|(table, writes)| {
-        let replaces =
-            || Some(cut(&step.sql)).is_some_and(|it| it.replaces() && is_parent(&it.table));
+        let replaces = || step.sql.clauses().replaces() && is_parent(&step.sql.clauses().table);
         is_parent(table) && (writes.deletes || writes.updates.iter().any(is_key) || replaces())
     })
 }
@@ -84,10 +82,11 @@ fn is_indexed(conn: &Connection, key: &ForeignKey) -> bool {
 
 /// Whether `step` creates an index that begins with a column of `key`.
 fn adds_index(step: &Step, key: &ForeignKey) -> bool {
-    let begins_with_key = |tokens: Tokens<'_>| {
+    let begins_with_key = || {
+        let tokens = step.sql.tokens();
         let first = tokens.name(tokens.find(tokens.all(), "(").map_or(0, |open| open + 1));
         key.columns.iter().any(|(column, _)| column.eq_ignore_ascii_case(&first))
     };
     step.indexed_table().is_some_and(|table| table.eq_ignore_ascii_case(&key.child))
-        && Tokens::new(&step.sql).is_ok_and(begins_with_key)
+        && begins_with_key()
 }

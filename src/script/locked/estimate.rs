@@ -9,9 +9,8 @@ use rusqlite::{Connection, OpenFlags};
 
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::script::analyse::rehearse::{Step, cut};
+use crate::migration::script::{Action, Ddl, ParsedSql, Upkeep};
+use crate::script::analyse::rehearse::Step;
 
 // Assumed costs in seconds, on the slow side of a server with an SSD.
 const STATEMENT: f64 = 100e-6;
@@ -134,9 +133,8 @@ impl Sizes<'_> {
 
     /// The tables that an `ANALYZE` or a `REINDEX` goes through, each with only the indexes that it is about.
     fn maintained(&mut self, step: &Step) -> Result<Vec<Size>, DbError> {
-        let named = Tokens::new(&step.sql).ok().and_then(|tokens| {
-            Some(tokens.name(tokens.all().skip(1).rfind(|at| !tokens.is(*at, ";"))?))
-        });
+        let tokens = step.sql.tokens();
+        let named = tokens.all().skip(1).rfind(|at| !tokens.is(*at, ";")).map(|at| tokens.name(at));
         let sql = "SELECT t.name, count(i.name) FROM sqlite_schema AS t LEFT JOIN pragma_index_list(t.name) AS i \
                    WHERE t.type = 'table' AND t.rootpage > 0 AND (?1 COLLATE NOCASE IN ('main', t.name, i.name) \
                    OR ?1 COLLATE NOCASE IN (SELECT coll FROM pragma_index_xinfo(i.name) WHERE key)) GROUP BY t.name";
@@ -154,7 +152,7 @@ impl Sizes<'_> {
         Ok(match ddl {
             _ if !step.is_effective => 0.0,
             Ddl::Create { kind, name } if kind == "table" => {
-                let content = content_table(&step.sql);
+                let content = step.sql.content_table();
                 self.contents.extend(content.map(|table| (name.to_ascii_lowercase(), table)));
                 *self.of(name)? = Size::default();
                 0.0
@@ -180,7 +178,7 @@ impl Sizes<'_> {
                 }
             }
             Ddl::DropColumn { table, .. } => Size { indexes: 0.0, ..*self.of(table)? }.write(),
-            Ddl::AddColumn { table, .. } if checks_rows(&step.sql) => self.of(table)?.read(),
+            Ddl::AddColumn { table, .. } if step.sql.checks_rows() => self.of(table)?.read(),
             Ddl::Alter { table } => self.of(table)?.read(),
             Ddl::RenameTable { from, to } => {
                 let size = std::mem::take(self.of(from)?);
@@ -205,7 +203,7 @@ impl Sizes<'_> {
         if step.statement.action != Action::Rows {
             return Ok(seconds);
         }
-        let target = cut(&step.sql).table;
+        let target = step.sql.clauses().table.clone();
         if let Some(content) = self.reindexed(step, &target) {
             let size = *self.of(&content)?;
             return Ok(size.write() + size.bytes * BYTE_TOKENISED);
@@ -227,7 +225,7 @@ impl Sizes<'_> {
 
     /// The table whose rows `step` indexes, if it is a command to a full-text table that goes through all of them.
     fn reindexed(&self, step: &Step, target: &str) -> Option<String> {
-        if !is_search_command(&step.sql) {
+        if !step.sql.is_search_command() {
             return None;
         }
         let content = self.contents.get(&target.to_ascii_lowercase());
@@ -249,7 +247,7 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
     };
     if kind == "virtual" {
         let own = ROW_TABLES.map(|suffix| format!("{name}_{suffix}"));
-        for table in content_table(&definition).into_iter().chain(own) {
+        for table in ParsedSql::new(definition).content_table().into_iter().chain(own) {
             if db::relation(conn, &table)?
                 .is_some_and(|[kind, ..]| kind == "table" || kind == "shadow")
             {
@@ -277,27 +275,6 @@ fn measure(conn: &Connection, name: &str) -> Result<Size, DbError> {
     let measured: Vec<u64> =
         if rows > 0.0 { conn.all(what, &sql, [], row_bytes)? } else { Vec::new() };
     Ok(Size { rows, bytes: rows * ratio(measured.iter().sum(), measured.len() as u64), indexes })
-}
-
-/// Whether `ADD COLUMN` makes `SQLite` check the existing rows.
-pub(super) fn checks_rows(sql: &str) -> bool {
-    Tokens::new(sql).is_ok_and(|tokens| tokens.find(tokens.all(), "check as").is_some())
-}
-
-/// Whether `sql` is `INSERT INTO f (f) VALUES ('rebuild')`, or another command that goes through a whole full-text index.
-pub(crate) fn is_search_command(sql: &str) -> bool {
-    let Ok(tokens) = Tokens::new(sql) else { return false };
-    let Some(values) = tokens.find(tokens.all(), "values") else { return false };
-    let command = tokens.name(values + 2).to_ascii_lowercase();
-    tokens.name(values.wrapping_sub(2)).eq_ignore_ascii_case(&cut(sql).table)
-        && ["rebuild", "optimize", "integrity-check"].contains(&command.as_str())
-}
-
-/// The table that the `content` option of a full-text table names.
-pub(crate) fn content_table(definition: &str) -> Option<String> {
-    let tokens = Tokens::new(definition).ok().filter(|tokens| tokens.is(1, "virtual"))?;
-    let option = tokens.all().find(|at| tokens.is(*at, "content") && tokens.is(at + 1, "="))?;
-    Some(tokens.name(option + 2))
 }
 
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]

@@ -16,7 +16,7 @@ use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
-use crate::script::analyse::rehearse::{Step, cut, place};
+use crate::script::analyse::rehearse::{Step, place};
 use crate::script::runner::Runner;
 use crate::script::warning::Concern;
 
@@ -69,15 +69,15 @@ fn visits_all_rows(step: &Step) -> bool {
     }
     match (&step.statement.action, step.ddl()) {
         (Action::Afterwards(upkeep), _) => matches!(upkeep, Upkeep::Analyze | Upkeep::Reindex),
-        (Action::Rows, _) if step.batched().is_none() => match cut(&step.sql).body {
+        (Action::Rows, _) if step.batched().is_none() => match &step.sql.clauses().body {
             _ if step.statement.temporary == Temporary::Target => false,
             Body::Update { filter, from: None, .. } | Body::Delete(filter) => {
                 filter.condition.is_none()
             }
-            _ => estimate::is_search_command(&step.sql),
+            _ => step.sql.is_search_command(),
         },
         (_, Some(Ddl::DropColumn { .. } | Ddl::Alter { .. })) => true,
-        (_, Some(Ddl::AddColumn { .. })) => estimate::checks_rows(&step.sql),
+        (_, Some(Ddl::AddColumn { .. })) => step.sql.checks_rows(),
         _ => step.dropped_table().is_some(),
     }
 }
@@ -87,7 +87,7 @@ fn may_visit_many_rows(step: &Step) -> bool {
     let step = step.as_run();
     visits_all_rows(step)
         || !step.reads().is_empty()
-        || step.statement.action == Action::Rows && cut(&step.sql).body != Body::Values
+        || step.statement.action == Action::Rows && !step.sql.inserts_values()
 }
 
 /// One try of a transaction.

@@ -7,13 +7,11 @@ use crate::db::{self, DbError, Doing, Range, Sql};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Temporary};
+use crate::migration::script::{Action, Ddl, ParsedSql, Temporary};
 use crate::script::analyse::counts::{self, Counts};
+use crate::script::analyse::creation::Creation;
 use crate::script::analyse::references::check_dangling;
-use crate::script::analyse::rehearse::{
-    Step, cut, place, run_to_end, split_creation, with_foreign_key_hint,
-};
+use crate::script::analyse::rehearse::{Step, place, run_to_end, with_foreign_key_hint};
 use crate::script::analyse::{Refusal, attached, queries, rolled_back, settings, strict};
 use crate::script::conflicts::rules::{RowState, RowStates};
 use crate::script::conflicts::write_log::label;
@@ -109,12 +107,11 @@ fn write_rows(
     step: &Step,
     (counts, keeps_undo): (&mut Counts, bool),
 ) -> Result<u64, DbError> {
-    let (what, table) = ("run a statement", cut(&step.sql).table);
+    let (what, table) = ("run a statement", &step.sql.clauses().table);
     let is_temporary = step.statement.temporary == Temporary::Target;
-    let creation =
-        step.begins_with("create").then(|| split_creation(&step.statement.text)).flatten();
+    let creation = Creation::of(&step.statement.text);
     let mut sql = step.whole_sql();
-    if let Some((_, create, _)) = &creation {
+    if let Some(Creation { create, .. }) = &creation {
         if !step.is_effective {
             return Ok(0);
         }
@@ -124,7 +121,7 @@ fn write_rows(
             Some(_) => change_schema(conn, ledger, step, created, &|conn| run_to_end(conn, create)),
             None => run_to_end(conn, create).doing(what),
         })?;
-        sql = split_creation(&sql).map_or(sql, |(.., fill)| fill);
+        sql = Creation::of(&sql).map_or(sql, |creation| creation.fill);
     }
     let mut run = || {
         settings::with(conn, &step.statement, || {
@@ -180,8 +177,7 @@ fn why_unrecorded(
 /// Gives an `AUTOINCREMENT` table its row in `sqlite_sequence`, as an `INSERT` does even if it finds no row to insert.
 pub(crate) fn start_counter(conn: &Connection, table: &str) -> Result<(), DbError> {
     let Some([_, name, definition]) = db::relation(conn, table)? else { return Ok(()) };
-    let tokens = Tokens::new(&definition);
-    if tokens.is_ok_and(|tokens| tokens.all().any(|at| tokens.is(at, "autoincrement"))) {
+    if ParsedSql::new(definition).has_any("autoincrement") {
         let sql = "INSERT INTO main.sqlite_sequence SELECT ?1, 0 WHERE ?1 NOT IN (SELECT name FROM main.sqlite_sequence)";
         conn.run("start a counter", sql, [name])?;
     }

@@ -16,7 +16,7 @@ use rusqlite::Connection;
 use self::trial::{scaled, try_batched, try_plain};
 pub(super) use self::wasteful::warning_if_wasteful;
 use super::analyse::counts;
-use super::analyse::rehearse::{How, Step, copy_schema, cut};
+use super::analyse::rehearse::{How, Step, copy_schema};
 use super::analyse::schema_edits::SchemaEdits;
 use super::analyse::{attached, settings};
 use super::check::judge;
@@ -204,7 +204,7 @@ fn estimated_locks(conn: &Connection, steps: &[Step]) -> Result<Vec<Option<f64>>
         step.upkeep().is_some()
             || step.trial.is_some()
             || step.reads_attached
-            || estimate::is_search_command(&step.sql)
+            || step.sql.is_search_command()
     };
     if !steps.iter().any(is_estimated) {
         return Ok(vec![None; steps.len()]);
@@ -288,7 +288,7 @@ fn not_undone(
     if counts::reads_own_rowids(step) {
         return Ok(Some("an INSERT of several rows that calls last_insert_rowid()".to_owned()));
     }
-    let relation = db::relation(conn, &cut(&step.sql).table)?;
+    let relation = db::relation(conn, &step.sql.clauses().table)?;
     let unrecorded =
         relation.filter(|[kind, name, _]| kind != "table" && ledger.created_mut(name).is_none());
     Ok(unrecorded

@@ -13,7 +13,8 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::derived::plan::Warning;
 use crate::migration::script::{Action, Ddl, Upkeep};
-use crate::script::analyse::rehearse::{How, Step, run_to_end, split_creation};
+use crate::script::analyse::creation::Creation;
+use crate::script::analyse::rehearse::{How, Step, run_to_end};
 use crate::script::analyse::schema_edits::SchemaEdits;
 use crate::script::analyse::{attached, settings};
 use crate::script::connection::enforce_foreign_keys;
@@ -111,14 +112,10 @@ fn replay<'s>(
         }
         let sql = match (&step.how, &step.statement.action) {
             (How::Batched { create, .. }, _) => create.clone(),
-            (_, Action::Schema(_)) => Some(step.sql.clone()),
-            _ if step.is_locked_only() => Some(step.sql.clone()),
+            (_, Action::Schema(_)) => Some(step.sql.to_string()),
+            _ if step.is_locked_only() => Some(step.sql.to_string()),
             _ if step.calls_functions => None,
-            _ => step
-                .begins_with("create")
-                .then(|| split_creation(&step.statement.text))
-                .flatten()
-                .map(|(_, create, _)| create),
+            _ => Creation::of(&step.statement.text).map(|creation| creation.create),
         };
         let Some(sql) = sql else { continue };
         settings::with(schema, &step.statement, || {

@@ -8,9 +8,10 @@ use rusqlite::{Connection, params_from_iter};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
-use crate::script::analyse::rehearse::{How, Step, copy_schema, cut};
+use crate::migration::script::ParsedSql;
+use crate::script::analyse::rehearse::{How, Step, copy_schema};
 use crate::script::connection::Equipment;
-use crate::script::locked::estimate::{content_table, is_search_command, ratio};
+use crate::script::locked::estimate::ratio;
 
 /// The rows that are copied of a table, in so many runs of neighbours.
 const ROWS: u64 = 4000;
@@ -59,10 +60,10 @@ impl Sample {
             );
             changed.extend(step.ddl().and_then(|ddl| ddl.changed_table()).map(str::to_owned));
             changed.extend(step.indexed_table());
-            changed.extend(content_table(&step.sql));
-            if is_search_command(&step.sql) {
-                let definition = db::definition(source, "table", &cut(&step.sql).table)?;
-                changed.extend(definition.as_deref().and_then(content_table));
+            changed.extend(step.sql.content_table());
+            if step.sql.is_search_command() {
+                let definition = db::definition(source, "table", &step.sql.clauses().table)?;
+                changed.extend(definition.and_then(|sql| ParsedSql::new(sql).content_table()));
             }
             match &step.how {
                 How::Batched { batched, .. } => {

@@ -16,8 +16,9 @@ use crate::function::AskOptions;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::script::{Action, Ddl, Temporary};
+use crate::script::analyse::creation::Creation;
 use crate::script::analyse::query::Rows;
-use crate::script::analyse::rehearse::{Step, cut, run_to_end, split_creation};
+use crate::script::analyse::rehearse::{Step, run_to_end};
 use crate::script::analyse::{Batched, Verb, attached, queries};
 use crate::script::conflicts::left::shown;
 use crate::script::in_place::feed::Feed;
@@ -48,8 +49,8 @@ pub(super) fn try_plain(
         // An attached database has no sample, and may not fit into memory.
         _ if step.reads_attached && !sample.is_whole => {
             sample.is_faithful = false;
-            let creation = step.begins_with("create").then(|| split_creation(&step.sql)).flatten();
-            let created = creation.map(|(_, create, _)| run_to_end(&sample.conn, &create));
+            let creation = Creation::of(&step.sql);
+            let created = creation.map(|creation| run_to_end(&sample.conn, &creation.create));
             return created.unwrap_or(Ok(())).doing("try a statement");
         }
         _ => {}
@@ -74,8 +75,8 @@ pub(super) fn try_plain(
     let widest = step.reads().keys().map(|table| sample.scale(table)).fold(1.0, f64::max);
     let scale = table.map_or(widest, |table| sample.scale(&table));
     if step.statement.temporary == Temporary::Target && step.statement.action == Action::Rows {
-        let table = cut(&step.sql).table;
-        sample.set_scale(&table, scale.max(sample.scale(&table)));
+        let table = &step.sql.clauses().table;
+        sample.set_scale(table, scale.max(sample.scale(table)));
     }
     planned.seconds = seconds * scale;
     planned.lock_seconds = planned.seconds;

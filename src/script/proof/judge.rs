@@ -15,7 +15,6 @@ use super::{Halt, Ids};
 use crate::db::quote::ident;
 use crate::db::{self, KeyKind};
 use crate::job::error::Result;
-use crate::migration::script::tokens::Tokens;
 
 /// How one subject compares.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -175,7 +174,7 @@ impl<'j> Judge<'j> {
     /// The search indexes that are filled without naming a rowid. A virtual table has no triggers that could tell.
     fn numbered_searches(&self, runner: &Runner<'_>) -> BTreeSet<TableId> {
         let names_rowid = |at: usize| {
-            let Ok(tokens) = Tokens::new(&runner.file.steps[at].sql) else { return true };
+            let tokens = runner.file.steps[at].sql.tokens();
             let columns = tokens.find(tokens.all(), "(").filter(|open| !tokens.is_subquery(*open));
             let mut names =
                 columns.into_iter().flat_map(|open| tokens.inside(open)).map(|at| tokens.name(at));

@@ -13,8 +13,9 @@ use super::watch::Watch;
 use super::{File, Halt, WHAT};
 use crate::db::{self, DbError, Doing};
 use crate::job::error::RunError;
-use crate::migration::script::{Action, Ddl};
-use crate::script::analyse::rehearse::{Step, run_to_end, split_creation};
+use crate::migration::script::{Action, Ddl, ParsedSql};
+use crate::script::analyse::creation::Creation;
+use crate::script::analyse::rehearse::{Step, run_to_end};
 use crate::script::analyse::settings;
 
 /// The page cache in KiB. A sorter takes as much again, so a statement that sorts gets half.
@@ -23,8 +24,8 @@ pub(super) const CACHE_KIB: u32 = 56 << 10;
 /// What a step does to the schema, and then to rows. `CREATE TABLE .. AS` does both.
 #[derive(Default)]
 pub(super) struct Parts {
-    pub schema: Option<String>,
-    pub rows: Option<String>,
+    pub schema: Option<ParsedSql>,
+    pub rows: Option<ParsedSql>,
 }
 
 impl Parts {
@@ -38,8 +39,9 @@ impl Parts {
             Action::Schema(_) => Self { schema: Some(step.sql.clone()), rows: None },
             Action::Rows if !creates => Self { schema: None, rows: Some(step.whole_sql()) },
             Action::Rows if step.is_effective => Self {
-                schema: split_creation(&step.statement.text).map(|(_, create, _)| create),
-                rows: split_creation(&step.whole_sql()).map(|(.., fill)| fill),
+                schema: Creation::of(&step.statement.text)
+                    .map(|creation| ParsedSql::new(creation.create)),
+                rows: Creation::of(&step.whole_sql()).map(|creation| creation.fill),
             },
             _ => Self::default(),
         }

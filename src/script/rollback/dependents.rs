@@ -12,8 +12,7 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError};
 use crate::job::state::{MigrationRow, Phase};
 use crate::migration::Migration;
-use crate::migration::script::tokens::Tokens;
-use crate::migration::script::{Action, Ddl, Statement};
+use crate::migration::script::{Action, Ddl, ParsedSql, Statement};
 use crate::script::analyse::Verb;
 use crate::script::analyse::rehearse::statements;
 use crate::script::ledger::Ledger;
@@ -66,7 +65,7 @@ impl Names {
     fn of(conn: &Connection, statement: &Statement) -> Result<Self, DbError> {
         let (mut all, mut texts) = (BTreeSet::new(), vec![statement.text.clone()]);
         while let Some(text) = texts.pop() {
-            let Ok(tokens) = Tokens::new(&text) else { continue };
+            let tokens = text.tokens();
             // Literals can be many, and the `*` of `count(*)` is no column.
             let is_name = |at: &usize| {
                 !tokens.word(*at).starts_with(|first: char| first == '\'' || first.is_ascii_digit())
@@ -79,7 +78,7 @@ impl Names {
                     && let Some([kind, name, _]) = db::relation(conn, &name)?
                     && kind == "view"
                 {
-                    texts.extend(db::definition(conn, "view", &name)?);
+                    texts.extend(db::definition(conn, "view", &name)?.map(ParsedSql::new));
                 }
             }
         }

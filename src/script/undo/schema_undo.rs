@@ -6,8 +6,8 @@ use rusqlite::Connection;
 use crate::db::expr::plain;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Ddl, ParsedSql};
 use crate::script::ledger::Ledger;
 pub(crate) use crate::script::ledger::forms::Inverse;
 
@@ -84,8 +84,13 @@ impl Inverse {
     }
 
     /// What will remove the constraint that `sql` adds, if it can be named. The old rows may not meet it.
-    pub fn of_constraint(conn: &Connection, ddl: &Ddl, sql: &str) -> Result<Option<Self>, DbError> {
-        let (Ddl::Alter { table }, Ok(tokens)) = (ddl, Tokens::new(sql)) else { return Ok(None) };
+    pub fn of_constraint(
+        conn: &Connection,
+        ddl: &Ddl,
+        sql: &ParsedSql,
+    ) -> Result<Option<Self>, DbError> {
+        let Ddl::Alter { table } = ddl else { return Ok(None) };
+        let tokens = sql.tokens();
         let at = tokens.qualified_name(2).1;
         let (named, altered) = (tokens.skip(at, "add constraint"), tokens.skip(at, "alter"));
         let removal = if named > at {

@@ -15,7 +15,6 @@ use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Ddl};
-use crate::script::analyse::is_random;
 use crate::script::analyse::rehearse::{Step, copy_schema, place, rehearse};
 use crate::script::connection::Equipment;
 use crate::script::ledger::Ledger;
@@ -140,7 +139,7 @@ impl<'d> Down<'d> {
 
     /// Notes what a statement of the down file reads and changes.
     fn follow(&mut self, step: &Step, present: &[Definition]) -> Result<()> {
-        if is_random(&step.sql) || step.calls_functions {
+        if step.sql.is_random() || step.calls_functions {
             let problem = "random values and your own functions would pass for writes of the application; use a constant";
             return Err(self.refusal(step, problem));
         }

@@ -20,7 +20,6 @@ use crate::job::budget::TransactionBudget;
 use crate::job::error::{Result, RunError};
 use crate::job::monitor::Stage;
 use crate::job::track::Triggers;
-use crate::migration::script::tokens::Tokens;
 use crate::script::ledger::Ledger;
 use crate::script::runner::Runner;
 
@@ -163,12 +162,9 @@ fn compare(
                 None => sample.insert(Scratch::sample(job, down)?),
             };
             probe::probe(sample, down, pairing, &mut loss)?;
-            let numbers = |sql: &str| {
-                Tokens::new(sql).is_ok_and(|tokens| {
-                    tokens.all().any(|at| tokens.is_any(at, "row_number rank dense_rank"))
-                })
-            };
-            if loss.tracker.is_none() && down.steps.iter().any(|step| numbers(&step.sql)) {
+            if loss.tracker.is_none()
+                && down.steps.iter().any(|step| step.sql.has_any("row_number rank dense_rank"))
+            {
                 let problem = format!(
                     "the down file numbers rows, so the rows of {} could get each other's former values; compute each key from its row",
                     pairing.table.sql()

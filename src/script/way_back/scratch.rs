@@ -13,8 +13,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::job::Job;
 use crate::job::error::Result;
 use crate::migration::script::Action;
-use crate::migration::script::tokens::Tokens;
-use crate::script::analyse::rehearse::{Step, copy_schema_to, cut, run_to_end};
+use crate::script::analyse::rehearse::{Step, copy_schema_to, run_to_end};
 use crate::script::analyse::settings;
 
 pub(super) const WHAT: &str = "compare the former rows with those of the down file";
@@ -167,7 +166,7 @@ impl<'s> Scratch<'s> {
         let may_insert = step.statement.action == Action::Rows
             && !["create", "update", "delete"].iter().any(|word| step.begins_with(word));
         let target = may_insert
-            .then(|| Table::read_to_index(&self.conn, &cut(&step.sql).table).ok())
+            .then(|| Table::read_to_index(&self.conn, &step.sql.clauses().table).ok())
             .flatten();
         let numbered = target.filter(|table| table.key_kind == KeyKind::Integer);
         if let Some(table) = &numbered {
@@ -239,9 +238,9 @@ impl Down<'_> {
     /// Whether a statement of the down file may look rows of a table up.
     fn searches(&self, table: &str) -> bool {
         self.steps.iter().any(|step| {
-            let scans = Tokens::new(&step.sql).map_or(2, |tokens| {
-                tokens.all().filter(|at| tokens.is_any(*at, "select update delete join")).count()
-            });
+            let tokens = step.sql.tokens();
+            let scans =
+                tokens.all().filter(|at| tokens.is_any(*at, "select update delete join")).count();
             let reads = step.reads();
             (scans > 1 || reads.len() > 1) && reads.keys().any(|name| is_same(name, table))
         })

@@ -130,7 +130,7 @@ fn with_settings(step: &Step) -> Vec<String> {
     let pragmas: Vec<(&str, i64, i64)> = pragmas.chain(legacy).collect();
     let set = pragmas.iter().map(|(name, value, _)| format!("PRAGMA {name} = {value}"));
     let reset = pragmas.iter().map(|(name, _, default)| format!("PRAGMA {name} = {default}"));
-    set.chain([statement.text.clone()]).chain(reset).collect()
+    set.chain([statement.text.to_string()]).chain(reset).collect()
 }
 
 /// The head of an `INSERT` of the first `count` columns. A conflict clause of the table must not hide a lost row.

@@ -101,7 +101,7 @@ impl Survey {
         sizes.retain(|table, rows| is_current(table, *rows));
         let basis = Some(Basis {
             schema: Definition::all(schema.unwrap_or(live))?,
-            statements: steps.iter().map(|step| step.sql.clone()).collect(),
+            statements: steps.iter().map(|step| step.sql.to_string()).collect(),
             small,
             sizes: sizes.clone(),
         });
