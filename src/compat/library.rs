@@ -59,8 +59,6 @@ pub mod phase {
 #[deprecated(note = "use `migration::Strategy`")]
 pub type Delivery = Strategy;
 #[deprecated(note = "use `engine::RunError`")]
-pub type PlanError = crate::job::error::RunError;
-#[deprecated(note = "use `engine::RunError`")]
 pub type AdmitError = crate::job::error::RunError;
 #[deprecated(note = "use `db::DbError`")]
 pub type RegistryError = crate::db::DbError;

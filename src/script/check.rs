@@ -16,7 +16,6 @@ use super::warning::Concern;
 use crate::db::application::Definition;
 use crate::db::crdt::reader;
 use crate::db::{Doing, Sql};
-use crate::derived::plan::Warning;
 use crate::function::Functions;
 use crate::job::error::{Result, RunError};
 use crate::job::known::rolled_back;
@@ -24,6 +23,7 @@ use crate::job::options::RunOptions;
 use crate::job::progress::listen;
 use crate::job::state::{ChangeRow, MigrationRow, Phase};
 use crate::migration::Migration;
+use crate::script::planned::Warning;
 
 /// What the check before a run has found out.
 #[derive(Default)]

@@ -19,6 +19,7 @@ mod key;
 mod ledger;
 mod locked;
 mod plan;
+pub(crate) mod planned;
 mod proof;
 mod replicated;
 mod rollback;

@@ -16,11 +16,11 @@ use crate::db::crdt::crsqlite::CrTable;
 use crate::db::crdt::environment;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql};
-use crate::derived::plan::FleetCost;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::session::Committed;
+use crate::script::planned::FleetCost;
 
 /// The fields of a change record besides its table, key, column and value: versions, site, sequence and time.
 const RECORD_BYTES: u64 = 56;

@@ -1,7 +1,7 @@
 //! The warnings about a SQL file, and their names. Scripts depend on the names, so none is ever renamed.
 
-use crate::derived::plan::Warning;
 use crate::migration::Migration;
+use crate::script::planned::Warning;
 
 words! {
     /// What a warning is about. The guide describes each.

@@ -54,12 +54,12 @@ pub use crate::replica::epoch::{AdvanceOptions, AdvanceReport, BackReport, advan
 pub use crate::replica::epoch::{HeldSettled, HeldVerdict, settle_held};
 
 pub use crate::derived::kind::contents::Held;
-pub use crate::derived::plan::{
-    FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
-};
 pub use crate::exchange::segment::SegmentSize;
 pub use crate::job::options::{RunOptions, SqlOptions};
 pub use crate::job::report::{ChangeReport, IndexReport, Outcome, RunReport, SetReport};
 pub use crate::job::report::{CopyProof, ScriptReport, StatementReport};
 pub(crate) use crate::script::at_once::run as run_files_at_once;
+pub use crate::script::planned::{
+    FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning,
+};
 pub use crate::script::{LeftRow, plan as plan_script, rows_left};

@@ -11,12 +11,8 @@ mod index;
 mod preview;
 mod schema;
 mod scratch;
-mod script;
 mod set;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a former name")]
-pub use crate::compat::library::PlanError;
 pub use crate::derived::kind::column::triggers::UserTrigger;
 pub use cells::{Cells, Estimate};
 pub use cost::{Cost, DIGEST_BYTES_MAX, Way};
@@ -25,5 +21,4 @@ pub(crate) use index::rough_build_cost;
 pub use index::{BuildCost, IndexPlan, build_cost};
 pub use preview::Example;
 pub use schema::{SchemaStatement, schema};
-pub use script::{FleetCost, IndexWays, SampleRow, ScriptPlan, StatementPlan, Warning};
 pub use set::SetPlan;

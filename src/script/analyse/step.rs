@@ -45,7 +45,7 @@ pub(crate) struct Step {
     /// Its part in a rebuild, if the file runs in place.
     pub rebuild: Option<Part>,
     /// What the user should know before it runs.
-    pub warnings: Vec<crate::derived::plan::Warning>,
+    pub warnings: Vec<crate::script::planned::Warning>,
 }
 
 /// How a statement runs in place.

@@ -4,7 +4,6 @@
 //! form. Nothing tells the two apart afterwards, and the statement cannot be run again for the rest.
 
 use crate::db::quote::{ident, list};
-use crate::derived::plan::Warning;
 use crate::job::error::Result;
 use crate::migration::Migration;
 use crate::migration::script::clauses::Body;
@@ -12,6 +11,7 @@ use crate::migration::script::{Action, Ddl};
 use crate::script::analyse::Verb;
 use crate::script::analyse::rehearse::{Step, place, statements};
 use crate::script::conflicts::rules::RowStates;
+use crate::script::planned::Warning;
 use crate::script::replicated::Route;
 use crate::script::runner::Runner;
 use crate::script::warning::{self, Concern};

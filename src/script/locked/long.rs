@@ -10,13 +10,13 @@ use rusqlite::Connection;
 use super::{Limit, Locked, estimate, sufficient};
 use crate::compat::Release;
 use crate::db::DbError;
-use crate::derived::plan::Warning;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
 use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, Ddl, Temporary, Upkeep};
 use crate::script::analyse::rehearse::{Step, place};
+use crate::script::planned::Warning;
 use crate::script::runner::Runner;
 use crate::script::warning::Concern;
 

@@ -32,13 +32,13 @@ use crate::db::effects::describe_writes;
 use crate::db::expr::row_error;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Table, used_bytes};
-use crate::derived::plan::{SampleRow, ScriptPlan, StatementPlan, Warning};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::job::panics::caught;
 use crate::job::progress::listen;
 use crate::migration::Migration;
 use crate::migration::script::{Action, Statement, Temporary};
+use crate::script::planned::{SampleRow, ScriptPlan, StatementPlan, Warning};
 
 /// Shows what a SQL file will do. Refuses what `run` would refuse. With `is_exact`, works on a copy of all rows.
 ///

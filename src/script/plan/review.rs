@@ -11,7 +11,6 @@ use self::shape::{Shape, children, dependents};
 use self::table::{Change, Finding, subject};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
-use crate::derived::plan::Warning;
 use crate::migration::script::{Action, Ddl, Upkeep};
 use crate::script::analyse::creation::Creation;
 use crate::script::analyse::rehearse::{How, Step, run_to_end};
@@ -19,6 +18,7 @@ use crate::script::analyse::schema_edits::SchemaEdits;
 use crate::script::analyse::{attached, settings};
 use crate::script::connection::enforce_foreign_keys;
 use crate::script::locked::afterwards::blocking_name;
+use crate::script::planned::Warning;
 use crate::script::warning::Concern;
 
 const WHAT: &str = "review the file";

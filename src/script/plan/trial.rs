@@ -11,7 +11,6 @@ use super::sample::Sample;
 use super::written::{self, Layout, Trial, Written};
 use crate::db::expr::row_error;
 use crate::db::{self, Datum, DbError, Doing, Range, Sql, used_bytes};
-use crate::derived::plan::{IndexWays, SampleRow, StatementPlan};
 use crate::function::AskOptions;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
@@ -27,6 +26,7 @@ use crate::script::in_place::propose::Evaluation;
 use crate::script::in_place::staged::failing_rows;
 use crate::script::key::{bind, values};
 use crate::script::locked::estimate::ratio;
+use crate::script::planned::{IndexWays, SampleRow, StatementPlan};
 use crate::script::undo::capture::{self, Capture};
 
 /// The rows that are shown of each statement.

@@ -8,13 +8,13 @@ use super::sample::Sample;
 use super::trial::try_batched;
 use super::written::indexes;
 use crate::db::{self, Access, Doing, KeyKind, threads};
-use crate::derived::plan::StatementPlan;
 use crate::job::error::Result;
 use crate::job::panics::caught;
 use crate::job::state::ChangeRow;
 use crate::script::analyse::rehearse::{Step, place};
 use crate::script::analyse::{Batched, Verb};
 use crate::script::in_place::batches::Work;
+use crate::script::planned::StatementPlan;
 use crate::script::replicated::Route;
 use crate::script::runner::Runner;
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use rusqlite::Connection;
 
-use crate::derived::plan::ScriptPlan;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -15,6 +14,7 @@ use crate::script::cutover::Survey;
 use crate::script::in_place::rewrites;
 use crate::script::locked;
 use crate::script::locked::long::LongLock;
+use crate::script::planned::ScriptPlan;
 use crate::script::replicated;
 use crate::script::warning::Concern;
 use crate::script::way::{Choice, Way};

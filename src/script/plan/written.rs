@@ -17,12 +17,12 @@ use rusqlite::Connection;
 use super::sample::Sample;
 use crate::db::quote::ident;
 use crate::db::{DbError, KeyKind, Sql, Table};
-use crate::derived::plan::Warning;
 use crate::job::throttle::{Politeness, Tuning};
 use crate::migration::script::Upkeep;
 use crate::script::analyse::rehearse::Step;
 use crate::script::analyse::{Batched, Verb};
 use crate::script::key::Key;
+use crate::script::planned::Warning;
 use crate::script::undo::block::Block;
 use crate::script::warning::Concern;
 
