@@ -58,6 +58,7 @@ mod derived;
 #[cfg(feature = "postgres")]
 pub mod ensure;
 mod exchange;
+mod former;
 pub mod function;
 pub mod guide;
 mod job;
@@ -68,17 +69,17 @@ mod script;
 pub use api::engine::{CloseReport, ForgetReport, RollbackReport, RunReport, VerifyReport};
 pub use api::facade::{Options, close, forget, plan, rollback, run, status, verify};
 pub use api::inspect::status::MigrationStatus;
-#[doc(hidden)]
-#[allow(deprecated, reason = "former names")]
-pub use compat::library::{delta, phase, split, transform, verify};
-#[doc(hidden)]
-pub use compat::paths::{demo, digest, doctor, engine, input, monitor, segment, state, throttle};
-#[doc(hidden)]
-pub use compat::paths::{plan, status};
 #[doc(inline)]
 pub use db::Datum as Value;
 #[doc(inline)]
 pub use derived::plan::Plan;
+#[doc(hidden)]
+#[allow(deprecated, reason = "former names")]
+pub use former::library::{delta, phase, split, transform, verify};
+#[doc(hidden)]
+pub use former::paths::{demo, digest, doctor, engine, input, monitor, segment, state, throttle};
+#[doc(hidden)]
+pub use former::paths::{plan, status};
 #[doc(inline)]
 pub use function::Functions;
 pub use job::error::{Result, RunError as Error, Stop};

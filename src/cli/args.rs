@@ -35,7 +35,7 @@ impl Cli {
         let mut all = GROUPS.iter().flat_map(|(_, commands)| commands());
         let named = args.get(1).and_then(|verb| all.find(|command| verb == command.get_name()));
         let program = named.map_or_else(Self::command, |one| program().subcommand(typed(one)));
-        let program = program.mut_subcommands(crate::compat::cli::with_flags);
+        let program = program.mut_subcommands(crate::cli::earlier::with_flags);
         let mut args = match (program.clone().try_get_matches_from(&args), with_id_last(&args)) {
             (Err(error), Some(moved))
                 if error.kind() == clap::error::ErrorKind::UnknownArgument =>

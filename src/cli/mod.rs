@@ -7,6 +7,7 @@ mod compare;
 mod context;
 mod deltas;
 mod demo;
+mod earlier;
 mod end;
 pub mod ensure;
 mod failure;
@@ -48,7 +49,7 @@ use indicatif::MultiProgress;
 use outcome::Outcome;
 
 use crate::api::inspect::doctor::shell::word;
-use crate::{compat, db};
+use crate::db;
 
 pub use context::Context;
 pub use failure::Failure;
@@ -75,7 +76,7 @@ pub fn parse() -> Result<Cli, u8> {
             let text = error.to_string();
             let failure = Failure::refused(text.trim_start_matches("error: ").trim_end());
             // Nothing is left to say where this fails.
-            let _ = compat::cli::json::failure(&failure).and_then(|line| output::print(&line));
+            let _ = earlier::json::failure(&failure).and_then(|line| output::print(&line));
         }
         let _ = error.print();
         if refused { Outcome::Refused.code() } else { Outcome::Done.code() }
@@ -88,7 +89,7 @@ pub fn run(cli: &Cli) -> u8 {
     log::start(cli, &bars);
     let result = failure::caught(|| {
         let (cancel, terminate) = signals::flags()?;
-        compat::cli::begin(&cli.verb)?;
+        earlier::begin(&cli.verb)?;
         db::end_waits_with(&cancel);
         if let Some(folder) = cli.get::<PathBuf>("temp-dir") {
             db::scratch::use_folder(folder)?;
@@ -121,7 +122,7 @@ fn dispatch(context: &Context) -> Result<Outcome, Failure> {
     if let Some(skipped) = ramp::skip(context)? {
         return Ok(skipped);
     }
-    if let Some(outcome) = compat::cli::before(context)? {
+    if let Some(outcome) = earlier::before(context)? {
         return Ok(outcome);
     }
     if let Some(sequence) = &context.part.sequence {
@@ -180,7 +181,7 @@ fn report(failure: &Failure, cli: &Cli) -> u8 {
     }
     if cli.flag("json") {
         // The message follows on standard error in any case.
-        let _ = compat::cli::json::failure(&failure).and_then(|line| {
+        let _ = earlier::json::failure(&failure).and_then(|line| {
             if cli.streams() { output::explain(&line) } else { output::print(&line) }
         });
     }

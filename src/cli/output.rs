@@ -115,7 +115,7 @@ impl Context {
 
 /// The JSON object and a line break.
 pub fn json(ending: &Ending<'_>, about: &impl Serialize) -> Result<String, Failure> {
-    let text = ending.json(about).and_then(crate::compat::cli::json::result);
+    let text = ending.json(about).and_then(crate::cli::earlier::json::result);
     text.map(|text| text + "\n")
         .map_err(|error| Failure::failed(format!("cannot write JSON: {error}")))
 }

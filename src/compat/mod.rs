@@ -1,35 +1,22 @@
-//! Everything that dotfill knows about earlier releases: what they stored, and what their users
-//! wrote. No other part of the source names an old form; it calls into this folder instead.
+//! The releases of dotfill, `DOTFILL_COMPAT`, and the keys and words that earlier releases used. Any part may use this
+//! module, and it uses none.
 //!
-//! | release | state version |
+//! Code that needs a part's own types to read an old form is in that part's module `earlier`:
+//!
+//! | module | what it keeps working |
 //! |---|---|
-//! | 2026-11 | 3 |
-//! | 2026-12 | 6 |
-//! | 2026-12.2 | 7 |
+//! | `exchange::segment::earlier` | chains of deltas |
+//! | `job::earlier` | state tables, triggers and unfinished rebuilds |
+//! | `ensure::earlier` | the first library functions for `PostgreSQL` |
+//! | `cli::earlier` | flags, JSON, and what the adapters stored |
 //!
-//! The guide's page `upgrading` describes the result for users.
+//! `former` has the library's former paths. The guide's page `upgrading` describes the result for users.
 
-#[cfg(feature = "cli")]
-pub(crate) mod adapters;
-#[cfg(feature = "cli")]
-pub(crate) mod cli;
-pub(crate) mod deltas;
 pub(crate) mod documents;
-#[cfg(feature = "postgres")]
-pub(crate) mod ensure;
 pub(crate) mod file;
-pub(crate) mod library;
-pub(crate) mod marker;
 #[cfg(feature = "postgres")]
 pub(crate) mod notes;
-pub(crate) mod options;
-pub(crate) mod paths;
-pub(crate) mod rebuilds;
 mod release;
 pub(crate) mod rollback;
-mod rows;
-pub(crate) mod self_view;
-pub(crate) mod state;
-pub(crate) mod triggers;
 
 pub(crate) use release::Release;

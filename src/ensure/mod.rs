@@ -14,6 +14,7 @@
 mod call;
 pub mod cockroach;
 mod constraint;
+mod earlier;
 mod fault;
 mod index;
 mod job;
@@ -42,7 +43,7 @@ use wanted::Wanted;
 use crate::migration::Migration;
 
 #[doc(hidden)]
-pub use crate::compat::ensure::{
+pub use earlier::{
     Difference, EnsureError, EnsureOptions, IndexReport, IndexStatus, Report, State, Survey,
     ensure, survey,
 };

@@ -11,6 +11,7 @@ pub(crate) mod budget;
 pub(crate) mod cancellable;
 mod checkpointer;
 pub(crate) mod claim;
+pub(crate) mod earlier;
 pub(crate) mod error;
 pub(crate) mod firing;
 pub(crate) mod journal;
@@ -27,6 +28,7 @@ pub(crate) mod report;
 pub(crate) mod restart;
 pub(crate) mod session;
 pub(crate) mod settings;
+pub(crate) mod standing;
 #[doc(hidden)]
 pub mod state;
 pub(crate) mod thresholds;

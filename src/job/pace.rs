@@ -386,7 +386,7 @@ impl<'a> Pace<'a> {
             return Ok(None);
         }
         let asked = Settings::read(session.conn(), self.migration.as_str())?.asked;
-        let asked = crate::compat::options::given().under(asked);
+        let asked = crate::job::earlier::options::given().under(asked);
         if asked != *known {
             match asked.over(&self.base) {
                 Ok(tuning) => self.retune(tuning),

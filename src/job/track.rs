@@ -3,11 +3,11 @@
 //!
 //! An application that rebuilds a table drops our triggers with it, and `SQLite` rewrites them when a table or a column
 //! is renamed. So a trigger counts as intact only if its stored text is the generated one. **That makes the text a stored
-//! format**: a change needs a new version in [`crate::compat::marker`].
+//! format**: a change needs a new version in [`crate::db::marker`].
 
 use rusqlite::Connection;
 
-use crate::compat::marker::{self, COMMENT};
+use crate::db::marker::{self, COMMENT};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 
@@ -113,5 +113,5 @@ pub(crate) fn drop_named(
 
 /// Drops triggers of ours whose table somebody has dropped: no write that fires them can be prepared.
 pub(crate) fn drop_broken(conn: &Connection) -> Result<(), DbError> {
-    drop_named(conn, db::standing::broken(conn)?)
+    drop_named(conn, crate::job::standing::broken(conn)?)
 }

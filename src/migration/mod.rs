@@ -24,9 +24,6 @@ mod tests;
 mod text;
 pub(crate) mod tools;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a former name")]
-pub use crate::compat::library::Delivery;
 pub use change::{
     Change, ColumnChange, IndexChange, IndexTerms, Malformed, OldWrites, OnError, OnFailure,
     OrSetChange, SetFormat, SetSource, Strategy,
@@ -37,6 +34,10 @@ pub(crate) use term::Term;
 pub use text::{MigrationId, parse_bytes};
 pub(crate) use text::{nearest, one_spelling};
 pub use tools::HistoryRow;
+
+#[doc(hidden)]
+#[deprecated(note = "use `migration::Strategy`")]
+pub type Delivery = Strategy;
 
 /// The size, in bytes, above which a migration file is refused: 1 MiB.
 const FILE_BYTES_MAX: usize = 1 << 20;

@@ -85,7 +85,7 @@ fn fits(db: &Path, options: &RunOptions) -> bool {
         || sql.online_indexes
         || sql.bytes_written_max.is_some()
         || sql.effective_max_lock().is_zero()
-        || crate::compat::options::given().steers()
+        || crate::job::earlier::options::given().steers()
         || crate::compat::Release::Third.is_selected();
     !asks_for_a_job
         && std::fs::metadata(db).is_ok_and(|meta| meta.len() <= SMALL_BYTES_MAX)

@@ -96,7 +96,7 @@ pub(super) fn judge(
     migration: &Migration,
     options: &RunOptions,
 ) -> Result<(Ledger, Vec<Step>, super::way::Choice)> {
-    crate::compat::marker::check_triggers(conn)?;
+    crate::db::marker::check_triggers(conn)?;
     let ledger = continued(conn, migration, options)?;
     let mut ledger = ledger.map_or_else(|| Ledger::new(conn), Ok)?;
     ledger.adopt(conn, migration.id.as_str(), options)?;

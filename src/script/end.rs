@@ -126,7 +126,7 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
 
 /// Drops what a file, or a rebuild, has in the database. The caller holds a write transaction.
 pub(crate) fn forget(conn: &Connection, id: &str) -> Result<(), DbError> {
-    crate::compat::rebuilds::forget(conn, id)?;
+    crate::job::earlier::rebuilds::forget(conn, id)?;
     crate::job::btree::forget(conn, id)?;
     super::history::forget(conn, id)?;
     Ledger::read(conn, id)?.map_or(Ok(()), |ledger| remove_all(conn, &ledger))

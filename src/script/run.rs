@@ -65,7 +65,7 @@ impl Runner<'_, '_> {
         } else {
             way::run_at_one_moment(self, &steps, choice)?;
         }
-        crate::compat::rebuilds::discard(self.job)?;
+        crate::job::earlier::rebuilds::discard(self.job)?;
         btree::abandon(self.job)?;
         self.record_proof()
     }

@@ -14,9 +14,10 @@ use super::locked::long::{self, LongLock};
 use super::locked::{self, Limit, Locked};
 use super::replicated;
 use super::runner::Runner;
-use crate::compat::{self, Release};
+use crate::compat::Release;
 use crate::db::quote::ident;
 use crate::db::{self, DbError};
+use crate::job::earlier::rebuilds;
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -117,7 +118,7 @@ fn forced_in_place<'s>(
     let has_begun = ledger.current.is_some()
         || !ledger.write_logs.is_empty()
         || ledger.cutover.as_ref().is_some_and(|state| state.is_open() && state.is_part)
-        || compat::rebuilds::is_open(conn, id)?;
+        || rebuilds::is_open(conn, id)?;
     let has_other_way = steps.iter().any(|step| step.not_in_place.is_some());
     Ok(Some((
         None,

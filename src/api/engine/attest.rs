@@ -84,7 +84,7 @@ pub fn attest(
         (_, phase) => return Err(engine_of(migration).not_finished(&conn, id, phase)?),
     };
     let pending = (rows_waiting(&conn, id)?, crate::replica::epoch::undecided(&conn, id)?);
-    if holds && !crate::compat::options::given().recheck {
+    if holds && !crate::job::earlier::options::given().recheck {
         make_durable(db)?;
         return Ok(Attested::recorded(id, phase, proof, pending));
     }

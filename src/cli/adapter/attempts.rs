@@ -10,9 +10,9 @@ use rusqlite::Connection;
 
 use super::file::{self, File};
 use crate::api::engine::{self, RunError, RunOptions};
+use crate::cli::earlier::adapters;
 use crate::cli::outcome::Outcome;
 use crate::cli::{Context, Failure, watch};
-use crate::compat;
 use crate::db::{self, Access, DbError};
 use crate::job::monitor::{Monitor, Progress};
 use crate::job::state::lease::Holder;
@@ -38,7 +38,7 @@ impl Attempts<'_> {
 
     pub fn list(&self) -> Result<Vec<Attempt>, DbError> {
         let conn = self.reader()?;
-        let (earlier, mut attempts) = (compat::adapters::files(&conn)?, Vec::new());
+        let (earlier, mut attempts) = (adapters::files(&conn)?, Vec::new());
         for row in MigrationRow::all(&conn)? {
             let earlier = earlier.iter().find(|file| file.id == row.id);
             let name = file::migration_name(&row.text);

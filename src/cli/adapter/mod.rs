@@ -30,7 +30,7 @@ use self::rehearsal::{Kind, Rehearsal};
 use self::scratch::Scratch;
 use super::outcome::Outcome;
 use super::{Context, Failure};
-use crate::compat::adapters::{self as earlier, FirstPart};
+use crate::cli::earlier::adapters::{self as earlier, FirstPart};
 use crate::db::Sql;
 
 /// Flags of `run` that make no sense for a framework's migration.

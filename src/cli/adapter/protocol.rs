@@ -83,7 +83,7 @@ pub(super) enum Answer {
         /// Whether statements are to be offered. If not, the framework runs the migration itself.
         online: bool,
         warning: Option<String>,
-        earlier: Option<crate::compat::adapters::Earlier>,
+        earlier: Option<crate::cli::earlier::adapters::Earlier>,
     },
     /// dotfill keeps the statement for `commit`.
     Held,

@@ -29,7 +29,8 @@ use rusqlite::Connection;
 pub(crate) use self::definition::Definition;
 pub use self::version::SqliteVersion;
 use super::{DbError, Doing, Sql, has_table};
-use crate::compat::{Release, marker};
+use crate::compat::Release;
+use crate::db::marker;
 
 const WHAT: &str = "look up the application's version of SQLite";
 const TABLE: &str = "_dotfill_application";

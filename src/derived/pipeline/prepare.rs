@@ -4,12 +4,12 @@
 use rusqlite::Connection;
 
 use crate::db::quote::ident;
-use crate::db::standing;
 use crate::derived::kind::Subject;
 use crate::derived::kind::resolve::At;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::Result;
+use crate::job::standing;
 use crate::job::state::{self, ChangeRow};
 
 /// A change that is ready to be worked on.

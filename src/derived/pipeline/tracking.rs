@@ -7,13 +7,14 @@ pub(crate) mod converted;
 use rusqlite::Connection;
 
 use super::prepare::Prepared;
-use crate::compat::triggers;
+use crate::db::DbError;
 use crate::db::quote::ident;
-use crate::db::{DbError, standing};
 use crate::derived::kind::Subject;
 use crate::derived::kind::set::view::ViewStage;
 use crate::job::Job;
+use crate::job::earlier::triggers;
 use crate::job::error::{Result, RunError};
+use crate::job::standing;
 use crate::job::state::{self, ChangeRow, Phase, is_followed, is_noted};
 use crate::job::track;
 use crate::migration::Migration;

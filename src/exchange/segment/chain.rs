@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
+use super::earlier;
 use super::file::{FileKind, Origin, file_name, put_segment, seal_file};
 use super::place::{ChainInput, show};
 use super::{
     ChainHeader, ChainStats, DeltaError, DirectorySink, EncodedBlock, Fault, Segment, Sink,
 };
-use crate::compat;
 use crate::migration::input;
 
 /// What comes after the header.
@@ -75,10 +75,8 @@ impl ChainReader {
             return Err(source.lacks(0));
         };
         stats.check_next(&file, &file.migration, false)?;
-        let origin =
-            Origin { is_earlier: compat::deltas::is_earlier(&file.body()), receiver: None };
-        let header =
-            if origin.is_earlier { compat::deltas::header(file.body()) } else { file.json() };
+        let origin = Origin { is_earlier: earlier::is_earlier(&file.body()), receiver: None };
+        let header = if origin.is_earlier { earlier::header(file.body()) } else { file.json() };
         let header = ChainHeader { migration_digest: file.migration, ..header? };
         stats.rows = vec![0; header.shapes.len()];
         stats.add(file.kind, file.bytes.len(), file.digest);
@@ -118,11 +116,8 @@ impl ChainReader {
             self.stats.add_rows(segment.change, segment.rows);
             Item::Segment(segment)
         } else {
-            let told = if self.origin.is_earlier {
-                compat::deltas::manifest(file.body())
-            } else {
-                file.json()
-            }?;
+            let told =
+                if self.origin.is_earlier { earlier::manifest(file.body()) } else { file.json() }?;
             let counts = |stats: &ChainStats| (stats.segments, stats.bytes, stats.rows.clone());
             if !stands_alone && counts(&told) != counts(&self.stats) {
                 let problem = "its file count does not match the chain";
@@ -178,7 +173,7 @@ impl ChainWriter {
         }
         let mut reader = ChainReader::open_directory(dir)?;
         if reader.origin.is_earlier {
-            return Err(compat::deltas::read_only(show(dir)));
+            return Err(earlier::read_only(show(dir)));
         }
         let name = file_name(0, FileKind::Header);
         header.check_same(reader.header(), show(&dir.join(name)))?;

@@ -45,11 +45,11 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, encode_length, put_bytes};
+use super::earlier;
 use super::{
     DeltaError, EncodedBlock, FILE_BYTES_MAX, Fault, ROWS_BYTES_MAX, Rows, SEGMENT_BLOCKS_MAX,
     SEGMENT_EXPANDED_MAX, SEGMENT_ROWS_MAX, block,
 };
-use crate::compat;
 use crate::db::hex;
 use crate::db::quote::{ident, list};
 use crate::migration::{Migration, MigrationId};
@@ -518,7 +518,7 @@ impl Segment {
         let content = &self.bytes[..*end];
         let mut block = Cursor { file: &self.name, content, at: *at, budget };
         let decoded = if self.origin.is_earlier {
-            compat::deltas::block(&mut block, shape, self.origin.receiver.as_deref())
+            earlier::block(&mut block, shape, self.origin.receiver.as_deref())
         } else {
             block::decode(&mut block, shape)
         }?;

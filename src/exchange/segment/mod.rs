@@ -37,7 +37,8 @@
 
 mod block;
 mod chain;
-pub(crate) mod cursor;
+mod cursor;
+mod earlier;
 mod error;
 mod file;
 mod place;

@@ -4,9 +4,9 @@ use rusqlite::types::Type;
 use rusqlite::{Connection, Row};
 use serde::{Deserialize, Serialize};
 
-use crate::compat::marker::{check_proof, mark_proof};
-use crate::compat::state::source;
+use crate::db::marker::{check_proof, mark_proof};
 use crate::db::{DbError, Doing, Position, Sql};
+use crate::job::earlier::state::source;
 
 words! {
     /// Where a migration or one of its changes stands.

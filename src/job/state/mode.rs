@@ -3,8 +3,8 @@
 use rusqlite::Connection;
 
 use super::knows_quarantine;
-use crate::compat::state::source;
 use crate::db::{DbError, Sql};
+use crate::job::earlier::state::source;
 
 words! {
     /// What applications read and write, step by step.

@@ -6,9 +6,10 @@
 use rusqlite::{Connection, TransactionBehavior};
 
 use super::schema::{Part, create_parts, tables_in_use};
-use crate::compat;
+use crate::db::marker;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql, has_table};
+use crate::job::earlier;
 
 const WHAT: &str = "repair dotfill's tables";
 
@@ -41,7 +42,7 @@ pub(crate) fn repair(conn: &mut Connection) -> Result<(), DbError> {
             for (kind, name) in objects {
                 tx.execute_batch(&format!("DROP {kind} IF EXISTS {}", ident(&name))).doing(WHAT)?;
             }
-            compat::self_view::detach(&tx)?;
+            earlier::self_view::detach(&tx)?;
             drop_orphaned_if_empty(&tx)?;
         }
     }
@@ -79,12 +80,12 @@ impl Damage {
         let sql = "SELECT type, name FROM sqlite_schema WHERE name GLOB '_dotfill_*' \
                    AND type <> 'index' AND name NOT GLOB '_dotfill_kept_*' ORDER BY type = 'table'";
         let mut objects: Vec<(String, String)> = conn.all(WHAT, sql, [], |row| row.try_into())?;
-        objects.retain(|(kind, name)| db::standing::is_own_object(kind, name));
+        objects.retain(|(kind, name)| crate::job::standing::is_own_object(kind, name));
         if objects.is_empty() {
             return Ok(None);
         }
         // This also refuses the tables of a later release, which may be complete in their own way.
-        let version = compat::state::version(conn)?;
+        let version = earlier::state::version(conn)?;
         let exists = |table: &str| objects.iter().any(|(_, name)| name == table);
         if RECORD.into_iter().all(exists) {
             // A dump of the schema has the tables and triggers of migrations, and not their record.
@@ -103,7 +104,7 @@ impl Damage {
             }
             let is_partial = |part: &Part| part.tables().any(exists) && !part.tables().all(exists);
             let parts: Vec<Part> = Part::ALL.into_iter().filter(is_partial).collect();
-            let is_current = version == Some(compat::marker::VERSION);
+            let is_current = version == Some(marker::VERSION);
             return Ok((is_current && !parts.is_empty()).then_some(Self::Incomplete(parts)));
         }
         let in_use = tables_in_use(conn)?;

@@ -2,9 +2,10 @@
 
 use rusqlite::Connection;
 
-use crate::compat;
+use crate::db::marker;
 use crate::db::quote::ident;
 use crate::db::{DbError, Doing, Sql, has_table};
+use crate::job::earlier;
 
 /// What a database with a migration has in any case. Two pages: most files are small. The comment is
 /// the version marker of all state tables.
@@ -215,7 +216,7 @@ CREATE TABLE IF NOT EXISTS _dotfill_outcomes (
 
 /// Whether this database has tables of ours.
 pub fn exists(conn: &Connection) -> Result<bool, DbError> {
-    Ok(compat::state::version(conn)?.is_some())
+    Ok(earlier::state::version(conn)?.is_some())
 }
 
 /// Whether the tables know of modes, admitted operations and quarantine.
@@ -242,12 +243,12 @@ pub fn create(conn: &Connection) -> Result<(), DbError> {
 /// upgrades those of an earlier release. The caller holds a write transaction.
 pub fn create_parts(conn: &Connection, parts: &[Part]) -> Result<(), DbError> {
     let what = "create dotfill's tables";
-    match compat::state::version(conn)? {
+    match earlier::state::version(conn)? {
         None => conn.execute_batch(BASE).doing(what)?,
-        Some(compat::marker::VERSION) => {}
+        Some(marker::VERSION) => {}
         Some(earlier) => {
             let schemas = [&[BASE][..], &Part::ALL.map(Part::schema)].concat();
-            compat::state::upgrade(conn, earlier, &schemas)?;
+            earlier::state::upgrade(conn, earlier, &schemas)?;
         }
     }
     crate::db::application::record(conn, None)?;
@@ -277,11 +278,11 @@ pub fn drop_all(conn: &Connection) -> Result<(), DbError> {
     let stay = tables_in_use(conn)?;
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB '_dotfill_*'";
     for name in conn.all("list dotfill's tables", sql, [], |row| row.get::<_, String>(0))? {
-        if crate::db::standing::is_own(&name) && !stay.contains(&name) {
+        if crate::job::standing::is_own(&name) && !stay.contains(&name) {
             conn.execute_batch(&format!("DROP TABLE {}", ident(&name))).doing(what)?;
         }
     }
-    compat::self_view::detach(conn)
+    earlier::self_view::detach(conn)
 }
 
 /// Tables of ours that triggers look at which stay when a migration is forgotten: without them every

@@ -27,11 +27,15 @@ mod registry;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-#[allow(deprecated, reason = "a former name")]
-pub use crate::compat::library::{AdmitError, RegistryError};
 pub use admission::{Admission, AdmitLimits, Admitted, Settled};
 pub use decide::admit;
 pub use decision::{Decision, FormOfData, Missing, Reason, Rejection};
 pub use operation::{LINE_BYTES_MAX, Needs, Object, Operation};
 pub use registry::{Elements, PlainEntry, Registry, SetEntry};
+
+#[doc(hidden)]
+#[deprecated(note = "use `engine::RunError`")]
+pub type AdmitError = crate::job::error::RunError;
+#[doc(hidden)]
+#[deprecated(note = "use `db::DbError`")]
+pub type RegistryError = crate::db::DbError;

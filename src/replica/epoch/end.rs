@@ -15,12 +15,12 @@ use super::old_writes::old_values_of;
 use super::settle::settle;
 use super::{is_left, old_writes_of, sets_in};
 use crate::db::quote::ident;
-use crate::db::standing::put_back;
 use crate::derived::kind::Kind;
 use crate::derived::kind::resolve::ResolvedChange;
 use crate::derived::pipeline::DerivedJob;
 use crate::job::Job;
 use crate::job::error::{Result, RunError};
+use crate::job::standing::put_back;
 use crate::job::state::{Mode, ModeRow};
 
 /// How a migration is to end.

@@ -38,7 +38,7 @@ pub(crate) fn check_is_free(
             open.flat_map(|state| &state.tables).any(|other| other.eq_ignore_ascii_case(table))
         };
         let earlier =
-            crate::compat::rebuilds::rebuilt_by_other(conn, migration.id.as_str(), table)?;
+            crate::job::earlier::rebuilds::rebuilt_by_other(conn, migration.id.as_str(), table)?;
         if let Some(other) =
             earlier.or_else(|| others.iter().find(copies).map(|(id, _)| id.clone()))
         {

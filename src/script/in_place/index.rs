@@ -19,7 +19,7 @@ pub(super) fn build_online(runner: &mut Runner<'_, '_>, steps: &[Step]) -> Resul
         return Ok(false);
     };
     // An earlier release may have left a copy of the table for this index.
-    crate::compat::rebuilds::discard(runner.job)?;
+    crate::job::earlier::rebuilds::discard(runner.job)?;
     let index = NewIndex { name: name.clone(), table, sql: step.sql.to_string() };
     let conn = runner.job.conn();
     let lock = || Ok(locked::estimate(conn, &steps[..1])?);

@@ -63,7 +63,7 @@ pub(crate) fn check(
 pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> Result<usize> {
     let ((group, copy, later), table) = (group(steps, part), part.table.as_str());
     let (migration, options) = (runner.job.migration, runner.job.options);
-    crate::compat::rebuilds::discard(runner.job)?;
+    crate::job::earlier::rebuilds::discard(runner.job)?;
     let survey = survey(runner.job.conn(), migration, &runner.ledger, (group, copy), options)?;
     if let Some(batched) = copy.batched().filter(|batched| !batched.other_reads.is_empty()) {
         // A later statement may drop a table in which the copy looks values up.

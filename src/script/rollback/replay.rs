@@ -118,7 +118,7 @@ pub(super) fn undo_all(runner: &mut Runner<'_, '_>, restored: &mut u64) -> Resul
             runner.transact(|conn, ledger| begin(conn, ledger, id))?;
         }
         runner.empty_in_batches(&runner.ledger.table("staged"))?;
-        crate::compat::rebuilds::discard(runner.job)?;
+        crate::job::earlier::rebuilds::discard(runner.job)?;
         btree::abandon(runner.job)?;
         if !is_atomic {
             replay.undo_in_batches(runner, restored)?;

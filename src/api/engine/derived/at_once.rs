@@ -64,7 +64,7 @@ pub(crate) fn run(
         if options.close || Settings::read(&conn, migration.id.as_str())? != Settings::default() {
             return Ok(None);
         }
-        if crate::compat::triggers::any_earlier(&conn)? {
+        if crate::job::earlier::triggers::any_earlier(&conn)? {
             return Ok(None);
         }
         let (verified, _) =
@@ -128,7 +128,7 @@ fn fits(db: &Path, migration: &Migration, options: &RunOptions) -> bool {
     is_small
         && !is_limited
         && !options.follow
-        && !crate::compat::options::given().steers()
+        && !crate::job::earlier::options::given().steers()
         && !options.user_triggers_skipped
         && options.crsqlite.is_none()
         && migration.changes.iter().all(is_column)

@@ -47,7 +47,7 @@ pub(super) fn roll_back(job: &mut DerivedJob<'_>, cleared: &mut Cleared) -> Resu
     }
     job.session
         .transact_again(|conn| Ok(MigrationRow::set_phase(conn, id, Phase::RollingBack, None)?))?;
-    crate::compat::rebuilds::discard(job)?;
+    crate::job::earlier::rebuilds::discard(job)?;
     crate::job::btree::abandon(job)?;
     for change in known.iter().rev().filter(|change| change.phase != Phase::RolledBack) {
         match job.resolved[change.position] {

@@ -219,7 +219,7 @@ impl Run<'_, '_> {
         let ready = match ready {
             Ready::Values(ready) => ready,
             Ready::Index(ready) => {
-                crate::compat::rebuilds::discard(self.job)?;
+                crate::job::earlier::rebuilds::discard(self.job)?;
                 let build_seconds = index::fill(self.job, ready)?;
                 report.index = Some(IndexReport { build_seconds, entries: 0 });
                 return Ok(None);

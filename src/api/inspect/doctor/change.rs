@@ -4,7 +4,7 @@
 use super::{Doctor, Finding, shell, stamp};
 use crate::db::crdt::crsqlite::{self, CrTable};
 use crate::db::quote::ident;
-use crate::db::{DbError, Table, definition, has_table, standing};
+use crate::db::{DbError, Table, definition, has_table};
 use crate::derived::kind::Kind;
 use crate::derived::kind::column::Target;
 use crate::derived::kind::column::notes::note_schema;
@@ -17,6 +17,7 @@ use crate::derived::kind::set::resolve::resolve_set;
 use crate::derived::kind::set::view::{ViewStage, view_schema};
 use crate::derived::pipeline::tracking::converted;
 use crate::job::error::RunError;
+use crate::job::standing;
 use crate::job::state::{
     ChangeRow, ClosedObjects, IndexRow, Mode, Phase, Strategy, is_noted, rows_dirty,
 };

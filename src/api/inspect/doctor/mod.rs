@@ -20,7 +20,8 @@ use serde::Serialize;
 
 use crate::db::crdt::{Environment, crsqlite, environment};
 use crate::db::locks::LockWatch;
-use crate::db::{self, Access, DbError, Doing, standing};
+use crate::db::{self, Access, DbError, Doing};
+use crate::job::standing;
 use crate::job::state::{ChangeRow, MigrationRow};
 
 words! {

@@ -13,7 +13,6 @@ use crate::db::crdt::Layout;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::row_keys;
 use crate::db::quote::list;
-use crate::db::standing::put_back;
 use crate::db::{DbError, Doing, Pick, Position, Sql, expr, is_row_error};
 use crate::derived::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
@@ -22,6 +21,7 @@ use crate::derived::kind::deltas::{
 use crate::derived::kind::{Ship, Subject};
 use crate::exchange::segment::{CELL_BYTES, Rows};
 use crate::job::error::Result;
+use crate::job::standing::put_back;
 use crate::job::state::{ChangeRow, Phase, is_noted};
 
 impl Ship for Target {

@@ -20,7 +20,6 @@ use super::view::ViewStage;
 use crate::db::crdt::crsqlite::CrTable;
 use crate::db::keys::same;
 use crate::db::quote::{all, ident};
-use crate::db::standing::put_back;
 use crate::db::{Datum, DbError, Doing, Pick, Position, Sql};
 use crate::derived::kind::deltas::{
     Applied, AppliedCount, Exported, ForRow, Overwrite, Ownership, Receiving, Verdict, key,
@@ -31,6 +30,7 @@ use crate::derived::kind::set::write::Difference;
 use crate::derived::kind::{Kind, Ship, Subject};
 use crate::exchange::segment::{CELL_BYTES, ROWS_BYTES_MAX, set_elements, set_value};
 use crate::job::error::Result;
+use crate::job::standing::put_back;
 use crate::job::state::{ChangeRow, Phase, any_dirty, is_noted};
 use crate::migration::Migration;
 

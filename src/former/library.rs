@@ -1,5 +1,5 @@
-//! Library names of release 2026-11 that moved or were renamed. `lib.rs` and the modules that had them
-//! re-export them, hidden from the documentation.
+//! Library names of release 2026-11 that moved or were renamed. `lib.rs` re-exports them,
+//! hidden from the documentation.
 #![allow(missing_docs, non_upper_case_globals, reason = "the deprecation notes say what each is")]
 
 use crate::api::inspect::status::MigrationStatus;
@@ -55,13 +55,6 @@ pub mod phase {
         pub use crate::api::engine::OutcomeCount;
     }
 }
-
-#[deprecated(note = "use `migration::Strategy`")]
-pub type Delivery = Strategy;
-#[deprecated(note = "use `engine::RunError`")]
-pub type AdmitError = crate::job::error::RunError;
-#[deprecated(note = "use `db::DbError`")]
-pub type RegistryError = crate::db::DbError;
 
 impl Registry {
     #[doc(hidden)]

@@ -9,11 +9,12 @@
 
 use rusqlite::Connection;
 
+use super::rows;
 use super::state::rebuild;
-use super::{marker, rows};
+use crate::db::marker;
 use crate::db::quote::ident;
-use crate::db::standing::{Statement, put_back, statements};
 use crate::db::{DbError, Doing, Sql, definition};
+use crate::job::standing::{Statement, put_back, statements};
 use crate::job::state::side_table;
 use crate::job::track::NOTE_ID;
 

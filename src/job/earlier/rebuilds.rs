@@ -5,7 +5,7 @@
 
 use rusqlite::Connection;
 
-use super::marker;
+use crate::db::marker;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::job::{Job, btree, track};

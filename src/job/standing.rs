@@ -7,9 +7,9 @@
 
 use rusqlite::Connection;
 
-use super::quote::ident;
-use super::{DbError, Doing, Sql, definition};
-use crate::compat::triggers::{Earlier, with_keyed_notes};
+use crate::db::quote::ident;
+use crate::db::{DbError, Doing, Sql, definition};
+use crate::job::earlier::triggers::{Earlier, with_keyed_notes};
 
 /// The statements of `schema` whose object is not there, or is another one, each with its name.
 pub fn lost<'s>(conn: &Connection, schema: &'s str) -> Result<Vec<(&'s str, &'s str)>, DbError> {

@@ -7,8 +7,8 @@
 
 use rusqlite::Connection;
 
-use super::marker::{self, VERSION};
 use super::rows;
+use crate::db::marker::{self, VERSION};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing, Sql, definition, has_table};
 

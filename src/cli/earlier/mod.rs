@@ -3,6 +3,7 @@
 //! Its flags and JSON keys always work, hidden from help. Where it contradicts later releases, the
 //! later answer is the default, and `DOTFILL_COMPAT=2026-11` selects the earlier one.
 
+pub mod adapters;
 pub mod json;
 mod keys;
 mod tree;
@@ -13,11 +14,11 @@ use std::sync::OnceLock;
 use clap::{Arg, ArgAction, Command, value_parser};
 use serde_json::{Value, json};
 
-use super::Release;
-use super::options::EarlierOptions;
 use crate::cli::outcome::Outcome;
 use crate::cli::progress::Show;
 use crate::cli::{Context, Failure};
+use crate::compat::Release;
+use crate::job::earlier::options::EarlierOptions;
 use crate::job::error::RunError;
 
 impl Context {

@@ -1,0 +1,4 @@
+//! Public paths and names of earlier releases. Only `lib.rs` uses this module.
+
+pub(crate) mod library;
+pub(crate) mod paths;

@@ -1,0 +1,14 @@
+//! What earlier releases stored in a database, and the options by which they steered a job.
+//!
+//! | release | state version |
+//! |---|---|
+//! | 2026-11 | 3 |
+//! | 2026-12 | 6 |
+//! | 2026-12.2 | 7 |
+
+pub(crate) mod options;
+pub(crate) mod rebuilds;
+mod rows;
+pub(super) mod self_view;
+pub(super) mod state;
+pub(crate) mod triggers;
