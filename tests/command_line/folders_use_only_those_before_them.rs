@@ -1,5 +1,5 @@
 //! The guide lists the parts of `src` in an order in which each uses only its own row and those before it. A part is a folder or a file,
-//! at any depth. `compat` is the exception: it uses any part, and any part calls it.
+//! at any depth. The two engines share only the types in `script/planned`.
 
 use std::path::{Path, PathBuf};
 
@@ -62,7 +62,7 @@ fn each_part_uses_only_those_before_it() {
         let name = file.strip_prefix(&src).expect("below src").with_extension("");
         let names = name.iter().map(|name| name.to_string_lossy().into_owned());
         let module: Vec<String> = names.filter(|name| name != "mod").collect();
-        if module[0] == "compat" || module.iter().any(|name| name == "tests") {
+        if module.iter().any(|name| name == "tests") {
             continue;
         }
         let own = place(&module).unwrap_or_else(|| panic!("not listed: {}", name.display()));
@@ -71,7 +71,11 @@ fn each_part_uses_only_those_before_it() {
         let code: Vec<&str> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
         for used in imports(&module, &code.join("\n")) {
             checked += 1;
-            if place(&used).is_some_and(|other| other > own) {
+            let crosses_engines = module[0] == "derived"
+                && used[0] == "script"
+                && used.get(1).is_none_or(|part| part != "planned");
+            // What is in no part is a re-export of `lib.rs`, which would hide the part that it comes from.
+            if crosses_engines || place(&used).is_none_or(|other| other > own) {
                 wrong.push(format!("{} uses {}", name.display(), used.join("::")));
             }
         }

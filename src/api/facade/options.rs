@@ -12,6 +12,7 @@ use crate::derived::plan::PlanOptions;
 use crate::function::Functions;
 use crate::job::monitor::{Monitor, Quiet};
 use crate::job::throttle::Window;
+use crate::migration::Migration;
 
 /// Options for [`run`](crate::run) and the other root functions. Each method corresponds to the command-line flag
 /// of the same name, and has the same default. Values are checked when a function is called, before it writes.
@@ -117,7 +118,7 @@ impl Options {
 
     /// Gives the rollback of a reversible file the statements that translate later writes to the former schema. See
     /// [`Migration::load_down`](crate::Migration::load_down).
-    pub fn down(mut self, down: crate::Migration) -> Self {
+    pub fn down(mut self, down: Migration) -> Self {
         self.run.sql.down = Some(down);
         self
     }
