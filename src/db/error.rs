@@ -58,6 +58,12 @@ pub enum DbError {
          the database; then repeat the command"
     )]
     Busy { doing: String, holder: String, waited_ms: u128 },
+    /// dotfill, or the caller's monitor, panicked. The open transaction was rolled back.
+    #[error(
+        "internal error: dotfill panicked while {doing}; the database is consistent: the open transaction was \
+         rolled back, and what was committed stays; the same call continues from there; please report this with the log"
+    )]
+    Panicked { doing: &'static str },
 }
 
 /// What helps when the file or the disk has failed.

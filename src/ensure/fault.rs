@@ -65,6 +65,13 @@ impl Fault {
         Self::new(Nature::Lost, format!("{doing}: {problem}"))
     }
 
+    pub(super) fn panicked() -> Self {
+        let text = "internal error: dotfill panicked; no row has changed, and finished indexes and constraints stay; a build \
+                    that had begun may continue on the server, or leave an invalid index or a constraint that is not validated; \
+                    `dotfill status FILE --url URL` shows which, and the same call continues from there; please report this with the log";
+        Self { details: json!({ "panicked": true }), ..Self::new(Nature::Failed, text) }
+    }
+
     pub(super) fn queued() -> Self {
         Self::new(Nature::Queued, "another session has a lock on the table")
     }

@@ -40,6 +40,7 @@ use server::Server;
 use table::Dialect;
 use wanted::Wanted;
 
+use crate::job::panics::caught_or;
 use crate::migration::Migration;
 
 #[doc(hidden)]
@@ -67,7 +68,7 @@ pub(crate) fn apply(
         clippy::redundant_closure_for_method_calls,
         reason = "the method alone is tied to one lifetime"
     )]
-    for_each_change(migration, target, call, |job| job.run())
+    caught_or(|| for_each_change(migration, target, call, |job| job.run()), Fault::panicked)
 }
 
 /// Reports the state of every index and constraint of a migration, and changes none.
@@ -80,7 +81,7 @@ pub(crate) fn inspect(
         clippy::redundant_closure_for_method_calls,
         reason = "the method alone is tied to one lifetime"
     )]
-    for_each_change(migration, target, call, |job| job.status())
+    caught_or(|| for_each_change(migration, target, call, |job| job.status()), Fault::panicked)
 }
 
 fn for_each_change(

@@ -9,5 +9,13 @@ use super::error::{Result, RunError};
 
 /// Does `work`. `doing` names it in the error for a panic.
 pub(crate) fn caught<T>(doing: &'static str, work: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(RunError::Panicked { doing }))
+    caught_or(work, || RunError::Panicked { doing })
+}
+
+/// As [`caught`], for work with another type of error.
+pub(crate) fn caught_or<T, E>(
+    work: impl FnOnce() -> Result<T, E>,
+    panicked: impl FnOnce() -> E,
+) -> Result<T, E> {
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| Err(panicked()))
 }

@@ -14,6 +14,7 @@ mod standin;
 mod a_build_begun_by_others_is_waited_for;
 mod a_killed_caller_loses_nothing;
 mod a_lock_held_by_others_is_named;
+mod a_panic_is_an_error;
 mod a_partitioned_table_is_indexed_by_its_partitions;
 mod a_pooler_that_shares_sessions_is_gone_around;
 mod a_signal_takes_back_what_was_begun;

@@ -1,10 +1,11 @@
 //! What a run in place cannot do for the application's writes, it says; and a panic is an error.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::AtomicUsize;
 
 use dotfill::engine::{self, RunError};
-use dotfill::monitor::{Monitor, Progress, Recorder};
+use dotfill::monitor::Recorder;
 
+use crate::common::panic::PanicAt;
 use crate::scene::{HUNDRED, Scene, contents};
 
 fn notes(scene: &Scene) -> String {
@@ -96,19 +97,6 @@ fn a_stored_row_whose_parent_the_application_deletes_is_left_out() {
 fn a_stored_row_that_never_had_a_parent_fails() {
     let sql = "CREATE TABLE ports (t REFERENCES t); INSERT INTO ports SELECT DISTINCT t + (t = 990) FROM visits";
     Scene::new(&format!("{HUNDRED} {VISITS}"), sql).fails(&["FOREIGN KEY"]);
-}
-
-/// Panics at one call of `commit`: before a transaction is committed, or after it.
-struct PanicAt(AtomicUsize);
-
-impl Monitor for PanicAt {
-    fn progress(&self, _: &Progress) {}
-
-    fn note(&self, _: &str) {}
-
-    fn commit(&self, _: bool) {
-        assert!(self.0.fetch_sub(1, Ordering::Relaxed) != 1, "a planned panic");
-    }
 }
 
 #[test]

@@ -28,6 +28,8 @@ pub enum EnsureError {
     Interrupted { index: String, state: String },
     #[error("index {index:?}: {fault}")]
     Answer { index: String, fault: Fault },
+    #[error("{fault}")]
+    Panicked { fault: Fault },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, thiserror::Error)]
@@ -70,6 +72,9 @@ impl From<Fault> for EnsureError {
 impl EnsureError {
     pub(super) fn of(fault: Fault, call: &Call<'_>) -> Self {
         let (details, seconds) = (fault.details.clone(), call.began.elapsed().as_secs_f64());
+        if details["panicked"] == true {
+            return Self::Panicked { fault };
+        }
         let text = |key: &str| details[key].as_str().map(str::to_owned);
         let Some(index) = text("index").or_else(|| text("constraint")) else {
             let is_refused = fault.nature == Nature::Refused;

@@ -20,6 +20,7 @@ use super::{Decision, Missing, Object, Operation, Reason, Registry, Rejection};
 use crate::db::quote::ident;
 use crate::db::{self, Access, DbError, Doing, Sql, Table, json_column};
 use crate::job::monitor::Monitor;
+use crate::job::panics::caught_or;
 use crate::job::state::{self, QuarantineRow, QuarantineSource, QuarantineStatus, Refusal};
 
 type Result<T, E = DbError> = std::result::Result<T, E>;
@@ -183,8 +184,11 @@ impl<'m> Admission<'m> {
         limits: AdmitLimits,
         monitor: &'m dyn Monitor,
     ) -> Result<Self> {
-        let conn = db::open(path, Access::Write)?;
-        state::exists(&conn)?;
+        let open = || {
+            let conn = db::open(path, Access::Write)?;
+            state::exists(&conn).map(|_| conn)
+        };
+        let conn = caught_or(open, || DbError::Panicked { doing: "opening the database" })?;
         Ok(Self {
             path: path.to_owned(),
             cancel: Arc::default(),
@@ -216,19 +220,21 @@ impl<'m> Admission<'m> {
     /// # Errors
     /// The database failed: what was decided until then is decided the same when it comes again.
     pub fn batch(&mut self, operations: &[Operation]) -> Result<Vec<Admitted>> {
-        self.out.clear();
-        if self.due {
-            self.decide_waiting()?;
-        }
-        let mut rest = operations.iter();
-        while !rest.as_slice().is_empty() && !self.is_cancelled() {
-            self.transact(|this| {
-                this.while_there_is_time(&mut rest, Self::feed)?;
-                if rest.as_slice().is_empty() { this.forget_old() } else { Ok(()) }
-            })?;
-            self.decide_left()?;
-        }
-        self.durable()
+        self.guarded(|this| {
+            this.out.clear();
+            if this.due {
+                this.decide_waiting()?;
+            }
+            let mut rest = operations.iter();
+            while !rest.as_slice().is_empty() && !this.is_cancelled() {
+                this.transact(|this| {
+                    this.while_there_is_time(&mut rest, Self::feed)?;
+                    if rest.as_slice().is_empty() { this.forget_old() } else { Ok(()) }
+                })?;
+                this.decide_left()?;
+            }
+            this.durable()
+        })
     }
 
     /// As [`Admission::readmit`], if others have changed the database since the last time. To be
@@ -240,29 +246,36 @@ impl<'m> Admission<'m> {
     /// Decides again everything that is buffered, oldest first, and returns what is no longer;
     /// before it, what an earlier process decided again and did not hand on.
     pub fn readmit(&mut self) -> Result<Vec<Admitted>> {
-        self.out.clear();
-        self.decide_waiting()?;
-        self.durable()
+        self.guarded(|this| {
+            this.out.clear();
+            this.decide_waiting()?;
+            this.durable()
+        })
     }
 
     /// To be called when these were handed on: until then, re-admitted ones are returned by every
     /// [`Admission::readmit`], of a later process too.
     pub fn announced(&mut self, handed_on: &[Admitted]) -> Result<()> {
-        let sql = "UPDATE _dotfill_operations SET announced = 1 WHERE seq = ?1";
-        let mut seqs = handed_on.iter().filter_map(|one| one.readmitted).peekable();
-        while seqs.peek().is_some() {
-            self.transact(|this| {
-                this.while_there_is_time(&mut seqs, |this, seq| {
-                    this.conn.run("remember what was handed on", sql, [seq]).map(drop)
-                })
-            })?;
-        }
-        Ok(())
+        self.guarded(|this| {
+            let sql = "UPDATE _dotfill_operations SET announced = 1 WHERE seq = ?1";
+            let mut seqs = handed_on.iter().filter_map(|one| one.readmitted).peekable();
+            while seqs.peek().is_some() {
+                this.transact(|this| {
+                    this.while_there_is_time(&mut seqs, |this, seq| {
+                        this.conn.run("remember what was handed on", sql, [seq]).map(drop)
+                    })
+                })?;
+            }
+            Ok(())
+        })
     }
 
     /// How many operations are buffered, and what they weigh ([`Operation::weight`]).
     pub fn buffered(&self) -> Result<(u64, u64)> {
-        if state::knows_quarantine(&self.conn)? { self.load("true") } else { Ok((0, 0)) }
+        let measure = || {
+            if state::knows_quarantine(&self.conn)? { self.load("true") } else { Ok((0, 0)) }
+        };
+        caught_or(measure, || DbError::Panicked { doing: "measuring the buffer" })
     }
 
     fn load(&self, condition: &str) -> Result<(u64, u64)> {
@@ -290,10 +303,12 @@ impl<'m> Admission<'m> {
     }
 
     fn settle(&mut self, id: i64, status: QuarantineStatus) -> Result<Settled> {
-        self.out.clear();
-        let unchanged = self.transact(|this| this.settle_row(id, status))?;
-        self.decide_left()?;
-        Ok(unchanged.unwrap_or_else(|| Settled::Done(std::mem::take(&mut self.out))))
+        self.guarded(|this| {
+            this.out.clear();
+            let unchanged = this.transact(|this| this.settle_row(id, status))?;
+            this.decide_left()?;
+            Ok(unchanged.unwrap_or_else(|| Settled::Done(std::mem::take(&mut this.out))))
+        })
     }
 
     /// Why the row stays as it is; `None` if it waits no more.
@@ -334,21 +349,23 @@ impl<'m> Admission<'m> {
     /// Gives up to `most` buffered operations up, oldest first: they are rejected, and listed in
     /// quarantine as dropped. Returns their decisions; none when nothing is buffered any more.
     pub fn give_up_buffered(&mut self, most: usize) -> Result<Vec<Admitted>> {
-        self.out.clear();
-        self.transact(|this| {
-            let mut oldest = this.all_buffered()?.into_iter().take(most);
-            this.while_there_is_time(&mut oldest, |this, seq| {
-                let Some((operation, ..)) = this.operation(seq)? else { return Ok(()) };
-                if let Some(id) = this.keep(&operation, &dropped(), true)? {
-                    QuarantineRow::settle(&this.conn, id, QuarantineStatus::Dropped)?;
-                }
+        self.guarded(|this| {
+            this.out.clear();
+            this.transact(|this| {
+                let mut oldest = this.all_buffered()?.into_iter().take(most);
+                this.while_there_is_time(&mut oldest, |this, seq| {
+                    let Some((operation, ..)) = this.operation(seq)? else { return Ok(()) };
+                    if let Some(id) = this.keep(&operation, &dropped(), true)? {
+                        QuarantineRow::settle(&this.conn, id, QuarantineStatus::Dropped)?;
+                    }
+                    Ok(())
+                })?;
+                // What waited for them is given up too.
+                this.left.clear();
                 Ok(())
             })?;
-            // What waited for them is given up too.
-            this.left.clear();
-            Ok(())
-        })?;
-        self.durable()
+            this.durable()
+        })
     }
 
     fn is_cancelled(&self) -> bool {
@@ -379,15 +396,31 @@ impl<'m> Admission<'m> {
             Ok(value)
         });
         if done.is_err() {
-            // What was to be decided again is buffered still.
-            self.left.clear();
-            self.due = true;
-            if !self.conn.is_autocommit() {
-                self.conn.execute_batch("ROLLBACK").doing(what)?;
-            }
+            self.roll_back()?;
         }
         self.gap = start.elapsed();
         done
+    }
+
+    /// Turns a panic in `work` into an error. The connection outlives the call, so unwinding alone would keep the write lock.
+    fn guarded<T>(&mut self, work: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        let done = caught_or(|| work(self), || DbError::Panicked { doing: "deciding operations" });
+        if matches!(done, Err(DbError::Panicked { .. })) {
+            // The panic may have come before a changed registry was read.
+            self.data_version = None;
+            self.roll_back()?;
+        }
+        done
+    }
+
+    fn roll_back(&mut self) -> Result<()> {
+        // What was to be decided again is buffered still.
+        self.left.clear();
+        self.due = true;
+        if self.conn.is_autocommit() {
+            return Ok(());
+        }
+        self.conn.execute_batch("ROLLBACK").doing("decide operations")
     }
 
     /// Looks whether others have changed the database, and reads the registry again if so.

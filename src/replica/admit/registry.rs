@@ -7,6 +7,7 @@ use rusqlite::Connection;
 
 use super::Operation;
 use crate::db::{Affinity, DbError, Table};
+use crate::job::panics::caught_or;
 use crate::job::state::{MigrationRow, ModeRow, Phase};
 use crate::migration::{Migration, OldWrites, OrSetChange, SetFormat, SetSource};
 
@@ -178,6 +179,10 @@ impl Registry {
     /// What the migrations of a database say; nothing when it has none of sets. One that has failed
     /// or was rolled back says nothing of a set that another one describes.
     pub fn of_database(conn: &Connection) -> Result<Self, DbError> {
+        caught_or(|| Self::read(conn), || DbError::Panicked { doing: "reading the migrations" })
+    }
+
+    fn read(conn: &Connection) -> Result<Self, DbError> {
         let mut registry = Self::new();
         let mut rows = MigrationRow::all(conn)?;
         let is_taken_back =

@@ -9,11 +9,13 @@ use std::path::Path;
 use dotfill::admit::{Admission, AdmitLimits, Admitted, Operation};
 use dotfill::monitor::Monitor;
 use dotfill::state::Mode;
+use dotfill::types::DbError;
 use rusqlite::Connection;
 use serde_json::{Value, json};
 
 use crate::admit::projects::{Projects, new_add, old_add, old_add_with};
 use crate::common::kill;
+use crate::common::panic::PanicAt;
 
 fn feed() -> Vec<Operation> {
     let needs = |op_id: &str| json!({"needs": {"operations": [op_id]}});
@@ -95,4 +97,28 @@ fn every_point() {
         assert_eq!(said["\"w1\""]["decision"], "apply", "what waited is released");
         (dump(&folder.join("p.db")), said)
     });
+}
+
+#[test]
+fn a_panic_is_an_error_that_frees_the_lock_and_loses_no_decision() {
+    let admit_all = |admission: &mut Admission<'_>| {
+        let admitted = admission.batch(&feed())?;
+        admission.announced(&admitted)
+    };
+    let expected = template();
+    admit_all(&mut expected.admission()).unwrap();
+    for call in 1.. {
+        let (projects, monitor) = (template(), PanicAt(call.into()));
+        let mut admission =
+            Admission::open(&projects.db(), AdmitLimits::default(), &monitor).unwrap();
+        let Err(error) = admit_all(&mut admission) else {
+            assert!(call > 4, "only {call} points");
+            break;
+        };
+        assert!(matches!(error, DbError::Panicked { .. }), "{error}");
+        assert!(error.to_string().contains("the database is consistent"), "{error}");
+        projects.conn().execute_batch("BEGIN IMMEDIATE; COMMIT").expect("the lock is free");
+        admit_all(&mut admission).unwrap();
+        assert_eq!(dump(&projects.db()), dump(&expected.db()), "at {call}");
+    }
 }

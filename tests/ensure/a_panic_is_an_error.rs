@@ -1,0 +1,30 @@
+//! A panic inside the library's `ensure` becomes an error, and the next call finishes the work.
+
+use dotfill::ensure::{EnsureError, EnsureOptions, State, Target, ensure, survey};
+use dotfill::types::Quiet;
+use dotfill::{Migration, Monitor, Progress};
+
+use crate::scene::{Scene, UNIQUE};
+
+struct PanicsAtBuild;
+
+impl Monitor for PanicsAtBuild {
+    fn progress(&self, _: &Progress) {}
+
+    fn note(&self, message: &str) {
+        assert!(!message.ends_with("building"), "a planned panic");
+    }
+}
+
+#[test]
+fn the_error_names_the_state_and_the_next_call_builds() {
+    let scene = Scene::new(UNIQUE);
+    let (target, options) = (Target::parse(&scene.url).unwrap(), EnsureOptions::default());
+    let migration = Migration::parse(UNIQUE, "m.toml".as_ref()).unwrap();
+    let error = ensure(&migration, &target, &options, &PanicsAtBuild).unwrap_err();
+    assert!(matches!(error, EnsureError::Panicked { .. }), "{error}");
+    assert!(error.to_string().contains("no row has changed"), "{error}");
+    ensure(&migration, &target, &options, &Quiet).unwrap();
+    assert_eq!(survey(&migration, &target, &options, &Quiet).unwrap().phase, State::Proven);
+    assert_eq!(scene.builds(), 1);
+}
