@@ -339,3 +339,37 @@ fn the_history_of_another_folder_does_not_outweigh_markers() {
     project.call("run m --tool sqlx").expect(0);
     assert_eq!(project.call("run g --json").expect(0).json()["tool"], "goose");
 }
+
+/// The folder is refused by default, and leaves `value` if it runs as in release 2026-12.3.
+#[track_caller]
+fn runs_only_as_fourth(project: &Project, cause: &str, value: i64) {
+    project.call("run m").expect(2).says(&[cause]);
+    project.0.shell("DOTFILL_COMPAT=2026-12.3 dotfill run m --db t.db").expect(0);
+    assert_eq!(project.value(), value, "{cause}");
+}
+
+#[test]
+fn release_2026_12_3_disregards_stray_files_settings_and_callbacks() {
+    let flyway = ("V1__a.sql", ADD);
+    let cases: [(Files<'_>, &str, i64); 4] = [
+        (&[("1_a.up.sql", ADD), ("seed.sql", SCALE)], "seed.sql", 60),
+        (&[("1_a.sql", GOOSE), ("migration.sql", SCALE)], "folder of one migration", 50),
+        (&[("1_a.sql", GOOSE), ("../.env", "GOOSE_TABLE=h")], "GOOSE_TABLE", 6),
+        (&[flyway, ("beforeEachMigrate__keys.sql", SCALE)], "callback", 6),
+    ];
+    for (files, cause, value) in cases {
+        runs_only_as_fourth(&project(files), cause, value);
+    }
+}
+
+#[test]
+fn release_2026_12_3_accepts_a_missing_version_and_a_skipped_file() {
+    let missing = adds_one(&[("V1__a.sql", ADD)]);
+    std::fs::remove_file(missing.0.path("m/V1__a.sql")).unwrap();
+    missing.write("V2__b.sql", SCALE);
+    runs_only_as_fourth(&missing, "history has version 1", 60);
+    let skipped = adds_one(&[("a.sql", ADD), (JOURNAL, &journal(&[("a", 2)]))]);
+    skipped.write("b.sql", SCALE);
+    skipped.write(JOURNAL, journal(&[("a", 2), ("b", 1)]).as_str());
+    runs_only_as_fourth(&skipped, "has not run", 6);
+}
