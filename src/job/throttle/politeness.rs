@@ -10,6 +10,8 @@
 
 use std::time::Duration;
 
+use crate::db::busy_handler;
+
 /// The smallest batch, unless `--batch-rows-max` is smaller: fewer rows cost more than they save.
 const BATCH_ROWS_MIN: u64 = 16;
 /// What the rows of the smallest batch may weigh; of larger ones it has fewer.
@@ -26,9 +28,7 @@ const HOLD_ALONE: Duration = Duration::from_millis(25);
 const HOLD_QUIET: Duration = Duration::from_millis(4);
 /// The hold when others have been quiet for [`CALM_AFTER`].
 const HOLD_CALM: Duration = Duration::from_millis(8);
-/// What `SQLite`'s busy handler sleeps between its tries, in milliseconds.
-const BUSY_SLEEPS_MS: [u64; 12] = [1, 2, 5, 10, 15, 20, 25, 25, 25, 50, 50, 100];
-/// The longest of those sleeps that a gap waits for.
+/// The longest sleep of `SQLite`'s busy handler that a gap waits for.
 const AWAITED_SLEEP_MAX: Duration = Duration::from_millis(10);
 /// By how much a gap exceeds the sleep of a waiter, who may be woken late.
 const GAP_MARGIN: Duration = Duration::from_micros(250);
@@ -220,17 +220,5 @@ impl Politeness {
 
 /// The time in which everybody is due to wake up who has met a `hold`: the longer it was, the longer they sleep by its end.
 fn longest_sleep(hold: Duration) -> Duration {
-    busy_sleep(hold.saturating_sub(GAP_MARGIN / 4)).min(AWAITED_SLEEP_MAX)
-}
-
-/// The sleep that `SQLite`'s busy handler is in when it has `waited`.
-pub(crate) fn busy_sleep(waited: Duration) -> Duration {
-    let (mut slept, mut longest) = (Duration::ZERO, Duration::ZERO);
-    for sleep in BUSY_SLEEPS_MS.map(Duration::from_millis) {
-        (slept, longest) = (slept + sleep, sleep);
-        if waited <= slept {
-            break;
-        }
-    }
-    longest
+    busy_handler::sleep_after(hold.saturating_sub(GAP_MARGIN / 4)).min(AWAITED_SLEEP_MAX)
 }

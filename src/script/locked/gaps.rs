@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::job::throttle::busy_sleep;
+use crate::db::busy_handler;
 
 /// The transactions since the last gap.
 #[derive(Default)]
@@ -41,5 +41,6 @@ impl Gaps {
 
 /// The longest sleep of `SQLite`'s busy handler after it has `waited`, with a margin for the short ones.
 fn poll_interval(waited: Duration) -> Duration {
-    busy_sleep(waited).max((waited + Duration::from_millis(2)).min(Duration::from_millis(25)))
+    busy_handler::sleep_after(waited)
+        .max((waited + Duration::from_millis(2)).min(Duration::from_millis(25)))
 }

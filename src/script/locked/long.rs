@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use super::{Limit, Locked, estimate, sufficient};
 use crate::compat::Release;
 use crate::db::DbError;
+use crate::db::busy_handler;
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -19,9 +20,6 @@ use crate::script::analyse::rehearse::{Step, place};
 use crate::script::planned::Warning;
 use crate::script::runner::Runner;
 use crate::script::warning::Concern;
-
-/// The longest sleep of `SQLite`'s busy handler: after this time, every writer that was waiting has tried again.
-const BUSY_SLEEP_MAX: Duration = Duration::from_millis(100);
 
 /// A statement that is expected to exceed the limit.
 pub(crate) struct LongLock {
@@ -127,7 +125,7 @@ pub(crate) fn run_slow<'r, 'a>(
         if attempt(runner, Limit::Total(limit))? == Locked::Done {
             return Ok(());
         }
-        runner.job.idle(BUSY_SLEEP_MAX)?;
+        runner.job.idle(busy_handler::SLEEP_MAX)?;
     }
     if sql.binds_every_lock() {
         return Err(refusal(migration, step, expected.unwrap_or_default().max(limit * 2), state));
