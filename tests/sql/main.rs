@@ -54,6 +54,7 @@ mod random_files_take_effect_at_one_moment;
 mod random_rollbacks_lose_no_value;
 mod random_writes_reach_a_rebuilt_table;
 mod random_writes_survive_the_way_back;
+mod real_files_catch_up;
 mod scene;
 mod sqlite_confirms_each_cut_over;
 mod statements_end_as_in_one_go;

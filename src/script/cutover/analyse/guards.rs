@@ -20,11 +20,13 @@ fn pragma_tables(step: &Step) -> impl Iterator<Item = String> {
 
 impl Plan {
     /// Keeps the operations that read a pragma out of private databases, whose schema and header are not the real ones.
+    /// A statement that is traced has a constant in place of each such query.
     pub(crate) fn mark_pragma_readers(&mut self, steps: &[Step]) {
         let is_table =
             |name: &String| self.objects.iter().any(|one| one.name.eq_ignore_ascii_case(name));
         for Operation { step, role, .. } in &mut self.operations {
             if let Role::Rows(rows) = role
+                && rows.opaque.is_some()
                 && let Some(name) = pragma_tables(&steps[*step]).find(|name| !is_table(name))
             {
                 rows.obstacle = Some(format!("it reads {name}, which describes the real database"));

@@ -103,10 +103,10 @@ impl<'a> Tracer<'a> {
                 for value in &mut masked.bindings[0].values {
                     value.is_assigned = !is_known(value);
                 }
-                let before = (self.statement.ids_of, self.unresolved);
+                let (ids_of, unresolved) = (self.statement.ids_of, self.unresolved.len());
                 let is_traced = self.look_up(select, &masked, &mut part.clone()).is_ok();
-                let is_resolved = self.unresolved == before.1;
-                (self.statement.ids_of, self.unresolved) = before;
+                let is_resolved = self.unresolved.split_off(unresolved).is_empty();
+                self.statement.ids_of = ids_of;
                 is_traced && is_resolved
             }
             _ => scope.resolve(expr).is_none(),

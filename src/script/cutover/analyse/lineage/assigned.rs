@@ -1,11 +1,11 @@
 //! The ids that `SQLite` assigns. Each depends on all rows before it, so the one that a slice finds must not be used.
 
-use sqlite3_parser::ast::{Upsert, UpsertDo};
+use sqlite3_parser::ast::{Expr, Upsert, UpsertDo};
 
 use super::catalog::{Kind, TableShape};
 use super::columns::column_name;
 use super::part::{Opaque, Part};
-use super::scope::operands;
+use super::scope::{Binding, Found, Scope, operands};
 use super::statement::mentions;
 use super::value::Value;
 use super::write::Target;
@@ -49,6 +49,22 @@ fn checked_names(definition: &str) -> Vec<String> {
 }
 
 impl Tracer<'_> {
+    /// Whether `term` of an `ORDER BY` is the rowid of the table `driver`, and `SQLite` has assigned all of those. A slice
+    /// has other ids, but in the same order.
+    pub(super) fn is_insertion_order(
+        &self,
+        term: &Expr<'_>,
+        scope: &Scope<'_>,
+        driver: &Binding,
+    ) -> bool {
+        let Some(Some(Found::Column(binding, at))) = scope.resolve(term) else { return false };
+        let Some(object) = binding.object.map(|at| &self.objects[at]) else { return false };
+        let Some(rowid) = object.shape.as_ref().and_then(TableShape::rowid) else { return false };
+        std::ptr::eq(binding, driver)
+            && (at == rowid || at == binding.names.len())
+            && object.parts.iter().all(|part| part.values[rowid].is_assigned)
+    }
+
     /// Whether a table has `AUTOINCREMENT`.
     pub(super) fn has_counter(&self, object: ObjectId) -> Result<bool, DbError> {
         let sql = db::definition(&self.scratch, "table", &self.objects[object].name)?;

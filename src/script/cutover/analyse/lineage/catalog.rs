@@ -7,7 +7,7 @@ use typed_index_collections::TiVec;
 
 use super::assigned::is_from_assigned;
 use super::numbering::Assigning;
-use super::part::{Key, Opaque, Part};
+use super::part::{Anchor, Key, Opaque, Part};
 use super::scope::Binding;
 use super::select::Relation;
 use super::value::{Column, Value};
@@ -329,7 +329,14 @@ impl Tracer<'_> {
         let Object { uses, parts, .. } = &self.objects[object];
         self.used.extend(uses.iter().cloned());
         self.statement.rows.reads.insert(object);
-        self.statement.rows.size = self.statement.rows.size.max(self.size(parts));
+        // A value from a seek makes no table large. Any other way to read all of that source has made this object a copy.
+        let nodes = parts.iter().flat_map(|part| &part.nodes);
+        let nodes = nodes.filter(|node| {
+            node.anchor != Anchor::Everywhere || !self.sought.contains(&node.source)
+        });
+        self.statement.rows.size = nodes
+            .map(|node| self.sources[node.source].rows)
+            .fold(self.statement.rows.size, u64::max);
         let mut parts = parts.clone();
         if let Some(alias) = shape.rowid().filter(|_| shape.table.key_kind == KeyKind::Integer) {
             for part in &mut parts {

@@ -6,7 +6,7 @@ use sqlite3_parser::ast::{
 
 use super::Tracer;
 use super::part::{Link, Opaque, Part};
-use super::scope::{Binding, Relative, Scope, unquoted};
+use super::scope::{Binding, Found, Relative, Scope, unquoted};
 use super::select::Relation;
 use super::value::Value;
 
@@ -23,6 +23,8 @@ pub(super) struct Item<'a> {
     hidden: &'static [&'static str],
     /// Its query, if that refers to an outer one.
     correlated: Option<&'a Select<'a>>,
+    /// The columns of outer queries that it reads, if it is a common table expression.
+    outer_names: Vec<&'a Expr<'a>>,
 }
 
 impl Item<'_> {
@@ -36,6 +38,7 @@ impl Item<'_> {
             arguments: &[],
             hidden: &[],
             correlated: None,
+            outer_names: Vec::new(),
         }
     }
 
@@ -162,12 +165,17 @@ impl<'a> Tracer<'a> {
                 Err(Opaque("it has INDEXED BY"))
             }
             SelectTable::Table(name, named, _) => {
-                Ok(Item::new(alias(named, name.name.0), self.named(name)?))
+                let unresolved = self.unresolved.len();
+                let item = Item::new(alias(named, name.name.0), self.named(name)?);
+                Ok(Item { outer_names: self.unresolved[unresolved..].to_vec(), ..item })
             }
             SelectTable::Select(select, named) => {
-                let unresolved = self.unresolved;
+                let unresolved = self.unresolved.len();
                 let item = Item::new(alias(named, "(subquery)"), self.relation(select)?);
-                Ok(Item { correlated: (self.unresolved != unresolved).then_some(*select), ..item })
+                Ok(Item {
+                    correlated: (self.unresolved.len() != unresolved).then_some(*select),
+                    ..item
+                })
             }
             SelectTable::TableCall(name, arguments, named) => {
                 let function = unquoted(name.name.0).to_ascii_lowercase();
@@ -222,6 +230,13 @@ impl<'a> Tracer<'a> {
         }
         let mut unbound = Vec::new();
         for (at, item) in join.items.iter().enumerate().filter(|(at, _)| Some(*at) != driver) {
+            for name in &item.outer_names {
+                if let Some(Found::Column(binding, at)) =
+                    outer.and_then(|outer| outer.resolve(name)?)
+                {
+                    self.note_read(binding, at)?;
+                }
+            }
             match item.correlated.zip(outer) {
                 Some((select, outer)) => drop(self.look_up(select, outer, part)?),
                 None => unbound.push(at),

@@ -23,8 +23,10 @@ mod recursion;
 mod reindex;
 mod risks;
 mod schema;
+mod schema_guard;
 mod scope;
 mod search;
+mod seek;
 mod select;
 mod sorting;
 mod statement;
@@ -40,7 +42,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
 use rusqlite::Connection;
-use sqlite3_parser::ast::{Cmd, CommonTableExpr, Stmt};
+use sqlite3_parser::ast::{Cmd, CommonTableExpr, Expr, Stmt};
 use sqlite3_parser::lexer::sql::Parser;
 use sqlite3_parser::{Bump, FallibleIterator};
 use typed_index_collections::TiVec;
@@ -199,6 +201,7 @@ pub(crate) fn trace(
     let mut tracer = Tracer {
         functions: scratch.all("list functions", sql, [], |row| row.try_into())?,
         volatile_calls: Vec::new(),
+        guards: schema_guard::SchemaGuards::new(live, &scratch, steps)?,
         arena: &arena,
         live,
         later: steps,
@@ -220,7 +223,8 @@ pub(crate) fn trace(
         used: BTreeSet::new(),
         defined: Vec::new(),
         depth: 0,
-        unresolved: 0,
+        unresolved: Vec::new(),
+        sought: BTreeSet::new(),
     };
     let mut trials = Vec::new();
     for (at, step) in StepId::enumerate(steps) {
@@ -293,8 +297,11 @@ struct Tracer<'a> {
     /// The common table expressions in scope, for each `WITH`.
     defined: Vec<&'a [CommonTableExpr<'a>]>,
     depth: usize,
-    /// How many names were found in no scope.
-    unresolved: usize,
+    /// The names that were found in no scope.
+    unresolved: Vec<&'a Expr<'a>>,
+    /// The sources of which a query has read only one end: see [`seek`].
+    sought: BTreeSet<SourceId>,
+    guards: Option<schema_guard::SchemaGuards>,
 }
 
 impl<'a> Tracer<'a> {

@@ -44,10 +44,8 @@ impl<'a> Tracer<'a> {
         let ([seed], false, true) = (&seeds[..], steps.is_empty(), is_plain) else {
             return Ok(None);
         };
+        let unresolved = self.unresolved.len();
         let mut relation = renamed(self.nested(None, |this| this.arm(seed, &[]))?, table.columns);
-        if relation.parts.iter().any(|part| part.root().is_none()) {
-            return Ok(None);
-        }
         for step in steps {
             let alias = own_alias(step, &name).unwrap_or_default();
             let kept = self.passed_on(step, alias, &relation.names)?;
@@ -59,6 +57,11 @@ impl<'a> Tracer<'a> {
                     value.lineage = lineage.map(|one| Lineage { is_pure: false, ..one });
                 }
             }
+        }
+        // Rows without a root belong to the row of the outer query whose columns they read. Each slice would repeat others.
+        let reads_outer_row = self.unresolved.len() > unresolved;
+        if !reads_outer_row && relation.parts.iter().any(|part| part.root().is_none()) {
+            return Ok(None);
         }
         if operators().any(|one| one.operator == CompoundOperator::Union) {
             let all: Vec<usize> = (0..relation.names.len()).collect();

@@ -104,7 +104,7 @@ impl<'a> Tracer<'a> {
 
     /// The rows of a query that refers to no outer one.
     pub(super) fn relation(&mut self, select: &'a Select<'a>) -> Result<Relation, Opaque> {
-        self.nested(select.with.as_ref(), |this| {
+        self.discounting_seeks(select, |this| {
             let mut relation = Relation::default();
             for arm in arms(select) {
                 let one = this.arm(arm, &order_terms(select))?;
@@ -218,7 +218,12 @@ impl<'a> Tracer<'a> {
         for before in if driving.parts.is_empty() { &none[..] } else { &driving.parts } {
             let mut part = before.clone();
             let mut scope = self.join(join, Some(driver), &mut part, None)?;
-            let (names, mut values) = self.outputs(arm, order, &mut scope, &mut part)?;
+            let keeps_rows = only_merges && !is_distinct && groups.is_empty();
+            let mut read = order.to_vec();
+            read.retain(|term| {
+                !(keeps_rows && self.is_insertion_order(term, &scope, &scope.bindings[driver]))
+            });
+            let (names, mut values) = self.outputs(arm, &read, &mut scope, &mut part)?;
             part.sort(&self.sources, (order, &scope), (&names, &values));
             for (at, term) in groups.iter().flat_map(|terms| terms.iter()).enumerate() {
                 // In a PARTITION BY, a number is a constant.

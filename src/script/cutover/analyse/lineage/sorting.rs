@@ -32,7 +32,7 @@ impl Part {
             return;
         }
         let key = self.root().map(|root| sources[root].table.scan.columns());
-        self.sorted_by.clear();
+        let mut inserted_by = std::mem::take(&mut self.sorted_by);
         for term in order {
             let place = match term {
                 Expr::FunctionCall { name, .. } if name.0.eq_ignore_ascii_case("random") => return,
@@ -46,6 +46,10 @@ impl Part {
             };
             let selected = place.and_then(|at| values.get(at));
             let value = selected.cloned().unwrap_or_else(|| scope.value(term));
+            if value.is_assigned {
+                self.sorted_by.append(&mut inserted_by);
+                return;
+            }
             let is_same = |other: &Value| other.lineage.is_some() && other.lineage == value.lineage;
             let sql = value.rooted().map(|lineage| lineage.sql.clone());
             let is_key = sql.is_some() && sql == key;

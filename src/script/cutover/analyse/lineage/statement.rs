@@ -129,6 +129,12 @@ impl Tracer<'_> {
             _ => Vec::new(),
         };
         for sql in statements {
+            let answered = self.guards.as_ref().and_then(|guards| {
+                let Clauses { table, body, .. } = cut(&step.sql);
+                let creates = matches!(body, Body::Insert { create: Some(_), .. });
+                guards.answer_all(&self.scratch, &sql, creates.then_some(&table))
+            });
+            let sql = answered.unwrap_or(sql);
             self.volatile_calls = functions.volatile_calls(&sql)?;
             let is_volatile = self.is_volatile(&sql, false);
             let last =

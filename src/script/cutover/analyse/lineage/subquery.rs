@@ -59,7 +59,7 @@ impl<'a> Tracer<'a> {
     ) -> Result<(), Opaque> {
         match scope.resolve(expr) {
             Some(Some(Found::Column(binding, at))) => self.note_read(binding, at)?,
-            Some(None) => self.unresolved += 1,
+            Some(None) => self.unresolved.push(expr),
             Some(Some(Found::Alias(_))) | None => {}
         }
         let mut more = Vec::new();
@@ -114,7 +114,7 @@ impl<'a> Tracer<'a> {
         scope: &Scope<'_>,
         part: &mut Part,
     ) -> Result<Vec<Value>, Opaque> {
-        self.nested(select.with.as_ref(), |this| {
+        self.discounting_seeks(select, |this| {
             let mut values = Vec::new();
             for arm in arms(select) {
                 values = this.look_up_arm(arm, &order_terms(select), Some(scope), part)?.1;
@@ -176,9 +176,9 @@ impl<'a> Tracer<'a> {
         scope: &Scope<'_>,
         part: &mut Part,
     ) -> Result<(), Opaque> {
-        let unresolved = self.unresolved;
+        let unresolved = self.unresolved.len();
         let relation = self.relation(select)?;
-        if std::mem::replace(&mut self.unresolved, unresolved) != unresolved {
+        if !self.unresolved.split_off(unresolved).is_empty() {
             return self.look_up(select, scope, part).map(drop);
         }
         let left: Vec<Value> = row_value(left).into_iter().map(|one| scope.value(one)).collect();
