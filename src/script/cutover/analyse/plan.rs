@@ -9,7 +9,8 @@ use typed_index_collections::TiVec;
 use super::checks::Check;
 use super::flow::Flow;
 use super::lineage::{
-    self, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace, Use,
+    self, IdPolicy, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace,
+    Use,
 };
 use crate::db::{self, Doing, Sql};
 use crate::function::Remembered;
@@ -124,8 +125,12 @@ pub(crate) struct PlanInput<'i> {
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
-        let plan = Self::with(input, small, sizes, true)?;
-        if plan.can_keep_ids() { Ok(plan) } else { Self::with(input, small, sizes, false) }
+        let plan = Self::with(input, small, sizes, IdPolicy::Keep)?;
+        if plan.can_keep_ids() {
+            Ok(plan)
+        } else {
+            Self::with(input, small, sizes, IdPolicy::ComputeWhole)
+        }
     }
 
     /// Whether all kept ids are those of a copy, and let their readers catch up. Ids of a table that does not last are
@@ -139,7 +144,12 @@ impl Plan {
         })
     }
 
-    fn with(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes, keeps_ids: bool) -> Result<Self> {
+    fn with(
+        input: &PlanInput<'_>,
+        small: u64,
+        sizes: &mut Sizes,
+        policy: IdPolicy,
+    ) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
         let mut definitions = schema.all(what, sql, [], |row| {
@@ -158,7 +168,7 @@ impl Plan {
             risks,
             trials,
             scratch,
-        } = lineage::trace((input.live, empty), input.steps, input.functions, sizes, keeps_ids)?;
+        } = lineage::trace(input.live, empty, input.steps, input.functions, sizes, policy)?;
         let is_source =
             |name: &str| sources.iter().any(|source| source.table.name.eq_ignore_ascii_case(name));
         let views = definitions.iter().filter(|one| one.kind == "view");
@@ -299,7 +309,7 @@ impl Plan {
 
     /// A hash of all that the copies depend on. If it changes, they begin again.
     pub(crate) fn digest(&self, steps: &[Step], equipment: &Equipment) -> String {
-        let operations = self.operations.iter().map(|operation| operation.sql.clone());
+        let operations = self.operations.iter().map(|operation| operation.sql.to_string());
         let definitions =
             self.definitions.iter().filter(|one| one.kind != "view" || self.uses_view(&one.name));
         let shape = format!("{:?} {:?}", self.computed, self.tracked());
@@ -330,8 +340,8 @@ impl Plan {
     /// What decides the meaning of the operations apart from their text. A default adds nothing, so a digest that was stored
     /// without settings still fits a file that has none.
     fn settings(&self, steps: &[Step], equipment: &Equipment) -> Vec<String> {
-        let definitions = self.definitions.iter().map(|one| &one.sql);
-        let mut texts = definitions.chain(self.operations.iter().map(|one| &one.sql));
+        let definitions = self.definitions.iter().map(|one| one.sql.as_str());
+        let mut texts = definitions.chain(self.operations.iter().map(|one| one.sql.as_str()));
         let has_keys = texts.any(|sql| lineage::mentions(sql, &["references"]));
         let has_triggers = self.definitions.iter().any(|one| one.kind == "trigger")
             || self.operations.iter().any(|one| matches!(one.role, Role::Create(Use::Trigger(_))));

@@ -1,0 +1,25 @@
+//! The values in which lineage is expressed, and the pure functions on them. Begin with [`part`].
+
+mod alike;
+mod expression;
+mod operation;
+mod part;
+mod scope;
+mod sorting;
+mod table;
+mod target;
+mod value;
+
+pub(super) use self::alike::{is_function_of, text_argument};
+pub(crate) use self::expression::SAFE_TEXT;
+pub(super) use self::expression::conditional_value;
+pub(crate) use self::operation::{Counter, Operation, Role, RowAccess, Use};
+pub(super) use self::operation::{InsertedTable, statements_from};
+pub(crate) use self::part::{Anchor, Key, Node, Part, Reach};
+pub(super) use self::part::{Link, Nulls, link_equal, link_group, sources_of};
+pub(super) use self::scope::{Binding, Found, Relation, Relative, ResultColumns, Scope};
+pub(super) use self::sorting::SortKey;
+pub(crate) use self::table::{Kind, Object, Source, Sources, TableShape};
+pub(super) use self::target::{Event, Target, Trigger, trigger_rows};
+pub(crate) use self::value::Column;
+pub(super) use self::value::{Class, Collation, Lineage, UNKNOWN, Value, default_of};

@@ -1,0 +1,301 @@
+//! Conflict clauses, by which rows with the same unique key depend on one another.
+
+use sqlite3_parser::ast::{Expr, Stmt, Upsert, UpsertDo};
+
+use super::super::context::{Catalog, StatementState};
+use super::super::error::{Opaque, TraceError};
+use super::super::model::{
+    Binding, Collation, Event, Operation, Part, SAFE_TEXT, Scope, TableShape, Target, Value,
+    link_equal,
+};
+use super::super::query::Usage;
+use super::super::syntax::{ignores, unquoted};
+use super::WriteTracer;
+use super::change::Assignment;
+use super::parents::{Direction, Reference, find_references};
+use super::triggers::firing_triggers;
+use crate::db::{self, Affinity, Sql};
+
+impl<'a> WriteTracer<'_, 'a> {
+    /// Makes the `updated` rows depend on those whose unique key they may take. In general that has no end, but a row can
+    /// only take a key from one that agrees with it in the columns that stay, or that are only normalised.
+    pub(super) fn link_update_conflicts(
+        &mut self,
+        target: &Target<'_>,
+        assigned: &[Assignment<'a>],
+        before: &mut [Part],
+        updated: &mut [Part],
+    ) -> Result<(), TraceError> {
+        let (shape, width) = (&target.shape, target.shape.columns.len());
+        let is_generated = |at: usize| shape.columns[at].is_generated;
+        let is_set = |at: usize| is_generated(at) || assigned.iter().any(|set| set.column == at);
+        let keys = shape.unique_keys.iter();
+        let keys: Vec<_> = keys
+            .filter(|key| key.as_ref().is_none_or(|key| key.iter().any(|(at, _)| is_set(*at))))
+            .collect();
+        let is_normalised = |(at, _): &(usize, String)| {
+            let column = &shape.columns[*at];
+            let mut sets = assigned.iter().filter(|set| set.column == *at);
+            let is_text = column.affinity == Affinity::Text;
+            let may_get_default = column.takes_default() && is_set(*at);
+            !column.is_generated
+                && !may_get_default
+                && sets.all(|Assignment { expr, .. }| {
+                    is_text && expr.is_some_and(|expr| normalises(expr, shape, *at))
+                })
+        };
+        let is_deleting = target.may_replace();
+        let key: Vec<_> = match keys[..] {
+            [] => return Ok(()),
+            [Some(key)] if key.iter().any(is_normalised) && target.fired.is_none() => {
+                key.iter().filter(|one| is_normalised(one)).cloned().collect()
+            }
+            _ => return Err(Opaque("it updates a unique key with a conflict clause")),
+        };
+        let columns: Vec<usize> = assigned.iter().map(|set| set.column).collect();
+        if has_reactions(self.catalog, self.statement, self.operations, target, &columns)? {
+            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
+        }
+        // Rows that the condition leaves out have keys too.
+        for (before, updated) in before.iter_mut().zip(&mut *updated) {
+            updated.filter.clone_from(&before.filter);
+            before.is_exact &= !is_deleting;
+        }
+        self.catalog.objects[target.object].changes_rows |= is_deleting;
+        // The other rows of a group are written too, so they need their parents.
+        self.link_key_checks(target.object, shape, &Event::Update(columns), updated)?;
+        if is_deleting {
+            self.parents().link_former_parents(target.object, shape, &Event::Delete, updated)?;
+        }
+        let new_key = |part: &Part| key_of(&key, &part.values[width..]);
+        link_equal(&self.catalog.sources, updated, &new_key).map(drop)
+    }
+
+    /// Makes the rows that share a unique key depend on one another. With two such keys, that has no end. The first `older`
+    /// parts were in the table before; the others have values for the `given` columns.
+    pub(super) fn link_insert_conflicts(
+        &mut self,
+        target: &Target<'_>,
+        parts: &mut [Part],
+        older: usize,
+        given: &[usize],
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<(), TraceError> {
+        let shape = &target.shape;
+        let is_deleting = target.may_replace();
+        let updated = self.upserted_columns(shape, upsert)?;
+        let parents = if updated.is_empty() {
+            Vec::new()
+        } else {
+            find_references(
+                self.catalog,
+                self.statement,
+                target.object,
+                shape,
+                Direction::ToParents,
+            )?
+        };
+        if parents.iter().any(|parent| parent.own.iter().any(|at| updated.contains(at)))
+            || (is_deleting || !updated.is_empty())
+                && has_reactions(self.catalog, self.statement, self.operations, target, &updated)?
+        {
+            return Err(Opaque("its conflict clause fires triggers or foreign key actions"));
+        }
+        if is_deleting {
+            self.parents().link_former_parents(target.object, shape, &Event::Delete, parts)?;
+        }
+        let only_ignores = !is_deleting && upsert.is_none_or(ignores);
+        if !only_ignores {
+            self.risks.hide_duplicates(target.object);
+        }
+        let unchanged = if only_ignores { parts[..older].to_vec() } else { Vec::new() };
+        for part in parts[older..].iter_mut().filter(|_| only_ignores) {
+            if drops_repeats(shape, part, given, upsert) {
+                let values: Vec<Value> = given.iter().map(|at| part.values[*at].clone()).collect();
+                part.merge_equal(&self.catalog.sources, &values);
+            }
+        }
+        let linking = link_unique_keys(self.catalog, target, parts, &updated)?;
+        if linking > 0 {
+            self.volatility.share_values_of(parts);
+        }
+        if linking > 1 {
+            return Err(Opaque("its conflict clause concerns several unique keys"));
+        }
+        parts[..unchanged.len()].clone_from_slice(&unchanged);
+        for part in &mut parts[unchanged.len()..] {
+            part.is_exact = false;
+            for at in &updated {
+                part.values[*at] = part.values[*at].without_lineage();
+            }
+        }
+        self.catalog.objects[target.object].sets_key |=
+            shape.key().iter().any(|at| updated.contains(at));
+        let names =
+            if is_deleting { (0..shape.table.columns.len()).collect::<Vec<_>>() } else { updated };
+        if self.statement.is_direct() {
+            self.catalog.objects[target.object]
+                .updated
+                .extend(names.iter().map(|at| shape.columns[*at].name.to_ascii_lowercase()));
+        }
+        Ok(())
+    }
+
+    /// The columns that `DO UPDATE` sets.
+    fn upserted_columns(
+        &mut self,
+        shape: &TableShape,
+        upsert: Option<&'a Upsert<'a>>,
+    ) -> Result<Vec<usize>, TraceError> {
+        let mut columns = Vec::new();
+        for clause in std::iter::successors(upsert, |clause| clause.next) {
+            let UpsertDo::Set { sets, where_clause } = &clause.do_clause else { continue };
+            let had_query = std::mem::take(&mut self.statement.has_query);
+            for expr in sets.iter().map(|set| &set.expr).chain(where_clause) {
+                self.query().link_expression(
+                    expr,
+                    &Scope::default(),
+                    &mut Part::default(),
+                    Usage::Value,
+                )?;
+            }
+            if std::mem::replace(&mut self.statement.has_query, had_query) {
+                return Err(Opaque("its conflict clause has a subquery"));
+            }
+            let names = sets.iter().flat_map(|set| set.col_names.iter());
+            columns.extend(names.filter_map(|name| shape.position(&unquoted(name.0))));
+            columns.extend((0..shape.columns.len()).filter(|at| shape.columns[*at].is_generated));
+        }
+        Ok(columns)
+    }
+}
+
+/// Links the rows of `parts` by each unique key of the target. Returns how many keys link a row to others.
+fn link_unique_keys(
+    catalog: &Catalog<'_>,
+    target: &Target<'_>,
+    parts: &mut [Part],
+    updated: &[usize],
+) -> Result<usize, TraceError> {
+    let shape = &target.shape;
+    let mut linking = 0;
+    for key in shape.unique_keys.iter().flatten() {
+        if key.iter().any(|(at, _)| updated.contains(at)) {
+            return Err(Opaque("its conflict clause updates a unique key"));
+        }
+        linking +=
+            usize::from(link_equal(&catalog.sources, parts, &|part| key_of(key, &part.values))?);
+    }
+    for terms in computed_keys(catalog, target)? {
+        if !updated.is_empty() {
+            return Err(Opaque("its DO UPDATE concerns a partial index, or one on an expression"));
+        }
+        // Rows that a partial index leaves out are linked too, which only reaches more rows.
+        linking += usize::from(link_equal(&catalog.sources, parts, &|part| {
+            let names = shape.table.columns.iter().map(|one| one.name.clone()).collect();
+            let row = Binding { names, values: part.values.clone(), ..Binding::default() };
+            let scope = Scope { bindings: vec![row], ..Scope::default() };
+            let value = |(term, name): &(&Expr<'_>, String)| Value {
+                collation: Collation::Explicit(name.clone()),
+                ..scope.value(term)
+            };
+            terms.iter().map(value).collect()
+        })?);
+    }
+    Ok(linking)
+}
+
+/// The terms and collations of the target's unique indexes that have an expression or a condition.
+fn computed_keys<'a>(
+    catalog: &Catalog<'a>,
+    target: &Target<'_>,
+) -> Result<Vec<Vec<(&'a Expr<'a>, String)>>, TraceError> {
+    let sql = "SELECT sql, (SELECT json_group_array(upper(coll)) FROM pragma_index_xinfo(list.name) WHERE key) \
+                   FROM pragma_index_list(?1) AS list JOIN sqlite_schema AS own ON own.name = list.name AND type = 'index' \
+                   WHERE \"unique\" AND (partial OR EXISTS (SELECT 1 FROM pragma_index_info(list.name) WHERE cid < 0))";
+    let table = &catalog.objects[target.object].name;
+    let stored = catalog.scratch.all("list unique indexes", sql, [table], |row| {
+        Ok((row.get::<_, String>(0)?, db::json_column::<Vec<String>>(row, 1)?))
+    });
+    let mut keys = Vec::new();
+    for (sql, collations) in stored? {
+        let Stmt::CreateIndex { columns, .. } = catalog.parse(&sql)? else {
+            return Err(Opaque("a unique index is not understood"));
+        };
+        // A quoted word that the parser takes for a text may name a column.
+        if columns.iter().any(|column| matches!(column.expr, Expr::Literal(_))) {
+            return Err(Opaque("a unique index is not understood"));
+        }
+        keys.push(columns.iter().map(|column| &column.expr).zip(collations).collect());
+    }
+    Ok(keys)
+}
+
+/// Whether the target's conflict clause fires triggers or concerns children, by deleting rows or by setting `columns`.
+fn has_reactions(
+    catalog: &mut Catalog<'_>,
+    statement: &mut StatementState<'_>,
+    operations: &[Operation],
+    target: &Target<'_>,
+    columns: &[usize],
+) -> Result<bool, TraceError> {
+    let (object, shape, deletes) = (target.object, &target.shape, target.may_replace());
+    let event = Event::Update(columns.to_vec());
+    let is_concerned = |reference: &Reference| event.sets_any(&reference.own);
+    // A row that `REPLACE` deletes fires triggers only with this pragma.
+    let fires_on_delete = deletes && catalog.scratch.setting("recursive_triggers").unwrap_or(true);
+    Ok(!columns.is_empty()
+        && !firing_triggers(catalog, statement, operations, object, shape, &event)?.is_empty()
+        || fires_on_delete
+            && !firing_triggers(catalog, statement, operations, object, shape, &Event::Delete)?
+                .is_empty()
+        || find_references(catalog, statement, object, shape, Direction::ToChildren)?
+            .iter()
+            .any(|one| deletes || is_concerned(one)))
+}
+
+/// The values of a unique key in `row`, with the key's collations.
+fn key_of(key: &[(usize, String)], row: &[Value]) -> Vec<Value> {
+    let value = |(at, name): &(usize, String)| Value {
+        collation: Collation::Explicit(name.clone()),
+        ..row[*at].clone()
+    };
+    key.iter().map(value).collect()
+}
+
+/// Whether `expr` only trims column number `at`, or changes its case. Applied again, it changes nothing.
+fn normalises(expr: &Expr<'_>, shape: &TableShape, at: usize) -> bool {
+    match expr {
+        Expr::FunctionCall { name, args: Some([inner]), filter_over: None, .. } => {
+            let is_named = |one: &str| one.eq_ignore_ascii_case(name.0);
+            SAFE_TEXT.split(' ').any(is_named) && normalises(inner, shape, at)
+        }
+        Expr::Id(id) => shape.position(&unquoted(id.0)) == Some(at),
+        Expr::Name(name) => shape.position(&unquoted(name.0)) == Some(at),
+        _ => false,
+    }
+}
+
+/// Whether the second of two rows with the same values in the `given` columns is sure to be left out.
+fn drops_repeats(
+    shape: &TableShape,
+    part: &Part,
+    given: &[usize],
+    upsert: Option<&Upsert<'_>>,
+) -> bool {
+    let is_given = |(at, _): &(usize, String)| {
+        given.contains(at)
+            && (part.is_not_null(&part.values[*at]) || shape.columns[*at].is_not_null)
+            && shape.rowid() != Some(*at)
+    };
+    let repeats = |key: &Vec<(usize, String)>| key.iter().all(is_given);
+    // A clause for one key does not cover the others.
+    let targets = upsert.and_then(|one| one.index.as_ref()).map(|index| index.targets);
+    let is_covered = targets.is_none_or(|targets| {
+        let is_rowid =
+            |term: &Expr<'_>| shape.rowid().is_some_and(|at| normalises(term, shape, at));
+        shape.unique_keys.len() == 1 + usize::from(shape.rowid().is_some())
+            && !targets.iter().any(|term| is_rowid(&term.expr))
+    });
+    is_covered && shape.unique_keys.iter().flatten().any(repeats)
+}
