@@ -75,7 +75,7 @@ pub(crate) fn note_inserted_ids(
     Ok(assigns)
 }
 
-/// Refuses to read an assigned id, and notes its table for [`Numberings::stabilise_ids`].
+/// Refuses to read an assigned id, and notes its table for [`super::Numberings::stabilise_ids`].
 pub(crate) fn check_id_read(
     catalog: &Catalog<'_>,
     statement: &mut StatementState<'_>,

@@ -12,7 +12,7 @@ pub(crate) enum Use {
     /// Names are in lower case.
     Trigger(String),
     View(String),
-    /// The ids of [`Numbering`] with this number.
+    /// The ids of the `Numbering` with this number.
     Numbering(usize),
 }
 
