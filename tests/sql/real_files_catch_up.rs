@@ -103,7 +103,7 @@ fn one_end_of_an_index_is_read_in_the_switch() {
         "max(n) FROM t",
         "max(gear) FROM t",
         "max(id) - min(id) FROM t",
-        "max(id) FROM t WHERE gear = ''",
+        "max(id) FROM t WHERE gear <> ''",
         "max(k) FROM t NOT INDEXED",
         "max(id) + (SELECT sum(n) FROM t) FROM t",
         "n AS id FROM t ORDER BY id LIMIT 1",
