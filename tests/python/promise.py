@@ -8,9 +8,10 @@ import threading
 
 LONG = os.environ.get("DOTFILL_TEST_LONG") == "1"
 ROWS = 5000
+#: With shorter rows the table would count as small, and an index on it would not be built in batches.
 FILL = (
     f"WITH c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < {ROWS}) "
-    "INSERT INTO item (name, price) SELECT 'n' || x, x FROM c"
+    "INSERT INTO item (name, price, old) SELECT 'n' || x, x, printf('%040d', x) FROM c"
 )
 WARNING = "under the write lock"
 SLOW = json.dumps({"rows_per_second": 200, "batch_rows_max": 20, "online_indexes": True})
@@ -47,7 +48,7 @@ class Promise:
 
         def write():
             with contextlib.closing(sqlite3.connect(self.folder / "online.db", isolation_level=None, timeout=60)) as db:
-                while not done.wait(0.02):
+                while not (written or errors) or not done.wait(0.02):
                     try:
                         db.execute(insert, [f"w{len(written)}"])
                         written.append([f"w{len(written)}"])
@@ -66,45 +67,65 @@ class Promise:
         with contextlib.closing(sqlite3.connect(self.folder / "alone.db")) as db, db:
             db.executemany(insert, written)
 
+    def beside_a_writer(self, *words, code=0, **variables):
+        self.rows("PRAGMA journal_mode = WAL")
+        # A fork must not inherit the writer's connection.
+        process = self.start(*words, **variables)
+        with self.writer():
+            return self.finish(process, code)
+
+    def kill_beside_a_writer(self):
+        self.rows("PRAGMA journal_mode = WAL")
+        process = self.start(*self.UP, OPTIONS=SLOW)
+        with self.writer():
+            self.kill_when(HAS_TRIGGER, process)
+        self.assertEqual(self.dump("online.db", without="_dotfill*"), self.dump("alone.db"))
+
+    def migrate_online_and_alone(self, *words):
+        self.assertNotIn(WARNING, self.beside_a_writer(*words))
+        self.python(*words, DB="alone.db")
+        self.assert_same_as_alone()
+
     def test_forwards_and_backwards_beside_a_writer(self):
         self.change(*self.operations())
-        self.rows("PRAGMA journal_mode = WAL")
-        for words in (self.UP, self.DOWN):
-            # A fork must not inherit the writer's connection.
-            process = self.start(*words)
-            with self.writer():
-                process.join(200)
-            output = (self.folder / "log").read_text()
-            self.assertEqual(process.exitcode, 0, output)
-            self.assertNotIn(WARNING, output)
-            self.python(*words, DB="alone.db")
-            self.assert_same_as_alone()
+        self.migrate_online_and_alone(*self.UP)
+        self.migrate_online_and_alone(*self.DOWN)
 
-    def test_a_failure_leaves_nothing(self):
+    def test_a_failure_in_the_code_leaves_nothing(self):
         operations = self.operations()
         for count in range(1 if LONG else len(operations), len(operations) + 1):
             self.change(*operations[:count], self.RAISE)
-            self.assertIn("on purpose", self.python(*self.UP, code=1, FAIL="1"))
+            self.assertIn("on purpose", self.beside_a_writer(*self.UP, code=1, FAIL="1"))
             self.assert_same_as_alone()
-        for db in ("online.db", "alone.db"):
-            self.rows(f"UPDATE item SET name = NULL WHERE id = {ROWS - 9}", db)
-        output = self.python(*self.UP, code=1)
-        self.assertRegex(output, f"{self.NAME}.*, `.*`: .*row \\({ROWS - 9}\\): NOT NULL")
-        self.assertNotRegex(output, r"\.sql\b")
+
+    def test_a_failing_row_leaves_nothing_of_each_operation(self):
+        self.rows(f"UPDATE item SET name = NULL WHERE id = {ROWS - 9}")
+        self.make_twin()
+        for operation in self.operations():
+            self.change(*dict.fromkeys([operation, self.CHANGE]))
+            output = self.beside_a_writer(*self.UP, code=1)
+            self.assertRegex(output, f"{self.NAME}.*, `.*`: .*row \\({ROWS - 9}\\): NOT NULL")
+            self.assertNotRegex(output, r"\.sql\b")
+            self.assert_same_as_alone()
+        self.python(*self.UP, code=1, DB="alone.db")
         self.assert_same_as_alone()
 
-    def test_a_killed_migration_is_continued_or_withdrawn(self):
+    def test_each_killed_operation_is_continued(self):
+        self.copy("online.db", "first.db")
+        for operations in [[one] for one in self.operations()] + [self.operations()]:
+            self.copy("first.db", "online.db")
+            self.make_twin()
+            self.change(*operations)
+            self.kill_beside_a_writer()
+            self.migrate_online_and_alone(*self.UP)
+
+    def test_a_killed_migration_is_withdrawn(self):
         for operations in [[one] for one in self.operations() if LONG] + [self.operations()]:
             self.change(*operations)
-            self.kill_when(HAS_TRIGGER, self.start(*self.UP, OPTIONS=SLOW))
+            self.kill_beside_a_writer()
             (self.folder / self.FILE).unlink()
-            self.both(*self.UP)
-            self.change(*operations)
-            self.kill_when(HAS_TRIGGER, self.start(*self.UP, OPTIONS=SLOW))
-            self.assertEqual(self.rows("SELECT * FROM item"), self.rows("SELECT * FROM item", "alone.db"))
-            self.both(*self.UP)
-            if len(operations) == 1:
-                self.both(*self.DOWN)
+            self.python(*self.UP)
+            self.assert_same_as_alone()
 
     def test_the_framework_runs_a_migration_that_uses_a_result(self):
         self.change(self.DOUBLE, self.CHANGE, self.COUNTED, self.RAISE)

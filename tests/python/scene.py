@@ -39,7 +39,7 @@ class Scene(unittest.TestCase):
         log = os.open("log", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
         for descriptor in (1, 2):
             os.dup2(log, descriptor)
-        if words[0] in ("node", "ruby"):
+        if words[0] in ("node", "ruby", "unshare"):
             os.execvp(words[0], words)
         sys.path.insert(0, str(self.folder))
         sys.dont_write_bytecode = True
@@ -49,12 +49,24 @@ class Scene(unittest.TestCase):
         (runpy.run_module if is_module else runpy.run_path)(sys.argv[0], run_name="__main__")
 
     def python(self, *words, code=0, **variables):
-        process = self.start(*words, **variables)
+        return self.finish(self.start(*words, **variables), code)
+
+    def finish(self, process, code=0):
         process.join(200)
         process.kill()
         output = (self.folder / "log").read_text()
         self.assertEqual(process.exitcode, code, output)
         return output
+
+    def confined(self, *words):
+        """The words that run a command where only the folder `data` can be written, of those for temporary files."""
+        (self.folder / "data").mkdir(exist_ok=True)
+        script = """
+            mount --bind data data
+            for one in /tmp /var/tmp "$PWD"; do mount --rbind "$one" "$one"; mount -o remount,bind,ro "$one"; done
+            cd "$PWD"; unset TMPDIR TEMP TMP SQLITE_TMPDIR; exec "$@"
+        """
+        return "unshare", "-rm", "sh", "-ec", script, "sh", *words
 
     def kill_when(self, query, process):
         """Kills the tool and its dotfill as soon as the query has a row."""
@@ -72,11 +84,16 @@ class Scene(unittest.TestCase):
             return connection.execute(sql).fetchall()
 
     def make_twin(self):
-        self.rows("PRAGMA wal_checkpoint(TRUNCATE)")
-        shutil.copy(self.folder / "online.db", self.folder / "alone.db")
+        self.copy("online.db", "alone.db")
 
-    def dump(self, db):
-        schema = self.rows("SELECT type, name, sql FROM sqlite_master ORDER BY name", db)
+    def copy(self, source, target):
+        for db in (source, target):
+            self.rows("PRAGMA wal_checkpoint(TRUNCATE)", db)
+        shutil.copy(self.folder / source, self.folder / target)
+
+    def dump(self, db, without=""):
+        wanted = f"name NOT GLOB '{without}' AND tbl_name NOT GLOB '{without}'"
+        schema = self.rows(f"SELECT type, name, sql FROM sqlite_master WHERE {wanted} ORDER BY name", db)
         columns = {
             "django_migrations": "app, name",
             "knex_migrations": "name, batch, typeof(migration_time)",
