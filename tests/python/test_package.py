@@ -51,3 +51,14 @@ class Package(Scene):
         self.write("script.py", SCRIPT)
         self.assertEqual(self.python("script.py").splitlines()[-1], "2")
         self.assertEqual(self.rows("SELECT a FROM t"), [("a b of 2",), ("c of 2",)])
+
+    def test_no_temporary_folder_is_needed(self):
+        self.write("m.sql", "UPDATE t SET a = size(a);")
+        self.write("script.py", SCRIPT.replace("online.db", "data/a.db"))
+        words = self.confined("python", "-B", "script.py")
+        self.copy("online.db", "data/a.db")
+        self.python(*words)
+        self.assertEqual(self.rows("SELECT a FROM t", "data/a.db"), [("a b of 2",), ("c of 2",)])
+        self.assertEqual(list(self.folder.glob("data/dotfill*")), [])
+        with self.assertRaisesRegex(dotfill.Refused, "pass temp_dir"):
+            dotfill.run(self.file, db=self.db, functions=string, temp_dir=self.folder / "missing")

@@ -15,6 +15,7 @@ from typing import Any
 
 from ._commands import Option, command_line
 from ._functions import Functions
+from ._outside import watching_outside
 from ._results import ERRORS, Error, Failed, Result
 
 PROTOCOL = 1
@@ -26,7 +27,7 @@ log = logging.getLogger("dotfill")
 
 
 def is_ours(table: str) -> bool:
-    return table.startswith("_dotfill") or table == "dotfill_progress"
+    return table.startswith(("_dotfill", "__dotfill")) or table == "dotfill_progress"
 
 
 def query(connection: Any, sql: str, parameters: Any = ()) -> list[Any]:
@@ -38,7 +39,9 @@ def query(connection: Any, sql: str, parameters: Any = ()) -> list[Any]:
 
 
 def path_of(connection: Any) -> str:
-    """Empty for a database in memory, which no other process can open."""
+    """Empty for a database that no other process can open: one in memory, or one that the connection keeps locked."""
+    if text(query(connection, "PRAGMA main.locking_mode")[0][0]) == "exclusive":
+        return ""
     return text(query(connection, "PRAGMA database_list")[0][2])
 
 
@@ -123,6 +126,8 @@ class Attempt:
         #: The error of a held statement. It is raised at a later one, where the migration must not catch it.
         self._failure: Exception | None = None
         self._has_begun = False
+        #: Whether a held statement would be committed by now without dotfill, so that other connections saw it.
+        self._holds_committed = False
         self._guarded: sqlite3.Connection | None = None
         self._is_trusted = False
         self._is_bypassed = False
@@ -141,7 +146,8 @@ class Attempt:
             self._guarded = driver
             driver.set_authorizer(self._authorize)
         try:
-            yield
+            with watching_outside(self._before_outside):
+                yield
         except BaseException as error:
             # A name that only a held statement creates fails before the authorizer is asked. Frameworks wrap
             # the errors of their own statements.
@@ -179,6 +185,7 @@ class Attempt:
                 raise sqlite3.OperationalError(answer["message"])
             if kind == "held":
                 self._held.append((sql, row))
+                self._holds_committed |= not facts["in_transaction"]
             elif kind == "direct":
                 del self._held[held_before:]
                 self.continue_directly(answer["warning"])
@@ -226,6 +233,10 @@ class Attempt:
         except Exception as error:
             self._failure = error
             raise
+
+    def _before_outside(self, reason: str) -> None:
+        if self.is_online and self._holds_committed:
+            self.leave(reason)
 
     def _begin(self) -> None:
         if not self._has_begun:

@@ -7,6 +7,7 @@ import errno
 import functools
 import json
 import os
+import pathlib
 import shutil
 import signal
 import subprocess
@@ -71,11 +72,26 @@ def command_line(
             'put that call below `if __name__ == "__main__":`'
         )
     words = [binary(), *name.split(), "--json", *flags(options)]
-    with tempfile.TemporaryDirectory(prefix="dotfill-") as folder:
-        files = write_files(functions, folder)
+    with contextlib.ExitStack() as stack:
+        files = write_files(functions, lambda: stack.enter_context(temporary_folder(options)))
         # Workers use the first Python on PATH, which has to be this one.
         path = os.pathsep.join([os.path.dirname(sys.executable), os.environ.get("PATH", os.defpath)])
         yield [*words, *(f"--functions={file}" for file in files)], {**os.environ, "PATH": path} if files else None
+
+
+def temporary_folder(options: Mapping[str, Option]) -> tempfile.TemporaryDirectory[str]:
+    """A new folder in `temp_dir`; otherwise in the system's temporary folder, or else beside the database."""
+    named, db = options.get("temp_dir"), options.get("db")
+    databases = [one for one in (db if isinstance(db, list) else [db]) if isinstance(one, (str, os.PathLike))]
+    # The last parts of a pattern for many databases do not exist.
+    paths = [pathlib.Path(one).resolve() for one in databases[:1]]
+    beside = [next(folder for folder in (path, *path.parents) if folder.is_dir()) for path in paths]
+    for parent in [named] if isinstance(named, (str, os.PathLike)) else [None, *beside]:
+        try:
+            return tempfile.TemporaryDirectory(prefix="dotfill-", dir=parent)
+        except OSError as error:
+            problem = str(error)
+    raise Refused(f"cannot create a temporary folder ({problem}); pass temp_dir, a folder that this user can write")
 
 
 def flags(options: Mapping[str, Option]) -> Iterator[str]:

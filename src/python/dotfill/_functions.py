@@ -76,8 +76,8 @@ def names_in(source: Any) -> Mapping[str, Function]:
     }
 
 
-def write_files(functions: Functions, folder: str) -> list[str]:
-    """Returns the files for `--functions`. Those of the caller's own modules are served by a new one in `folder`."""
+def write_files(functions: Functions, create_folder: Callable[[], str]) -> list[str]:
+    """Returns the files for `--functions`. The caller's own functions are served by a file in a new folder."""
     named, paths = collect(functions)
     if not named:
         return paths
@@ -87,7 +87,7 @@ def write_files(functions: Functions, folder: str) -> list[str]:
         raise TypeError("a worker cannot import functions of an interactive session; define them in a module")
     apps = sys.modules.get("django.apps")
     has_django = bool(apps and apps.apps.ready and os.environ.get("DJANGO_SETTINGS_MODULE"))
-    path = os.path.join(folder, "dotfill_functions.py")
+    path = os.path.join(create_folder(), "dotfill_functions.py")
     search = [os.path.abspath(entry) for entry in sys.path]
     with open(path, "w", encoding="utf-8", errors="backslashreplace") as file:
         file.write(WORKER_FILE.format(path=search, main=main, has_django=has_django, pickled=pickled))

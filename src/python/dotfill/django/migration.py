@@ -144,7 +144,6 @@ class OnlineMigration:
         with self.attempt.guarding(self.connection.connection):
             state = act(state, editor)
             self.refuse_if_changed()
-            self.operation = None
             while editor.deferred_sql and self.attempt.is_online:
                 editor.execute(editor.deferred_sql.pop(0), None)
         with self.connection.wrap_database_errors:
@@ -165,6 +164,7 @@ class OnlineMigration:
             elif isinstance(operation, migrations.RunSQL):
                 self.operation = None
             act(*arguments)
+        self.operation = None
 
     def refuse_if_changed(self) -> None:
         if self.finished and not self.is_recorded:
