@@ -59,6 +59,10 @@ class Alembic(Promise, Scene):
     def change(self, *operations):
         self.revision(2, "\n".join(one[0] for one in operations), "\n".join(one[1] for one in reversed(operations)))
 
+    def warned(self):
+        """Upgrades both databases, and returns the revisions that Alembic has run itself."""
+        return [line.split()[1] for line in self.both(*self.UP).splitlines() if WARNING in line]
+
     def test_only_revisions_that_need_the_connection_run_on_it(self):
         self.write("driver-begins", "")
         self.revision(2, *self.DOUBLE, "online = False")
@@ -80,9 +84,29 @@ class Alembic(Promise, Scene):
         ]
         for number, body in enumerate(needing, 4):
             self.revision(number, body)
-        output = self.both(*self.UP)
-        warned = [line.split()[1] for line in output.splitlines() if WARNING in line]
-        self.assertEqual(warned, ["r4", "r5", "r6", "r7", "r8"], output)
+        self.assertEqual(self.warned(), ["r4", "r5", "r6", "r7", "r8"])
+
+    def test_others_see_what_would_be_committed(self):
+        self.write("driver-begins", "")
+        read = "import os, sqlite3; sqlite3.connect(os.environ['DB']).execute('SELECT {} FROM item').fetchall()"
+        readers = ["exec({!r})", "Pool().submit(exec, {!r}).result()", "check_call(['python', '-c', {!r}])"]
+        imports = "from concurrent.futures import ThreadPoolExecutor as Pool\nfrom subprocess import check_call"
+        for number, reader in enumerate(readers, 2):
+            body = f'op.execute("ALTER TABLE item ADD c{number}")\n' + reader.format(read.format(f"c{number}"))
+            self.revision(number, body, more=imports)
+        self.revision(5, f"{self.DOUBLE[0]}\ncheck_call('true')", more=imports)
+        self.assertEqual(self.warned(), ["r2", "r3", "r4"])
+
+    def test_values_that_pass_through_the_code_are_not_removed_online(self):
+        read = 'value = op.get_bind().scalar(sa.text("SELECT max({}) FROM item"))\n'.format
+        write = 'op.execute(f"UPDATE item SET price = {value}")\n'
+        delete = 'op.execute("DELETE FROM item WHERE id < 9")'
+        self.revision(2, read("name") + self.CHANGE[0] + "\n" + self.REMOVE[0])
+        self.revision(3, read("id") + delete)
+        self.revision(4, read("id") + write + delete)
+        self.revision(5, read("length(name)") + write + f'{BATCH}drop_column("name")')
+        self.revision(6, read("1") + 'op.drop_table("item")')
+        self.assertEqual(self.warned(), ["r4", "r5", "r6"])
 
     def test_the_error_of_an_earlier_statement_cannot_be_caught_at_a_later_one(self):
         caught = 'try: op.execute("DELETE FROM item WHERE 0")\nexcept Exception: pass', ""
@@ -116,6 +140,7 @@ class Alembic(Promise, Scene):
     def test_autogenerate_ignores_our_tables(self):
         self.write("m.sql", "UPDATE item SET price = 1 WHERE id = 1;")
         self.python("-m", "dotfill", "run", "m.sql", "--db", "online.db")
+        self.rows("CREATE TABLE __dotfill_back_1_stops (a)")
         proposed = self.python(*ALEMBIC, "check", code=255)
         self.assertIn("remove_table", proposed)
         self.assertNotIn("_dotfill", proposed)

@@ -8,7 +8,7 @@ SETTINGS = """
     import json, os
     SECRET_KEY, DEBUG = "x", True
     INSTALLED_APPS = ["django.contrib.contenttypes", "shop"] + ["dotfill.django"] * (os.environ["DB"] != "alone.db")
-    options = {"transaction_mode": os.environ.get("MODE", "IMMEDIATE")}
+    options = {"transaction_mode": os.environ.get("MODE", "IMMEDIATE"), "init_command": os.environ.get("INIT", "")}
     DATABASES = {
         alias: {"ENGINE": "django.db.backends.sqlite3", "NAME": name, "OPTIONS": options}
         for alias, name in [("default", ":memory:"), ("live", os.environ["DB"])]
@@ -44,8 +44,11 @@ def script(_, editor):
     editor.connection.connection.execute("UPDATE item SET price = price + 1")
 
 def unicode(_, editor):
-    editor.connection.connection.create_function("upper", 1, lambda text: text + "!", deterministic=True)
-    editor.connection.connection.create_collation("NOCASE", lambda a, b: (a < b) - (a > b))
+    driver = editor.connection.connection
+    driver.create_function("upper", 1, lambda text: text + "!", deterministic=True)
+    driver.create_collation("NOCASE", lambda a, b: (a < b) - (a > b))
+    driver.create_collation("RTRIM", lambda a, b: (a.strip() > b.strip()) - (a.strip() < b.strip()))
+    driver.create_function("->>", 2, lambda *_: "replaced")
 """
 MIGRATE = ("-m", "django", "migrate", "--settings=settings", "--database=live")
 PROGRESS = "CREATE TABLE dotfill_progress (migration TEXT, is_done INTEGER, file TEXT, state TEXT)"
@@ -84,9 +87,12 @@ class Django(Promise, Scene):
         self.migration(4, f"{self.INDEX}, RunPython(script)")
         self.migration(5, 'RunPython(unicode), AddIndex("item", Index(Upper("name"), name="loud"))')
         self.migration(6, 'RunSQL("CREATE TABLE t AS SELECT max(\'a\' COLLATE NOCASE, \'b\') AS a")')
+        self.migration(7, """RunSQL("CREATE TABLE u AS SELECT ' a' = 'a' COLLATE RTRIM AS a")""")
+        self.migration(8, """RunSQL("CREATE TABLE v AS SELECT 1 ->> '$' AS a")""")
+        self.migration(9, 'RunSQL("CREATE VIRTUAL TABLE words USING fts5(name)")')
         output = self.both(*self.UP)
         warned = [line.split("dotfill: ")[1].split()[0] for line in output.splitlines() if WARNING in line]
-        self.assertEqual(warned, ["shop.m4", "shop.m5", "shop.m6"], output)
+        self.assertEqual(warned, ["shop.m4", "shop.m5", "shop.m6", "shop.m7", "shop.m8"], output)
         self.assertEqual(self.rows("SELECT name, price FROM item WHERE id = 1"), [('["N1"]', 10)])
 
     def test_foreign_keys_are_checked_before_the_migration_takes_effect(self):
@@ -110,6 +116,12 @@ class Django(Promise, Scene):
         for db, price in (("online.db", 14), ("alone.db", 7)):
             self.rows(f"UPDATE item SET price = {price} WHERE id = 1", db)
         self.both(*self.UP)
+
+    def test_a_connection_that_keeps_its_lock_runs_the_migration(self):
+        self.change(self.CHANGE)
+        for db in ("online.db", "alone.db"):
+            self.python(*self.UP, DB=db, INIT="PRAGMA locking_mode = EXCLUSIVE")
+        self.assert_same_as_alone()
 
     def test_memory_faking_and_the_system_check(self):
         self.change('Backfill("UPDATE item SET name = shout(name)", functions=[shout])')

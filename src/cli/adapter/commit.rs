@@ -121,15 +121,25 @@ fn obstacle(
             return Ok(Some(format!("{} {why}", held.operation)));
         }
     }
+    if let Some(queries) = &rehearsal.queries
+        && let Some(name) = queries.find_removed(&rehearsal.scratch)?
+    {
+        return Ok(Some(format!("its code reads {name}, which it then drops or renames")));
+    }
     if rehearsal.scratch.has_temporary_objects()? {
         return Ok(Some("it leaves a temporary object on that connection".to_owned()));
     }
     // Enforcing the keys equals checking them at the end only if they hold at the start.
     let check = || conn.has("check foreign keys", "PRAGMA foreign_key_check", []);
-    let is_violated = request.checks_foreign_keys
-        && check().or_else(|error| if error.is_row_error() { Ok(true) } else { Err(error) })?;
-    let violated = is_violated.then(|| "rows already violate a foreign key".to_owned());
-    Ok(profile.obstacle.clone().or(violated))
+    let keys = match request.checks_foreign_keys.then(check) {
+        None | Some(Ok(false)) => None,
+        Some(Ok(true)) => Some("rows already violate a foreign key".to_owned()),
+        Some(Err(error)) if error.is_row_error() => {
+            Some("the foreign keys cannot be checked elsewhere".to_owned())
+        }
+        Some(Err(error)) => return Err(error),
+    };
+    Ok(profile.obstacle.clone().or(keys))
 }
 
 /// Whether a statement can violate a foreign key.

@@ -12,7 +12,7 @@ use crate::function::Functions;
 /// replaced, so each is described by how it orders some texts.
 pub(super) const DESCRIBE: &str = "\
 WITH sample(v) AS (VALUES ('a'), ('B'), ('b'), ('a '), ('_'), ('9'), ('10'), ('ss'), ('z'), \
-(char(196)), (char(223)), (char(228)), (char(233))), \
+(char(196)), (char(223)), (char(228)), (char(233)), (' a'), ('a' || char(9)), (char(1046)), (char(1078))), \
 pair(a, b) AS (SELECT x.v, y.v FROM sample AS x CROSS JOIN sample AS y) \
 SELECT 'sqlite' AS name, sqlite_version() AS value \
 UNION ALL SELECT 'setting', 'foreign_keys' FROM pragma_foreign_keys WHERE foreign_keys \

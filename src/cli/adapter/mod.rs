@@ -10,6 +10,7 @@ mod connection;
 mod file;
 mod parameters;
 mod protocol;
+mod queries;
 mod rehearsal;
 mod scratch;
 

@@ -3,13 +3,14 @@
 //!
 //! Only what is known to give the same result elsewhere and later is held.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 use rusqlite::config::DbConfig;
 
 use super::connection::{Needs, Profile, SETTINGS};
 use super::parameters::{inline, is_parameter};
 use super::protocol::{Answer, Offer};
+use super::queries::Queries;
 use super::scratch::{Compiled, Scratch, add_needs};
 use crate::db::{self, DbError, Doing};
 use crate::migration::script::tokens::Tokens;
@@ -101,8 +102,7 @@ pub(super) struct Rehearsal {
     has_attached: bool,
     /// The tables and views whose rows no held statement changes, in lower case.
     unchanged: BTreeSet<String>,
-    /// The writes since the first query of rows, without their values; `None` before that query.
-    shapes: Option<HashSet<String>>,
+    pub queries: Option<Queries>,
     bytes: usize,
 }
 
@@ -120,7 +120,7 @@ impl Rehearsal {
             first_settings: profile.settings.clone(),
             settings: profile.settings,
             has_attached: profile.has_attached,
-            shapes: None,
+            queries: None,
             bytes: 0,
         })
     }
@@ -287,7 +287,7 @@ impl Rehearsal {
     fn read_or_write(&mut self, offer: &Offer, tokens: &Tokens<'_>) -> Result<Answer, Objection> {
         let compiled = match self.scratch.compile(&offer.sql) {
             // It may call the connection's own functions.
-            Err(_) if tokens.is(0, "select") && !self.has_work() => return Ok(self.read_rows()),
+            Err(_) if tokens.is(0, "select") && !self.has_work() => return self.read_rows(None),
             compiled => compiled?,
         };
         let counters = ["last_insert_rowid", "changes", "total_changes"];
@@ -323,15 +323,16 @@ impl Rehearsal {
                 Ok(self.scratch.rows(&inlined()?)?)
             }
             () if !self.has_work() || read.iter().all(|name| self.unchanged.contains(*name)) => {
-                Ok(self.read_rows())
+                self.read_rows(Some(&compiled))
             }
             () => direct("reads rows that the migration has changed"),
         }
     }
 
-    fn read_rows(&mut self) -> Answer {
-        self.shapes.get_or_insert_default();
-        Answer::Run { reads_rows: true }
+    fn read_rows(&mut self, query: Option<&Compiled>) -> Result<Answer, Objection> {
+        let queries = self.queries.take().map_or_else(|| Queries::new(&self.scratch), Ok)?;
+        self.queries.insert(queries).add_query(query.map(|query| &query.columns));
+        Ok(Answer::Run { reads_rows: true })
     }
 
     fn write(
@@ -343,9 +344,8 @@ impl Rehearsal {
         if offer.needs_result || compiled.returns_rows {
             return direct("needs the result of a write");
         }
-        // The values of such a loop would be out of date at the switch, and overwrite the application's.
-        if self.shapes.as_mut().is_some_and(|shapes| !shapes.insert(shape(tokens))) {
-            return direct("writes in a loop over rows");
+        if let Some(why) = self.queries.as_mut().and_then(|all| all.add_write(tokens, &compiled)) {
+            return direct(why);
         }
         self.scratch.conn.prepare(&sql)?;
         let Compiled { mut read, written, functions, .. } = compiled;
@@ -386,15 +386,4 @@ fn operation(offer: &Offer) -> String {
         Some((end, _)) => format!("`{}...`", &line[..end]),
         None => format!("`{line}`"),
     }
-}
-
-/// A statement without its values, which is the same in each round of a loop.
-fn shape(tokens: &Tokens<'_>) -> String {
-    let is_value = |word: &&str| {
-        word.starts_with(|c: char| c.is_ascii_digit() || "-,.".contains(c))
-            || word.ends_with('\'')
-            || is_parameter(word)
-            || ["null", "true", "false"].iter().any(|value| word.eq_ignore_ascii_case(value))
-    };
-    tokens.all().map(|at| tokens.word(at)).filter(|word| !is_value(word)).collect()
 }

@@ -31,10 +31,22 @@ pub(super) struct Compiled {
     pub read: BTreeSet<String>,
     /// A table once for each write.
     pub written: Vec<String>,
+    pub deleted: BTreeSet<String>,
+    /// The columns that are read.
+    pub columns: BTreeSet<ColumnName>,
     pub functions: BTreeSet<String>,
 }
 
+/// In lower case. An empty `column` stands for the rows of the table, as `count(*)` reads them.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ColumnName {
+    pub table: String,
+    pub column: String,
+}
+
 enum Access {
+    Column(ColumnName),
+    Delete(String),
     Read(String),
     Write(String),
     Call(String),
@@ -80,10 +92,16 @@ impl Scratch {
         let (sender, accesses) = mpsc::channel();
         self.conn.authorizer(Some(move |context: AuthContext<'_>| {
             let access = match context.action {
-                AuthAction::Read { table_name, .. } => Access::Read(table_name.to_owned()),
-                AuthAction::Insert { table_name }
-                | AuthAction::Update { table_name, .. }
-                | AuthAction::Delete { table_name } => Access::Write(table_name.to_owned()),
+                AuthAction::Read { table_name, column_name } => Access::Column(ColumnName {
+                    table: table_name.to_ascii_lowercase(),
+                    column: column_name.to_ascii_lowercase(),
+                }),
+                AuthAction::Insert { table_name } | AuthAction::Update { table_name, .. } => {
+                    Access::Write(table_name.to_owned())
+                }
+                AuthAction::Delete { table_name } => {
+                    Access::Delete(table_name.to_ascii_lowercase())
+                }
                 AuthAction::Function { function_name } => Access::Call(function_name.to_owned()),
                 _ => return Authorization::Allow,
             };
@@ -100,6 +118,14 @@ impl Scratch {
         let mut compiled = compiled?;
         for access in accesses.try_iter() {
             match access {
+                Access::Column(name) => {
+                    compiled.read.insert(name.table.clone());
+                    compiled.columns.insert(name);
+                }
+                Access::Delete(name) => {
+                    compiled.written.push(name.clone());
+                    compiled.deleted.insert(name);
+                }
                 Access::Read(name) => _ = compiled.read.insert(name.to_ascii_lowercase()),
                 Access::Write(name) => compiled.written.push(name.to_ascii_lowercase()),
                 Access::Call(name) => _ = compiled.functions.insert(name.to_ascii_lowercase()),
@@ -146,6 +172,16 @@ impl Scratch {
         Ok(self.conn.all(WHAT, &sql, [], |row| row.get(0))?.into_iter().collect())
     }
 
+    /// The columns of all stored tables.
+    pub fn columns(&self) -> Result<BTreeSet<ColumnName>, DbError> {
+        let sql = "WITH t AS (SELECT lower(name) AS name FROM sqlite_schema WHERE type = 'table' AND rootpage <> 0) \
+                   SELECT name, '' FROM t UNION ALL SELECT t.name, lower(c.name) FROM t, pragma_table_xinfo(t.name) AS c";
+        let all = self
+            .conn
+            .all(WHAT, sql, [], |row| Ok(ColumnName { table: row.get(0)?, column: row.get(1)? }))?;
+        Ok(all.into_iter().collect())
+    }
+
     pub fn has_temporary_objects(&self) -> Result<bool, DbError> {
         self.conn.has(WHAT, "SELECT 1 FROM sqlite_temp_schema WHERE name NOT GLOB 'sqlite_*'", [])
     }
@@ -181,8 +217,8 @@ impl Scratch {
 pub(super) fn add_needs(tokens: &Tokens<'_>, needs: &mut Needs) {
     for at in tokens.all() {
         let before = at.wrapping_sub(1);
-        // A table's name may be that of a function, and precede its columns.
-        let is_table = tokens.is_any(before, "table into references exists")
+        // The name of a table or a module may be that of a function, as `fts5` is, and precede the columns.
+        let is_table = tokens.is_any(before, "table into references exists using")
             || tokens.is(before, "on")
                 && tokens.is(0, "create")
                 && tokens.is_any(1, "index unique");
@@ -191,6 +227,8 @@ pub(super) fn add_needs(tokens: &Tokens<'_>, needs: &mut Needs) {
             needs.collations.insert(name());
         } else if tokens.is_any(at, CALLING_KEYWORDS) || tokens.is(at + 1, "(") && !is_table {
             needs.functions.insert(name());
+        } else if tokens.is_any(at, "-> ->>") {
+            needs.functions.extend(["->", "->>"].map(str::to_owned));
         }
     }
 }
