@@ -21,6 +21,15 @@ RAKEFILE = """
     end
     Rails.application.load_tasks
 """
+# Rails 6 has no query log tags, so the driver adds them.
+TAGS = """
+    if Rails::VERSION::MAJOR >= 7
+      Rails.application.config.active_record.query_log_tags_enabled = true
+    else
+      require "sqlite3"
+      SQLite3::Database.prepend(Module.new { def execute(sql, *rest) = super("#{sql} /*application='Shop'*/", *rest) })
+    end
+"""
 RAKE = ("ruby", "-I", str(Path(__file__).parents[2] / "src/ruby/lib"), "-rrake", "-e", "Rake.application.run")
 FIRST = "create_table(:item) { |t| t.text :name; t.integer :price; t.text :old }"
 ITEM = 'Class.new(ActiveRecord::Base) { self.table_name = "item" }'
@@ -57,7 +66,20 @@ class Rails(Promise, Scene):
         self.assertEqual(self.rows("SELECT price FROM item WHERE name = 'a'"), [(ROWS + 1,)])
         self.write("m.sql", "UPDATE item SET price = 1 WHERE id = 1;")
         self.python("-m", "dotfill", "run", "m.sql", "--db", "online.db")
+        self.rows("CREATE TABLE __dotfill_back_1_stops (a TEXT)")
         self.python(*RAKE, "db:schema:dump")
         schema = (self.folder / "db/schema.rb").read_text()
         self.assertIn("index_item_on_price", schema)
         self.assertNotIn("dotfill", schema)
+
+    def test_query_log_tags_keep_a_migration_online(self):
+        self.write("config/initializers/tags.rb", TAGS)
+        self.change(self.CHANGE)
+        self.migrate_online_and_alone(*self.UP)
+
+    def test_prepare_rolls_back_a_withdrawn_migration(self):
+        self.change(self.CHANGE)
+        self.kill_beside_a_writer()
+        (self.folder / self.FILE).unlink()
+        self.python(*RAKE, "db:prepare")
+        self.assert_same_as_alone()

@@ -6,13 +6,17 @@ require "dotfill/session"
 # The hooks in Active Record.
 module Dotfill
   # The attempt that this thread is running.
-  def self.attempt = Thread.current[:dotfill_attempt]
+  def self.attempt = Thread.current.thread_variable_get(:dotfill_attempt)
+
+  def self.ours?(name) = name.start_with?("_dotfill", "__dotfill")
 
   # Hands each migration of ActiveRecord::Migrator to an Attempt, where that is possible and useful.
   module Migrator
     def migrate = with_dotfill { super }
 
     def run = with_dotfill { super }
+
+    def dotfill_abandon = with_dotfill { nil }
 
     private
 
@@ -39,6 +43,7 @@ module Dotfill
     # The database, if another process can write it.
     def dotfill_path
       return unless dotfill_connection.adapter_name == "SQLite" && !dotfill_connection.transaction_open?
+      return if dotfill_connection.select_value("PRAGMA main.locking_mode") == "exclusive"
 
       dotfill_connection.select_rows("PRAGMA database_list").first[2].presence
     end
@@ -51,12 +56,12 @@ module Dotfill
       return super unless @dotfill_session
 
       attempt = dotfill_attempt_at(migration)
-      Thread.current[:dotfill_attempt] = attempt
+      Thread.current.thread_variable_set(:dotfill_attempt, attempt)
       # Statements that were prepared before or during the attempt must not be used across its limits.
       dotfill_connection.clear_cache!
       attempt.observe(offline: dotfill_offline?(migration)) { super(migration, &block) }
     ensure
-      Thread.current[:dotfill_attempt] = nil
+      Thread.current.thread_variable_set(:dotfill_attempt, nil)
       dotfill_connection.clear_cache! if attempt
     end
 
@@ -94,6 +99,24 @@ module Dotfill
     end
   end
 
+  # Since Rails 7, `db:prepare`, and `db:migrate` with several databases, skip a database that has nothing pending.
+  # An attempt at a withdrawn migration is therefore rolled back while they list the pending ones.
+  module DatabaseTasks
+    def db_configs_with_versions(...)
+      Thread.current[:dotfill_is_planning] = true
+      super
+    ensure
+      Thread.current[:dotfill_is_planning] = nil
+    end
+  end
+
+  # See DatabaseTasks.
+  module MigrationContext
+    def pending_migration_versions
+      super.tap { |versions| open.dotfill_abandon if versions.empty? && Thread.current[:dotfill_is_planning] }
+    end
+  end
+
   # Names the operation that is running.
   module Migration
     def say_with_time(message)
@@ -107,7 +130,7 @@ module Dotfill
 
   # Hides dotfill's indexes, and returns a Count for a write that has been held.
   module Adapter
-    def indexes(...) = super.reject { |index| index.name.start_with?("_dotfill") }
+    def indexes(...) = super.reject { |index| Dotfill.ours?(index.name) }
 
     %i[update delete exec_update exec_delete].each do |name|
       define_method(name) do |*arguments, **options|
@@ -121,11 +144,15 @@ module Dotfill
   module SchemaDumper
     private
 
-    def ignored?(table) = table.start_with?("_dotfill") || super
+    def ignored?(table) = Dotfill.ours?(table) || super
   end
 end
 
 ActiveRecord::Migration.prepend(Dotfill::Migration)
 ActiveRecord::Migrator.prepend(Dotfill::Migrator)
+if ActiveRecord::VERSION::MAJOR >= 7
+  ActiveRecord::MigrationContext.prepend(Dotfill::MigrationContext)
+  ActiveRecord::Tasks::DatabaseTasks.singleton_class.prepend(Dotfill::DatabaseTasks)
+end
 ActiveRecord::SchemaDumper.prepend(Dotfill::SchemaDumper)
 ActiveSupport.on_load(:active_record_sqlite3adapter) { prepend Dotfill::Adapter }

@@ -8,6 +8,8 @@ module Dotfill
   # Active Record opens its transaction as usual, but the BEGIN is put off until something runs on the connection.
   class Attempt
     NOTHING = "SELECT 1 WHERE 0"
+    # Active Record's statements for a transaction. Query log tags add a comment before or after each.
+    CONTROL = %r{\A(?>/\*.*?\*/ )?(begin|commit|rollback)(?: \w+)? transaction(?> /\*.*?\*/)?\z}im
 
     # A statement that has not run yet. `changes` is set if it runs on the connection after all.
     Held = Struct.new(:sql, :parameters, :changes)
@@ -87,7 +89,7 @@ module Dotfill
 
     # Returns NOTHING for Active Record's control of a transaction that is not open.
     def control(sql)
-      verb = sql.b[/\A(begin|commit|rollback)( \w+)? transaction\z/i, 1]&.downcase
+      verb = sql.b[CONTROL, 1]&.downcase
       if verb == "begin" && @is_online && !@is_put_off
         @is_put_off = true
         NOTHING
