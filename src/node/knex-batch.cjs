@@ -4,6 +4,7 @@
 // kill leaves no stale lock. It is opened again before anything runs on Knex's connection, and at the end.
 "use strict";
 
+const { DotfillError } = require("./program.cjs");
 const { ignoresResults, mayCatch } = require("./results.cjs");
 const { Session } = require("./session.cjs");
 
@@ -21,6 +22,9 @@ const originals = new WeakMap();
 /** The statement by which Knex copies a table that it rebuilds. */
 const REBUILD = /^INSERT INTO ["`]?_knex_temp_alter/;
 const WHERE = "runs on Knex's own connection, under the write lock";
+/** dotfill's exit code if another process is running a migration. */
+const IN_PROGRESS = 5;
+const ROUNDS_MAX = 10;
 
 /** @param {string} text */
 const quote = (text) => `'${text.replaceAll("'", "''")}'`;
@@ -210,6 +214,8 @@ class Batch {
     const call = async () => content[way](knex);
     if (client.dialect !== "sqlite3" || this.isNew) return call();
     const warn = (/** @type {string} */ text) => client.logger.warn(`dotfill: ${text}`);
+    // Beside a writer, a transaction that has read cannot wait for the write lock. Knex has not always written yet.
+    await knex.raw(`UPDATE ${identifier(`${this.table}_lock`)} SET is_locked = is_locked`);
     const [{ file: db }] = await knex.raw("PRAGMA database_list");
     const [{ last }] = await knex.raw(`SELECT max(batch) AS last FROM ${identifier(this.table)}`);
     this.number ??= Number(last ?? 0) + 1;
@@ -225,11 +231,13 @@ class Batch {
     const transaction = new Transaction((query) => original.call(client, connection, query), this.table);
     await transaction.suspend();
     try {
-      const isDone = await Session.with({ ...this.flags, db }, hello, async (session, ready) => {
-        this.isNew ??= ready.is_new;
-        const step = { knex, connection, transaction, session, describe: ready.describe, warn };
-        return this.attempt(step, name, content, way);
-      });
+      const isDone = await besideOthers(transaction, this.history(name, way).recorded_if, () =>
+        Session.with({ ...this.flags, db }, hello, async (session, ready) => {
+          this.isNew ??= ready.is_new;
+          const step = { knex, connection, transaction, session, describe: ready.describe, warn };
+          return this.attempt(step, name, content, way);
+        }),
+      );
       if (isDone && way === "up") {
         const start = `insert into ${identifier(this.table)}`;
         written.set(client.config, ({ sql, bindings }) => sql.startsWith(start) && Boolean(bindings?.includes(name)));
@@ -253,7 +261,9 @@ class Batch {
     if (await isRecorded()) return true;
     const begin = async () => {
       await transaction.resume();
-      if (await isRecorded()) throw new Error(`another process has run ${name} meanwhile; repeat the command`);
+      if (!(await isRecorded())) return;
+      await transaction.suspend();
+      throw new Error(`another process has run ${name} meanwhile`);
     };
     const description = () => transaction.rows(describe).then((rows) => rows.map(Object.values), () => null);
     const { execute } = transaction;
@@ -293,6 +303,25 @@ class Batch {
     const values = `${quote(name)}, ${this.number}, ${Date.now()}`;
     const insert = `INSERT INTO ${identifier(this.table)} (name, batch, migration_time) VALUES (${values})`;
     return { history: [insert], recorded_if: `SELECT 1 ${row}` };
+  }
+}
+
+/**
+ * Runs `attempt` while other processes may be running the same migration, as at the start of a cluster. Without dotfill,
+ * Knex's transaction makes them wait for the first. Returns whether the history is written.
+ * @param {Transaction} transaction
+ * @param {string} recordedIf
+ * @param {() => Promise<boolean>} attempt It begins by waiting for a migration that is running.
+ */
+async function besideOthers(transaction, recordedIf, attempt) {
+  for (let round = 1; ; round += 1) {
+    try {
+      return await attempt();
+    } catch (error) {
+      if (transaction.isOpen) throw error;
+      if ((await transaction.rows(recordedIf)).length > 0) return true;
+      if (!(error instanceof DotfillError) || error.exitCode !== IN_PROGRESS || round === ROUNDS_MAX) throw error;
+    }
   }
 }
 

@@ -44,9 +44,32 @@ function folders({ directory = "./migrations", sortDirsSeparately, loadExtension
   };
 }
 
-/** @type {typeof import("./knex.cjs").online} */
+/** @param {any} value */
+const isConfiguration = (value) => Boolean(value?.client ?? value?.dialect);
+
+/**
+ * Accepts each form that a knexfile may export.
+ * @param {any} config
+ * @param {import("./index.cjs").Flags} flags
+ * @returns {any}
+ */
 function online(config, flags = {}) {
-  const { client, connection, migrations = {} } = /** @type {any} */ (config);
+  if (typeof config === "function") return (/** @type {unknown[]} */ ...values) => online(config(...values), flags);
+  if (config instanceof Promise) return config.then((resolved) => online(resolved, flags));
+  if (isConfiguration(config)) return withSource(config, flags);
+  const environments = Object.entries(config ?? {}).filter(([, one]) => isConfiguration(one));
+  if (environments.length === 0) {
+    throw new TypeError("dotfill: online() found no `client`; pass Knex's configuration, or one for each environment");
+  }
+  return { ...config, ...Object.fromEntries(environments.map(([name, one]) => [name, withSource(one, flags)])) };
+}
+
+/**
+ * @param {any} config The configuration of one environment.
+ * @param {import("./index.cjs").Flags} flags
+ */
+function withSource(config, flags) {
+  const { client, connection, migrations = {} } = config;
   const isOtherDatabase = typeof client === "string" && !client.includes("sqlite");
   // `knex migrate:make` needs the setting `directory`, and runs nothing.
   if (isOtherDatabase || process.argv.includes("migrate:make")) return config;
@@ -64,7 +87,8 @@ function online(config, flags = {}) {
     async getMigrations(extensions) {
       batch = new Batch(table, flags);
       const all = await source.getMigrations(extensions);
-      const db = connection?.filename;
+      const place = typeof connection === "function" ? await connection() : connection;
+      const db = place?.filename ?? place;
       if (typeof db === "string" && existsSync(db)) {
         const names = all.flatMap((one) => ["up", "down"].map((way) => `${source.getMigrationName(one)} ${way}`));
         await Session.with({ ...flags, db }, { known_migrations: names }, async () => {});

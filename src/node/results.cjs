@@ -70,7 +70,7 @@ function isDiscarded(tokens, { start, end, body }) {
   const [before, keyword, next] = [tokens[start - 2], tokens[start - 1], tokens[end]];
   const isLast = !next || ";}".includes(next.text) || (next.startsLine && /^(?!in$|instanceof$)[\w$]+$/.test(next.text));
   const { within } = tokens[start];
-  const isReturned = keyword.text === "return" && within.length === 1 && within[0] === body;
+  const isReturned = (keyword.text === "await" ? before : keyword).text === "return" && within.length === 1 && within[0] === body;
   const isInBlock = tokens[within[within.length - 1]]?.text === "{";
   const isStatement = keyword.text === "await" && isInBlock && [";", "{", "}", ")", "else"].includes(before.text);
   return isLast && (start === body || isReturned || isStatement);
@@ -97,7 +97,8 @@ function ignoresResults(migration) {
     const inside = tokens.slice(start, end).map((token) => token.text);
     const isSettled = isDiscarded(tokens, { start, end, body });
     const isRead = tokens[start - 1].text === "await" && inside.includes("(") && methods.every((one) => READING.test(one));
-    if ((isSettled || isRead || methods[0] === "schema") && !inside.includes("await") && methods[0] !== "client") {
+    const isDefinition = methods[0] === "schema" && !methods.includes("raw");
+    if ((isSettled || isRead || isDefinition) && !inside.includes("await") && methods[0] !== "client") {
       // Within the arguments, `knex.raw(..)` is a part of the statement.
       start = end - 1;
     } else if (methods[0] !== "fn" && !(methods[0] === "client" && /^(config|dialect|driverName)$/.test(methods[1]))) {

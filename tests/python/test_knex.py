@@ -24,6 +24,20 @@ FIRST = """
     });
     export const down = (knex) => knex.schema.dropTable("item");
 """
+START = """
+    const other = new (require("better-sqlite3"))(process.env.DB, { timeout: 0 });
+    let version = 0;
+    const postProcessResponse = (result) => {
+      try {
+        other.exec(`PRAGMA user_version = ${++version}`);
+      } catch (error) {
+        if (error.code !== "SQLITE_BUSY") throw error;
+      }
+      return result;
+    };
+    const knex = require("knex")({ ...require("./knexfile.js"), postProcessResponse });
+    knex.migrate.rollback().finally(() => knex.destroy());
+"""
 KNEX = ("node", "node_modules/knex/bin/cli.js")
 
 
@@ -63,6 +77,35 @@ class Knex(Promise, Scene):
         self.assertEqual(self.both(*self.UP).count(WARNING), 1)
         self.both(*self.DOWN)
 
+    def test_each_form_of_a_knexfile_runs_online(self):
+        self.change(self.COUNTED)
+        for form in ("{ development: config, production: { client: 'pg' } }", "async () => config"):
+            self.write("knexfile.js", KNEXFILE.replace("online(config", f"online({form}"))
+            self.assertIn(WARNING, self.python(*self.UP))
+            self.copy("alone.db", "online.db")
+        self.write("knexfile.js", KNEXFILE.replace("online(config", "online({}"))
+        self.assertIn("found no `client`", self.python(*self.UP, code=1))
+
+    def test_processes_that_start_together_wait_for_the_first(self):
+        # Each process stays in the migration's code until all three are there.
+        meet = """
+            const fs = require("node:fs");
+            fs.appendFileSync("arrived", "x");
+            while (fs.statSync("arrived").size < 3) await require("node:timers/promises").setTimeout(10);
+        """
+        self.change((meet, ""), self.DOUBLE, self.REMOVE)
+        self.change(self.COUNTED, file="steps/3.js")
+        for process in [self.start(*self.UP) for _ in range(3)]:
+            self.finish(process)
+        self.python(*self.UP, DB="alone.db")
+        self.assert_same_as_alone()
+
+    def test_a_rollback_at_startup_survives_a_write_after_its_first_query(self):
+        self.change(self.DOUBLE)
+        self.both(*self.UP)
+        self.write("start.js", START)
+        self.both("node", "start.js")
+
 
 class Results(Scene):
     def test_only_known_forms_ignore_a_result(self):
@@ -71,6 +114,7 @@ class Results(Scene):
             f"knex => {write}",
             f"async (knex) => {{ await {write}\n await {write} }}",
             f"function (knex) {{ return {write}; }}",
+            f"async function (knex) {{ return await {write}; }}",
             f'async (knex) => {{ if (await knex.schema.hasTable("t")) await {write}; /* {{ */ }}',
             f'async (knex) => {{ const rows = await knex("u").where("a", 1); await {write}; }}',
         ]
@@ -83,6 +127,7 @@ class Results(Scene):
             f"async (knex) => {{ const g = () => {{ return {write}; }}; f(await g()); }}",
             f"async (knex) => {{ f(`${{await {write}}}`); }}",
             'async (knex) => { const q = knex("t"); f(await q.del()); }',
+            'async (knex) => { f(await knex.schema.raw("DELETE FROM t")); }',
             "(knex) => helper(knex)",
             "(...all) => helper(all)",
             "(async (knex) => {}).bind(null)",
