@@ -97,6 +97,7 @@ class Knex(Promise, Scene):
         self.change(self.COUNTED, file="steps/3.js")
         for process in [self.start(*self.UP) for _ in range(3)]:
             self.finish(process)
+        self.assertEqual(self.rows("SELECT price FROM item WHERE id = 1"), [(4,)])
         self.python(*self.UP, DB="alone.db")
         self.assert_same_as_alone()
 

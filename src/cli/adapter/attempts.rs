@@ -108,13 +108,14 @@ impl Attempts<'_> {
 
     /// Runs what is left of a stored file, and removes its record.
     pub fn finish(&self, id: &str) -> Result<(), Failure> {
+        let _lock = self.lock_records()?;
         let Some(migration) = self.stored(id)? else { return Ok(()) };
         let mut options = self.plain_options()?;
         options.close = true;
         let report =
             self.0.with_progress(|show| engine::run(&self.0.db, &migration, &options, show))?;
         check_ended(report.outcome, report.reason)?;
-        self.forget(id)
+        self.remove_record(id)
     }
 
     pub fn roll_back(&self, id: &str) -> Result<(), Failure> {
@@ -129,6 +130,28 @@ impl Attempts<'_> {
     }
 
     pub fn forget(&self, id: &str) -> Result<(), Failure> {
+        let _lock = self.lock_records()?;
+        self.remove_record(id)
+    }
+
+    /// Keeps other adapters from forgetting a file: the engine would run a forgotten one again from its start.
+    /// The lock is on the folder, because closing the database's own file would release the locks of its connections.
+    fn lock_records(&self) -> Result<std::fs::File, Failure> {
+        let lock = || -> std::io::Result<std::fs::File> {
+            let mut path = std::fs::canonicalize(&self.0.db)?;
+            path.pop();
+            let folder = std::fs::File::open(path)?;
+            folder.lock()?;
+            Ok(folder)
+        };
+        lock().map_err(|error| {
+            Failure::failed(format!(
+                "cannot lock the database's folder: {error}; let this user read it"
+            ))
+        })
+    }
+
+    fn remove_record(&self, id: &str) -> Result<(), Failure> {
         match engine::forget_with(&self.0.db, id, &self.plain_options()?) {
             // Another command may have been first.
             Err(error) if self.stored(id)?.is_some() => Err(error.into()),
