@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """Records what a release of dotfill stores and answers, for `cargo test --test releases`.
 
-    tools/fixtures.py PROGRAM RELEASE
+    tools/fixtures.py PROGRAM RELEASE [--sql-only]
 
 PROGRAM is that release's build. The result is the folder tests/releases/fixtures/RELEASE, all text:
 database dumps, delta streams in hexadecimal, a digest, an acknowledgement, the flags of each command,
 and the exit codes and JSON keys of the commands in script.txt. Record each release once.
+--sql-only records only the databases of SQL files, for a release that is not published yet.
 """
 
 import json
@@ -98,6 +99,13 @@ CUT_OVER_DATABASES = {
     "rebuild-prepared": [f"run rebuild.sql {PREPARE}", ROW_WRITES],
 }
 
+# The same for releases with a way back. The file converts names, so the rollback needs its down file.
+REVERSIBLE = [f"run shout.sql --reversible {PREPARE}", "run shout.sql --reversible --batch-rows-max 2"]
+WAY_BACK_DATABASES = {
+    "back-kept": [*REVERSIBLE, ROW_WRITES],
+    "back-prepared": [*REVERSIBLE, f"rollback shout.sql --down shout.down.sql {PREPARE}", ROW_WRITES],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -140,13 +148,15 @@ def scene(program: Path) -> Iterator[Scene]:
         yield Scene(program, Path(folder))
 
 
-def record_databases(program: Path, out: Path) -> None:
+def record_databases(program: Path, out: Path, sql_only: bool) -> None:
     usage = subprocess.check_output([program, "run", "--help"])
-    databases = DATABASES | (SQL_DATABASES if b"--no-undo" in usage else {})
+    databases = ({} if sql_only else DATABASES) | (SQL_DATABASES if b"--no-undo" in usage else {})
     if b"--prepare" in usage:
         databases |= CUT_OVER_DATABASES
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
+    if b"--reversible" in usage:
+        databases |= WAY_BACK_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
             for step in steps:
@@ -212,12 +222,15 @@ def record_commands(program: Path, out: Path) -> None:
 
 
 def main() -> None:
-    if len(sys.argv) != 3:
+    sql_only = sys.argv[3:] == ["--sql-only"]
+    if len(sys.argv) != 3 and not sql_only:
         sys.exit(__doc__)
     program, out = Path(sys.argv[1]).resolve(), FIXTURES / sys.argv[2]
     out.mkdir(exist_ok=True)
-    for record in (record_databases, record_documents, record_commands):
-        record(program, out)
+    record_databases(program, out, sql_only)
+    if not sql_only:
+        record_documents(program, out)
+        record_commands(program, out)
 
 
 if __name__ == "__main__":

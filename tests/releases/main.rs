@@ -15,11 +15,14 @@ mod stored_sql_files;
 /// Every release, oldest first.
 const RELEASES: [&str; 4] = ["2026-11", "2026-12", "2026-12.2", "2026-12.3"];
 
+/// The next release. Until it is published, only the databases of its SQL files are recorded.
+const NEXT: &str = "2026-12.4";
+
 #[test]
 fn every_recorded_release_is_tested() {
     let entries = std::fs::read_dir(scene::fixture("")).unwrap().map(Result::unwrap);
     let folders = entries.filter(|entry| entry.path().is_dir() && entry.file_name() != "files");
     let mut names: Vec<_> = folders.map(|entry| entry.file_name()).collect();
     names.sort();
-    assert_eq!(names, RELEASES);
+    assert_eq!(names, [&RELEASES[..], &[NEXT]].concat());
 }

@@ -1,21 +1,23 @@
 //! Databases in which a release has run SQL files, or has left them half done.
 
-use crate::RELEASES;
 use crate::scene::Scene;
+use crate::{NEXT, RELEASES};
 
 const PEOPLE: &str = "SELECT * FROM people ORDER BY id";
 /// The first rows with the application's writes in `tools/fixtures.py`.
 const UNMIGRATED: &str = "1:Al 2:Bob 3:Cy 4:Di 6:Flo 7:Gus";
-const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill*'";
+const OURS: &str = "SELECT name FROM sqlite_schema WHERE name GLOB '*_dotfill*'";
 const INDEXES: &str = "SELECT name FROM pragma_index_list('people')";
 
 /// Runs `test` on a database of each release that has stored one of this name, and checks that it ends clean.
 fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
+    let all = [&RELEASES[..], &[NEXT]].concat();
     let releases = match name {
         // Later releases build an index without a copy of its table.
-        "index-half" => &RELEASES[2..3],
-        _ if name.starts_with("cut-") || name.ends_with("prepared") => &RELEASES[3..],
-        _ => &RELEASES[2..],
+        "index-half" => &all[2..3],
+        _ if name.starts_with("back-") => &all[4..],
+        _ if name.starts_with("cut-") || name.ends_with("prepared") => &all[3..],
+        _ => &all[2..],
     };
     for release in releases {
         let scene = Scene::stored(release, name);
@@ -92,6 +94,21 @@ fn a_cut_over_is_rolled_back_before_and_after_its_switch() {
             scene.done("rollback shout.sql");
             assert_eq!(scene.rows("SELECT id, name FROM people ORDER BY id"), UNMIGRATED, "{name}");
             assert_eq!(scene.rows(INDEXES), "");
+        });
+    }
+}
+
+#[test]
+fn a_reversible_file_goes_back_or_is_closed() {
+    for name in ["back-kept", "back-prepared"] {
+        each(name, "shout", |scene| {
+            scene.done("rollback shout.sql --down shout.down.sql");
+            assert_eq!(scene.rows(PEOPLE), UNMIGRATED, "{name}");
+            assert_eq!(scene.rows(INDEXES), "");
+        });
+        each(name, "shout", |scene| {
+            scene.done("close shout.sql");
+            assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:BOB:3 3:CY:2 6:FLO:3 7:Gus:-", "{name}");
         });
     }
 }
