@@ -11,6 +11,7 @@ mod common;
 
 #[macro_use]
 mod cases;
+mod power_cut;
 mod scene;
 mod shim;
 

@@ -44,6 +44,8 @@ mod no_write_is_lost;
 mod older;
 mod plain_rows_are_stored_by_sets;
 mod plan_reviews_a_file;
+#[path = "../faults/power_cut.rs"]
+mod power_cut;
 mod program;
 mod random_comparisons_use_their_collation;
 mod random_files_end_as_in_one_go;
@@ -56,6 +58,9 @@ mod random_writes_reach_a_rebuilt_table;
 mod random_writes_survive_the_way_back;
 mod real_files_catch_up;
 mod scene;
+#[path = "../faults/shim.rs"]
+#[allow(dead_code, reason = "shared with the fault tests")]
+mod shim;
 mod sqlite_confirms_each_cut_over;
 mod statements_end_as_in_one_go;
 mod the_application_wins;

@@ -1,11 +1,13 @@
-//! Random reversible files beside a random application, with kills in both directions. After the rollback, the database
+//! Random reversible files beside a random application, with kills and power cuts in both directions. After the rollback, the database
 //! equals a mirror that has got each write in its old form. `DOTFILL_TEST_FILES=N` tries more seeds.
 
+use std::fs;
 use std::time::Duration;
 
 use rusqlite::Connection;
 
 use crate::a_reversible_file_goes_back::{BLOG, POINTS, POINTS_DOWN};
+use crate::power_cut::{Kept, after_cut};
 use crate::program::Program;
 use crate::random_files_end_as_in_one_go::Dice;
 use crate::scene::{connect, contents};
@@ -30,7 +32,13 @@ struct Change {
     edit: (&'static str, &'static str),
 }
 
-const CHANGES: [Change; 6] = [
+const CHANGES: [Change; 7] = [
+    Change {
+        up: "CREATE TABLE a (what NOT NULL); INSERT INTO a SELECT * FROM audit; PRAGMA legacy_alter_table = ON;
+             DROP TABLE audit; ALTER TABLE a RENAME TO audit; PRAGMA legacy_alter_table = OFF;",
+        down: "",
+        edit: ("", ""),
+    },
     Change { up: POINTS, down: POINTS_DOWN, edit: ("score = ($n + 5000) / 10.0", "points = $n + 5000") },
     Change { up: "ALTER TABLE users DROP note;", down: "", edit: ("", "") },
     Change { up: "DELETE FROM posts WHERE id % 3 = 0;", down: "", edit: ("", "") },
@@ -75,6 +83,33 @@ impl Application {
         self.live.execute_batch("COMMIT").unwrap();
     }
 
+    /// Cuts the power at a random file operation of a command, and then starts again and writes.
+    fn cut_power(&mut self, program: &Program, line: &str) {
+        // The last connection empties the WAL.
+        self.live = Connection::open_in_memory().unwrap();
+        let (start, root) =
+            (fs::read(program.path("a.db")).unwrap(), program.path("").canonicalize().unwrap());
+        let recorded = root.join(format!("cut{}", self.writes));
+        fs::create_dir(&recorded).unwrap();
+        fs::write(recorded.join("a.db"), &start).unwrap();
+        let word = |word: &str| if word.starts_with("m.") { root.join(word) } else { word.into() };
+        let words = line.split(' ').map(word).chain(["--db".into(), recorded.join("a.db")]);
+        let words: Vec<String> = words.map(|word| word.display().to_string()).collect();
+        let done = crate::shim::record(&words, &recorded);
+        let count = self.dice.below(done.len() as u64);
+        let kept = match self.dice.below(4) {
+            0 => Kept::None,
+            1 => Kept::All,
+            _ => Kept::AllBut(300, count),
+        };
+        let done = &done[..usize::try_from(count).unwrap()];
+        for (name, bytes) in [("a.db", start), ("a.db-wal", Vec::new())] {
+            fs::write(program.path(name), after_cut(name, bytes, done, kept)).unwrap();
+        }
+        self.live = open(program, "a.db");
+        (0..10).for_each(|_| self.write());
+    }
+
     /// Runs a command while it writes, kills that twice, and then expects it to end with `code`.
     fn beside(&mut self, program: &Program, line: &str, code: i32) {
         for writes in [self.dice.below(40), self.dice.below(80), u64::MAX] {
@@ -97,6 +132,12 @@ impl Application {
     }
 }
 
+fn open(program: &Program, name: &str) -> Connection {
+    let conn = connect(&program.path(name));
+    conn.execute_batch("PRAGMA foreign_keys = ON; SELECT 1 FROM sqlite_schema LIMIT 0").unwrap();
+    conn
+}
+
 #[test]
 fn the_database_ends_as_if_the_file_had_never_run() {
     let seeds = std::env::var("DOTFILL_TEST_FILES").map_or(4, |count| count.parse().unwrap());
@@ -111,19 +152,17 @@ fn the_database_ends_as_if_the_file_had_never_run() {
             "m.down.sql",
             &changes.iter().rev().map(|change| change.down).collect::<String>(),
         );
-        std::fs::copy(program.path("a.db"), program.path("mirror.db")).unwrap();
-        let [live, mirror] = ["a.db", "mirror.db"].map(|name| {
-            let conn = connect(&program.path(name));
-            conn.execute_batch("PRAGMA foreign_keys = ON").unwrap();
-            conn
-        });
+        fs::copy(program.path("a.db"), program.path("mirror.db")).unwrap();
+        let [live, mirror] = ["a.db", "mirror.db"].map(|name| open(&program, name));
         let mut application = Application { live, mirror, changes, dice, writes: 0 };
+        application.cut_power(&program, "run m.sql --reversible");
         application.beside(&program, "run m.sql --reversible", 0);
         (0..40).for_each(|_| application.write());
         if seed % 2 == 1 {
             application.beside(&program, "rollback m.sql --down m.down.sql --prepare", 4);
             (0..20).for_each(|_| application.write());
         }
+        application.cut_power(&program, "rollback m.sql --down m.down.sql");
         application.beside(&program, "rollback m.sql --down m.down.sql", 0);
         assert!(
             contents(&program.path("a.db")) == contents(&program.path("mirror.db")),
