@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use rusqlite::Connection;
 use serde::Serialize;
 
-use super::jobs::{JOBS, Job};
+use super::jobs::{JOBS, event_id, noise};
 use super::{application, events, process};
 use crate::failed::{Failed, Outcome};
 use crate::interference::Other;
@@ -16,6 +17,7 @@ use crate::{fixture, sqlite};
 
 /// The writes between the migration and its rollback.
 const LATER_WRITES: u64 = 10_000;
+const TURN_WRITES: u64 = 250;
 
 /// One trip there and back.
 #[derive(Debug, Serialize)]
@@ -24,9 +26,9 @@ pub struct WayBack {
     back_seconds: f64,
     /// Of the writer beside the rollback.
     wait_max_seconds: f64,
-    /// What one of the later writes takes without the log, and with it.
-    write_seconds: f64,
-    logged_write_seconds: f64,
+    /// What one of the later writes takes without the log, and with it. An update changes one page, and an insert five.
+    update_seconds: [f64; 2],
+    insert_seconds: [f64; 2],
     /// What differs from a database that has only had the writes.
     pub difference: Option<String>,
 }
@@ -55,8 +57,11 @@ pub fn way_back(options: &Options) -> Outcome<WayBack> {
         Ok((cost.seconds, notes.iter().map(|note| note.latency_us).max().unwrap_or(0)))
     };
     let (up_seconds, _) = beside_writer(&["run", "--reversible"])?;
-    let write_seconds = write_later(&mirror, job, options.rows)?;
-    let logged_write_seconds = write_later(&ours, job, options.rows)?;
+    // The numbers of these writes are beyond those of the writer.
+    let update_seconds = write_later([&mirror, &ours], &|conn, n| {
+        application::write(conn, job, options.rows, n + (1 << 32))
+    })?;
+    let insert_seconds = write_later([&mirror, &ours], &|conn, n| insert(conn, options.rows + n))?;
     let (back_seconds, wait_max_us) = beside_writer(&["rollback"])?;
     let damage = application::check_indexes(&ours).err().map(|Failed(why)| why);
     let difference = application::difference(&ours, &mirror)?.or(damage);
@@ -66,18 +71,35 @@ pub fn way_back(options: &Options) -> Outcome<WayBack> {
         up_seconds,
         back_seconds,
         wait_max_seconds,
-        write_seconds,
-        logged_write_seconds,
+        update_seconds,
+        insert_seconds,
         difference,
     })
 }
 
-/// Makes the later writes, each in its own transaction. Returns the seconds of one.
-fn write_later(db: &Path, job: &Job, rows: u64) -> Outcome<f64> {
-    let (conn, began) = (sqlite::connect(db, None)?, Instant::now());
-    // Their numbers are beyond those of the writer.
-    (0..LATER_WRITES).try_for_each(|n| application::write(&conn, job, rows, n + (1 << 32)))?;
-    Ok(began.elapsed().as_secs_f64() / LATER_WRITES as f64)
+/// Makes half of the later writes in both databases, each in its own transaction. The databases take turns, so that the
+/// machine's noise affects both alike. Returns the seconds of one write in each.
+fn write_later(
+    databases: [&Path; 2],
+    write: &dyn Fn(&Connection, u64) -> rusqlite::Result<()>,
+) -> Outcome<[f64; 2]> {
+    let connections = [sqlite::connect(databases[0], None)?, sqlite::connect(databases[1], None)?];
+    let (writes, mut seconds) = (LATER_WRITES / 2, [0.0; 2]);
+    for turn in 0..writes / TURN_WRITES {
+        for (conn, seconds) in connections.iter().zip(&mut seconds) {
+            let began = Instant::now();
+            (0..TURN_WRITES).try_for_each(|n| write(conn, turn * TURN_WRITES + n))?;
+            *seconds += began.elapsed().as_secs_f64() / writes as f64;
+        }
+    }
+    Ok(seconds)
+}
+
+/// Inserts event number `n`.
+fn insert(conn: &Connection, n: u64) -> rusqlite::Result<()> {
+    let sql = "INSERT INTO events VALUES (?1, ?2 % 10000, printf('User%x@Example.com', ?2 >> 31), 'open', \
+               1700000000 + 7 * ?3, ?2 % 100000, printf('%080d', ?2))";
+    conn.prepare_cached(sql)?.execute((event_id(n), noise(n, 3), n.cast_signed())).map(drop)
 }
 
 impl WayBack {
@@ -85,7 +107,9 @@ impl WayBack {
     pub fn table(&self) -> Table {
         let mut table = Table::new(&["", "measured", "target"]);
         let (up, back) = (self.up_seconds, self.back_seconds);
-        let (plain, logged) = (self.write_seconds * 1e6, self.logged_write_seconds * 1e6);
+        let cost = |[plain, logged]: [f64; 2]| {
+            format!("{:.2} ({:.0} us, {:.0} us)", logged / plain, logged * 1e6, plain * 1e6)
+        };
         let rows = [
             (
                 "the way back, over the way up",
@@ -97,11 +121,8 @@ impl WayBack {
                 format!("{:.0} ms", self.wait_max_seconds * 1e3),
                 "at most 100 ms",
             ),
-            (
-                "a write with the log, over one without",
-                format!("{:.2} ({logged:.0} us, {plain:.0} us)", logged / plain),
-                "at most 1.15",
-            ),
+            ("an update with the log, over one without", cost(self.update_seconds), "at most 1.15"),
+            ("an insert with the log, over one without", cost(self.insert_seconds), "at most 1.15"),
             ("the result", self.difference.clone().unwrap_or_else(|| "right".into()), "right"),
         ];
         for (what, measured, target) in rows {
