@@ -101,6 +101,20 @@ impl Trip {
         report.kept
     }
 
+    /// Goes back to the exact definitions. Returns whether table `old` then has another b-tree than `new` had.
+    #[track_caller]
+    fn is_copied_back(&self, new: &str, old: &str) -> bool {
+        let root = |name: &str| {
+            self.scene.read(&format!("SELECT rootpage FROM sqlite_schema WHERE name = '{name}'"))
+        };
+        let before = root(new);
+        self.goes_back();
+        let sql = "SELECT group_concat(sql ORDER BY name, type) FROM sqlite_schema WHERE name NOT GLOB '_dotfill*'";
+        let texts = |db| connect(db).query_row(sql, [], |row| row.get::<_, String>(0)).unwrap();
+        assert_eq!(texts(&self.scene.db), texts(&self.mirror));
+        root(old) != before
+    }
+
     #[track_caller]
     fn stops(self, words: &str) -> Self {
         let own = || {
@@ -123,6 +137,9 @@ impl Trip {
 fn on_an_idle_database_every_file_returns_without_a_down_file() {
     for up in [
         POINTS,
+        "ALTER TABLE tags RENAME post TO x; ALTER TABLE tags RENAME tag TO post; ALTER TABLE tags RENAME x TO tag; DROP TABLE tags",
+        "ALTER TABLE tags DROP post; DROP TABLE tags",
+        "INSERT INTO tags VALUES (0, 'x'); UPDATE tags SET tag = 'y' WHERE rowid = 5; DROP TABLE tags",
         "DROP VIEW titles; DROP TABLE posts; DROP TABLE kinds; DROP TABLE tags; DROP TABLE users",
         "ALTER TABLE users RENAME TO people; ALTER TABLE posts RENAME user TO person; DROP INDEX posts_user",
         "UPDATE users SET id = id - 1; UPDATE posts SET title = upper(title); UPDATE kinds SET code = upper(code)",
@@ -199,6 +216,99 @@ fn restored_children_follow_their_foreign_keys() {
 }
 
 #[test]
+fn a_taken_key_is_named_and_the_restored_children_stay_with_their_parent() {
+    let trip = Trip::new("", "DELETE FROM users WHERE id % 2 = 0")
+        .write("INSERT INTO users (id) VALUES (2), (4), (300); UPDATE users SET email = 'u6@x' WHERE id = 300", "")
+        .stops("row (4): it has taken the unique \"id\" of the former row (4)")
+        .write("DELETE FROM users WHERE id = 2; UPDATE users SET id = 200 WHERE id = 4", "")
+        .stops("row (300): it has taken the unique \"email\" of the former row (6)");
+    trip.write(
+        "UPDATE users SET email = NULL WHERE id = 300",
+        "INSERT INTO users (id) VALUES (200), (300)",
+    )
+    .goes_back();
+}
+
+#[test]
+fn a_table_is_copied_only_if_its_rows_or_their_storage_differ() {
+    let old = "k TEXT PRIMARY KEY, a INT NOT NULL CHECK (a > 0), b TEXT DEFAULT 'x', c UNIQUE";
+    let more = format!(
+        "CREATE TABLE t ({old}); CREATE INDEX t_b ON t (b) WHERE b > 'N';
+         INSERT INTO t SELECT email, id, name, id FROM users; DELETE FROM t WHERE a = 9"
+    );
+    let writes = "UPDATE t SET k = 'moved' WHERE a = 3; DELETE FROM t WHERE a = 4; REPLACE INTO t VALUES ('u5@x', 500, 'Z', 6)";
+    for (from, to, rows, is_copied) in [
+        ("DEFAULT 'x'", "NOT NULL CHECK (b <> '')", "* FROM t", false),
+        ("a INT", "\"a\" BIGINT", "* FROM t ORDER BY k", false),
+        ("", "", "k, a, iif(a = 3, 'lost', b), c FROM t", true),
+        ("", "", "k, a, b, iif(a = 90, 90.0, c) FROM t", true),
+        ("", "", "* FROM t WHERE a <> 90", true),
+        ("", "", "* FROM t UNION ALL VALUES ('made', 1, '', 0)", true),
+        (" NOT NULL", "", "* FROM t", true),
+        ("a > 0", "a > -1", "* FROM t", true),
+        ("b TEXT", "b", "* FROM t", true),
+        ("b TEXT", "b TEXT COLLATE NOCASE", "* FROM t", true),
+        ("KEY", "KEY DESC", "* FROM t", true),
+    ] {
+        let up = format!(
+            "CREATE TABLE n ({}); INSERT INTO n SELECT {rows}; DROP TABLE t; ALTER TABLE n RENAME TO t;
+             CREATE INDEX t_b ON t (b) WHERE b > 'n'",
+            old.replace(from, to)
+        );
+        let trip = Trip::new(&more, &up).down("SELECT 1").both(writes);
+        assert_eq!(trip.is_copied_back("t", "t"), is_copied, "{up}");
+    }
+    // The rows are older than `d`, and show its default.
+    let up = "CREATE TABLE n (k INTEGER PRIMARY KEY); INSERT INTO n SELECT k FROM t; DROP TABLE t;
+              ALTER TABLE n RENAME TO t; ALTER TABLE t ADD d DEFAULT 2";
+    Trip::new(
+        "CREATE TABLE t (k INTEGER PRIMARY KEY, d DEFAULT 1); INSERT INTO t VALUES (1, 2)",
+        up,
+    )
+    .goes_back();
+}
+
+#[test]
+fn renames_go_back_without_a_copy_and_spare_a_later_table() {
+    let up = "ALTER TABLE users RENAME TO people; ALTER TABLE people RENAME id TO n; ALTER TABLE posts RENAME user TO person";
+    let trip = Trip::new("", up)
+        .write("INSERT INTO people (n) VALUES (900)", "INSERT INTO users (id) VALUES (900)");
+    assert!(!trip.is_copied_back("people", "users"));
+    assert!(!Trip::new("", up).prepared().is_copied_back("posts", "posts"));
+    let later = |parent: &str| {
+        format!("CREATE TABLE later (x REFERENCES {parent}); INSERT INTO later VALUES (1)")
+    };
+    let trip = Trip::new("", up).down("ALTER TABLE people RENAME TO users");
+    trip.write(&later("people"), &later("users")).goes_back();
+}
+
+#[test]
+fn a_table_that_has_got_a_key_goes_back_with_its_writes() {
+    let up = "CREATE TABLE n (id INTEGER PRIMARY KEY, post INT, tag TEXT); INSERT INTO n (post, tag) SELECT * FROM tags;
+              DROP TABLE tags; ALTER TABLE n RENAME TO tags";
+    let trip = Trip::new("DELETE FROM tags WHERE post = 2", up);
+    trip.both("DELETE FROM tags WHERE post = 9; INSERT INTO tags (post) VALUES (1)").goes_back();
+}
+
+#[test]
+fn few_and_many_lost_columns_return_and_few_leave_the_indexes_alone() {
+    let more = "CREATE TABLE t (k TEXT PRIMARY KEY, a DEFAULT 1, b, c, d, e);
+                INSERT INTO t SELECT email, nullif(id, 7), score, name, id, note FROM users";
+    let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'sqlite_autoindex_t_1'";
+    for (columns, keeps_index) in [("abcd", true), ("abcde", false)] {
+        let up = columns
+            .chars()
+            .fold(String::new(), |up, name| format!("{up} ALTER TABLE t DROP {name};"));
+        let trip = Trip::new(more, &up).both("REPLACE INTO t (k) VALUES ('u3@x')").prepared();
+        let trip = trip
+            .both("UPDATE t SET k = 'new' WHERE k = 'u4@x'; REPLACE INTO t (k) VALUES ('u120@x')");
+        let before = trip.scene.read(root);
+        trip.goes_back();
+        assert_eq!(trip.scene.read(root) == before, keeps_index);
+    }
+}
+
+#[test]
 fn no_trigger_fires_in_the_down_file() {
     let trip = Trip::new("", "UPDATE posts SET title = title || '!'")
         .down("UPDATE posts SET title = rtrim(title, '!')");
@@ -237,7 +347,11 @@ fn a_write_without_an_old_form_stops_the_rollback() {
             "former self",
         ),
         ("UPDATE posts SET id = id - 1", "DELETE FROM posts WHERE id = 50", "former self"),
-        ("DELETE FROM kinds WHERE code = 'a'", "INSERT INTO kinds VALUES ('a', 'new')", "UNIQUE"),
+        (
+            "DELETE FROM kinds WHERE code = 'a'",
+            "INSERT INTO kinds VALUES ('a', 'new')",
+            "row ('a'): it has taken",
+        ),
         ("ALTER TABLE kinds DROP label", "INSERT INTO kinds VALUES ('c')", "NOT NULL"),
         (
             "INSERT INTO users (id) VALUES (500)",

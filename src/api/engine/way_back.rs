@@ -36,8 +36,11 @@ pub(super) fn roll_back(job: &mut Job<'_>, cleared: &mut Cleared) -> Result<()> 
         return script::rollback(job, cleared);
     }
     if let Err(error) = switch_back(job) {
-        let error = explained(id, error);
-        if matches!(error, RunError::Blocked { .. }) {
+        let mut error = explained(id, error);
+        if let RunError::Blocked { problem, .. } = &error {
+            if problem.contains("UNIQUE") {
+                error = way_back::blame_taken_keys(job)?.unwrap_or(error);
+            }
             give_up(job)?;
         }
         return Err(error);

@@ -44,6 +44,9 @@ pub(crate) struct Kept {
     pub logged: Vec<String>,
     /// The columns from which the file has computed rows, by table, in lower case.
     pub read: BTreeMap<String, BTreeSet<String>>,
+    /// Whether the file is known to have no `ADD COLUMN`.
+    #[serde(default)]
+    pub adds_no_column: bool,
     /// `sqlite_sequence` before and after the file.
     pub counters_before: BTreeMap<String, i64>,
     pub counters_after: BTreeMap<String, i64>,
@@ -85,8 +88,11 @@ pub(crate) struct Rollback {
     pub now: String,
     /// Whether it reads a word in double quotes as a text, as the file has.
     pub double_quoted_text: bool,
-    /// The tables that it creates again, each with the table whose `AUTOINCREMENT` counter continues its own.
+    /// The tables that it creates again or redefines, each with the table whose `AUTOINCREMENT` counter continues its own.
     pub rebuilt: BTreeMap<String, Option<String>>,
+    /// The former definitions of the tables and indexes that keep their b-trees: see `way_back/redefine.rs`.
+    #[serde(default)]
+    pub redefined: Vec<Definition>,
     /// The rows that get former values, or return.
     pub rows: u64,
     /// What the result says besides the rows that it lists.

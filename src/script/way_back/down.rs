@@ -10,7 +10,7 @@ use super::schema::{self, definitions, is_keyless, is_ordinary_table, is_virtual
 use super::{Names, blocked, is_same, kept_of};
 use crate::db::application::Definition;
 use crate::db::quote::ident;
-use crate::db::{self, DbError, Doing, Table};
+use crate::db::{self, DbError, Doing, Sql, Table};
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::migration::Migration;
@@ -31,8 +31,9 @@ pub(super) struct Down<'d> {
     pub steps: Vec<Step>,
     /// The triggers that go before those statements, so that none fires.
     pub silenced: Vec<Definition>,
-    /// The schema after them, and the one to return to.
-    pub left: Vec<Definition>,
+    /// An empty database with the schema after them.
+    pub left_schema: Connection,
+    /// The schema to return to.
     pub target: Vec<Definition>,
     /// An empty database with the tables of the latter.
     pub former_schema: Connection,
@@ -60,6 +61,8 @@ pub(super) struct Pairing<'d> {
     pub table: Table,
     /// Its stored columns, and its rowid if it has no key.
     pub columns: Vec<String>,
+    /// Their names among the former rows.
+    kept_columns: Vec<String>,
     /// The number of the table in which the new version has its rows.
     pub heir: Option<usize>,
     /// The table that has its rows after the down file.
@@ -68,6 +71,8 @@ pub(super) struct Pairing<'d> {
     pub carrier: Option<usize>,
     /// For each of `columns`, its name in `source`.
     pub cells: Vec<Option<String>>,
+    /// Whether [`super::intact`] has found that it has no loss.
+    pub is_intact: bool,
 }
 
 impl<'d> Down<'d> {
@@ -115,7 +120,7 @@ impl<'d> Down<'d> {
             file,
             steps: Vec::new(),
             silenced,
-            left: definitions(&scratch)?,
+            left_schema: scratch,
             former_schema: schema::with_tables(&target)?,
             target,
             new: new.collect(),
@@ -126,8 +131,9 @@ impl<'d> Down<'d> {
             down.follow(&step, &present)?;
             down.steps.push(step);
         }
+        let left = definitions(&down.left_schema)?;
         down.old =
-            kept.tables.iter().map(|old| down.pair(&scratch, old)).collect::<Result<_, _>>()?;
+            kept.tables.iter().map(|old| down.pair(conn, &left, old)).collect::<Result<_, _>>()?;
         Ok(down)
     }
 
@@ -182,8 +188,13 @@ impl<'d> Down<'d> {
         Ok(())
     }
 
-    /// Finds the cells of a former table in `after`, which has the schema that the down file leaves.
-    fn pair(&self, after: &Connection, old: &'d OldTable) -> Result<Pairing<'d>, DbError> {
+    /// Finds the cells of a former table in `left`, the schema that the down file leaves.
+    fn pair(
+        &self,
+        live: &Connection,
+        left: &[Definition],
+        old: &'d OldTable,
+    ) -> Result<Pairing<'d>, DbError> {
         let table = Table::read_to_index(&self.former_schema, &old.name)?;
         let (columns, heir) = (Log::columns_of(&table), self.kept.heir_of(old));
         let carrier_of = |name: &str| {
@@ -193,20 +204,22 @@ impl<'d> Down<'d> {
             self.new.iter().position(is_named)
         };
         // A name that the down file has given counts before one that it has only left.
-        let is_given =
-            self.left.iter().any(|one| is_ordinary_table(one) && one.is("table", &old.name))
-                && carrier_of(&old.name)
-                    .is_none_or(|at| !is_same(&self.new[at].log.table.name, &old.name));
+        let is_given = left.iter().any(|one| is_ordinary_table(one) && one.is("table", &old.name))
+            && carrier_of(&old.name)
+                .is_none_or(|at| !is_same(&self.new[at].log.table.name, &old.name));
         let inherited =
             heir.and_then(|at| self.new[at].successor.as_ref()).map(|one| one.table.as_str());
         let name = if is_given { Some(old.name.as_str()) } else { inherited };
-        let source = name.map(|name| Table::read_to_index(after, name)).transpose()?;
+        let source = name.map(|name| Table::read_to_index(&self.left_schema, name)).transpose()?;
         let carrier = name.and_then(carrier_of);
         let cell = |column: &String| {
             let source = source.as_ref()?;
             if table.column(column).is_none() {
-                return (source.key_kind != db::KeyKind::WithoutRowid)
-                    .then(|| source.scan.terms[0].sql.clone());
+                return match source.key_kind {
+                    db::KeyKind::Integer => Some(source.key[0].name.clone()),
+                    db::KeyKind::Rowid => Some(source.scan.terms[0].sql.clone()),
+                    db::KeyKind::WithoutRowid => None,
+                };
             }
             let namesake = source.column(column).map(|one| one.name.clone());
             let Some((new, now)) =
@@ -222,7 +235,18 @@ impl<'d> Down<'d> {
             now.columns.get(&old.heir_column(&new.log.table, column)?).cloned()
         };
         let cells = columns.iter().map(cell).collect();
-        Ok(Pairing { old, table, columns, heir, source, carrier, cells })
+        let kept_columns = kept_columns(live, old, &table)?;
+        Ok(Pairing {
+            old,
+            table,
+            columns,
+            kept_columns,
+            heir,
+            source,
+            carrier,
+            cells,
+            is_intact: false,
+        })
     }
 }
 
@@ -238,6 +262,18 @@ impl Pairing<'_> {
         self.columns.len() - usize::from(is_keyless(&self.table))
     }
 
+    /// The names of its rowid and of that of `source`, if both are hidden.
+    pub fn hidden_rowids(&self) -> Option<[&str; 2]> {
+        let tables = [&self.table, self.source.as_ref()?];
+        let are_hidden = tables.iter().all(|table| table.key_kind == db::KeyKind::Rowid);
+        are_hidden.then(|| tables.map(|table| table.scan.terms[0].sql.as_str()))
+    }
+
+    /// The value of column number `at` in the former row `a`.
+    pub fn former_cell(&self, at: usize) -> String {
+        format!("a.{}", ident(&self.kept_columns[at]))
+    }
+
     /// The value of column number `at` in the row `d` of `source`.
     pub fn cell(&self, at: usize) -> Option<String> {
         self.cells[at].as_ref().map(|name| format!("d.{}", ident(name)))
@@ -248,6 +284,20 @@ impl Pairing<'_> {
         let log = &down.new[self.heir?].log;
         log.position(&self.old.heir_column(&log.table, column)?)
     }
+}
+
+/// The names that the columns of `table` have among its former rows. The switch retires a dropped table just before its
+/// `DROP`, when the file may have renamed them.
+fn kept_columns(live: &Connection, old: &OldTable, table: &Table) -> Result<Vec<String>, DbError> {
+    let mut names = Log::columns_of(table);
+    if let Some(twin) = &old.rows {
+        let sql = "SELECT name FROM pragma_table_info(?1, 'main') ORDER BY cid";
+        let kept = live.all("read the former rows", sql, [twin], |row| row.get::<_, String>(0))?;
+        for (name, kept) in names.iter_mut().zip(kept).take(table.stored_columns().count()) {
+            *name = kept;
+        }
+    }
+    Ok(names)
 }
 
 /// Drops objects of a private database.

@@ -25,6 +25,8 @@ pub(super) enum Stop {
     /// It is missing as a parent. Inserting it again removes this.
     Parent = 3,
     Row = 4,
+    /// It has a unique value of a restored row.
+    Taken = 5,
 }
 
 /// The statements that create the table `name` of stops.
@@ -75,7 +77,7 @@ impl Stops<'_> {
 }
 
 /// The text of a key, from the SQL of its values.
-fn key_text(values: impl Iterator<Item = String>) -> String {
+pub(super) fn key_text(values: impl Iterator<Item = String>) -> String {
     format!(
         "({})",
         values.map(|value| format!("quote({value})")).collect::<Vec<_>>().join(" || ', ' || ")

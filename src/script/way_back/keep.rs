@@ -11,7 +11,7 @@ use crate::db::application::Definition;
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql, Table};
-use crate::migration::script::Action;
+use crate::migration::script::{Action, Ddl};
 use crate::script::analyse::rehearse::Step;
 use crate::script::ledger::Ledger;
 use crate::script::ledger::way_back::{Kept, OldTable, Successor, VERSION};
@@ -85,6 +85,9 @@ impl Keeper {
             tables,
             logged: Vec::new(),
             read,
+            adds_no_column: !steps
+                .iter()
+                .any(|step| matches!(step.ddl(), Some(Ddl::AddColumn { .. }))),
             counters_before: counters(conn)?,
             counters_after: BTreeMap::new(),
             header,

@@ -127,8 +127,11 @@ impl Log {
             self.has_key(&format!("{on}."), &waiting)
         );
         let is_own = self.has_key("OLD.", &waiting);
+        // A row may wait once for each unique key. DISTINCT would open a temporary table for every write.
+        let is_twin = all(self.key.iter().map(|at| format!("earlier.o{at} IS {maybe}.o{at}")));
         let replaced = format!(
-            "INSERT INTO {name} (op, {old}) SELECT DISTINCT {DELETE}, {old} FROM {maybe} WHERE {is_gone}"
+            "INSERT INTO {name} (op, {old}) SELECT {DELETE}, {old} FROM {maybe} WHERE {is_gone} \
+             AND NOT EXISTS (SELECT 1 FROM {maybe} AS earlier WHERE earlier.rowid < {maybe}.rowid AND {is_twin})"
         );
         let changes = |row: &str| {
             list(self.columns.iter().map(|name| ident(name)).enumerate().map(|(at, column)| {

@@ -52,6 +52,18 @@ pub(super) struct Loss {
     pub dependents: BTreeMap<usize, BTreeSet<usize>>,
 }
 
+impl Loss {
+    /// Whether the down file's result has exactly the former rows.
+    pub fn is_empty(&self) -> bool {
+        self.matching != Match::Unknown && self.cells.is_none() && self.rows.is_none()
+    }
+}
+
+/// The condition that two cells differ, if only in their types.
+pub(super) fn differs(old: &str, new: &str) -> String {
+    format!("({old} IS NOT {new} COLLATE BINARY OR typeof({old}) <> typeof({new}))")
+}
+
 /// Compares one table in the private database, and leaves the tables of its loss there.
 pub(super) struct Comparison<'c> {
     pub scratch: &'c Scratch<'c>,
@@ -75,7 +87,7 @@ impl Comparison<'_> {
     }
 
     fn old(&self, at: usize) -> String {
-        format!("a.{}", ident(&self.pairing().columns[at]))
+        self.pairing().former_cell(at)
     }
 
     fn count(&self, rows: &str) -> Result<u64, DbError> {
@@ -87,7 +99,12 @@ impl Comparison<'_> {
         if !self.down.is_compared(pairing) {
             return Ok(loss);
         }
+        // Rowids that the file has changed would pair the wrong rows.
+        let is_renumbered = is_keyless(&pairing.table)
+            && pairing.old.may_move_rows
+            && !self.references.iter().any(|one| one.child == self.number && one.is_unenforced);
         match &pairing.source {
+            Some(source) if is_renumbered && self.has_same_rows(source)? => {}
             Some(source) if self.index_by_key(source)? => self.by_key(source, &mut loss)?,
             Some(source) if self.has_same_rows(source)? => {}
             _ => {
@@ -150,7 +167,15 @@ impl Comparison<'_> {
     }
 
     /// The condition that the row `d` has the key of the row `a`.
-    fn is_pair(&self) -> String {
+    fn is_pair(&self, source: &Table) -> String {
+        let has_key = self.has_same_key();
+        let Some([old, new]) = self.pairing().hidden_rowids() else { return has_key };
+        // Most rows have kept their rowids, by which both tables are read in order.
+        let search = format!("SELECT d.{new} FROM main.{} AS d WHERE {has_key}", source.sql());
+        format!("d.{new} = coalesce(({search} AND d.{new} = a.{old}), ({search}))")
+    }
+
+    fn has_same_key(&self) -> String {
         let pairing = self.pairing();
         all(pairing.key().into_iter().zip(&pairing.table.key).map(|(at, key)| {
             let (old, new) = (self.old(at), pairing.cell(at).unwrap_or_default());
@@ -173,9 +198,7 @@ impl Comparison<'_> {
             pairing.table.column(&pairing.columns[at]).is_some_and(|one| one.default.is_some());
         match pairing.cell(at) {
             Some(_) if self.references.iter().any(is_unchecked) => "1".to_owned(),
-            Some(new) => {
-                format!("({old} IS NOT {new} COLLATE BINARY OR typeof({old}) <> typeof({new}))")
-            }
+            Some(new) => differs(&old, &new),
             None if has_default => "1".to_owned(),
             None => format!("{old} NOT NULL"),
         }
@@ -186,7 +209,7 @@ impl Comparison<'_> {
         let others: Vec<usize> =
             (0..pairing.columns.len()).filter(|at| !key.contains(at)).collect();
         let (result, former, is_pair) =
-            (format!("main.{} AS d", source.sql()), self.former(), self.is_pair());
+            (format!("main.{} AS d", source.sql()), self.former(), self.is_pair(source));
         // 2 if the value of a column differs in some row, 1 if only its type does or the result lacks it.
         let grades = others.iter().map(|at| {
             let differs = pairing
@@ -250,6 +273,7 @@ impl Comparison<'_> {
     }
 
     /// Keeps the cells that differ, and the keys of the rows that the file has made. `others` are the columns outside the key.
+    /// They are sorted by key, so that loading them fills their index in order.
     fn keep_cells(&self, source: &Table, others: &[usize], loss: &mut Loss) -> Result<(), DbError> {
         let (pairing, name) =
             (self.pairing(), self.down.names.work(&format!("cells{}", self.number)));
@@ -288,16 +312,16 @@ impl Comparison<'_> {
         }
         let (declared, result, keys) =
             (list(declared), format!("main.{} AS d", source.sql()), list(keys));
-        let pairs = format!("{} CROSS JOIN {result} ON {}", self.former(), self.is_pair());
+        let pairs = format!("{} CROSS JOIN {result} ON {}", self.former(), self.is_pair(source));
         self.scratch.execute(&format!(
-            "CREATE TABLE main.{name} ({declared}); INSERT INTO main.{name} SELECT {keys}, {} FROM {pairs} WHERE {is_changed}",
+            "CREATE TABLE main.{name} ({declared}); INSERT INTO main.{name} SELECT {keys}, {} FROM {pairs} WHERE {is_changed} ORDER BY 1",
             list(changed)
         ))?;
         loss.changed = self.scratch.conn.changes();
         if loss.made > 0 {
             let own = list(source.scan.terms.iter().map(|term| format!("d.{}", term.sql)));
             self.scratch.execute(&format!(
-                "INSERT INTO main.{name} SELECT {keys}, {} FROM {result} WHERE iif(({own}) IN (SELECT {own} FROM {pairs}), 0, 1)",
+                "INSERT INTO main.{name} SELECT {keys}, {} FROM {result} WHERE iif(({own}) IN (SELECT {own} FROM {pairs}), 0, 1) ORDER BY 1",
                 list(made)
             ))?;
         }

@@ -13,10 +13,12 @@
 //! | [`check`] | refuses a file that has no way back, and a later file on the same tables |
 //! | [`keep`], [`log`] | in the file's switch: keep A, and record the writes from then on |
 //! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
+//! | [`intact`] | finds the tables that have no loss, without copying them |
 //! | [`scratch`] | computes down(B) in a private database; B is C without the recorded writes |
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
 //! | [`follow`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
-//! | [`script`] | the SQL of the migration that goes back |
+//! | [`script`], [`redefine`] | the SQL of the migration that goes back, and the tables that it need not copy |
+//! | [`taken`] | names the rows for which a unique key has refused that migration |
 //! | [`prepare`], [`switch`], [`end`] | before that migration, in its switch, and after it |
 //!
 //! [`super::ledger::way_back`] specifies what is stored.
@@ -25,16 +27,19 @@ mod check;
 mod down;
 mod end;
 mod follow;
+mod intact;
 mod keep;
 mod log;
 mod loss;
 mod prepare;
 mod probe;
+mod redefine;
 mod references;
 mod schema;
 mod scratch;
 mod script;
 mod switch;
+mod taken;
 
 use rusqlite::Connection;
 
@@ -47,6 +52,7 @@ pub(super) use self::prepare::runner;
 pub(crate) use self::prepare::{prepare, prepared};
 pub(crate) use self::script::{is_way_back, migration, path};
 pub(super) use self::switch::SwitchBack;
+pub(crate) use self::taken::blame_taken_keys;
 use super::ledger::Ledger;
 use super::ledger::way_back::Kept;
 pub(crate) use super::ledger::way_back::Rollback;

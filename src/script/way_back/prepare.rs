@@ -10,8 +10,9 @@ use super::log::Log;
 use super::loss::{Comparison, Loss};
 use super::references::Reference;
 use super::scratch::Scratch;
+use super::script::Script;
 use super::switch::check_stops;
-use super::{Names, Rollback, blocked, kept_of, probe, schema, script};
+use super::{Names, Rollback, blocked, intact, kept_of, probe, schema};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{Doing, Sql};
@@ -93,8 +94,11 @@ fn store(runner: &mut Runner<'_, '_>, rollback: Rollback) -> Result<Rollback> {
 fn build(runner: &mut Runner<'_, '_>) -> Result<Rollback> {
     let (ledger, id, options) = (runner.ledger.clone(), runner.job.id(), runner.job.options);
     let schema = schema::digest(runner.job.conn(), Names(ledger.n))?;
-    let down = Down::new(runner.job.conn(), id, &ledger, options)?;
+    let mut down = Down::new(runner.job.conn(), id, &ledger, options)?;
     let references = Reference::all(runner.job.conn(), &down)?;
+    for at in intact::find(runner.job, &down, &references)? {
+        down.old[at].is_intact = true;
+    }
     let (scratch, filled) = Scratch::after_down(runner.job, &down)?;
     let losses = compare(runner.job, &scratch, &down, &references)?;
     scratch.execute("DETACH live")?;
@@ -121,16 +125,13 @@ fn build(runner: &mut Runner<'_, '_>) -> Result<Rollback> {
     statements.push(triggers.sql());
     runner.job.turn()?;
     runner.transact(|conn, _| Ok(conn.execute_batch(&statements.join(";\n")).doing(WHAT)?))?;
-    for loss in &losses {
-        let key = loss.cells.as_ref().map(|(name, _)| (name, "k0"));
-        key.into_iter()
-            .chain(loss.rows.as_ref().map(|(name, _)| (name, "rowid")))
-            .try_for_each(|(name, order)| load(runner, &scratch, name, order))?;
+    for (name, _) in losses.iter().flat_map(|loss| loss.cells.iter().chain(&loss.rows)) {
+        load(runner, &scratch, name)?;
     }
     for (at, new) in down.new.iter().enumerate() {
         follow_log(runner, &new.log, &format!("log{at}"), &follower.on_entry(at))?;
     }
-    let (sql, rebuilt) = script::write(&down, &losses, &references);
+    let Script { sql, rebuilt, redefined } = Script::write(&down, &losses, &references)?;
     Ok(Rollback {
         down: down_digest(runner.job),
         schema,
@@ -138,6 +139,7 @@ fn build(runner: &mut Runner<'_, '_>) -> Result<Rollback> {
         now: down.equipment.now.clone(),
         double_quoted_text: ledger.double_quoted_text || options.sql.double_quoted_text,
         rebuilt,
+        redefined,
         rows: losses.iter().map(|loss| loss.changed + loss.made + loss.destroyed).sum(),
         notes: notes(&down),
         accepts_loss: options.sql.drop_anyway,
@@ -212,15 +214,10 @@ pub(super) fn in_batches(
     Ok(())
 }
 
-/// Copies the rows of a table from the private database to the application's.
-fn load(
-    runner: &mut Runner<'_, '_>,
-    scratch: &Scratch<'_>,
-    table: &str,
-    order: &str,
-) -> Result<()> {
-    let mut select =
-        scratch.conn.prepare(&format!("SELECT * FROM {table} ORDER BY {order}")).doing(WHAT)?;
+/// Copies the rows of a table from the private database to the application's. The query runs under the write lock, so
+/// it must not sort.
+fn load(runner: &mut Runner<'_, '_>, scratch: &Scratch<'_>, table: &str) -> Result<()> {
+    let mut select = scratch.conn.prepare(&format!("SELECT * FROM {table}")).doing(WHAT)?;
     let count = select.column_count();
     let insert = format!(
         "INSERT INTO {table} ({}) VALUES ({})",

@@ -95,12 +95,24 @@ impl Reference {
         self.columns.iter().map(term).collect()
     }
 
-    /// The statements that let its triggers find the restored children.
+    /// The statements that let its triggers find the restored children and parents.
     pub fn indexes(&self, down: &Down<'_>, losses: &[Loss], number: usize) -> Vec<String> {
         let index = |(name, _): (&String, _)| {
             format!("CREATE INDEX {name}_parent{number} ON {name} ({})", list(self.terms(down)))
         };
-        self.holders(&losses[self.child]).into_iter().map(index).collect()
+        let holders = self.holders(&losses[self.child]);
+        let parents = losses[self.parent].rows.iter().filter(|_| !holders.is_empty());
+        let key = list(self.columns.iter().map(|(_, theirs)| format!("a{theirs}")));
+        let by_key =
+            parents.map(|(name, _)| format!("CREATE INDEX {name}_key{number} ON {name} ({key})"));
+        holders.iter().copied().map(index).chain(by_key).collect()
+    }
+
+    /// `when`, unless a restored parent has the key `old`. The application has then only borrowed that key for another row.
+    fn unless_restored(&self, losses: &[Loss], when: String, old: &[String]) -> String {
+        let Some((rows, _)) = &losses[self.parent].rows else { return when };
+        let has_key = self.columns.iter().zip(old).map(|((_, at), old)| format!("p.a{at} = {old}"));
+        format!("{when} AND NOT EXISTS (SELECT 1 FROM {rows} AS p WHERE {})", all(has_key))
     }
 
     /// What the trigger on the log of new table number `new` does for it.
@@ -144,18 +156,11 @@ impl Reference {
                     &is_moved,
                 );
             }
-            body += &self.act(
-                down,
-                losses,
-                stops,
-                &Event { when: is_deleted, old: values(Side::Old), new: None },
-            );
-            body += &self.act(
-                down,
-                losses,
-                stops,
-                &Event { when: is_moved, old: values(Side::Old), new: Some(values(Side::New)) },
-            );
+            for (when, new) in [(is_deleted, None), (is_moved, Some(values(Side::New)))] {
+                let old = values(Side::Old);
+                let when = self.unless_restored(losses, when, &old);
+                body += &self.act(down, losses, stops, &Event { when, old, new });
+            }
         }
         let made = losses[self.parent].cells.as_ref().filter(|_| losses[self.parent].made > 0);
         if let Some(((cells, _), own)) =

@@ -77,7 +77,8 @@ impl<'s> Scratch<'s> {
         Ok(scratch)
     }
 
-    fn open(job: &Job<'_>, down: &'s Down<'s>, path: &str) -> Result<Self> {
+    /// The present schema without rows, with the application's database attached as `live`.
+    pub fn open(job: &Job<'_>, down: &'s Down<'s>, path: &str) -> Result<Self> {
         let mut conn = db::open_private(path).doing(WHAT)?;
         conn.pragma_update(None, "encoding", job.conn().setting::<String>("encoding")?)
             .doing(WHAT)?;
@@ -124,11 +125,7 @@ impl<'s> Scratch<'s> {
         let limit = i64::try_from(rows).unwrap_or(-1);
         for name in self.logs().map(|log| &log.table.name).chain(&self.down.unlogged) {
             let table = Table::read_to_index(live, name)?;
-            let rowid = (table.key_kind == KeyKind::Rowid).then(|| table.scan.terms[0].sql.clone());
-            let (name, columns) = (
-                table.sql(),
-                list(table.stored_columns().map(|one| ident(&one.name)).chain(rowid)),
-            );
+            let (name, columns) = (table.sql(), loaded_columns(&table));
             self.execute(&format!("INSERT INTO main.{name} ({columns}) SELECT {columns} FROM live.{name} NOT INDEXED LIMIT {limit}"))?;
         }
         Ok(())
@@ -205,6 +202,12 @@ impl<'s> Scratch<'s> {
     }
 }
 
+/// The columns that copy a row of `table`, with its hidden rowid.
+pub(super) fn loaded_columns(table: &Table) -> String {
+    let rowid = (table.key_kind == KeyKind::Rowid).then(|| table.scan.terms[0].sql.clone());
+    list(table.stored_columns().map(|one| ident(&one.name)).chain(rowid))
+}
+
 impl Down<'_> {
     /// The new table that has the former rows of a table, if the file has left those unchanged.
     fn keeper_of(&self, pairing: &Pairing<'_>) -> Option<usize> {
@@ -224,7 +227,7 @@ impl Down<'_> {
     /// Whether the down file's result for a table may differ from its former rows.
     pub fn is_compared(&self, pairing: &Pairing<'_>) -> bool {
         let Some(keeper) = self.keeper_of(pairing).filter(|at| pairing.carrier == Some(*at)) else {
-            return true;
+            return !pairing.is_intact;
         };
         let (new, before) = (&self.new[keeper], pairing.old.successor.as_ref());
         let is_carried = |at: usize| {

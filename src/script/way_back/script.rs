@@ -6,16 +6,21 @@ use std::path::PathBuf;
 use super::down::{Down, Pairing};
 use super::is_same;
 use super::loss::{Loss, MADE, Match, ORPHANED};
+use super::redefine::Redefinitions;
 use super::references::Reference;
-use super::schema::is_keyless;
+use super::schema::{definitions, is_keyless};
 use crate::db::application::Definition;
 use crate::db::quote::{all, ident, list};
+use crate::db::{DbError, Table};
 use crate::migration::script::MARKER;
 use crate::migration::{Migration, MigrationError};
 use crate::script::analyse::rehearse::Step;
 
 /// Its first line.
 const HEADER: &str = "-- dotfill way back 1\n";
+
+/// The most lost columns of a table that are looked up one by one.
+const LOOKUPS_MAX: usize = 4;
 
 /// Whether the stored text of a migration is that of a way back.
 pub(crate) fn is_way_back(text: &str) -> bool {
@@ -27,99 +32,169 @@ pub(crate) fn path(id: &str) -> PathBuf {
     PathBuf::from(format!("{id}-way-back.sql"))
 }
 
-/// The way back from the file `id`, from the text that [`write`] has given.
+/// The way back from the file `id`, from the text that [`Script::write`] has given.
 pub(crate) fn migration(id: &str, sql: &str) -> Result<Migration, MigrationError> {
     Migration::parse(&format!("{MARKER}{sql}"), &path(id))
 }
 
-/// The text of the migration, and the tables that it creates again, each with its heir.
-pub(super) fn write(
-    down: &Down<'_>,
-    losses: &[Loss],
-    references: &[Reference],
-) -> (String, BTreeMap<String, Option<String>>) {
-    let find =
-        |all: &[Definition], name: &str| all.iter().find(|one| one.is("table", name)).cloned();
-    let is_rebuilt = |(at, pairing): &(usize, &Pairing<'_>)| {
-        let (loss, name) = (&losses[*at], &pairing.table.name);
-        let is_in_place = pairing.source.as_ref().is_some_and(|source| source.name == *name);
-        !is_in_place
-            || find(&down.left, name) != find(&down.target, name)
-            || loss.matching == Match::Unknown
-            || loss.cells.is_some()
-            || loss.rows.is_some()
-    };
-    let rebuilt: Vec<(usize, &Pairing<'_>)> =
-        down.old.iter().enumerate().filter(is_rebuilt).collect();
-    let is_replaced = |name: &str| rebuilt.iter().any(|(_, one)| is_same(&one.table.name, name));
-    let stays = |one: &Definition| {
-        let is_kept = |one: &Definition| down.left.contains(one) && down.target.contains(one);
-        let owner = down
-            .left
-            .iter()
-            .find(|owner| ["table", "view"].iter().any(|kind| owner.is(kind, &one.table)));
-        is_kept(one) && owner.is_some_and(is_kept) && !is_replaced(&one.table)
-    };
-    let drop =
-        |one: &Definition| format!("DROP {} {}", one.kind.to_ascii_uppercase(), ident(&one.name));
-    let mut sql = vec!["PRAGMA foreign_keys = OFF".to_owned()];
-    sql.extend(down.silenced.iter().map(drop));
-    sql.extend(down.steps.iter().flat_map(with_settings));
-    // The other objects keep the names by which they refer to a table.
-    sql.push("PRAGMA legacy_alter_table = ON".to_owned());
-    let is_read = |(at, _): &&(usize, &Pairing<'_>)| losses[*at].matching != Match::Unknown;
-    let sources: Vec<(usize, &String)> = rebuilt
-        .iter()
-        .filter(is_read)
-        .filter_map(|(at, one)| Some((*at, &one.source.as_ref()?.name)))
-        .collect();
-    for kind in ["trigger", "view", "index", "table"] {
-        let is_source =
-            |one: &Definition| sources.iter().any(|(_, name)| is_same(name, &one.table));
-        let goes = |one: &&Definition| match kind {
-            "index" => {
-                !down.target.contains(one)
-                    && down.left.iter().any(|table| table.is("table", &one.table) && stays(table))
-            }
-            "table" => !stays(one) && !is_source(one),
-            _ => !stays(one),
+/// The migration that goes back. The members are those of [`super::Rollback`].
+pub(super) struct Script {
+    pub sql: String,
+    pub rebuilt: BTreeMap<String, Option<String>>,
+    pub redefined: Vec<Definition>,
+}
+
+impl Script {
+    pub fn write(
+        down: &Down<'_>,
+        losses: &[Loss],
+        references: &[Reference],
+    ) -> Result<Self, DbError> {
+        let kept = Redefinitions::find(down, losses)?;
+        let mut writer = Writer {
+            down,
+            losses,
+            kept,
+            left: definitions(&down.left_schema)?,
+            changed: Vec::new(),
         };
-        sql.extend(down.left.iter().filter(|one| one.kind == kind).filter(goes).map(drop));
+        writer.changed = (0..down.old.len()).filter(|at| writer.is_changed(*at)).collect();
+        let mut sql = vec!["PRAGMA foreign_keys = OFF".to_owned()];
+        sql.extend(down.silenced.iter().map(drop_statement));
+        sql.extend(down.steps.iter().flat_map(with_settings));
+        sql.extend(writer.kept.renames.clone());
+        // The other objects keep the names by which they refer to a table.
+        sql.push("PRAGMA legacy_alter_table = ON".to_owned());
+        for kind in ["trigger", "view", "index", "table"] {
+            let gone = writer.left.iter().filter(|one| one.kind == kind && writer.is_dropped(one));
+            sql.extend(gone.map(drop_statement));
+        }
+        sql.extend(writer.restore_tables(references));
+        for kind in ["index", "view", "trigger"] {
+            let missing = down.target.iter().filter(|one| one.kind == kind && !writer.stays(one));
+            sql.extend(missing.map(|one| one.sql.clone()));
+        }
+        // A file without statements would have no switch.
+        sql.push("SELECT 1".to_owned());
+        // The semicolon has its own line, because a definition may end in a comment.
+        let sql = sql.iter().fold(HEADER.to_owned(), |text, one| {
+            text + one + if one.contains("--") { "\n;\n" } else { ";\n" }
+        });
+        let with_heir = |at: &usize| {
+            let Pairing { table, heir, .. } = &down.old[*at];
+            (table.name.clone(), heir.map(|at| down.kept.logged[at].clone()))
+        };
+        let rebuilt = writer.changed.iter().map(with_heir).collect();
+        Ok(Self { sql, rebuilt, redefined: writer.redefined() })
     }
-    let moved = |at: usize| down.names.work(&format!("down{at}"));
-    sql.extend(
-        sources
-            .iter()
-            .map(|(at, name)| format!("ALTER TABLE {} RENAME TO {}", ident(name), moved(*at))),
-    );
-    for (at, pairing) in &rebuilt {
-        let own: Vec<&Reference> = references.iter().filter(|one| one.child == *at).collect();
-        sql.extend(find(&down.target, &pairing.table.name).map(|one| one.sql));
+}
+
+/// Decides what becomes of each object that the down file leaves.
+struct Writer<'w> {
+    down: &'w Down<'w>,
+    losses: &'w [Loss],
+    kept: Redefinitions,
+    /// The schema after the down file and the renames of `kept`.
+    left: Vec<Definition>,
+    /// The numbers of the former tables that are not yet as they were.
+    changed: Vec<usize>,
+}
+
+impl Writer<'_> {
+    fn is_changed(&self, at: usize) -> bool {
+        let Pairing { table: Table { name, .. }, source, .. } = &self.down.old[at];
+        source.as_ref().is_none_or(|source| source.name != *name)
+            || find_table(&self.left, name) != find_table(&self.down.target, name)
+            || !self.losses[at].is_empty()
+    }
+
+    /// The changed tables that get rows from the down file's result, each with the name of that result.
+    fn sources(&self) -> impl Iterator<Item = (usize, &str)> {
+        let read = self.changed.iter().filter(|at| self.losses[**at].matching != Match::Unknown);
+        read.filter_map(|at| Some((*at, self.down.old[*at].source.as_ref()?.name.as_str())))
+    }
+
+    /// Whether a table or a view needs no statement.
+    fn is_settled(&self, name: &str) -> bool {
+        let Down { target, old, kept, .. } = self.down;
+        let Some(owner) =
+            self.left.iter().find(|one| one.is("table", name) || one.is("view", name))
+        else {
+            return false;
+        };
+        // A table that was created since keeps its rows, even if a rename has changed its foreign keys.
+        let is_later = owner.kind == "table"
+            && find_table(target, name).is_some()
+            && find_table(&kept.before, name).is_none();
+        (is_later || target.contains(owner))
+            && !self.changed.iter().any(|at| is_same(&old[*at].table.name, name))
+    }
+
+    /// Whether an index, a view or a trigger is neither dropped nor created.
+    fn stays(&self, one: &Definition) -> bool {
+        one.kind == "index" && self.kept.indexes.contains(&one.name)
+            || self.left.contains(one)
+                && self.down.target.contains(one)
+                && self.is_settled(&one.table)
+    }
+
+    /// Whether an object of `left` has a `DROP` of its own before the tables are restored.
+    fn is_dropped(&self, one: &Definition) -> bool {
+        let source = self.sources().find(|(_, name)| is_same(name, &one.table));
+        let keeps_table = source.is_some_and(|(at, _)| self.kept.tables.contains(&at));
+        match one.kind.as_str() {
+            "table" => !self.is_settled(&one.name) && source.is_none(),
+            "index" => !self.stays(one) && (keeps_table || self.is_settled(&one.table)),
+            _ => !self.stays(one),
+        }
+    }
+
+    /// The statements that give each changed table its former name and its rows.
+    fn restore_tables(&self, references: &[Reference]) -> Vec<String> {
+        let (down, is_kept) = (self.down, |at: &usize| self.kept.tables.contains(at));
+        let aside = |at: usize| down.names.work(&format!("down{at}"));
+        let moved: BTreeMap<usize, &str> = self
+            .sources()
+            .filter(|(at, name)| !is_kept(at) || *name != down.old[*at].table.name)
+            .collect();
+        let rename = |from: String, to: String| format!("ALTER TABLE {from} RENAME TO {to}");
+        let mut sql: Vec<String> =
+            moved.iter().map(|(at, name)| rename(ident(name), aside(*at))).collect();
+        for &at in &self.changed {
+            let (pairing, loss, is_moved) =
+                (&down.old[at], &self.losses[at], moved.contains_key(&at));
+            if is_kept(&at) {
+                sql.extend(is_moved.then(|| rename(aside(at), pairing.table.sql())));
+                continue;
+            }
+            let own: Vec<&Reference> = references.iter().filter(|one| one.child == at).collect();
+            sql.extend(find_table(&down.target, &pairing.table.name).map(|one| one.sql.clone()));
+            sql.extend(is_moved.then(|| merge(pairing, loss, &own, &aside(at))));
+            sql.extend(restore(pairing, loss));
+        }
         sql.extend(
-            sources
-                .iter()
-                .any(|(source, _)| source == at)
-                .then(|| merge(pairing, &losses[*at], &own, &moved(*at))),
+            moved.keys().filter(|at| !is_kept(at)).map(|at| format!("DROP TABLE {}", aside(*at))),
         );
-        sql.extend(restore(pairing, &losses[*at]));
+        sql
     }
-    sql.extend(sources.iter().map(|(at, _)| format!("DROP TABLE {}", moved(*at))));
-    for kind in ["index", "view", "trigger"] {
-        sql.extend(
-            down.target
-                .iter()
-                .filter(|one| one.kind == kind && !stays(one))
-                .map(|one| one.sql.clone()),
-        );
+
+    /// The former definitions of the tables and indexes that keep their b-trees, and have another text.
+    fn redefined(&self) -> Vec<Definition> {
+        let tables = self.kept.tables.iter().map(|at| ("table", &self.down.old[*at].table.name));
+        let all = tables.chain(self.kept.indexes.iter().map(|name| ("index", name)));
+        all.filter_map(|(kind, name)| self.down.target.iter().find(|one| one.is(kind, name)))
+            .filter(|one| !self.left.contains(one) || !self.is_settled(&one.table))
+            .cloned()
+            .collect()
     }
-    // A file without statements would have no switch.
-    sql.push("SELECT 1".to_owned());
-    let heir = |one: &Pairing<'_>| one.heir.map(|at| down.kept.logged[at].clone());
-    // The semicolon has its own line, because a definition may end in a comment.
-    let text = sql.iter().fold(HEADER.to_owned(), |text, one| {
-        text + one + if one.contains("--") { "\n;\n" } else { ";\n" }
-    });
-    (text, rebuilt.iter().map(|(_, one)| (one.table.name.clone(), heir(one))).collect())
+}
+
+fn find_table<'d>(all: &'d [Definition], name: &str) -> Option<&'d Definition> {
+    all.iter().find(|one| one.is("table", name))
+}
+
+fn drop_statement(one: &Definition) -> String {
+    format!("DROP {} {}", one.kind.to_ascii_uppercase(), ident(&one.name))
 }
 
 /// A statement of the down file, between the pragmas that are in force for it.
@@ -133,68 +208,71 @@ fn with_settings(step: &Step) -> Vec<String> {
     set.chain([statement.text.to_string()]).chain(reset).collect()
 }
 
-/// The head of an `INSERT` of the first `count` columns. A conflict clause of the table must not hide a lost row.
-fn insert(pairing: &Pairing<'_>, count: usize) -> String {
+/// The head of an `INSERT`. A conflict clause of the table must not hide a lost row.
+fn insert(pairing: &Pairing<'_>, columns: &[impl AsRef<str>]) -> String {
     let clause = if pairing.table.resolves_conflicts { "OR ABORT " } else { "" };
-    let columns = list(pairing.columns[..count].iter().map(|name| ident(name)));
+    let columns = list(columns.iter().map(|name| ident(name.as_ref())));
     format!("INSERT {clause}INTO {} ({columns})", pairing.table.sql())
 }
 
 /// The statement that fills a former table from the down file's result in `source`. A cell that is as the down file gave it
 /// for the rows of the switch gets its former value.
 fn merge(pairing: &Pairing<'_>, loss: &Loss, references: &[&Reference], source: &str) -> String {
-    let is_unwritten =
-        |at: usize| pairing.cell(at).map(|cell| format!("{cell} IS l.t{at} COLLATE BINARY"));
+    let keys = pairing.key().into_iter().filter_map(|at| pairing.cell(at)).enumerate();
+    let on = all(keys.map(|(n, key)| format!("l.k{n} = {key}")));
+    let cells = loss.cells.as_ref().map_or("", |(name, _)| name);
+    let filter = returning_rows(pairing, loss, references);
+    // Only without a join does the cut-over know that every row stays, so that the copy can take the indexes over.
+    let joins = !filter.is_empty() || loss.columns.len() > LOOKUPS_MAX;
     let value = |at: usize| {
         let default =
             pairing.table.column(&pairing.columns[at]).and_then(|column| column.default.as_deref());
         let now =
             pairing.cell(at).unwrap_or_else(|| default.map_or("NULL".to_owned(), default_value));
-        if !loss.columns.contains(&at) {
-            return now;
+        let returns =
+            all([format!("l.fate <> {MADE}")].into_iter().chain(is_unwritten(pairing, at)));
+        match () {
+            () if !loss.columns.contains(&at) => now,
+            () if joins => format!("iif({returns}, l.a{at}, {now})"),
+            () => format!(
+                "(SELECT iif(max({returns}), max(l.a{at}), {now}) FROM {cells} AS l WHERE {on})"
+            ),
         }
-        format!(
-            "iif({}, l.a{at}, {now})",
-            all([format!("l.fate <> {MADE}")].into_iter().chain(is_unwritten(at)))
-        )
     };
-    let keeps_rowids = is_keyless(&pairing.table)
-        && pairing.cells[pairing.declared()].is_some()
-        && pairing.carrier.is_some();
-    let count = pairing.declared() + usize::from(keeps_rowids);
-    let rows = format!(
-        "{} SELECT {} FROM {source} AS d",
-        insert(pairing, count),
-        list((0..count).map(value))
-    );
-    let Some((cells, _)) = &loss.cells else { return rows };
-    let on = all(pairing
-        .key()
-        .into_iter()
-        .filter_map(|at| pairing.cell(at))
-        .enumerate()
-        .map(|(n, key)| format!("l.k{n} = {key}")));
-    let unless = |fate: u8, columns: Vec<usize>| {
-        format!(
-            "NOT ({})",
-            all([format!("l.fate IS {fate}")]
-                .into_iter()
-                .chain(columns.into_iter().filter_map(is_unwritten)))
-        )
+    let mut columns: Vec<&str> =
+        pairing.columns[..pairing.declared()].iter().map(String::as_str).collect();
+    let mut values: Vec<String> = (0..columns.len()).map(value).collect();
+    // Rows that keep their rowids are copied range by range.
+    let keeps_rowids =
+        pairing.carrier.is_some() && (is_keyless(&pairing.table) || loss.rows.is_none());
+    if let Some([old, new]) = pairing.hidden_rowids().filter(|_| keeps_rowids) {
+        columns.push(old);
+        values.push(format!("d.{new}"));
+    }
+    let rows = format!("{} SELECT {} FROM {source} AS d", insert(pairing, &columns), list(values));
+    match () {
+        () if !joins => rows,
+        () if filter.is_empty() => format!("{rows} LEFT JOIN {cells} AS l ON {on}"),
+        () => format!("{rows} LEFT JOIN {cells} AS l ON {on} WHERE {filter}"),
+    }
+}
+
+/// The condition that column number `at` of the row `d` is as its loss `l` has noted it.
+fn is_unwritten(pairing: &Pairing<'_>, at: usize) -> Option<String> {
+    pairing.cell(at).map(|cell| format!("{cell} IS l.t{at} COLLATE BINARY"))
+}
+
+/// The condition that a row of the result belongs in the former table; empty if all do.
+fn returning_rows(pairing: &Pairing<'_>, loss: &Loss, references: &[&Reference]) -> String {
+    let unless = |fate: u8, columns: Vec<&usize>| {
+        let cells = columns.into_iter().filter_map(|at| is_unwritten(pairing, *at));
+        format!("NOT ({})", all([format!("l.fate IS {fate}")].into_iter().chain(cells)))
     };
-    let referring: Vec<usize> = loss
-        .columns
-        .iter()
-        .copied()
-        .filter(|at| references.iter().any(|one| one.has_column(*at)))
-        .collect();
-    let made = (loss.made > 0).then(|| unless(MADE, loss.columns.iter().copied().collect()));
+    let refers = |at: &&usize| references.iter().any(|one| one.has_column(**at));
+    let referring: Vec<&usize> = loss.columns.iter().filter(refers).collect();
+    let made = (loss.made > 0).then(|| unless(MADE, loss.columns.iter().collect()));
     let orphaned = (!referring.is_empty()).then(|| unless(ORPHANED, referring));
-    let filter = all(made.into_iter().chain(orphaned));
-    format!(
-        "{rows} LEFT JOIN {cells} AS l ON {on}{}{filter}",
-        if filter.is_empty() { "" } else { " WHERE " }
-    )
+    all(made.into_iter().chain(orphaned))
 }
 
 /// A column's `DEFAULT` as an expression. A bare or quoted name there is a text.
@@ -217,7 +295,7 @@ fn restore(pairing: &Pairing<'_>, loss: &Loss) -> Option<String> {
     let count =
         if loss.matching == Match::Unknown { pairing.columns.len() } else { pairing.declared() };
     let values = list((0..count).map(|at| format!("a{at}")));
-    loss.rows
-        .as_ref()
-        .map(|(rows, _)| format!("{} SELECT {values} FROM {rows}", insert(pairing, count)))
+    loss.rows.as_ref().map(|(rows, _)| {
+        format!("{} SELECT {values} FROM {rows}", insert(pairing, &pairing.columns[..count]))
+    })
 }

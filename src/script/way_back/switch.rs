@@ -29,29 +29,36 @@ pub(super) fn check_stops(
     names: Names,
     rollback: &Rollback,
 ) -> Result<()> {
-    let sql = format!(
-        "SELECT table_name, key, reason FROM {} WHERE kind >= {} LIMIT {EXAMPLES}",
-        names.work("stops"),
-        Stop::Cell as u8
-    );
-    let rows = conn.all(WHAT, &sql, [], |row| <(String, String, String)>::try_from(row))?;
-    if rows.is_empty() || rollback.accepts_loss {
+    let Some(rows) = stopping_rows(conn, names, Stop::Cell)?.filter(|_| !rollback.accepts_loss)
+    else {
         return Ok(());
-    }
-    let rows: Vec<String> = rows
-        .iter()
-        .map(|(table, key, why)| format!("table {}, row ({key}): {why}", ident(table)))
-        .collect();
+    };
     let remedy = if rollback.down.is_some() {
         "have the down file carry such writes over"
     } else {
         "pass --down FILE with SQL that carries such writes over"
     };
-    let problem = format!(
-        "{}; --left FILE lists all rows; {remedy}, or add --drop-anyway to go back without their old form",
-        shown(&rows.join("; "))
-    );
-    Err(blocked(id, &problem))
+    Err(blocked(
+        id,
+        &format!("{rows}; {remedy}, or add --drop-anyway to go back without their old form"),
+    ))
+}
+
+/// Names the first of the noted rows from `least` on, for an error.
+pub(super) fn stopping_rows(
+    conn: &Connection,
+    names: Names,
+    least: Stop,
+) -> Result<Option<String>, DbError> {
+    let stops = names.work("stops");
+    let sql =
+        format!("SELECT table_name, key, reason FROM {stops} WHERE kind >= ?1 LIMIT {EXAMPLES}");
+    let rows = conn.all(WHAT, &sql, [least as u8], |row| {
+        let (table, key, why) = <(String, String, String)>::try_from(row)?;
+        Ok(format!("table {}, row ({key}): {why}", ident(&table)))
+    })?;
+    Ok((!rows.is_empty())
+        .then(|| format!("{}; --left FILE lists all rows", shown(&rows.join("; ")))))
 }
 
 /// The file that a migration takes back, during that migration's switch.
@@ -99,6 +106,7 @@ impl SwitchBack {
     /// Called after the last statement: restores what SQL cannot, and records that the file is rolled back.
     pub fn finish(mut self, conn: &Connection) -> Result<()> {
         let (id, kept) = (self.id.as_str(), kept_of(&self.ledger));
+        kept.rollback.iter().try_for_each(|one| super::redefine::apply(conn, &one.redefined))?;
         self.restore_counters(conn, kept)?;
         restore_statistics(conn, kept)?;
         kept.header
