@@ -10,7 +10,7 @@ use super::ledger::Ledger;
 use super::ledger::packed;
 use super::ledger::phase::not_finished;
 use super::rollback::purge_log;
-use super::rollback::why_final;
+use super::rollback::rollback_obstacle;
 use super::runner::Runner;
 use crate::db::{DbError, Sql};
 use crate::job::Job;
@@ -110,7 +110,7 @@ pub(crate) fn why_only_forget(conn: &Connection, migration: &Migration) -> Resul
     let Some(ledger) = Ledger::read(conn, migration.id.as_str())? else {
         return Ok(Some("its state is gone".to_owned()));
     };
-    if let Some(why) = why_final(conn, &ledger)? {
+    if let Some(why) = rollback_obstacle(conn, &ledger)? {
         return Ok(Some(why));
     }
     if Phase::of(conn, migration.id.as_str())? == Some(Phase::RollingBack) && ledger.is_blocked {

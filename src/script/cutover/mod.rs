@@ -54,5 +54,5 @@ pub(super) use tables::storage::Index;
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{
-    INSERTED, Moved, check_rows_are_known, complete_log_at_once, list_inserted, why_final,
+    INSERTED, Moved, check_rows_are_known, complete_log_at_once, list_inserted, rollback_obstacle,
 };

@@ -45,7 +45,10 @@ fn shapes(conn: &Connection, ledger: &Ledger) -> Result<Vec<Shape>, DbError> {
 }
 
 /// Why a file cannot be rolled back, if it cannot.
-pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
+pub(crate) fn rollback_obstacle(
+    conn: &Connection,
+    ledger: &Ledger,
+) -> Result<Option<String>, DbError> {
     if let Some(line) = ledger.dropped_at {
         return Ok(Some(format!(
             "its statement in line {line} has dropped a table or a column, or edited sqlite_schema"
@@ -68,14 +71,14 @@ pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<Str
             )));
         }
     }
-    super::cutover::why_final(conn, ledger)
+    super::cutover::rollback_obstacle(conn, ledger)
 }
 
 /// Refuses a rollback that is impossible, or that would falsify the results of a later file.
 fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledger>) -> Result<()> {
     let why = match (phase, ledger) {
         (Some(Phase::Closed), _) => Some("it is closed".to_owned()),
-        (_, Some(ledger)) => why_final(conn, ledger)?,
+        (_, Some(ledger)) => rollback_obstacle(conn, ledger)?,
         (_, None) => {
             (!ChangeRow::of(conn, id)?.is_empty()).then(|| "its undo log was dropped".to_owned())
         }

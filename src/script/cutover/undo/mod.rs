@@ -204,7 +204,10 @@ impl Next {
 }
 
 /// Why the switch of a file can no longer be rolled back, if its former rows are the cause.
-pub(crate) fn why_final(conn: &Connection, ledger: &Ledger) -> Result<Option<String>, DbError> {
+pub(crate) fn rollback_obstacle(
+    conn: &Connection,
+    ledger: &Ledger,
+) -> Result<Option<String>, DbError> {
     if let Some(table) = &ledger.moved_parent {
         return Ok(Some(format!(
             "rows of {} may have keys that other rows had before, and the file has run more statements since",
