@@ -3,6 +3,10 @@
 //! Until the file is closed, the former rows of each table stay in the twin that got them in the switch, and a table of
 //! fingerprints says what the switch has stored. The run therefore writes no undo records for copies. A rollback first
 //! turns the difference into ordinary records, and then replays the log as it does for any file.
+//!
+//! [`crate::script::way_back`] cannot do this job. It needs the values that the switch has stored, which only its triggers
+//! preserve, and earlier releases have kept nothing but fingerprints. It also restores all rows or none, and fires no trigger,
+//! whereas this rollback must act like one in place: it fires triggers, and keeps the rows that it cannot restore for another try.
 
 mod emptied;
 mod fingerprints;
