@@ -259,7 +259,9 @@ impl Ledger {
 
     /// Whether the whole file has copies that wait for its switch.
     pub fn is_cutting_over(&self) -> bool {
-        self.cutover.as_ref().is_some_and(|state| state.is_open() && !state.is_part)
+        self.cutover
+            .as_ref()
+            .is_some_and(|state| state.is_open() && state.scope == cutover::Scope::File)
     }
 
     /// Whether the file keeps an undo log, and has not passed its point of no return.

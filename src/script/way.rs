@@ -117,7 +117,10 @@ fn forced_in_place<'s>(
     }
     let has_begun = ledger.current.is_some()
         || !ledger.write_logs.is_empty()
-        || ledger.cutover.as_ref().is_some_and(|state| state.is_open() && state.is_part)
+        || ledger
+            .cutover
+            .as_ref()
+            .is_some_and(|state| state.is_open() && state.scope == cutover::Scope::Rebuild)
         || rebuilds::is_open(conn, id)?;
     let has_other_way = steps.iter().any(|step| step.not_in_place.is_some());
     Ok(Some((

@@ -1,9 +1,9 @@
-//! Removes what a cut-over has in the database, without a long lock.
+//! The last stage: removes what a cut-over has in the database, without a long lock.
 
 use rusqlite::Connection;
 
+use super::special::search_index;
 use super::state::{Stage, prefix};
-use super::tables::storage::drop_search_copy;
 use crate::db::{DbError, Doing, Sql};
 use crate::job::error::Result;
 use crate::job::{btree, track};
@@ -51,7 +51,7 @@ pub(crate) fn tidy(runner: &mut Runner<'_, '_>) -> Result<()> {
     let way_back = runner.ledger.way_back.clone();
     btree::abandon(runner.job)?;
     for name in names(runner.job.conn(), &prefix, VIRTUAL)? {
-        runner.job.session.transact(|conn| Ok(drop_search_copy(conn, &name)?))?;
+        runner.job.session.transact(|conn| Ok(search_index::drop_copy(conn, &name)?))?;
     }
     for name in names(runner.job.conn(), &prefix, ON_OTHER_TABLES)? {
         btree::drop_index(runner.job, &name)?;

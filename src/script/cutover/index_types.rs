@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::state::CopyProgress;
 use crate::script::analyse::rehearse::Step;
 
 macro_rules! index_type {
@@ -52,6 +53,11 @@ index_type! {
     ObjectId
 }
 
+index_type! {
+    /// The copy of a table that the file leaves.
+    CopyId
+}
+
 impl StepId {
     pub const FIRST: Self = Self(0);
 
@@ -69,5 +75,25 @@ impl std::ops::Index<StepId> for [Step] {
 
     fn index(&self, id: StepId) -> &Step {
         &self[id.0]
+    }
+}
+
+impl rusqlite::ToSql for CopyId {
+    fn to_sql(&self) -> rusqlite::Result<rusqlite::types::ToSqlOutput<'_>> {
+        self.0.to_sql()
+    }
+}
+
+impl std::ops::Index<CopyId> for Vec<CopyProgress> {
+    type Output = CopyProgress;
+
+    fn index(&self, id: CopyId) -> &CopyProgress {
+        &self[id.0]
+    }
+}
+
+impl std::ops::IndexMut<CopyId> for Vec<CopyProgress> {
+    fn index_mut(&mut self, id: CopyId) -> &mut CopyProgress {
+        &mut self[id.0]
     }
 }

@@ -12,10 +12,10 @@
 //! | `index<k>` | an index that the file creates or drops on a table that is not copied |
 //! | `helper_<hash>` | an index by which slices find their rows |
 //! | `copy<i>keys` | for an FTS5 copy whose rowids are assigned, the values by which its rows are found |
-//! | `ids` | assigned ids that later statements read: see `cutover/numbers.rs` |
+//! | `ids` | assigned ids that later statements read: see `cutover/special/assigned_ids/kept.rs` |
 //! | `skipped` | for each skipped row its key, and its entry in the list of rows that were left alone |
 //! | `activity` | one row: how many rows have caught up, and how far the present stage is |
-//! | `answers` | what the user's functions have answered: see `cutover/answers.rs` |
+//! | `answers` | what the user's functions have answered: see `cutover/verify/answers.rs` |
 //! | `differences` | after a failed proof, the rows that differ |
 //! | `suspects` | values that may be duplicates |
 //! | `witness` | one row with rowid 2, which a `VACUUM` renumbers |
@@ -25,10 +25,13 @@
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
 //! for open, and proves the copies.
 
+mod flags;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
 use super::forms::{Inverse, Shape};
 
 pub(crate) const VERSION: u32 = 2;
@@ -45,7 +48,7 @@ pub(crate) enum Stage {
     Prepared,
     /// The file has taken effect.
     Switched,
-    /// It is given up, and what is ours is being removed.
+    /// The cut-over was abandoned, and dotfill's tables are being removed.
     Discarding,
 }
 
@@ -63,16 +66,20 @@ impl Stage {
     }
 }
 
+/// What a cut-over has done, and what it has still to do.
+///
+/// `checks`, `verification` and `duplicate_search` are not stages: each can become due again by itself, also while the
+/// cut-over is prepared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct State {
     pub version: u32,
     pub stage: Stage,
-    /// Whether it is only the steps of a rebuild, in a file that runs in place.
-    pub is_part: bool,
+    #[serde(rename = "is_part")]
+    pub scope: Scope,
     /// The digest of the plan by which it copies.
     pub digest: String,
     pub sizes: Sizes,
+    /// The most rows of a table that is changed in the switch, without a copy.
     pub small: u64,
     /// Whether `--prepare` has begun it, so that the switch may be long in coming.
     #[serde(default)]
@@ -80,25 +87,22 @@ pub(crate) struct State {
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
     pub copies: Vec<CopyProgress>,
-    /// The copies whose assigned ids may differ from those of the file in one go: see `cutover/id_order.rs`. `None` stands
+    /// The copies whose assigned ids may differ from those of the file in one go: see `cutover/special/assigned_ids`. `None` stands
     /// for all of them, as earlier releases have not recorded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub open_ids: Option<BTreeSet<usize>>,
-    /// Whether the checks have passed with all rows, and with every write that has left the logs since.
-    pub has_asserted: bool,
-    /// Whether the copies are verified. A change of the schema by another connection makes it false again.
-    pub is_verified: bool,
-    /// Whether another connection has changed the schema since the last verification, or before the first one. Writes may
-    /// then have bypassed the triggers.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub may_lack_writes: bool,
-    /// Whether the unique indexes were searched for duplicates.
-    pub is_distinct: bool,
-    /// Whether the copies have fingerprints, so that the switch can be rolled back.
-    pub is_undoable: bool,
-    /// Whether copies take over the indexes that they leave unchanged. Once it is false, it stays so.
-    #[serde(default)]
-    pub inherits: bool,
+    /// Done if the checks have passed with all rows, and with every write that has left the logs since.
+    #[serde(rename = "has_asserted")]
+    pub checks: Work,
+    #[serde(flatten)]
+    pub verification: Verification,
+    /// The search of the unique indexes for duplicates.
+    #[serde(rename = "is_distinct")]
+    pub duplicate_search: Work,
+    #[serde(rename = "is_undoable")]
+    pub rollback: Rollback,
+    #[serde(default, rename = "inherits")]
+    pub indexes: UnchangedIndexes,
     /// Whether the application has lately written faster than the copies catch up.
     pub is_falling_behind: bool,
     #[serde(default)]
@@ -160,7 +164,9 @@ impl State {
 
     /// Has the copies build all of their indexes, which must then be searched for duplicates.
     pub fn disinherit(&mut self) {
-        self.is_distinct &= !std::mem::take(&mut self.inherits);
+        if self.indexes == UnchangedIndexes::Inherited {
+            (self.indexes, self.duplicate_search) = (UnchangedIndexes::Built, Work::Due);
+        }
     }
 
     /// The size of the former rows that it keeps for a rollback, about.

@@ -50,7 +50,8 @@ impl Plan {
 
     pub(crate) fn add_checks(
         &mut self,
-        (live, sizes): (&Connection, &mut Sizes),
+        live: &Connection,
+        sizes: &mut Sizes,
         steps: &[Step],
         risks: Vec<Risk>,
     ) -> Result<(), DbError> {
@@ -69,7 +70,7 @@ impl Plan {
             risk.uses.insert(Use::Operation(risk.operation));
             let mut flows = Vec::new();
             for part in &risk.parts {
-                let mut flow = Flow::of_check((live, sizes), &self.sources, part)?;
+                let mut flow = Flow::of_check(live, sizes, &self.sources, part)?;
                 // Only the slices of copies may give out ids.
                 if risk.uses.iter().any(|used| matches!(used, Use::Numbering(_))) {
                     flow.partition_key.clear();

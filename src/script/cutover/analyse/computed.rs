@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use super::lineage::{self, Kind, Operation, Role, RowAccess, Use};
 use super::plan::{Obstacle, Plan, PlanInput};
 use crate::db::{COLUMNS_MAX, KeyKind};
-use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::special::autoincrement;
 use crate::script::cutover::switch::dangling::Reference;
 use crate::script::cutover::tables::storage::may_fail;
 
@@ -53,47 +53,6 @@ impl Plan {
     /// Whether an operation of the switch must wait until the tables have the rows of their copies.
     pub(crate) fn is_late(&self, operation: &Operation) -> bool {
         matches!(&operation.role, Role::Rows(rows) if self.is_internal(rows) && !self.computed.is_disjoint(&rows.reads))
-    }
-
-    /// Whether a statement writes the `AUTOINCREMENT` counters itself.
-    pub(crate) fn sets_counter(&self, rows: &RowAccess) -> bool {
-        rows.writes.iter().any(|at| self.holds_counters(*at))
-    }
-
-    pub(crate) fn holds_counters(&self, object: ObjectId) -> bool {
-        self.objects[object].name.eq_ignore_ascii_case("sqlite_sequence")
-    }
-
-    /// Whether an operation sets a counter by a query, whose rows a slice may lack.
-    fn computes_counter(&self, operation: &Operation) -> bool {
-        matches!(&operation.role, Role::Rows(rows) if self.sets_counter(rows)
-            && (!rows.reads.is_subset(&rows.writes) || lineage::mentions(&operation.sql, &["select"])))
-    }
-
-    /// Whether operation number `at` reads the counters between two inserts into the same copy. The switch knows only the
-    /// highest id of both, and counts that at the first one.
-    fn reads_counter_early(&self, at: usize, rows: &RowAccess) -> bool {
-        let counted = |operations: &[Operation]| -> BTreeSet<ObjectId> {
-            let computed = operations.iter().filter(|one| self.is_computed(one));
-            let counters = computed.flat_map(|one| match &one.role {
-                Role::Rows(rows) => &rows.counters[..],
-                _ => &[],
-            });
-            counters.map(|counter| counter.object).collect()
-        };
-        let only_overwrites = || {
-            self.is_internal(rows)
-                && Tokens::new(&self.operations[at].sql).is_ok_and(|tokens| {
-                    let is_read = |at: usize| {
-                        tokens.name(at).eq_ignore_ascii_case("seq")
-                            && !tokens.is(at.wrapping_sub(1), "set")
-                    };
-                    !tokens.all().any(|at| tokens.is(at, "select") || is_read(at))
-                })
-        };
-        rows.reads.union(&rows.writes).any(|object| self.holds_counters(*object))
-            && !only_overwrites()
-            && !counted(&self.operations[..at]).is_disjoint(&counted(&self.operations[at + 1..]))
     }
 
     /// Marks further objects as computed. Returns whether it has found any.
@@ -154,15 +113,8 @@ impl Plan {
                 Role::Define { object, .. } | Role::DropTable { object } => rows.reads.contains(object),
                 _ => false,
             };
-            let takes_ids = |later: usize| {
-                let one = &self.operations[later];
-                matches!(&one.role, Role::Rows(other) if other.counters.iter().any(|counter| counter.assigns))
-                    && (self.is_late(operation) || self.is_computed(one) || needed.contains(&Use::Operation(later)))
-            };
-            let why = if self.computes_counter(operation) && (at + 1..self.operations.len()).any(takes_ids) {
-                Some("it computes a counter from which a later statement takes ids".to_owned())
-            } else if self.reads_counter_early(at, rows) {
-                Some("it reads a counter between two statements that raise it".to_owned())
+            let why = if let Some(why) = autoincrement::obstacle(self, at, rows) {
+                Some(why.to_owned())
             } else if self.is_late(operation) {
                 let is_overtaken = self.operations[at + 1..].iter().any(|later| !self.is_late(later) && changes(later));
                 is_overtaken.then(|| "it reads a table that later statements change, and writes one of SQLite's own".to_owned())

@@ -21,8 +21,9 @@ const PARTITION_KEY_MAX: usize = 4;
 /// Who chooses the rowids of a result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum IdOrigin {
+    /// The file's statements give every rowid, or the table has none.
     Given,
-    /// `SQLite` does.
+    /// `SQLite` assigns every rowid.
     Assigned,
     /// The rows of one source keep theirs, and `SQLite` numbers the others.
     Mixed,
@@ -39,6 +40,42 @@ pub(crate) enum Selection<'s> {
     Nothing,
 }
 
+/// Whether a result may be computed in slices.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Slicing {
+    Allowed,
+    /// It shares random values or new ids with other rows, so all must be computed together.
+    Forbidden,
+}
+
+/// The direction in which a key is followed.
+#[derive(Clone, Copy)]
+pub(crate) enum Direction {
+    /// Away from the root, to load a slice.
+    Forward,
+    /// Towards the root, to find what a write affects.
+    Backward,
+}
+
+impl Direction {
+    /// The expression over the rows that are searched, and the one over the rows that are known.
+    fn sides(self, key: &Key) -> (&String, &String) {
+        match self {
+            Self::Forward => (&key.to, &key.from),
+            Self::Backward => (&key.from, &key.to),
+        }
+    }
+}
+
+/// A search for rows of a source, which an index on `terms` makes fast.
+pub(crate) struct Lookup {
+    pub source: SourceId,
+    pub terms: Vec<String>,
+    /// Whether a copy by ranges makes it too, and not only catching up.
+    pub is_in_first_copy: bool,
+}
+
+/// The source rows on which one result depends, and how the result is partitioned.
 #[derive(Clone, Debug)]
 pub(crate) struct Flow {
     /// The keys of a root say what the partition key is in its table.
@@ -54,30 +91,28 @@ pub(crate) struct Flow {
 
 /// `table` where its expressions `own` equal, by `keys`, the expressions `other` of some row of `rows`. The text follows
 /// `FROM`, and more conditions may follow it with `AND`.
-fn matching(table: &str, keys: &[Key], is_forward: bool, rows: &str) -> String {
+fn matching(table: &str, keys: &[Key], direction: Direction, rows: &str) -> String {
     if let [key] = keys
         && !key.is_null_equal
     {
-        let (own, other) = if is_forward { (&key.to, &key.from) } else { (&key.from, &key.to) };
+        let (own, other) = direction.sides(key);
         return format!(
             "{table} WHERE {own} COLLATE {} IN (SELECT {other} FROM {rows})",
             key.collation
         );
     }
-    let (values, on) = compared(keys, is_forward);
+    let (values, on) = compared(keys, direction);
     format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE {on}")
 }
 
 /// The result columns for one side of `keys`, and the condition that the other side equals them.
-pub(crate) fn compared(keys: &[Key], is_forward: bool) -> (String, String) {
-    let sides = keys
-        .iter()
-        .map(|key| if is_forward { (&key.to, &key.from, key) } else { (&key.from, &key.to, key) });
-    let values = list(sides.clone().zip(1..).map(|((_, other, key), n)| {
+pub(crate) fn compared(keys: &[Key], direction: Direction) -> (String, String) {
+    let sides = keys.iter().map(|key| (direction.sides(key), key));
+    let values = list(sides.clone().zip(1..).map(|(((_, other), key), n)| {
         // DISTINCT would merge 5 and 5.0, which a text column tells apart.
         format!("{other} COLLATE {} AS _dotfill_v{n}, typeof({other})", key.collation)
     }));
-    let on = all(sides.zip(1..).map(|((own, _, key), n)| {
+    let on = all(sides.zip(1..).map(|(((own, _), key), n)| {
         format!(
             "{own} COLLATE {} {} _dotfill_v{n}",
             key.collation,
@@ -90,9 +125,9 @@ pub(crate) fn compared(keys: &[Key], is_forward: bool) -> (String, String) {
 /// The rows of `node`, in `table`, that `rows` reach. The text is as that of [`matching`].
 fn reached(table: &str, source: &Table, node: &Node, rows: &str) -> String {
     if node.reach != Reach::One {
-        return matching(table, &node.keys, true, rows);
+        return matching(table, &node.keys, Direction::Forward, rows);
     }
-    let ((values, on), key) = (compared(&node.keys, true), source.scan.columns());
+    let ((values, on), key) = (compared(&node.keys, Direction::Forward), source.scan.columns());
     let first = format!("SELECT {key} FROM {table} WHERE {on} AND {} LIMIT 1", filter(node, "+"));
     format!("(SELECT DISTINCT {values} FROM {rows}) CROSS JOIN {table} WHERE ({key}) = ({first})")
 }
@@ -113,13 +148,14 @@ pub(crate) fn is_indexed(
 }
 
 impl Flow {
-    /// The flow of a table that the file leaves. `is_shared` if it must be computed together with others.
+    /// The flow of a table that the file leaves.
     pub fn new(
-        (live, sizes): (&Connection, &mut Sizes),
+        live: &Connection,
+        sizes: &mut Sizes,
         sources: &Sources,
         object: &Object,
         shape: &TableShape,
-        is_shared: bool,
+        slicing: Slicing,
     ) -> Result<Self, DbError> {
         let mut flow = Self {
             nodes: Vec::new(),
@@ -128,7 +164,7 @@ impl Flow {
             keeps_keys: false,
             is_one_list: false,
         };
-        let ids = ids(sources, &object.parts, shape).filter(|_| !is_shared);
+        let ids = ids(sources, &object.parts, shape).filter(|_| slicing == Slicing::Allowed);
         flow.ids = ids.unwrap_or(IdOrigin::Given);
         flow.partition_key =
             ids.map(|ids| partition_key(sources, object, shape, ids)).unwrap_or_default();
@@ -137,14 +173,15 @@ impl Flow {
         for part in &object.parts {
             flow.add(part, shape);
         }
-        flow.limit_shared_rows((live, sizes), sources)?;
+        flow.limit_shared_rows(live, sizes, sources)?;
         flow.keeps_keys = matches!(&object.parts[..], [part] if flow.partition_key == shape.key() && keeps_keys(sources, part, shape));
         Ok(flow)
     }
 
     /// The flow of a check, which stores nothing. Its slices are cut by the key of the root.
     pub fn of_check(
-        (live, sizes): (&Connection, &mut Sizes),
+        live: &Connection,
+        sizes: &mut Sizes,
         sources: &Sources,
         part: &Part,
     ) -> Result<Self, DbError> {
@@ -167,12 +204,12 @@ impl Flow {
             root.keys = source.own_key().into_iter().enumerate().map(key).collect();
             root.filter.clone_from(&part.filter);
             flow.partition_key = (0..root.keys.len()).collect();
-            flow.limit_shared_rows((live, sizes), sources)?;
+            flow.limit_shared_rows(live, sizes, sources)?;
         }
-        let scans = |(source, terms, _): &(SourceId, Vec<String>, bool)| {
+        let scans = |Lookup { source, terms, .. }: &Lookup| {
             terms.is_empty() && sources[*source].rows > thresholds().shared_rows
         };
-        if flow.searches().iter().any(scans) {
+        if flow.lookups().iter().any(scans) {
             flow.partition_key.clear();
         }
         Ok(flow)
@@ -181,7 +218,8 @@ impl Flow {
     /// Makes it whole if every slice would load many rows in addition to its own.
     fn limit_shared_rows(
         &mut self,
-        (live, sizes): (&Connection, &mut Sizes),
+        live: &Connection,
+        sizes: &mut Sizes,
         sources: &Sources,
     ) -> Result<(), DbError> {
         for node in self.nodes.iter().filter(|node| node.anchor == Anchor::Everywhere) {
@@ -335,14 +373,17 @@ impl Flow {
             }
             Anchor::Node(anchor) => {
                 let table = format!("main.{}", sources[self.nodes[anchor].source].table.sql());
-                self.dependents(sources, anchor, &matching(&table, &node.keys, false, rows))
+                self.dependents(
+                    sources,
+                    anchor,
+                    &matching(&table, &node.keys, Direction::Backward, rows),
+                )
             }
         }
     }
 
-    /// The searches that slices make: the source, the terms, and whether they lead away from a root. Leaves out those on
-    /// expressions that no index should have.
-    pub fn searches(&self) -> Vec<(SourceId, Vec<String>, bool)> {
+    /// The searches that slices and catching up make. Their terms leave out expressions that no index should have.
+    pub fn lookups(&self) -> Vec<Lookup> {
         let mut all = Vec::new();
         for node in self.nodes.iter().filter(|node| !node.keys.is_empty()) {
             let terms = |side: fn(&Key) -> &String| -> Vec<String> {
@@ -351,9 +392,17 @@ impl Flow {
                 });
                 indexable.map(|key| format!("{} COLLATE {}", side(key), key.collation)).collect()
             };
-            all.push((node.source, terms(|key| &key.to), node.anchor != Anchor::Root));
+            all.push(Lookup {
+                source: node.source,
+                terms: terms(|key| &key.to),
+                is_in_first_copy: node.anchor != Anchor::Root,
+            });
             if let Anchor::Node(anchor) = node.anchor {
-                all.push((self.nodes[anchor].source, terms(|key| &key.from), false));
+                all.push(Lookup {
+                    source: self.nodes[anchor].source,
+                    terms: terms(|key| &key.from),
+                    is_in_first_copy: false,
+                });
             }
         }
         all

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::flow::{Flow, IdOrigin};
-use super::lineage::{Kind, Operation, Role, Sizes, TableShape, Use, mentions};
+use super::flow::{Flow, Slicing};
+use super::lineage::{Kind, Operation, Role, Sizes, TableShape, Use};
 use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
 use crate::db::quote::ident;
 use crate::db::{self, Doing};
@@ -15,15 +15,18 @@ use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::copy_schema;
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{ObjectId, StepId};
-use crate::script::cutover::special::inherited_indexes::matching::Inheritance;
+use crate::script::cutover::special::inherited_indexes::Inheritance;
+use crate::script::cutover::special::{assigned_ids, search_index};
 use crate::script::cutover::tables::storage::{Index, Storage};
 
 impl Plan {
     pub(crate) fn add_copies(
         &mut self,
-        (live, sizes): (&Connection, &mut Sizes),
+        live: &Connection,
+        sizes: &mut Sizes,
         scratch: &Connection,
-        (mut shared, unread): (BTreeSet<usize>, &BTreeSet<usize>),
+        mut shared: BTreeSet<usize>,
+        unread: &BTreeSet<usize>,
     ) -> Result<()> {
         let lasting: Vec<ObjectId> =
             self.computed.iter().copied().filter(|at| self.objects[*at].lasts()).collect();
@@ -46,8 +49,10 @@ impl Plan {
             let last =
                 operations().next_back().map_or(StepId::FIRST, |at| self.operations[at].step);
             let is_shared = operations().any(|at| shared.contains(&at));
-            let flow = Flow::new((live, sizes), &self.sources, one, &shape, is_shared)?;
-            let keeps_stored = one.source.is_some() && !may_follow_new_ids(&shape, &flow);
+            let slicing = if is_shared { Slicing::Forbidden } else { Slicing::Allowed };
+            let flow = Flow::new(live, sizes, &self.sources, one, &shape, slicing)?;
+            let keeps_stored =
+                one.source.is_some() && !assigned_ids::reach_generated_column(&shape, &flow);
             let layout = match &one.kind {
                 Kind::Search(search) => CopyLayout::Search(search.clone()),
                 _ if keeps_stored => CopyLayout::Table(Storage::read_verbatim(scratch, &shape)?),
@@ -55,7 +60,7 @@ impl Plan {
             };
             let why = match &layout {
                 CopyLayout::Table(storage) => why_no_copy(scratch, storage, &shape),
-                CopyLayout::Search(_) => self.why_no_search_copy(scratch, &one.name)?,
+                CopyLayout::Search(_) => search_index::why_no_copy(self, scratch, &one.name)?,
             };
             self.obstacle = self.obstacle.take().or(why.map(|why| (last, why)));
             let opaque = operations().find_map(|at| match &self.operations[at] {
@@ -91,23 +96,6 @@ impl Plan {
         Ok(())
     }
 
-    /// Why an FTS5 table cannot get the b-trees of a copy: an index on an inner table would lack their rows, and a statement
-    /// of the switch would find that table empty.
-    fn why_no_search_copy(&self, scratch: &Connection, name: &str) -> Result<Option<String>> {
-        for (_, inner) in db::full_text::fts5_tables(scratch, name)? {
-            if schema::Object::of_table(scratch, &inner)?.len() > 1 {
-                return Ok(Some(format!("the inner table {} has an index", ident(&inner))));
-            }
-            let names = |one: &Operation| {
-                matches!(one.role, Role::Rows(_)) && mentions(&one.sql, &[&inner])
-            };
-            if self.operations.iter().any(names) {
-                return Ok(Some(format!("the file uses the inner table {}", ident(&inner))));
-            }
-        }
-        Ok(None)
-    }
-
     pub(crate) fn add_prebuilt(
         &mut self,
         schema: &Connection,
@@ -134,12 +122,6 @@ impl Plan {
         }
         Ok(())
     }
-}
-
-/// Whether a generated column may read an id that differs between a slice and the copy. The copy must then compute it.
-fn may_follow_new_ids(shape: &TableShape, flow: &Flow) -> bool {
-    let mut read = shape.table.columns.iter().flat_map(|column| &column.reads);
-    flow.ids != IdOrigin::Given && read.any(|name| shape.position(name) == shape.rowid())
 }
 
 /// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.

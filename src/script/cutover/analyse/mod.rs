@@ -1,11 +1,23 @@
 //! The first stage: decides what is copied, and how each copy is cut into slices. It writes nothing.
+//!
+//! | module | what it decides |
+//! |---|---|
+//! | [`lineage`] | on which source rows each row of the result depends |
+//! | [`computed`], [`layout`] | which tables get a copy, and what each copy stores |
+//! | [`flow`] | how a copy is partitioned, and the SQL that follows the lineage in both directions |
+//! | [`checks`] | which statements must also run to see whether they fail |
+//! | [`guards`] | which statements would have another meaning in a cut-over |
+//! | [`unused`] | which columns a slice need not load |
+//!
+//! The result is a [`plan::Plan`]. [`survey`] adds its cost, and is what the rest of dotfill asks.
 
-pub(crate) mod checks;
-pub(crate) mod computed;
-pub(crate) mod flow;
-pub(crate) mod guards;
-pub(crate) mod layout;
-pub(crate) mod lineage;
-pub(crate) mod plan;
-pub(crate) mod survey;
-pub(crate) mod unused;
+pub(super) mod checks;
+mod computed;
+pub(super) mod file;
+pub(super) mod flow;
+mod guards;
+pub(super) mod layout;
+pub(super) mod lineage;
+pub(super) mod plan;
+pub(super) mod survey;
+pub(super) mod unused;

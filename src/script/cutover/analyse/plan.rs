@@ -9,18 +9,19 @@ use typed_index_collections::TiVec;
 use super::checks::Check;
 use super::flow::Flow;
 use super::lineage::{
-    self, IdPolicy, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape, Trace,
-    Use,
+    self, Anchor, IdPolicy, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape,
+    Trace, Use,
 };
-use crate::db::{self, Doing, Sql};
+use crate::db::{self, Doing, Sql, Table};
 use crate::function::Remembered;
 use crate::job::error::Result;
 use crate::migration::script::Temporary;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
-use crate::script::cutover::index_types::{ObjectId, SourceId, StepId};
-use crate::script::cutover::special::inherited_indexes::matching::Inheritance;
+use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
+use crate::script::cutover::special::assigned_ids;
+use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::switch::dangling::Reference;
 use crate::script::cutover::tables::storage::{Index, Storage};
 
@@ -46,6 +47,14 @@ pub(crate) struct CopyPlan {
 }
 
 impl CopyPlan {
+    /// How its rows and indexes are stored; `None` for a search index.
+    pub fn storage(&self) -> Option<&Storage> {
+        match &self.layout {
+            CopyLayout::Table(storage) => Some(storage),
+            CopyLayout::Search(_) => None,
+        }
+    }
+
     /// Whether it takes the values of `STORED` columns from its slices, instead of computing them.
     fn keeps_stored(&self) -> bool {
         self.columns.iter().any(|at| self.shape.columns[*at].is_stored)
@@ -58,7 +67,7 @@ pub(crate) enum CopyLayout {
     Search(Search),
 }
 
-/// An index that the file creates on a table that is not copied. It is built under a name of ours.
+/// An index that the file creates on a table that is not copied. It is built under a temporary name.
 #[derive(Clone, Debug)]
 pub(crate) struct Prebuilt {
     pub operation: usize,
@@ -91,9 +100,9 @@ pub(crate) struct Plan {
     pub(crate) operations: Vec<Operation>,
     pub(crate) volatile: BTreeSet<usize>,
     pub(crate) numberings: Vec<Numbering>,
-    /// The computed objects.
+    /// The tables whose rows come from slices: see [`super::computed`].
     pub(crate) computed: BTreeSet<ObjectId>,
-    pub copies: Vec<CopyPlan>,
+    pub copies: TiVec<CopyId, CopyPlan>,
     pub(crate) all_checks: Vec<Check>,
     pub(crate) skips_errors: bool,
     pub(crate) prebuilt: Vec<Prebuilt>,
@@ -126,22 +135,11 @@ impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
         let plan = Self::with(input, small, sizes, IdPolicy::Keep)?;
-        if plan.can_keep_ids() {
+        if assigned_ids::can_be_kept(&plan) {
             Ok(plan)
         } else {
             Self::with(input, small, sizes, IdPolicy::ComputeWhole)
         }
-    }
-
-    /// Whether all kept ids are those of a copy, and let their readers catch up. Ids of a table that does not last are
-    /// ranks, which must be exact.
-    fn can_keep_ids(&self) -> bool {
-        self.numberings.iter().enumerate().all(|(n, numbering)| {
-            let reads =
-                |copy: &&CopyPlan| self.objects[copy.object].uses.contains(&Use::Numbering(n));
-            self.copies.iter().any(|copy| copy.object == numbering.object)
-                && !self.copies.iter().filter(reads).any(|copy| copy.flow.is_whole())
-        })
     }
 
     fn with(
@@ -198,14 +196,14 @@ impl Plan {
         let real = db::open_private(":memory:").doing(what)?;
         input.equipment.equip(&real)?;
         db::absent::remove_stand_ins(&scratch, &real).doing(what)?;
-        plan.add_copies((input.live, sizes), &scratch, (shared, &unread))?;
-        plan.add_checks((input.live, sizes), input.steps, risks)?;
-        for at in 0..plan.copies.len() {
+        plan.add_copies(input.live, sizes, &scratch, shared, &unread)?;
+        plan.add_checks(input.live, sizes, input.steps, risks)?;
+        for at in plan.copies.keys() {
             plan.copies[at].inheritance =
                 Inheritance::of(&plan, &plan.copies[at], [schema, &scratch])?;
         }
         plan.unused = super::unused::columns(&plan);
-        if plan.assigns_ids() {
+        if assigned_ids::depend_on_query_plan(&plan) {
             // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
             plan.unused.iter_mut().for_each(BTreeSet::clear);
         }
@@ -217,6 +215,25 @@ impl Plan {
             .or(plan.obstacle.take())
             .or_else(|| plan.find_obstacle());
         Ok(plan)
+    }
+
+    /// The table of the one root of a copy that keeps its keys.
+    pub fn root_table(&self, copy: &CopyPlan) -> &Table {
+        &self.sources[copy.flow.nodes[0].source].table
+    }
+
+    /// Whether a slice may fail for a row that it only looks up, and whose own look-ups it therefore lacks; or for an id that
+    /// only all rows together can assign.
+    pub fn may_fail_falsely(&self, copy: &CopyPlan) -> bool {
+        let is_root =
+            |source: SourceId| copy.flow.roots().any(|root| copy.flow.nodes[root].source == source);
+        let is_written = |source: SourceId| {
+            self.objects.iter().any(|one| one.source == Some(source) && !one.uses.is_empty())
+        };
+        let gives_null = |used: &Use| matches!(used, Use::Operation(at) if !self.operations[*at].nullable_ids().is_empty());
+        copy.flow.nodes.iter().any(|node| {
+            node.anchor != Anchor::Root && (is_root(node.source) || is_written(node.source))
+        }) || self.objects[copy.object].uses.iter().any(gives_null)
     }
 
     /// The last step that writes a copy, or that checks or rewrites its rows.
@@ -283,18 +300,6 @@ impl Plan {
         let computed = self.computed.iter().filter_map(|at| self.objects[*at].source);
         let all: BTreeSet<SourceId> = self.tracked().into_keys().chain(computed).collect();
         all.into_iter().map(|at| self.sources[at].table.name.clone()).collect()
-    }
-
-    /// The names after the file of the indexes that copies take over.
-    pub(crate) fn inherited_indexes(&self) -> Vec<&str> {
-        let mut names = Vec::new();
-        for copy in &self.copies {
-            let CopyLayout::Table(storage) = &copy.layout else { continue };
-            names.extend(
-                copy.inheritance.indexes.iter().map(|one| storage.indexes[one.at].name.as_str()),
-            );
-        }
-        names
     }
 
     /// The names of the tables from whose rows a copy derives.

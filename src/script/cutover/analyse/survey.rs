@@ -13,16 +13,15 @@ use crate::db::application::Definition;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql, size, used_bytes};
 use crate::function::{AskOptions, Remembered};
-use crate::job::error::{Result, RunError};
+use crate::job::error::Result;
 use crate::job::options::RunOptions;
-use crate::job::readers::Readers;
 use crate::job::thresholds::thresholds;
-use crate::migration::Migration;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{ObjectId, StepId};
-use crate::script::cutover::slice::SliceRunner;
-use crate::script::cutover::special::assigned_ids::kept::KeptIds;
+use crate::script::cutover::special::inherited_indexes;
+use crate::script::cutover::state::{self, UnchangedIndexes};
+use crate::script::cutover::verify::prove;
 use crate::script::ledger::Ledger;
 use crate::script::proof::{Cost, File, Proof};
 
@@ -39,14 +38,8 @@ pub(crate) fn without_wal(disk_bytes: u64) -> u64 {
     disk_bytes - (disk_bytes / 2).min(WAL_BYTES)
 }
 
-/// Whether copies take over the indexes that they leave unchanged. A skipped row would leave its entries behind.
-pub(crate) fn inherits(ledger: &Ledger, options: &RunOptions) -> bool {
-    let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
-    !options.sql.skip_errors && begun.is_none_or(|state| state.inherits)
-}
-
 /// The bytes by which the database can grow, if the file system tells.
-fn free_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
+pub(crate) fn free_bytes(conn: &Connection) -> Result<Option<u64>, DbError> {
     let unused = conn.setting::<u64>("page_size")? * conn.setting::<u64>("freelist_count")?;
     let free = crate::db::scratch::free_bytes(Path::new(conn.path().unwrap_or_default()));
     Ok(free.map(|free| free + unused))
@@ -57,8 +50,7 @@ pub(crate) struct Survey {
     pub plan: Plan,
     pub(crate) sizes: Sizes,
     pub(crate) waits: bool,
-    /// Whether the copies were to take over indexes when it was made.
-    inherits: bool,
+    indexes: UnchangedIndexes,
     pub(crate) functions: Remembered,
     /// Whether a cut-over has begun with it.
     pub(crate) has_begun: Cell<bool>,
@@ -111,10 +103,9 @@ impl Survey {
         };
         Ok(match earlier.filter(holds) {
             Some(earlier) => earlier,
-            None => Self {
-                basis,
-                ..Self::with((live, schema), ledger, steps, options, (small, sizes))?
-            },
+            None => {
+                Self { basis, ..Self::with(live, schema, ledger, steps, options, small, sizes)? }
+            }
         })
     }
 
@@ -126,35 +117,9 @@ impl Survey {
         equipment: &Equipment,
     ) -> Option<Cost> {
         let file = File { steps, equipment, functions: &self.functions };
-        let candidate = Some(self.plan.candidate(None)).filter(|one| !one.copies.is_empty())?;
+        let candidate =
+            Some(prove::candidate(&self.plan, None)).filter(|one| !one.copies.is_empty())?;
         Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
-    }
-
-    /// What computes its slices from `live`.
-    pub(crate) fn slice_runner<'w>(
-        &'w self,
-        live: &Connection,
-        (migration, steps): (&'w Migration, &'w [Step]),
-        (equipment, kept_ids): (&'w Equipment, &'w KeptIds),
-        options: &RunOptions,
-    ) -> Result<SliceRunner<'w>, DbError> {
-        let path = Path::new(live.path().unwrap_or_default());
-        Ok(SliceRunner {
-            plan: &self.plan,
-            steps,
-            kept_ids,
-            migration,
-            db: path.to_owned(),
-            encoding: live.setting("encoding")?,
-            equipment,
-            functions: &self.functions,
-            readers: Arc::new(Readers::new(path)),
-            cancel: Arc::clone(&options.cancel),
-            adds_values: "",
-            loads_all: false,
-            checks_indexes: false,
-            is_disinherited: Arc::default(),
-        })
     }
 
     /// Plans `steps` so that every statement runs in slices, where a failing row can be named or skipped.
@@ -164,15 +129,17 @@ impl Survey {
         steps: &[Step],
         options: &RunOptions,
     ) -> Result<Self> {
-        Self::with((live, None), ledger, steps, options, (0, Sizes::new()))
+        Self::with(live, None, ledger, steps, options, 0, Sizes::new())
     }
 
     fn with(
-        (live, schema): (&Connection, Option<&Connection>),
+        live: &Connection,
+        schema: Option<&Connection>,
         ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,
-        (small, mut sizes): (u64, Sizes),
+        small: u64,
+        mut sizes: Sizes,
     ) -> Result<Self> {
         let asking = AskOptions {
             skip_errors: options.sql.skip_errors,
@@ -197,12 +164,12 @@ impl Survey {
             is_reversible: ledger.is_reversible,
         };
         let plan = Plan::new(&input, small, &mut sizes)?;
-        let inherits = inherits(ledger, options);
+        let indexes = inherited_indexes::choose(ledger, options);
         Ok(Self {
             plan,
             sizes,
             waits,
-            inherits,
+            indexes,
             functions,
             has_begun: Cell::new(false),
             basis: None,
@@ -285,7 +252,7 @@ impl Survey {
                 }
             }
         }
-        for index in self.inherited().filter(|_| self.inherits) {
+        for index in inherited_indexes::source_names(&self.plan, self.indexes) {
             trees.entry(index).and_modify(|quarters| *quarters = quarters.saturating_sub(4));
         }
         let sizes = measure(conn, &trees.keys().cloned().collect::<Vec<_>>())?;
@@ -295,40 +262,13 @@ impl Survey {
         Ok(bytes)
     }
 
-    /// The indexes of the application's tables that the copies can take over.
-    fn inherited(&self) -> impl Iterator<Item = String> {
-        let all = self.plan.copies.iter().flat_map(|copy| &copy.inheritance.indexes);
-        all.map(|one| one.from.name.clone())
-    }
-
-    /// The disk that building those indexes needs after all, which [`Self::disk_bytes`] has left out.
-    ///
-    /// # Errors
-    /// [`RunError::Blocked`] at the statement `at` if it is not free.
-    pub(crate) fn room_for_inherited(&self, conn: &Connection, at: String) -> Result<u64> {
-        let bytes = size::estimated(conn, &self.inherited().collect::<Vec<_>>())?.iter().sum();
-        match free_bytes(conn)?.filter(|free| *free < with_wal(bytes)) {
-            None => Ok(bytes),
-            Some(free) => {
-                let problem = format!(
-                    "an index does not fit the copy of its table, and building the indexes again needs about {} bytes of disk, \
-                     of which {free} are free; the application's tables are unchanged: free some space, and repeat the command",
-                    with_wal(bytes)
-                );
-                Err(RunError::Blocked { at, problem })
-            }
-        }
-    }
-
     /// Why the cut-over cannot begin now, with the remedy.
     pub fn why_not_now(&self, conn: &Connection, ledger: &Ledger) -> Result<Option<String>> {
         let sql = "SELECT 1 FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE AND name GLOB '_dotfill_*' \
                    AND name NOT GLOB '_dotfill_kept_*' AND name NOT GLOB '_dotfill_rebuild_*' AND name NOT GLOB '_dotfill_btree_*' \
                    AND name NOT GLOB '_dotfill_back_*' AND name NOT GLOB ?2 AND name NOT GLOB ?3";
-        let own = (
-            format!("_dotfill_watch_{}_*", ledger.n),
-            format!("{}*", crate::script::cutover::state::prefix(ledger.n)),
-        );
+        let own =
+            (format!("_dotfill_watch_{}_*", ledger.n), format!("{}*", state::prefix(ledger.n)));
         for table in self.replaced_tables() {
             if conn.has("list triggers", sql, (table, &own.0, &own.1))? {
                 return Ok(Some(format!(

@@ -5,140 +5,213 @@ use std::collections::{BTreeMap, BTreeSet};
 use rusqlite::Connection;
 use rusqlite::config::DbConfig;
 
+use super::failure::name_statement;
+use super::input::{SliceInput, SliceLimit};
 use super::table::{Loading, RowTally, SliceTable};
-use super::{Slice, SliceInput, SliceRunner, WHAT};
+use super::{Capacity, Slice, SliceRunner, Statements, WHAT};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
-use crate::job::error::Result;
+use crate::job::error::{Result, RunError};
+use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
-use crate::script::cutover::analyse::lineage::{Reach, Use};
+use crate::script::cutover::analyse::lineage::{Reach, Role, Use};
 use crate::script::cutover::analyse::plan::SchemaEntry;
 use crate::script::cutover::analyse::unused::{filler, first_column};
 use crate::script::cutover::index_types::{SourceId, StepId};
+use crate::script::cutover::special::assigned_ids::SliceIds;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 
-impl SliceRunner<'_> {
-    /// Copies the source rows, from one snapshot of the application's database.
-    ///
-    /// # Errors
-    /// `SQLite`'s own if a table refuses one of its rows.
-    pub fn load(&self, slice: &mut Slice, input: SliceInput<'_>, loading: Loading) -> Result<()> {
-        db::attach_to_read(&mut slice.conn, &self.db, "live")?;
-        let (conn, searches) = (&slice.conn, input.searches());
-        conn.execute_batch(
-            "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
-        )
+/// A private database with `input`, before the file; and what must run there.
+pub(super) fn prepare<'s>(
+    slices: &SliceRunner<'s>,
+    input: SliceInput<'_>,
+    statements: Statements,
+    limit: &SliceLimit,
+) -> Result<(Slice, BTreeSet<&'s Use>)> {
+    let objects = &slices.plan.objects;
+    let mut uses: BTreeSet<&Use> =
+        input.copies().iter().flat_map(|copy| &objects[copy.object].uses).collect();
+    let checks = input.checks(slices.plan);
+    let is_checked = |own: &&Check| checks.iter().any(|check| std::ptr::eq(*check, *own));
+    uses.extend(slices.plan.checks().filter(is_checked).flat_map(|check| &check.uses));
+    uses.retain(|used| statements == Statements::All || !matches!(used, Use::Operation(at) if matches!(slices.plan.operations[*at].role, Role::Rows(_))));
+    let slice = match open_loaded(slices, input, &uses, Loading::Direct, limit) {
+        Err(RunError::Db(error)) if error.is_refusal() => {
+            open_loaded(slices, input, &uses, Loading::ThroughTwin, limit)
+        }
+        slice => slice,
+    };
+    Ok((slice?, uses))
+}
+
+fn open_loaded(
+    slices: &SliceRunner<'_>,
+    input: SliceInput<'_>,
+    uses: &BTreeSet<&Use>,
+    loading: Loading,
+    limit: &SliceLimit,
+) -> Result<Slice> {
+    let capacity = if input.part().is_some() { Capacity::SomeRows } else { Capacity::WholeTables };
+    let conn = open(slices, capacity, limit)?;
+    let mut slice = Slice {
+        conn,
+        written: vec![0; slices.steps.len()].into(),
+        ids: SliceIds::new(input),
+        indexed_values: Vec::new(),
+        searches: input.searches(),
+        checked: input.checks(slices.plan).iter().map(|check| check.operation).collect(),
+    };
+    let _ = db::absent::has_compared();
+    match input {
+        SliceInput::Part(..) | SliceInput::Check(..) => {
+            slices.readers.read(|_| load(slices, &mut slice, input, loading))
+        }
+        SliceInput::All(_) | SliceInput::AllChecks => load(slices, &mut slice, input, loading),
+    }?;
+    complete_schema(slices, &slice, uses)?;
+    Ok(slice)
+}
+
+/// A private database with the empty tables of the sources.
+fn open(
+    slices: &SliceRunner<'_>,
+    capacity: Capacity,
+    limit: &SliceLimit,
+) -> Result<Connection, DbError> {
+    let conn = slices.open_empty(capacity, limit)?;
+    conn.execute_batch("BEGIN").doing(WHAT)?;
+    for table in slices.plan.definitions.iter().filter(|one| one.kind == "table") {
+        db::absent::naming_functions(&conn, || conn.execute_batch(&table.sql)).doing(WHAT)?;
+    }
+    conn.execute_batch("COMMIT").doing(WHAT)?;
+    Ok(conn)
+}
+
+/// Copies the source rows, from one snapshot of the application's database.
+///
+/// # Errors
+/// `SQLite`'s own if a table refuses one of its rows.
+fn load(
+    slices: &SliceRunner<'_>,
+    slice: &mut Slice,
+    input: SliceInput<'_>,
+    loading: Loading,
+) -> Result<()> {
+    db::attach_to_read(&mut slice.conn, &slices.db, "live")?;
+    let conn = &slice.conn;
+    conn.execute_batch(
+        "PRAGMA live.cache_size = -1024; PRAGMA ignore_check_constraints = ON; BEGIN",
+    )
+    .doing(WHAT)?;
+    load_rows(slices, conn, input, loading).map_err(|error| {
+        if error.is_refusal() && loading == Loading::Direct {
+            error.into()
+        } else {
+            name_statement(slices.file(), StepId::FIRST, error.into())
+        }
+    })?;
+    slice.indexed_values = slices.index_check.hash_sources(conn, input.copies())?;
+    copy_bookkeeping(slice)?;
+    conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
         .doing(WHAT)?;
-        self.load_rows(conn, input, loading).map_err(|error| {
-            if error.is_refusal() && loading == Loading::Direct {
-                error.into()
-            } else {
-                self.failure(StepId::FIRST, error.into())
-            }
-        })?;
-        slice.inherited = self.inherited_entries(conn, input, false)?;
-        copy_bookkeeping(conn, searches)?;
-        conn.execute_batch("COMMIT; PRAGMA ignore_check_constraints = OFF; DETACH live; BEGIN")
-            .doing(WHAT)?;
-        Ok(())
-    }
+    Ok(())
+}
 
-    fn load_rows(
-        &self,
-        conn: &Connection,
-        input: SliceInput<'_>,
-        loading: Loading,
-    ) -> Result<(), DbError> {
-        let mut range = None;
-        if let Some((flow, selection, values)) = input.part() {
-            fill_values(conn, flow, values).doing(WHAT)?;
-            conn.execute_batch(self.adds_values).doing(WHAT)?;
-            if let Selection::Range(_, bounds) = selection {
-                range = Some(bounds);
-            }
+fn load_rows(
+    slices: &SliceRunner<'_>,
+    conn: &Connection,
+    input: SliceInput<'_>,
+    loading: Loading,
+) -> Result<(), DbError> {
+    let mut range = None;
+    if let Some((flow, selection, values)) = input.part() {
+        fill_values(conn, flow, values).doing(WHAT)?;
+        conn.execute_batch(slices.adds_values).doing(WHAT)?;
+        if let Selection::Range(_, bounds) = selection {
+            range = Some(bounds);
         }
-        let tally = RowTally::register(conn)?;
-        for (number, selections) in self.selections(input) {
-            let source = &self.plan.sources[number];
-            let value = |at: usize| {
-                let is_unused = !self.loads_all && self.plan.unused[number].contains(&at);
-                if is_unused { filler(source, at).to_owned() } else { source.column_sql(at) }
-            };
-            let table = SliceTable::new(conn, self.plan, number, loading, &value)?;
-            selections.iter().try_for_each(|rows| table.load(conn, rows, range, &tally))?;
-            table.finish(conn)?;
-        }
-        Ok(())
     }
-
-    /// For each source of `input`, the texts that follow `FROM` for its rows.
-    fn selections(&self, input: SliceInput<'_>) -> BTreeMap<SourceId, Vec<String>> {
-        let (sources, mut all) = (&self.plan.sources, BTreeMap::<_, Vec<_>>::new());
-        if let Some((flow, selection, _)) = input.part() {
-            for (at, node) in flow.nodes.iter().enumerate() {
-                let Some(rows) = flow.rows(sources, "live", at, selection) else { continue };
-                let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
-                all.entry(node.source).or_default().push(rows + limit);
-            }
-            return all;
-        }
-        let checked = input.checks(self.plan).into_iter().flat_map(|check| &check.sources);
-        let nodes = input.copies().iter().flat_map(|copy| &copy.flow.nodes);
-        for source in nodes.map(|node| node.source).chain(checked.copied()) {
-            let table = sources[source].table.sql();
-            all.insert(source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
-        }
-        all
+    let tally = RowTally::register(conn)?;
+    for (number, selections) in selections(slices, input) {
+        let source = &slices.plan.sources[number];
+        let value = |at: usize| {
+            let is_unused = !slices.loads_all && slices.plan.unused[number].contains(&at);
+            if is_unused { filler(source, at).to_owned() } else { source.column_sql(at) }
+        };
+        let table = SliceTable::new(conn, slices.plan, number, loading, &value)?;
+        selections.iter().try_for_each(|rows| table.load(conn, rows, range, &tally))?;
+        table.finish(conn)?;
     }
+    Ok(())
+}
 
-    /// Creates the indexes, views and triggers that the statements need.
-    pub fn complete_schema(
-        &self,
-        conn: &Connection,
-        uses: &BTreeSet<&Use>,
-        searches: bool,
-    ) -> Result<(), DbError> {
-        for one in &self.plan.definitions {
-            let name = one.name.to_ascii_lowercase();
-            let is_needed = match one.kind.as_str() {
-                "view" => uses.contains(&Use::View(name)),
-                "trigger" => uses.contains(&Use::Trigger(name)),
-                "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
-                // An index that needs a function or a collation of the application only makes a search faster.
-                "index" if searches && !self.is_on_unused_column(one) => {
-                    match conn.execute_batch(&one.sql).doing(WHAT) {
-                        Ok(()) if db::absent::has_compared() => {
-                            conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
-                                .doing(WHAT)?;
-                        }
-                        Err(error) if !error.is_row_error() => return Err(error),
-                        _ => {}
+/// For each source of `input`, the texts that follow `FROM` for its rows.
+fn selections(slices: &SliceRunner<'_>, input: SliceInput<'_>) -> BTreeMap<SourceId, Vec<String>> {
+    let (sources, mut all) = (&slices.plan.sources, BTreeMap::<_, Vec<_>>::new());
+    if let Some((flow, selection, _)) = input.part() {
+        for (at, node) in flow.nodes.iter().enumerate() {
+            let Some(rows) = flow.rows(sources, "live", at, selection) else { continue };
+            let limit = if node.reach == Reach::Any { " LIMIT 1" } else { "" };
+            all.entry(node.source).or_default().push(rows + limit);
+        }
+        return all;
+    }
+    let checked = input.checks(slices.plan).into_iter().flat_map(|check| &check.sources);
+    let nodes = input.copies().iter().flat_map(|copy| &copy.flow.nodes);
+    for source in nodes.map(|node| node.source).chain(checked.copied()) {
+        let table = sources[source].table.sql();
+        all.insert(source, vec![format!("live.{table} NOT INDEXED WHERE 1")]);
+    }
+    all
+}
+
+/// Creates the indexes, views and triggers that the statements need.
+fn complete_schema(
+    slices: &SliceRunner<'_>,
+    slice: &Slice,
+    uses: &BTreeSet<&Use>,
+) -> Result<(), DbError> {
+    let (conn, searches) = (&slice.conn, slice.searches);
+    for one in &slices.plan.definitions {
+        let name = one.name.to_ascii_lowercase();
+        let is_needed = match one.kind.as_str() {
+            "view" => uses.contains(&Use::View(name)),
+            "trigger" => uses.contains(&Use::Trigger(name)),
+            "index" if one.is_unique_index() => db::definition(conn, "index", &name)?.is_none(),
+            // An index that needs a function or a collation of the application only makes a search faster.
+            "index" if searches && !is_on_unused_column(slices, one) => {
+                match conn.execute_batch(&one.sql).doing(WHAT) {
+                    Ok(()) if db::absent::has_compared() => {
+                        conn.execute_batch(&format!("DROP INDEX {}", ident(&one.name)))
+                            .doing(WHAT)?;
                     }
-                    false
+                    Err(error) if !error.is_row_error() => return Err(error),
+                    _ => {}
                 }
-                _ => false,
-            };
-            if is_needed {
-                db::absent::naming_functions(conn, || conn.execute_batch(&one.sql)).doing(WHAT)?;
+                false
             }
+            _ => false,
+        };
+        if is_needed {
+            db::absent::naming_functions(conn, || conn.execute_batch(&one.sql)).doing(WHAT)?;
         }
-        if searches && db::has_table(conn, "sqlite_stat1")? {
-            conn.execute_batch("ANALYZE sqlite_schema").doing(WHAT)?;
-        }
-        db::fire_triggers(conn, true)?;
-        conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
     }
+    if searches && db::has_table(conn, "sqlite_stat1")? {
+        conn.execute_batch("ANALYZE sqlite_schema").doing(WHAT)?;
+    }
+    db::fire_triggers(conn, true)?;
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, true).doing(WHAT).map(drop)
+}
 
-    /// Whether an index begins with a column that no statement can search by.
-    fn is_on_unused_column(&self, index: &SchemaEntry) -> bool {
-        let mut sources = self.plan.sources.iter().zip(&self.plan.unused);
-        !self.loads_all
-            && sources.any(|(source, unused)| {
-                source.table.name.eq_ignore_ascii_case(&index.table)
-                    && first_column(source, index).is_some_and(|at| unused.contains(&at))
-            })
-    }
+/// Whether an index begins with a column that no statement can search by.
+fn is_on_unused_column(slices: &SliceRunner<'_>, index: &SchemaEntry) -> bool {
+    let mut sources = slices.plan.sources.iter().zip(&slices.plan.unused);
+    !slices.loads_all
+        && sources.any(|(source, unused)| {
+            source.table.name.eq_ignore_ascii_case(&index.table)
+                && first_column(source, index).is_some_and(|at| unused.contains(&at))
+        })
 }
 
 fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::Result<()> {
@@ -157,8 +230,9 @@ fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::
     })
 }
 
-/// Copies the counters of `AUTOINCREMENT`, and with `has_statistics` those by which `SQLite` orders its loops.
-fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbError> {
+/// Copies the counters of `AUTOINCREMENT`, and for a slice that searches, the statistics by which `SQLite` orders its loops.
+fn copy_bookkeeping(slice: &Slice) -> Result<(), DbError> {
+    let conn = &slice.conn;
     let has = |schema: &str, name: &str| {
         conn.has(WHAT, &format!("SELECT 1 FROM {schema}.sqlite_schema WHERE name = ?1"), [name])
     };
@@ -169,7 +243,7 @@ fn copy_bookkeeping(conn: &Connection, has_statistics: bool) -> Result<(), DbErr
         );
         conn.execute_batch(&sql).doing(WHAT)?;
     }
-    if has_statistics && has("live", "sqlite_stat1")? {
+    if slice.searches && has("live", "sqlite_stat1")? {
         let sql = format!(
             "ANALYZE main.sqlite_schema; INSERT INTO main.sqlite_stat1 SELECT tbl, idx, stat FROM live.sqlite_stat1 WHERE tbl {own}"
         );

@@ -7,56 +7,57 @@ use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
-use super::{SliceInput, SliceLimit, SliceRunner};
+use super::failure::RowFailure;
+use super::input::{SliceInput, SliceLimit};
+use super::{SliceRunner, Statements, execute, load};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::{all, ident, list, shown};
 use crate::db::{self, DbError, Doing, Position, Sql, Table};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::lineage::{Object, Use};
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::special::inherited_indexes::SliceCheck;
 
 const WHAT: &str = "look for a row without its parent";
 /// The references that had no parent before the file.
 const FORMER: &str = "temp._dotfill_orphans";
 
-impl SliceRunner<'_> {
-    /// `failure` with its row, if computing `copies` fails only at the end of the file. `None` if a statement fails.
-    pub fn blame_orphan(
-        &self,
-        copies: &[&CopyPlan],
-        failure: &RowFailure,
-        limit: &SliceLimit,
-    ) -> Result<Option<RowFailure>> {
-        let slices = SliceRunner { loads_all: true, checks_indexes: false, ..self.clone() };
-        let (mut slice, uses) = slices.prepare(SliceInput::All(copies), false, limit)?;
-        note_former(&slice.conn)?;
-        match slices.run(&mut slice, &uses, true) {
-            Ok(Some(_)) => {}
-            Ok(None) | Err(RunError::Statement { .. }) => return Ok(None),
-            Err(error) => return Err(error),
-        }
-        let is_complete = |name: &str| {
-            let is_named = |one: &&Object| !one.is_dropped && one.name.eq_ignore_ascii_case(name);
-            self.plan.objects.iter().find(is_named).is_some_and(|one| has_rows(one, copies, &uses))
-        };
-        for key in ForeignKey::all(&slice.conn)? {
-            if is_complete(&key.child)
-                && is_complete(&key.parent)
-                && let Some((row, reference)) = first_new(&slice.conn, &key)?
-            {
-                let message = format!(
-                    "{}: when the file ends, this row refers to ({}) in table {}, which has no such row",
-                    failure.message,
-                    shown(&reference),
-                    ident(&key.parent)
-                );
-                let (at, table) = (failure.at.clone(), key.child);
-                return Ok(Some(RowFailure { at, table, key: Some(row), message }));
-            }
-        }
-        Ok(Some(failure.clone()))
+/// `failure` with its row, if computing `copies` fails only at the end of the file. `None` if a statement fails.
+pub(crate) fn blame_orphan(
+    slices: &SliceRunner<'_>,
+    copies: &[&CopyPlan],
+    failure: &RowFailure,
+    limit: &SliceLimit,
+) -> Result<Option<RowFailure>> {
+    let slices = SliceRunner { index_check: SliceCheck::NONE, ..slices.loading_all_columns() };
+    let (mut slice, uses) =
+        load::prepare(&slices, SliceInput::All(copies), Statements::All, limit)?;
+    note_former(&slice.conn)?;
+    match execute::run_file(&slices, &mut slice, &uses) {
+        Ok(Some(_)) => {}
+        Ok(None) | Err(RunError::Statement { .. }) => return Ok(None),
+        Err(error) => return Err(error),
     }
+    let is_complete = |name: &str| {
+        let is_named = |one: &&Object| !one.is_dropped && one.name.eq_ignore_ascii_case(name);
+        slices.plan.objects.iter().find(is_named).is_some_and(|one| has_rows(one, copies, &uses))
+    };
+    for key in ForeignKey::all(&slice.conn)? {
+        if is_complete(&key.child)
+            && is_complete(&key.parent)
+            && let Some((row, reference)) = first_new(&slice.conn, &key)?
+        {
+            let message = format!(
+                "{}: when the file ends, this row refers to ({}) in table {}, which has no such row",
+                failure.message,
+                shown(&reference),
+                ident(&key.parent)
+            );
+            let (at, table) = (failure.at.clone(), key.child);
+            return Ok(Some(RowFailure { at, table, key: Some(row), message }));
+        }
+    }
+    Ok(Some(failure.clone()))
 }
 
 /// Whether a private database that computes `copies` by `uses` has all rows of `object`.

@@ -5,7 +5,8 @@
 //! `INSERT` would compute again.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use rusqlite::functions::FunctionFlags;
 use rusqlite::types::ToSqlOutput;
@@ -18,7 +19,7 @@ use crate::job::btree::schema;
 use crate::script::cutover::analyse::lineage::{Source, TableShape};
 use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::index_types::SourceId;
-use crate::script::cutover::tables::storage::Storage;
+use crate::script::cutover::tables::storage::{Storage, Twin};
 
 /// How the rows get into their table.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -155,5 +156,5 @@ fn create_twin(
     if !storage.has_twin(&shape) {
         return Ok(None);
     }
-    storage.create(conn, &twin, true).map(|()| Some((twin, storage)))
+    storage.create(conn, &twin, Twin::WithIndexes).map(|()| Some((twin, storage)))
 }

@@ -1,8 +1,17 @@
-//! The special cases, each behind a small interface.
+//! The cases that most files do not have. The stages call these modules, which do nothing for a file without their case.
+//!
+//! | module | the case |
+//! |---|---|
+//! | [`assigned_ids`] | `SQLite` chooses the ids of inserted rows |
+//! | [`autoincrement`] | the file raises, reads or sets a counter in `sqlite_sequence` |
+//! | [`counters`] | a statement that runs in slices must report how many rows it has written |
+//! | [`inherited_indexes`] | a copy takes over an index instead of building it |
+//! | [`search_index`] | the copy is an FTS5 table |
+//! | [`utf16`] | a UTF-16 database has a text that UTF-8 cannot hold |
 
-pub(crate) mod assigned_ids;
-pub(crate) mod autoincrement;
-pub(crate) mod counters;
-pub(crate) mod inherited_indexes;
-pub(crate) mod search_index;
-pub(crate) mod utf16;
+pub(super) mod assigned_ids;
+pub(super) mod autoincrement;
+pub(super) mod counters;
+pub(super) mod inherited_indexes;
+pub(super) mod search_index;
+pub(super) mod utf16;

@@ -4,13 +4,13 @@
 
 use rusqlite::Connection;
 
-use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, KeyKind, Position, Sql};
+use crate::db::quote::{all, ident, list};
+use crate::db::{self, Datum, DbError, KeyKind, Position, Sql};
 use crate::job::error::{Result, RunError};
-use crate::script::analyse::rehearse::place;
+use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
-use crate::script::cutover::copy::RowFailure;
-use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::tables::write_log::SourceLog;
 
 const WHAT: &str = "look for invalid UTF-16";
@@ -18,12 +18,12 @@ const PROBLEM: &str =
     "a text is not valid UTF-16 (it has half of a surrogate pair), and a copy would change it";
 
 /// Whether the database of `conn` stores UTF-16.
-pub(crate) fn is_used(conn: &Connection) -> Result<bool, DbError> {
+fn is_used(conn: &Connection) -> Result<bool, DbError> {
     conn.value(WHAT, "SELECT length(CAST('a' AS BLOB)) > 1", [])
 }
 
 /// The condition that one of `values` is such a text. `concat` converts its argument to UTF-8.
-pub(crate) fn is_invalid(values: impl IntoIterator<Item = String>) -> String {
+fn is_invalid(values: impl IntoIterator<Item = String>) -> String {
     let differs = |value: String| {
         format!(
             "typeof({value}) = 'text' AND CAST({value} AS BLOB) <> CAST(concat({value}) AS BLOB)"
@@ -35,7 +35,8 @@ pub(crate) fn is_invalid(values: impl IntoIterator<Item = String>) -> String {
 /// Whether the query `sql`, which has `columns` columns and the parameter `value`, returns such a text.
 pub(crate) fn returns_invalid(
     conn: &Connection,
-    (sql, columns): (&str, usize),
+    sql: &str,
+    columns: usize,
     value: i64,
 ) -> Result<bool, DbError> {
     if !is_used(conn)? {
@@ -49,46 +50,82 @@ pub(crate) fn returns_invalid(
     conn.has(WHAT, &sql, [value])
 }
 
-impl SliceRunner<'_> {
-    /// Fails as a statement would if the result of `copy` in a slice has such a text.
-    pub fn check_texts(&self, slice: &Connection, copy: &CopyPlan) -> Result<()> {
-        if !is_used(slice)? {
-            return Ok(());
-        }
-        let is_invalid = is_invalid(copy.columns.iter().map(|at| copy.shape.column_sql(*at)));
-        let sql = format!("SELECT 1 FROM main.{} WHERE {is_invalid}", ident(&copy.name));
-        if !slice.has(WHAT, &sql, [])? {
-            return Ok(());
-        }
-        let at = place(self.migration, &self.steps[self.plan.last_step(copy)].statement);
-        Err(RunError::Statement { at, problem: PROBLEM.to_owned() })
-    }
+/// The result columns that tell any two values of `terms` apart: the terms, and in a UTF-16 database the bytes of each
+/// that UTF-8 cannot hold.
+pub(crate) fn select_exactly<'t>(
+    conn: &Connection,
+    terms: impl Iterator<Item = &'t String> + Clone,
+) -> Result<String, DbError> {
+    let bytes = |term: &String| {
+        format!("iif({}, hex(CAST({term} AS BLOB)), NULL)", is_invalid([term.clone()]))
+    };
+    let is_utf16 = is_used(conn)?;
+    Ok(list(terms.clone().cloned().chain(terms.filter(|_| is_utf16).map(bytes))))
+}
 
-    /// Fails if a row of a tracked table has such a text in its key: nothing could find that row again. Searches only the
-    /// rows in the log if `is_logged`.
-    pub fn check_keys(
-        &self,
-        conn: &Connection,
-        log: &SourceLog<'_>,
-        is_logged: bool,
-    ) -> Result<()> {
-        let table = &log.source.table;
-        if table.key_kind != KeyKind::WithoutRowid || !is_used(conn)? {
-            return Ok(());
+/// The condition that `terms` equal the parameters, which are `values`: a row that [`select_exactly`] has selected.
+pub(crate) fn equal_exactly<'t>(
+    terms: impl Iterator<Item = &'t String> + Clone,
+    values: &[Datum],
+) -> String {
+    let count = terms.clone().count();
+    all(terms.zip(1..).map(|(term, n)| {
+        if values.len() > count {
+            format!("{term} = coalesce(CAST(unhex(?{}) AS TEXT), ?{n})", count + n)
+        } else {
+            format!("{term} = ?{n}")
         }
-        let key = table.scan.columns();
-        let mut condition = is_invalid(table.scan.terms.iter().map(|term| term.sql.clone()));
-        if is_logged {
-            condition = format!("({key}) IN (SELECT {key} FROM {} WHERE {condition})", log.name);
-        }
-        let sql = format!("SELECT {key} FROM main.{} WHERE {condition}", table.sql());
-        let Some(key) = conn.first(WHAT, &sql, [], db::cells)? else { return Ok(()) };
-        Err(RowFailure {
-            at: place(self.migration, &self.steps[0].statement),
-            table: table.name.clone(),
-            key: Some(Position(key).to_string()),
-            message: PROBLEM.to_owned(),
-        }
-        .into())
+    }))
+}
+
+/// The rows of a table whose keys are checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Keys {
+    All,
+    Logged,
+}
+
+/// Fails as a statement would if the result of `copy` in a slice has such a text.
+pub(crate) fn check_texts(
+    file: PlannedFile<'_>,
+    slice: &Connection,
+    copy: &CopyPlan,
+) -> Result<()> {
+    if !is_used(slice)? {
+        return Ok(());
     }
+    let is_invalid = is_invalid(copy.columns.iter().map(|at| copy.shape.column_sql(*at)));
+    let sql = format!("SELECT 1 FROM main.{} WHERE {is_invalid}", ident(&copy.name));
+    if !slice.has(WHAT, &sql, [])? {
+        return Ok(());
+    }
+    let at = file.place(file.plan.last_step(copy));
+    Err(RunError::Statement { at, problem: PROBLEM.to_owned() })
+}
+
+/// Fails if a row of a tracked table has such a text in its key: nothing could find that row again.
+pub(crate) fn check_keys(
+    file: PlannedFile<'_>,
+    conn: &Connection,
+    log: &SourceLog<'_>,
+    keys: Keys,
+) -> Result<()> {
+    let table = &log.source.table;
+    if table.key_kind != KeyKind::WithoutRowid || !is_used(conn)? {
+        return Ok(());
+    }
+    let key = table.scan.columns();
+    let mut condition = is_invalid(table.scan.terms.iter().map(|term| term.sql.clone()));
+    if keys == Keys::Logged {
+        condition = format!("({key}) IN (SELECT {key} FROM {} WHERE {condition})", log.name);
+    }
+    let sql = format!("SELECT {key} FROM main.{} WHERE {condition}", table.sql());
+    let Some(key) = conn.first(WHAT, &sql, [], db::cells)? else { return Ok(()) };
+    Err(RowFailure {
+        at: file.place(StepId::FIRST),
+        table: table.name.clone(),
+        key: Some(Position(key).to_string()),
+        message: PROBLEM.to_owned(),
+    }
+    .into())
 }

@@ -7,16 +7,17 @@ use rusqlite::Connection;
 
 use crate::db::quote::{ident, list};
 use crate::db::{self, Doing, Sql};
+use crate::job::Job;
 use crate::job::btree::{self, NewIndex, Writers};
 use crate::job::error::{Result, RunError};
 use crate::job::thresholds::thresholds;
 use crate::script::analyse::references::{Dangling, refers};
 use crate::script::analyse::rehearse::{Step, place};
+use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::Plan;
-use crate::script::cutover::index_types::StepId;
-use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::index_types::{CopyId, StepId};
 use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::verify::drift;
 
 const WHAT: &str = "look for rows that refer to a dropped table";
 
@@ -33,7 +34,7 @@ pub(crate) struct Reference {
 #[derive(Debug)]
 enum Child {
     /// In the copy with this number.
-    Copied(usize),
+    Copied(CopyId),
     /// In a large table of the application, which has these names before the file.
     Large { table: String, columns: Vec<String> },
     /// Anywhere else: they are few, or the switch creates the table or the column.
@@ -72,7 +73,7 @@ impl Reference {
 impl Child {
     fn of(plan: &Plan, live: &Connection, key: &Dangling) -> Self {
         let is_child = |name: &str| name.eq_ignore_ascii_case(&key.child);
-        if let Some(at) = plan.copies.iter().position(|copy| is_child(&copy.name)) {
+        if let Some(at) = plan.copies.position(|copy| is_child(&copy.name)) {
             return Self::Copied(at);
         }
         let former = match plan.objects.iter().find(|one| one.lasts() && is_child(&one.name)) {
@@ -103,60 +104,64 @@ impl Child {
     }
 }
 
-impl Cutover<'_, '_, '_> {
-    /// Builds the indexes of referring rows, and drops those that an earlier run with other options has built.
-    pub fn index_references(&mut self) -> Result<()> {
-        let references = self.slices.plan.references.iter();
-        let wanted: Vec<_> = references.filter_map(|one| one.index(self.tables)).collect();
-        for name in self.tables.reference_indexes(self.runner.job.conn())? {
-            if wanted.iter().all(|(index, _)| index.name != name) {
-                btree::drop_index(self.runner.job, &name)?;
-            }
+/// Builds the indexes of referring rows, and drops those that an earlier run with other options has built.
+pub(crate) fn build_indexes(
+    job: &mut Job<'_>,
+    plan: &Plan,
+    tables: &CutoverTables<'_>,
+) -> Result<()> {
+    let references = plan.references.iter();
+    let wanted: Vec<_> = references.filter_map(|one| one.index(tables)).collect();
+    for name in reference_indexes(tables, job.conn())? {
+        if wanted.iter().all(|(index, _)| index.name != name) {
+            btree::drop_index(job, &name)?;
         }
-        for (index, writers) in wanted {
-            if crate::script::cutover::verify::drift::has_moved(self.runner.job.conn(), &index)? {
-                btree::drop_index(self.runner.job, &index.name)?;
-            }
-            if db::definition(self.runner.job.conn(), "index", &index.name)?.is_none() {
-                btree::build(self.runner.job, &[index], writers)?;
-            }
-        }
-        Ok(())
     }
+    for (index, writers) in wanted {
+        if drift::has_moved(job.conn(), &index)? {
+            btree::drop_index(job, &index.name)?;
+        }
+        if db::definition(job.conn(), "index", &index.name)?.is_none() {
+            btree::build(job, &[index], writers)?;
+        }
+    }
+    Ok(())
 }
 
-impl CutoverTables<'_> {
-    fn reference_indexes(&self, conn: &Connection) -> Result<Vec<String>> {
-        let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index' AND name GLOB ?1";
-        Ok(conn.all(WHAT, sql, [format!("{}refers_*", self.prefix)], |row| row.get(0))?)
-    }
+fn reference_indexes(tables: &CutoverTables<'_>, conn: &Connection) -> Result<Vec<String>> {
+    let sql = "SELECT name FROM main.sqlite_schema WHERE type = 'index' AND name GLOB ?1";
+    Ok(conn.all(WHAT, sql, [format!("{}refers_*", tables.prefix)], |row| row.get(0))?)
+}
 
-    /// Fails if a row refers to a dropped table; else drops the indexes. The switch calls it after the file's statements,
-    /// while the copies still have their rows.
-    pub fn check_references(&self, conn: &Connection, slices: &SliceRunner<'_>) -> Result<()> {
-        for reference in &slices.plan.references {
-            let Reference { step, key, child } = reference;
-            let table = match child {
-                Child::Copied(at) => &self.copies[*at].name,
-                Child::Large { .. } | Child::Other => &key.child,
-            };
-            let by = reference.index(self).map(|(index, _)| format!("INDEXED BY {}", index.name));
-            let (by, condition) = (by.unwrap_or_default(), refers(&key.columns, "t."));
-            let sql = format!("SELECT 1 FROM main.{} AS t {by} WHERE {condition}", ident(table));
-            let is_found = match conn.has(WHAT, &sql, []) {
-                // In a file that runs in place, a statement after this switch creates the table or the column.
-                Err(error) if reference.is_cheap() && error.is_row_error() => false,
-                found => found?,
-            };
-            if is_found {
-                let step = &slices.steps[*step];
-                let at = place(slices.migration, &step.statement);
-                return Err(RunError::Blocked { at, problem: key.refusal(step).0 });
-            }
+/// Fails if a row refers to a dropped table; else drops the indexes. The switch calls it after the file's statements,
+/// while the copies still have their rows.
+pub(crate) fn check_references(
+    tables: &CutoverTables<'_>,
+    conn: &Connection,
+    file: PlannedFile<'_>,
+) -> Result<()> {
+    for reference in &file.plan.references {
+        let Reference { step, key, child } = reference;
+        let table = match child {
+            Child::Copied(at) => &tables.copies[*at].name,
+            Child::Large { .. } | Child::Other => &key.child,
+        };
+        let by = reference.index(tables).map(|(index, _)| format!("INDEXED BY {}", index.name));
+        let (by, condition) = (by.unwrap_or_default(), refers(&key.columns, "t."));
+        let sql = format!("SELECT 1 FROM main.{} AS t {by} WHERE {condition}", ident(table));
+        let is_found = match conn.has(WHAT, &sql, []) {
+            // In a file that runs in place, a statement after this switch creates the table or the column.
+            Err(error) if reference.is_cheap() && error.is_row_error() => false,
+            found => found?,
+        };
+        if is_found {
+            let step = &file.steps[*step];
+            let at = place(file.migration, &step.statement);
+            return Err(RunError::Blocked { at, problem: key.refusal(step).0 });
         }
-        for name in self.reference_indexes(conn)? {
-            conn.execute_batch(&format!("DROP INDEX main.{name}")).doing(WHAT)?;
-        }
-        Ok(())
     }
+    for name in reference_indexes(tables, conn)? {
+        conn.execute_batch(&format!("DROP INDEX main.{name}")).doing(WHAT)?;
+    }
+    Ok(())
 }

@@ -3,6 +3,7 @@
 use rusqlite::Connection;
 
 use crate::db::{self, DbError, Doing, Sql};
+use crate::script::cutover::state::{self};
 
 const WHAT: &str = "record the progress of a cut-over";
 
@@ -18,10 +19,23 @@ pub(crate) struct StageProgress {
     pub rows_per_second: f64,
 }
 
+/// The work whose progress the row shows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ProgressOf {
+    Stage,
+    Proof,
+}
+
+impl StageProgress {
+    pub fn subject(&self) -> ProgressOf {
+        if self.is_proving { ProgressOf::Proof } else { ProgressOf::Stage }
+    }
+}
+
 impl Activity {
-    /// Of the file with the number `n`.
+    /// The table of the file with the number `n`.
     pub fn of(n: i64) -> Self {
-        Self(format!("{}activity", crate::script::cutover::state::prefix(n)))
+        Self(format!("{}activity", state::prefix(n)))
     }
 
     pub(crate) fn exists(&self, conn: &Connection) -> Result<bool, DbError> {
@@ -46,10 +60,13 @@ impl Activity {
         conn.value(WHAT, &format!("SELECT caught_up FROM {}", self.0), [])
     }
 
-    /// Records that a stage begins, of which nothing is known yet but whether it is the proof.
-    pub(crate) fn begin_stage(&self, conn: &Connection, is_proving: bool) -> Result<(), DbError> {
+    pub(crate) fn reset_progress(
+        &self,
+        conn: &Connection,
+        subject: ProgressOf,
+    ) -> Result<(), DbError> {
         let sql = format!("UPDATE {} SET is_proving = ?1, rows_done = 0, rows_total = 0", self.0);
-        conn.run(WHAT, &sql, [is_proving]).map(drop)
+        conn.run(WHAT, &sql, [subject == ProgressOf::Proof]).map(drop)
     }
 
     /// The statement for [`crate::job::pace::Pace::store_progress_by`].

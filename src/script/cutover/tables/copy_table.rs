@@ -1,19 +1,24 @@
 //! The table that holds one copy: creating, reading and changing it.
 
 use rusqlite::{Connection, params_from_iter};
+use typed_index_collections::TiVec;
 
 use super::rows::{self, RowBuffer, RowChange};
+use super::storage::Twin;
 use crate::db::keys::parameters;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Doing, Inserts, Range, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::error::RunError;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
-use crate::script::cutover::special::assigned_ids::kept::counter;
-use crate::script::cutover::special::autoincrement::highest_id;
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::special::autoincrement;
+use crate::script::cutover::special::search_index::Finder;
 use crate::script::cutover::undo::Fingerprints;
 
-const WHAT: &str = "write the copy of a table";
+pub(crate) const WHAT: &str = "write the copy of a table";
+
+pub(crate) type CopyTables<'p> = TiVec<CopyId, CopyTable<'p>>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct CopyTable<'p> {
@@ -25,32 +30,18 @@ pub(crate) struct CopyTable<'p> {
     columns: Vec<String>,
     appends: Inserts,
     pub fingerprints: Option<Fingerprints>,
-    /// The table with the rowid and the partition key of each row, for a search index: that only finds rows by their rowids.
-    pub finder: Option<String>,
-    /// See [`crate::script::cutover::analyse::plan::Plan::counted_table`].
-    pub counted: Option<&'p String>,
+    finder: Option<Finder>,
 }
 
 impl<'p> CopyTable<'p> {
     pub fn new(copy: &'p CopyPlan, name: String, fingerprints: Option<Fingerprints>) -> Self {
         let columns: Vec<String> =
             copy.columns.iter().map(|at| copy.shape.column_sql(*at)).collect();
-        let is_found = copy.flow.is_whole() || copy.flow.partition_key == copy.shape.key();
-        let finder = (matches!(copy.layout, CopyLayout::Search(_)) && !is_found)
-            .then(|| format!("{name}keys"));
+        let finder = Finder::of(copy, &name);
         // The transaction is rolled back after a failure, so the statement needs no journal of its own.
         let append = format!("INSERT OR FAIL INTO {name} ({})", columns.join(", "));
         let appends = rows::inserts(&append, columns.len());
-        Self {
-            copy,
-            name,
-            key: copy.shape.key().len(),
-            columns,
-            appends,
-            fingerprints,
-            finder,
-            counted: None,
-        }
+        Self { copy, name, key: copy.shape.key().len(), columns, appends, fingerprints, finder }
     }
 
     /// The statement that inserts one of its rows into `table`.
@@ -61,27 +52,23 @@ impl<'p> CopyTable<'p> {
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         match &self.copy.layout {
-            CopyLayout::Table(storage) => storage.create(conn, &self.name, false)?,
+            CopyLayout::Table(storage) => storage.create(conn, &self.name, Twin::TableOnly)?,
             CopyLayout::Search(search) => {
                 conn.execute_batch(&search.content(&self.name)).doing(WHAT)?;
             }
         }
-        if let Some(finder) = &self.finder {
-            let partition_key =
-                list(self.copy.flow.partition_key.iter().map(|at| self.copy.shape.column_sql(*at)));
-            conn.execute_batch(&format!(
-                "CREATE TABLE {finder} (_dotfill_id INTEGER PRIMARY KEY, {partition_key})"
-            ))
-            .doing(WHAT)?;
-        }
+        self.finder.iter().try_for_each(|finder| finder.create(conn, self.copy))?;
         self.fingerprints.iter().try_for_each(|one| one.create(conn, &self.copy.shape.table))
     }
 
-    /// Its indexes with their numbers, without those that it `inherits`.
-    pub fn indexes(&self, inherits: bool) -> Vec<(usize, NewIndex)> {
-        let CopyLayout::Table(storage) = &self.copy.layout else { return Vec::new() };
-        let all = storage.twins(&self.name).into_iter().enumerate();
-        all.filter(|(at, _)| !inherits || !self.copy.inheritance.has(*at)).collect()
+    /// Its indexes, in the order of those that the table has after the file.
+    pub fn indexes(&self) -> Vec<NewIndex> {
+        self.copy.storage().map(|storage| storage.twins(&self.name)).unwrap_or_default()
+    }
+
+    /// The table in which an index on the partition key finds its rows.
+    pub fn searched_table(&self) -> &str {
+        self.finder.as_ref().map_or(&self.name, |finder| &finder.name)
     }
 
     /// The columns of the partition key, each with its collation.
@@ -132,9 +119,7 @@ impl<'p> CopyTable<'p> {
             format!("{term} {} ?{n}", if is_required { "=" } else { "IS" })
         }));
         let condition = match self.finder.as_ref().filter(|_| table == self.name) {
-            Some(finder) => {
-                format!("rowid IN (SELECT _dotfill_id FROM {finder} WHERE {condition})")
-            }
+            Some(finder) => finder.condition(&condition),
             None => condition,
         };
         let sql = format!("SELECT {} FROM {table} WHERE {condition}", self.columns.join(", "));
@@ -142,9 +127,7 @@ impl<'p> CopyTable<'p> {
         values.iter().try_for_each(|value| {
             rows.read(conn, &sql, params_from_iter(rows::position(value).0))
         })?;
-        let mut sorted: Vec<&[u8]> = rows.iter().collect();
-        sorted
-            .sort_by_key(|row| (db::decode(row).and_then(|(first, _)| first.as_i64().ok()), *row));
+        let mut sorted = rows.sorted();
         sorted.dedup();
         Ok(sorted.into_iter().collect())
     }
@@ -163,15 +146,10 @@ impl<'p> CopyTable<'p> {
             .collect()
     }
 
-    /// Lets the finder know a row that was stored.
+    /// Tells the finder, if there is one, about a row that was stored.
     fn note_partition(&self, conn: &Connection, row: &[u8]) -> Result<(), DbError> {
         let Some(finder) = &self.finder else { return Ok(()) };
-        let sql = format!(
-            "REPLACE INTO {finder} VALUES ({})",
-            parameters(1 + self.copy.flow.partition_key.len())
-        );
-        let values = [rows::split(row, self.key).0, &self.partition_of(row)].concat();
-        conn.run(WHAT, &sql, params_from_iter(rows::position(&values).0)).map(drop)
+        finder.record(conn, rows::split(row, self.key).0, &self.partition_of(row))
     }
 
     /// Appends rows whose keys it does not have.
@@ -196,10 +174,7 @@ impl<'p> CopyTable<'p> {
             RowChange::Delete(key) => {
                 let sql = format!("DELETE FROM {} WHERE {}", self.name, self.is_at(1));
                 conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
-                if let Some(finder) = &self.finder {
-                    let sql = format!("DELETE FROM {finder} WHERE _dotfill_id = ?1");
-                    conn.run(WHAT, &sql, params_from_iter(rows::position(key).0))?;
-                }
+                self.finder.iter().try_for_each(|finder| finder.forget(conn, key))?;
                 self.fingerprints.iter().try_for_each(|one| one.forget(conn, key))?;
                 Ok(Applied::Deleted)
             }
@@ -210,15 +185,13 @@ impl<'p> CopyTable<'p> {
 
     /// Names the row in the `error` of applying `change`. A copy has no constraints, so an index has failed for that row.
     pub fn blame(&self, change: &RowChange, error: DbError) -> RunError {
-        let (RowChange::Delete(row) | RowChange::Insert(row) | RowChange::Update { new: row, .. }) =
-            change;
         match &error {
             DbError::Sql { source, .. } if error.is_row_error() => RunError::Index {
                 index: self.name.clone(),
                 table: self.copy.name.clone(),
                 problem: format!(
                     "row ({}): {}; correct the row or the expression, then repeat the command",
-                    db::quote::shown(&rows::position(rows::split(row, self.key).0).to_string()),
+                    db::quote::shown(&rows::position(change.key(self.key)).to_string()),
                     db::expr::plain(source)
                 ),
             },
@@ -259,21 +232,6 @@ impl<'p> CopyTable<'p> {
         Ok(Applied::Stored(key.to_vec()))
     }
 
-    /// The id for a row without a `key`, if the table's `AUTOINCREMENT` counter has passed all ids of the copy.
-    fn counted_id(&self, conn: &Connection, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
-        let is_missing = key == db::encoded(&[db::Datum::Null]);
-        let Some(table) = self.copy.former_name.as_ref().filter(|_| is_missing) else {
-            return Ok(None);
-        };
-        let counted = counter(conn, table)?;
-        let is_ahead =
-            counted > 0 && counted > highest_id(conn, &self.name, &self.copy.shape.table)?;
-        Ok(counted
-            .checked_add(1)
-            .filter(|_| is_ahead)
-            .map(|id| db::encoded(&[db::Datum::Integer(id)])))
-    }
-
     fn insert<'c>(&self, conn: &Connection, row: &'c [u8]) -> Result<Applied<'c>, DbError> {
         let (key, rest) = rows::split(row, self.key);
         let mut other = RowBuffer::default();
@@ -287,7 +245,7 @@ impl<'p> CopyTable<'p> {
         if !other.is_empty() {
             return Ok(Applied::Collides(row));
         }
-        let counted = self.counted_id(conn, key)?.map(|id| [&id, rest].concat());
+        let counted = autoincrement::next_id(self, conn, key)?.map(|id| [&id, rest].concat());
         let mut insert = conn.prepare_cached(&self.insert_into(&self.name)).doing(WHAT)?;
         rows::bind(&mut insert, counted.as_deref().unwrap_or(row))
             .and_then(|()| insert.raw_execute())

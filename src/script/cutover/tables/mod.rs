@@ -1,66 +1,60 @@
-//! The tables, triggers and indexes that a cut-over keeps in the database.
+//! The tables, triggers and indexes that a cut-over keeps in the application's database.
 
-pub(crate) mod activity;
-pub(crate) mod copy_table;
-pub(crate) mod rows;
-pub(crate) mod skipped;
-pub(crate) mod storage;
-pub(crate) mod unique;
-pub(crate) mod write_log;
+pub(super) mod activity;
+pub(super) mod copy_table;
+pub(super) mod rows;
+pub(super) mod skipped;
+pub(super) mod storage;
+pub(super) mod unique;
+pub(super) mod write_log;
+pub(super) mod writer;
 
 use rusqlite::Connection;
 
 use self::activity::Activity;
-use self::copy_table::CopyTable;
+use self::copy_table::{CopyTable, CopyTables};
 use self::skipped::SkippedRows;
-use self::unique::{Suspects, UniqueIndex};
+use self::unique::{Suspects, UniqueIndex, UniqueIndexes};
 use self::write_log::SourceLog;
-use super::analyse::plan::{CopyLayout, CopyPlan, Plan};
-use super::catch_up::checking::Following;
-use super::slice::SliceRunner;
-use super::special::assigned_ids::kept::KeptIds;
-use super::special::assigned_ids::order::IdOrder;
-use super::special::assigned_ids::spent::SpentIds;
-use super::special::counters::RowCounts;
-use super::special::inherited_indexes::matching::Inherited;
+use super::analyse::plan::{CopyPlan, Plan};
+use super::index_types::CopyId;
+use super::special::assigned_ids::KeptIds;
+use super::special::inherited_indexes::InheritedIndexes;
+use super::state::{Rollback, State};
 use super::undo::Fingerprints;
 use crate::db::{self, DbError, Doing};
 use crate::job::btree::NewIndex;
-use crate::job::error::RunError;
-use crate::script::analyse::rehearse::place;
+use crate::job::error::Result;
 use crate::script::ledger::Ledger;
 
-/// What a cut-over has in the database.
+/// The names and definitions of those objects, which follow from the plan.
 pub(crate) struct CutoverTables<'p> {
+    /// The beginning of all their names.
     pub prefix: String,
-    pub copies: Vec<CopyTable<'p>>,
+    pub copies: CopyTables<'p>,
     pub logs: Vec<SourceLog<'p>>,
-    pub kept_ids: KeptIds,
+    /// The indexes that are built on the copies.
+    pub copy_indexes: Vec<NewIndex>,
+    /// The indexes that the file creates on tables without a copy.
     pub prebuilt: Vec<NewIndex>,
-    pub uniques: Vec<UniqueIndex<'p>>,
-    pub suspects: Suspects,
-    pub checks: Following,
-    pub row_counts: RowCounts,
-    pub spent_ids: SpentIds,
-    pub id_order: IdOrder,
+    pub inherited: InheritedIndexes<'p>,
+    pub unique: UniqueIndexes<'p>,
+    pub kept_ids: KeptIds,
     pub skipped: SkippedRows,
     pub activity: Activity,
-    /// Whether copies take over the indexes that they leave unchanged.
-    pub inherits: bool,
 }
 
 impl<'p> CutoverTables<'p> {
-    pub fn new(plan: &'p Plan, ledger: &Ledger, is_undoable: bool, inherits: bool) -> Self {
+    pub fn new(plan: &'p Plan, ledger: &Ledger, state: &State) -> Self {
         let prefix = super::state::prefix(ledger.n);
-        let copy_table = |(at, copy): (usize, &'p CopyPlan)| {
+        let is_undoable = state.rollback == Rollback::UntilClose;
+        let copy_table = |(at, copy): (CopyId, &'p CopyPlan)| {
             let fingerprints =
                 is_undoable.then(|| Fingerprints::of(plan, copy, format!("{prefix}wrote{at}")));
-            let mut copy_table =
-                CopyTable::new(copy, format!("{prefix}copy{at}"), fingerprints.flatten());
-            copy_table.counted = plan.counted_table(copy);
-            copy_table
+            CopyTable::new(copy, format!("{prefix}copy{at}"), fingerprints.flatten())
         };
-        let copies: Vec<CopyTable<'p>> = plan.copies.iter().enumerate().map(copy_table).collect();
+        let copies: CopyTables<'p> = plan.copies.iter_enumerated().map(copy_table).collect();
+        let inherited = InheritedIndexes::new(plan, &copies, state.indexes);
         let log = |(at, columns)| {
             SourceLog::new(at, &plan.sources[at], format!("{prefix}log{at}"), columns)
         };
@@ -80,12 +74,13 @@ impl<'p> CutoverTables<'p> {
             uniques.extend(one.index.is_unique.then_some(unique));
             prebuilt.push(twin);
         }
+        let mut copy_indexes = Vec::new();
         for copy_table in &copies {
-            let (copy, CopyLayout::Table(storage)) = (copy_table.copy, &copy_table.copy.layout)
-            else {
+            let (copy, Some(storage)) = (copy_table.copy, copy_table.copy.storage()) else {
                 continue;
             };
-            for (at, twin) in copy_table.indexes(inherits) {
+            for (at, twin) in inherited.left_to_build(copy_table) {
+                copy_indexes.push(twin.clone());
                 let Some(index) = storage.indexes.get(at).filter(|index| index.is_unique) else {
                     continue;
                 };
@@ -111,69 +106,15 @@ impl<'p> CutoverTables<'p> {
             logs,
             kept_ids,
             prebuilt,
-            uniques,
-            suspects,
-            checks: Following::default(),
-            row_counts: RowCounts::default(),
-            spent_ids: SpentIds::default(),
-            id_order: IdOrder::default(),
-            inherits,
+            copy_indexes,
+            inherited,
+            unique: UniqueIndexes { indexes: uniques, suspects },
         }
-    }
-
-    /// Names the file's statement, instead of an index of ours, in an `error` of that index. An error that names a copy
-    /// is blamed on its first index with an expression.
-    pub fn name_index(&self, slices: &SliceRunner<'_>, error: RunError) -> RunError {
-        let RunError::Index { index: ours, problem, .. } = &error else { return error };
-        let plan = slices.plan;
-        let prebuilt =
-            self.prebuilt.iter().zip(&plan.prebuilt).filter(|(twin, _)| twin.name == *ours);
-        let prebuilt =
-            prebuilt.map(|(_, one)| (&one.index.name, &plan.sources[one.source].table.name));
-        let of_copies = self.copies.iter().flat_map(|copy_table| {
-            let indexes = match &copy_table.copy.layout {
-                CopyLayout::Table(storage) => &storage.indexes[..],
-                CopyLayout::Search(_) => &[],
-            };
-            let pairs = copy_table.indexes(false).into_iter().map(|(_, twin)| twin).zip(indexes);
-            let pairs = pairs.filter(|(twin, index)| {
-                twin.name == *ours || copy_table.name == *ours && index.has_expression()
-            });
-            pairs.map(|(_, index)| (&index.name, &copy_table.copy.name))
-        });
-        let Some((index, table)) = prebuilt.chain(of_copies).next() else {
-            return error;
-        };
-        let named = RunError::Index {
-            index: index.clone(),
-            table: table.clone(),
-            problem: problem.clone(),
-        };
-        match plan.creator_of(index) {
-            Some(one) => RunError::Statement {
-                at: place(slices.migration, &slices.steps[one.step].statement),
-                problem: named.to_string(),
-            },
-            None => named,
-        }
-    }
-
-    /// The indexes that the copies take over, each with the table that has it and the index that it becomes.
-    pub fn inherited(&self, plan: &'p Plan) -> Vec<(&'p Inherited, &'p str, NewIndex)> {
-        let mut all = Vec::new();
-        for copy_table in self.copies.iter().filter(|_| self.inherits) {
-            let (copy, twins) = (copy_table.copy, copy_table.indexes(false));
-            for one in &copy.inheritance.indexes {
-                let table = &plan.sources[copy.flow.nodes[0].source].table.name;
-                all.push((one, table.as_str(), twins[one.at].1.clone()));
-            }
-        }
-        all
     }
 
     pub fn create(&self, conn: &Connection) -> Result<(), DbError> {
         let what = "create the copies";
-        let tables = self.logs.iter().map(SourceLog::create).chain([self.suspects.create()]);
+        let tables = self.logs.iter().map(SourceLog::create).chain([self.unique.suspects.create()]);
         let mut tables = tables.chain(self.kept_ids.create());
         tables.try_for_each(|sql| conn.execute_batch(&sql)).doing(what)?;
         self.activity.create(conn)?;
@@ -189,9 +130,13 @@ impl<'p> CutoverTables<'p> {
             self.copies.iter().map(|one| &one.name).chain(self.logs.iter().map(|log| &log.name));
         let fingerprints =
             self.copies.iter().flat_map(|copy_table| &copy_table.fingerprints).map(|one| &one.name);
-        let names =
-            names.chain(self.copies.iter().flat_map(|one| &one.finder)).chain(&self.kept_ids.table);
-        for name in names.chain(fingerprints).chain([&self.suspects.0, &witness]) {
+        let names = names
+            .chain(&self.kept_ids.table)
+            .chain(fingerprints)
+            .chain([&self.unique.suspects.0, &witness]);
+        for name in
+            names.map(String::as_str).chain(self.copies.iter().map(CopyTable::searched_table))
+        {
             if !db::has_table(conn, name)? {
                 return Ok(false);
             }
@@ -202,5 +147,10 @@ impl<'p> CutoverTables<'p> {
             }
         }
         Ok(!db::witness::was_renumbered(conn, &witness)?)
+    }
+
+    /// How many images the logs have.
+    pub fn backlog(&self, conn: &Connection) -> Result<u64> {
+        Ok(self.logs.iter().map(|log| log.backlog(conn)).sum::<Result<u64, _>>()?)
     }
 }

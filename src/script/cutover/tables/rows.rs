@@ -53,6 +53,20 @@ impl RowBuffer {
         &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
     }
 
+    /// Its rows in buffers of at most `size` rows.
+    pub fn chunks(&self, size: usize) -> impl Iterator<Item = Self> {
+        (0..self.len())
+            .step_by(size)
+            .map(move |first| (first..self.len()).take(size).map(|at| self.get(at)).collect())
+    }
+
+    /// Its rows, ordered by their first value if that is an integer, and then by their bytes.
+    pub fn sorted(&self) -> Vec<&[u8]> {
+        let mut sorted: Vec<&[u8]> = self.iter().collect();
+        sorted.sort_by_key(|row| (first_integer(row), *row));
+        sorted
+    }
+
     /// The values of all rows.
     pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
         cells(&self.bytes).map(|(value, _)| value)
@@ -79,6 +93,11 @@ pub(crate) fn cells(mut row: &[u8]) -> impl Iterator<Item = (ValueRef<'_>, &[u8]
         row = rest;
         Some((value, bytes))
     })
+}
+
+/// The first value of a row, if it is an integer. In a table with rowids, that is the rowid.
+pub(crate) fn first_integer(row: &[u8]) -> Option<i64> {
+    db::decode(row)?.0.as_i64().ok()
 }
 
 /// The first `count` values of a row, and the others.
@@ -117,7 +136,7 @@ pub(crate) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
 /// What is done to one row of a copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum RowChange {
-    /// Of the row with this key.
+    /// Deletes the row with this key.
     Delete(Vec<u8>),
     /// A NULL in place of its rowid lets `SQLite` choose one.
     Insert(Vec<u8>),
@@ -125,6 +144,14 @@ pub(crate) enum RowChange {
         old: Vec<u8>,
         new: Vec<u8>,
     },
+}
+
+impl RowChange {
+    /// The key of the changed row, which has `count` values.
+    pub fn key(&self, count: usize) -> &[u8] {
+        let (Self::Delete(row) | Self::Insert(row) | Self::Update { new: row, .. }) = self;
+        split(row, count).0
+    }
 }
 
 /// The changes that turn `old` into `new`, deletions first. Keys have `key` values.

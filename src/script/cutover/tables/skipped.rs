@@ -3,9 +3,13 @@
 use rusqlite::Connection;
 
 use super::rows::RowBuffer;
+use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
+use crate::job::error::{Result, RunError};
 use crate::script::conflicts::left::LeftRow;
-use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::ledger::Ledger;
 
 const WHAT: &str = "list a skipped row";
@@ -37,11 +41,12 @@ impl SkippedRows {
         Self { name: format!("{prefix}skipped"), left: ledger.table("left") }
     }
 
-    /// Lists and counts the `rows` that copy number `at` has skipped.
+    /// Lists and counts the `rows` that the copy `at` has skipped.
     pub fn add(
         &self,
-        (conn, ledger): (&Connection, &Ledger),
-        at: usize,
+        conn: &Connection,
+        ledger: &Ledger,
+        at: CopyId,
         heading: Heading,
         rows: &[Skipped],
     ) -> Result<(), DbError> {
@@ -79,17 +84,17 @@ impl SkippedRows {
             && conn.has(WHAT, &format!("SELECT 1 FROM {}", self.name), [])?)
     }
 
-    /// Whether copy number `at` has skipped a row with one of `keys`.
-    pub fn has(&self, conn: &Connection, at: usize, keys: &RowBuffer) -> Result<bool, DbError> {
+    /// Whether the copy `at` has skipped a row with one of `keys`.
+    pub fn has(&self, conn: &Connection, at: CopyId, keys: &RowBuffer) -> Result<bool, DbError> {
         Ok(!self.among(conn, at, Some(keys))?.is_empty())
     }
 
-    /// Takes the rows with `keys`, or else all rows, of copy number `at` off the list, because they were computed again.
+    /// Takes the rows with `keys`, or else all rows, of the copy `at` off the list, because they were computed again.
     /// Returns how many there were.
     pub fn remove(
         &self,
         conn: &Connection,
-        at: usize,
+        at: CopyId,
         keys: Option<&RowBuffer>,
     ) -> Result<i64, DbError> {
         let (Self { name, left }, mut rows) = (self, 0);
@@ -111,11 +116,11 @@ impl SkippedRows {
         Ok(rows)
     }
 
-    /// The keys of the skipped rows of copy number `at` among `keys`, or else of all.
+    /// The keys of the skipped rows of the copy `at` among `keys`, or else of all.
     pub fn among(
         &self,
         conn: &Connection,
-        at: usize,
+        at: CopyId,
         keys: Option<&RowBuffer>,
     ) -> Result<Vec<Vec<u8>>, DbError> {
         if !db::has_table(conn, &self.name)? {
@@ -134,4 +139,24 @@ impl SkippedRows {
 fn count(conn: &Connection, counters: Option<i64>, rows: i64) -> Result<(), DbError> {
     let sql = "UPDATE _dotfill_changes SET rows_skipped = max(rows_skipped + ?2, 0) WHERE n = ?1";
     conn.run(WHAT, sql, (counters, rows)).map(drop)
+}
+
+/// Refuses to skip a row if the file would then remove the only copy of its values.
+pub(crate) fn check_may_skip(file: PlannedFile<'_>, skipped: &[Skipped]) -> Result<()> {
+    let plan = file.plan;
+    let Some(RowFailure { at, table, key, message }) = skipped.first().map(|one| &one.failure)
+    else {
+        return Ok(());
+    };
+    let moves_rows = plan.copies.len() > 1
+        && plan.objects.iter().any(|object| object.changes_rows && object.source.is_some());
+    if !moves_rows && !plan.drops_data(file.steps) {
+        return Ok(());
+    }
+    let (table, key) = (ident(table), db::quote::shown(key.as_deref().unwrap_or_default()));
+    let problem = format!(
+        "table {table}, row ({key}): {message}; that row is not skipped, because the file would then remove its values; \
+         the application's tables are unchanged: correct the row or the statement, and repeat the command"
+    );
+    Err(RunError::Blocked { at: at.clone(), problem })
 }

@@ -1,5 +1,5 @@
-//! Tables of ours that store rows exactly as a table of the application does, but enforce and refer to nothing; and the
-//! exchange of b-trees between the two.
+//! A *twin* is a table of dotfill's that stores rows exactly as a table of the application does, but has no constraints or
+//! foreign keys. This module creates twins, and exchanges b-trees between a table and its twin.
 
 use rusqlite::Connection;
 
@@ -10,7 +10,7 @@ use crate::job::btree::schema::{self, Object};
 use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::analyse::lineage::{Column, SAFE_TEXT, TableShape};
 
-const WHAT: &str = "exchange a table with its copy";
+pub(crate) const WHAT: &str = "exchange a table with its copy";
 
 /// An index of a table, as a twin needs it.
 #[derive(Clone, Debug)]
@@ -107,6 +107,13 @@ fn unqualified(sql: &str, table: &str) -> String {
     )
 }
 
+/// What a new twin consists of.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Twin {
+    TableOnly,
+    WithIndexes,
+}
+
 /// How a table and its indexes store their rows.
 #[derive(Clone, Debug)]
 pub(crate) struct Storage {
@@ -188,17 +195,17 @@ impl Storage {
 
     /// Creates an empty twin, with or without its indexes. `SQLite` would refuse functions and collations that only the
     /// application has, so the b-trees are made by other statements, whose text is then replaced.
-    pub fn create(&self, conn: &Connection, name: &str, has_indexes: bool) -> Result<(), DbError> {
-        conn.execute_batch(&self.placeholder(name, has_indexes)).doing(WHAT)?;
+    pub fn create(&self, conn: &Connection, name: &str, twin: Twin) -> Result<(), DbError> {
+        conn.execute_batch(&self.placeholder(name, twin)).doing(WHAT)?;
         schema::write(conn, &self.described(conn, name)?)
     }
 
-    fn placeholder(&self, name: &str, has_indexes: bool) -> String {
+    fn placeholder(&self, name: &str, twin: Twin) -> String {
         let table = format!(
             "CREATE TABLE {name} (x{};",
             if self.has_rowid { ")" } else { " PRIMARY KEY) WITHOUT ROWID" }
         );
-        let indexes = (0..self.indexes.len()).filter(|_| has_indexes);
+        let indexes = (0..self.indexes.len()).filter(|_| twin == Twin::WithIndexes);
         indexes.fold(table, |sql, at| format!("{sql} CREATE INDEX {name}_{at} ON {name} (x);"))
     }
 
@@ -259,8 +266,12 @@ pub(crate) fn swapped(conn: &Connection, left: &str, right: &str) -> Result<[Obj
     Ok([one, other])
 }
 
-/// An index that passes to a copy: its row of `sqlite_schema`, which outlasts every renaming, and what it becomes.
-pub(crate) type Heir = (i64, NewIndex);
+/// An index that moves to another table when its own is retired.
+pub(crate) struct Heir {
+    /// Its row of `sqlite_schema`, which stays the same if the file renames its table.
+    pub rowid: i64,
+    pub becomes: NewIndex,
+}
 
 /// Moves all rows of `table` to a new twin, at once; an index that has one of `heirs` goes to that instead. Returns false
 /// if the table can have no twin.
@@ -286,38 +297,16 @@ pub(crate) fn retire(
             condition: Some("0".to_owned()),
         },
     ));
-    conn.execute_batch(&storage.placeholder(twin, true)).doing(WHAT)?;
+    conn.execute_batch(&storage.placeholder(twin, Twin::WithIndexes)).doing(WHAT)?;
     let (mut own, mut others) = (Object::of_table(conn, table)?, storage.described(conn, twin)?);
     for (one, other) in own.iter_mut().zip(&mut others) {
         std::mem::swap(&mut one.root_page, &mut other.root_page);
-        if let Some((_, heir)) = heirs.iter().find(|(rowid, _)| *rowid == one.rowid) {
-            let NewIndex { name, table, sql } = heir.clone();
+        if let Some(heir) = heirs.iter().find(|heir| heir.rowid == one.rowid) {
+            let NewIndex { name, table, sql } = heir.becomes.clone();
             (other.name, other.table, other.sql) = (name, table, Some(sql));
         }
     }
     schema::write(conn, &[own, others].concat()).map(|()| true)
-}
-
-/// Moves the rows of an FTS5 table that is about to be dropped to twins whose names begin with `twin`.
-pub(crate) fn retire_search(conn: &Connection, name: &str, twin: &str) -> Result<(), DbError> {
-    let mut pairs = Vec::new();
-    for (inner, own) in db::full_text::fts5_tables(conn, name)? {
-        let twin = format!("{twin}{inner}");
-        let Some(sql) = db::definition(conn, "table", &own)? else { continue };
-        let Ok(tokens) = Tokens::new(&sql) else { continue };
-        conn.execute_batch(&format!("CREATE TABLE {twin} {}", tokens.text(3..tokens.all().end)))
-            .doing(WHAT)?;
-        pairs.push((own, twin));
-    }
-    let rows =
-        pairs.iter().map(|(own, twin)| swapped(conn, own, twin)).collect::<Result<Vec<_>, _>>()?;
-    if rows.is_empty() { Ok(()) } else { schema::write(conn, &rows.concat()) }
-}
-
-/// Drops the copy of an FTS5 table at once. Its rows stay in ordinary tables whose names begin with its own.
-pub(crate) fn drop_search_copy(conn: &Connection, name: &str) -> Result<(), DbError> {
-    retire_search(conn, name, &format!("{name}old"))?;
-    conn.execute_batch(&format!("DROP TABLE {name}")).doing(WHAT)
 }
 
 /// How a table or an index lays its records out. Only a `VIRTUAL` column has no place there.

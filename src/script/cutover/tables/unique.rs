@@ -9,7 +9,10 @@ use super::rows::{self, RowBuffer};
 use super::storage::Index;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Sql, Table};
-use crate::script::cutover::index_types::StepId;
+use crate::job::error::Result;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::index_types::{CopyId, StepId};
+use crate::script::cutover::slice::failure::RowFailure;
 use crate::script::cutover::special::utf16;
 
 const WHAT: &str = "look for duplicates";
@@ -17,7 +20,7 @@ const WHAT: &str = "look for duplicates";
 /// The most duplicates that one search returns.
 pub(crate) const FOUND_MAX: usize = 64;
 
-/// A unique index, and the index of ours that has its entries.
+/// A unique index, and the non-unique twin that has its entries until the switch.
 #[derive(Clone, Debug)]
 pub(crate) struct UniqueIndex<'p> {
     pub index: &'p Index,
@@ -30,17 +33,8 @@ pub(crate) struct UniqueIndex<'p> {
 }
 
 impl UniqueIndex<'_> {
-    fn terms(&self) -> impl Iterator<Item = &String> {
+    fn terms(&self) -> impl Iterator<Item = &String> + Clone {
         self.index.terms.iter().map(|(sql, _)| sql)
-    }
-
-    /// What identifies an entry: the terms, and in a UTF-16 database the bytes of each that UTF-8 cannot hold.
-    fn values(&self, conn: &Connection) -> Result<String, DbError> {
-        let bytes = |term: &String| {
-            format!("iif({}, hex(CAST({term} AS BLOB)), NULL)", utf16::is_invalid([term.clone()]))
-        };
-        let is_utf16 = utf16::is_used(conn)?;
-        Ok(list(self.terms().cloned().chain(self.terms().filter(|_| is_utf16).map(bytes))))
     }
 
     fn condition(&self) -> String {
@@ -49,8 +43,10 @@ impl UniqueIndex<'_> {
 
     /// Some values that several rows have.
     pub fn search(&self, conn: &Connection) -> Result<RowBuffer, DbError> {
-        let (terms, known) =
-            (self.values(conn)?, all(self.terms().map(|term| format!("{term} IS NOT NULL"))));
+        let (terms, known) = (
+            utf16::select_exactly(conn, self.terms())?,
+            all(self.terms().map(|term| format!("{term} IS NOT NULL"))),
+        );
         let (table, ours, condition) = (ident(&self.stored_in), &self.ours, self.condition());
         // A term that is an integer would be read as the number of a column.
         let numbers = list((1..=self.index.terms.len()).map(|n| n.to_string()));
@@ -63,7 +59,7 @@ impl UniqueIndex<'_> {
 
     /// The values of the row at `key`, if another row has them too.
     pub fn probe(&self, conn: &Connection, key: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
-        let (terms, table) = (self.values(conn)?, ident(&self.stored_in));
+        let (terms, table) = (utf16::select_exactly(conn, self.terms())?, ident(&self.stored_in));
         let sql = format!(
             "SELECT {terms} FROM {table} WHERE {} AND {}",
             self.table.scan.is_at(),
@@ -84,14 +80,8 @@ impl UniqueIndex<'_> {
         conn: &Connection,
         values: &[u8],
     ) -> Result<Option<[Position; 2]>, DbError> {
-        let (values, count) = (rows::position(values).0, self.index.terms.len());
-        let same = all(self.terms().zip(1..).map(|(term, n)| {
-            if values.len() > count {
-                format!("{term} = coalesce(CAST(unhex(?{}) AS TEXT), ?{n})", count + n)
-            } else {
-                format!("{term} = ?{n}")
-            }
-        }));
+        let values = rows::position(values).0;
+        let same = utf16::equal_exactly(self.terms(), &values);
         let key = |column: &db::KeyColumn| {
             if self.table.column(&column.name).is_some() {
                 ident(&column.name)
@@ -150,7 +140,7 @@ impl Suspects {
     pub fn add_collision(
         &self,
         conn: &Connection,
-        copy: usize,
+        copy: CopyId,
         partition_key: &[u8],
     ) -> Result<(), DbError> {
         conn.run(
@@ -161,16 +151,62 @@ impl Suspects {
         .map(drop)
     }
 
-    /// Removes and returns the duplicates, or else the collisions, each with its number.
-    pub fn take(
-        &self,
-        conn: &Connection,
-        are_duplicates: bool,
-    ) -> Result<Vec<(usize, Vec<u8>)>, DbError> {
-        let sql = format!(
-            "DELETE FROM {} WHERE (number >= 0) = ?1 RETURNING max(number, -1 - number), value",
-            self.0
-        );
-        conn.all(WHAT, &sql, [are_duplicates], |row| row.try_into())
+    /// Removes and returns the suspected duplicates, each with the number of its unique index.
+    pub fn take_duplicates(&self, conn: &Connection) -> Result<Vec<(usize, Vec<u8>)>, DbError> {
+        let sql = format!("DELETE FROM {} WHERE number >= 0 RETURNING number, value", self.0);
+        conn.all(WHAT, &sql, [], |row| row.try_into())
+    }
+
+    /// Removes and returns the partitions of which a row was not stored, because another row had its key.
+    pub fn take_collisions(&self, conn: &Connection) -> Result<Vec<(CopyId, Vec<u8>)>, DbError> {
+        let sql = format!("DELETE FROM {} WHERE number < 0 RETURNING -1 - number, value", self.0);
+        conn.all(WHAT, &sql, [], |row| Ok((row.get::<_, usize>(0)?.into(), row.get(1)?)))
+    }
+}
+
+/// All unique indexes that a cut-over must check, and the values that may violate them.
+pub(crate) struct UniqueIndexes<'p> {
+    pub indexes: Vec<UniqueIndex<'p>>,
+    pub suspects: Suspects,
+}
+
+impl UniqueIndexes<'_> {
+    pub fn are_on(&self, table: &str) -> bool {
+        self.indexes.iter().any(|unique| unique.stored_in == table)
+    }
+
+    /// Makes the values of the row at `key` suspects, if another row of `table` has them too.
+    pub fn probe(&self, conn: &Connection, table: &str, key: &[u8]) -> Result<()> {
+        for (number, unique) in
+            self.indexes.iter().enumerate().filter(|(_, unique)| unique.stored_in == table)
+        {
+            if let Some(values) = unique.probe(conn, key)? {
+                self.suspects.add_duplicate(conn, number, &values)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if a suspect is a duplicate. The copies must have every write.
+    pub fn check_suspects(&self, conn: &Connection, file: PlannedFile<'_>) -> Result<()> {
+        for (number, values) in self.suspects.take_duplicates(conn)? {
+            let unique = &self.indexes[number];
+            if let Some([first, second]) = unique.duplicates(conn, &values)? {
+                let at = file.place(unique.step);
+                let message = format!(
+                    "{}, as row ({}) has the same value",
+                    unique.message(),
+                    db::quote::shown(&first.to_string())
+                );
+                return Err(RowFailure {
+                    at,
+                    table: unique.table.name.clone(),
+                    key: Some(second.to_string()),
+                    message,
+                }
+                .into());
+            }
+        }
+        Ok(())
     }
 }

@@ -12,10 +12,11 @@ use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
 use crate::db::{self, DbError, Sql};
 use crate::job::track::Triggers;
-use crate::script::cutover::analyse::flow::{Dependents, Flow, compared, filter};
+use crate::script::cutover::analyse::flow::{Dependents, Direction, Flow, compared, filter};
 use crate::script::cutover::analyse::lineage::{Anchor, Key, Node, Reach, Source, Sources};
 use crate::script::cutover::index_types::SourceId;
 use crate::script::cutover::special::utf16;
+use crate::script::cutover::state;
 
 const WHAT: &str = "read the application's writes";
 
@@ -30,6 +31,13 @@ pub(crate) struct SourceLog<'p> {
     columns: Vec<usize>,
     /// A name of its own rowid. It has no declared key, which a session of the application would record.
     id: &'static str,
+}
+
+/// The images of a log up to the one with the number `last`.
+#[derive(Clone, Copy)]
+pub(crate) struct Images<'l> {
+    pub log: &'l SourceLog<'l>,
+    pub last: i64,
 }
 
 impl<'p> SourceLog<'p> {
@@ -103,13 +111,18 @@ impl<'p> SourceLog<'p> {
         conn.value(WHAT, &sql, [])
     }
 
-    /// The number of the last of its first `limit` images; `None` if it is empty.
-    pub fn last_of_first(&self, conn: &Connection, limit: u64) -> Result<Option<i64>, DbError> {
+    /// Its first `limit` images; `None` if it is empty.
+    pub fn first_images(
+        &self,
+        conn: &Connection,
+        limit: u64,
+    ) -> Result<Option<Images<'_>>, DbError> {
         let (name, id) = (&self.name, self.id);
         let sql = format!(
             "SELECT min((SELECT max({id}) FROM {name}), (SELECT min({id}) FROM {name}) + ?1 - 1)"
         );
-        conn.value(WHAT, &sql, [limit])
+        let last: Option<i64> = conn.value(WHAT, &sql, [limit])?;
+        Ok(last.map(|last| Images { log: self, last }))
     }
 
     /// Deletes at most `limit` images, up to number `last`. Returns the keys of their rows.
@@ -126,7 +139,8 @@ impl<'p> SourceLog<'p> {
     fn lacks_witness(&self, node: &Node) -> String {
         let (name, id, table) = (&self.name, self.id, &self.source.table);
         let own = |key: &Key| Key { from: key.to.clone(), ..key.clone() };
-        let (values, on) = compared(&node.keys.iter().map(own).collect::<Vec<_>>(), true);
+        let (values, on) =
+            compared(&node.keys.iter().map(own).collect::<Vec<_>>(), Direction::Forward);
         let (key, table, filter) = (table.scan.columns(), table.sql(), filter(node, "+"));
         format!(
             "{id} IN (SELECT _dotfill_image FROM (SELECT {id} AS _dotfill_image, {values} FROM main.{name} WHERE {id} <= ?1) \
@@ -150,12 +164,8 @@ impl<'p> SourceLog<'p> {
 /// How many images the logs of the file with the number `n` have.
 pub(crate) fn backlog(conn: &Connection, n: i64) -> Result<u64, DbError> {
     let sql = "SELECT name FROM sqlite_schema WHERE type = 'table' AND name GLOB ?1";
-    let logs = conn.all(
-        WHAT,
-        sql,
-        [format!("{}log*", crate::script::cutover::state::prefix(n))],
-        |row| row.get::<_, String>(0),
-    )?;
+    let logs =
+        conn.all(WHAT, sql, [format!("{}log*", state::prefix(n))], |row| row.get::<_, String>(0))?;
     logs.iter().map(|name| db::rows_of(conn, name)).sum()
 }
 
@@ -167,12 +177,12 @@ pub(crate) enum Dirty {
     All,
 }
 
-/// The rows of `flow` that the images of each log affect, up to its number. Only while the caller holds one snapshot.
+/// The rows of `flow` that the images in `logs` affect. The caller must hold one snapshot.
 pub(crate) fn dirty(
     conn: &Connection,
     sources: &Sources,
     flow: &Flow,
-    logs: &[(&SourceLog<'_>, i64)],
+    logs: &[Images<'_>],
 ) -> Result<Dirty, DbError> {
     let (mut values, mut queries) = (RowBuffer::default(), 0);
     let mut concerned = flow
@@ -180,7 +190,7 @@ pub(crate) fn dirty(
         .iter()
         .enumerate()
         .filter_map(|(at, node)| {
-            Some((at, node, logs.iter().find(|(log, _)| log.number == node.source)?))
+            Some((at, node, logs.iter().find(|images| images.log.number == node.source)?))
         })
         .peekable();
     if concerned.peek().is_none() {
@@ -189,7 +199,7 @@ pub(crate) fn dirty(
     if flow.is_vetoed(conn, sources)? {
         return Ok(Dirty::All);
     }
-    for (at, node, (log, last)) in concerned {
+    for (at, node, Images { log, last }) in concerned {
         if flow.is_whole() || node.reach == Reach::Any && log.may_have_been_empty(conn, node)? {
             return Ok(Dirty::All);
         }
@@ -207,7 +217,7 @@ pub(crate) fn dirty(
                 // A value that has changed on its way here would select no row.
                 values.read(conn, &format!("{sql} LIMIT {DIRTY_MAX}"), [last]).and_then(|()| {
                     Ok(values.len() >= DIRTY_MAX
-                        || utf16::returns_invalid(conn, (&sql, flow.partition_key.len()), *last)?)
+                        || utf16::returns_invalid(conn, &sql, flow.partition_key.len(), *last)?)
                 })
             }
         };
@@ -216,8 +226,7 @@ pub(crate) fn dirty(
             return Ok(Dirty::All);
         }
     }
-    let mut sorted: Vec<&[u8]> = values.iter().collect();
-    sorted.sort_by_key(|row| (db::decode(row).and_then(|(first, _)| first.as_i64().ok()), *row));
+    let mut sorted = values.sorted();
     if queries > 1 {
         sorted.dedup();
     }

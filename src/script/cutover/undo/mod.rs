@@ -20,7 +20,7 @@ use rusqlite::Connection;
 pub(crate) use self::fingerprints::Fingerprints;
 pub(crate) use self::moved::Moved;
 pub(crate) use self::since::{INSERTED, check_rows_are_known, list_inserted};
-use super::slice::SliceRunner;
+use super::analyse::file::PlannedFile;
 use super::state::{Pass, Undo};
 use super::tables::CutoverTables;
 use crate::db::quote::ident;
@@ -43,10 +43,11 @@ impl Undo {
     pub(super) fn new(
         conn: &Connection,
         ledger: &Ledger,
-        (tables, slices): (&CutoverTables<'_>, &SliceRunner<'_>),
+        tables: &CutoverTables<'_>,
+        file: PlannedFile<'_>,
         first: i64,
     ) -> Result<Option<Self>, DbError> {
-        let (plan, mut passes) = (slices.plan, Vec::new());
+        let (plan, mut passes) = (file.plan, Vec::new());
         let mut copies: Vec<_> = tables
             .copies
             .iter()
@@ -79,7 +80,7 @@ impl Undo {
             for (verb, columns, guards, _) in shapes.into_iter().filter(|shape| shape.3) {
                 let origins = guards.iter().chain(&columns).map(origin).collect();
                 let (position, shape) = (
-                    slices.steps[plan.last_step(copy)].position,
+                    file.steps[plan.last_step(copy)].position,
                     Shape { table: copy.name.clone(), verb, columns, guards },
                 );
                 passes.push(Pass {

@@ -11,7 +11,7 @@ use crate::job::btree::NewIndex;
 use crate::job::btree::schema::Object;
 use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::analyse::lineage::Source;
-use crate::script::cutover::state::{Filled, State};
+use crate::script::cutover::state::{Filled, State, Verification, Work};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::write_log::SourceLog;
 
@@ -29,47 +29,52 @@ pub(crate) fn has_moved(conn: &Connection, index: &NewIndex) -> Result<bool, DbE
 /// A copy that is not computed by ranges is verified by computing it again, which writes only the rows that differ.
 pub(crate) fn distrust_after_change(state: &mut State, version: i64) {
     if state.filled.version != version {
-        (state.may_lack_writes, state.is_verified, state.is_distinct) = (true, false, false);
+        (state.verification, state.duplicate_search) = (Verification::MayLackWrites, Work::Due);
         state.copies.iter_mut().for_each(|copy| copy.is_copied &= copy.by_ranges);
     }
 }
 
-impl CutoverTables<'_> {
-    /// Whether rows may have changed without our triggers, or an index of ours is on another table.
-    pub fn has_drifted(&self, conn: &Connection, filled: &Filled) -> Result<bool, DbError> {
-        for index in &self.prebuilt {
-            if has_moved(conn, index)? {
-                return Ok(true);
-            }
+/// Whether rows may have changed without our triggers, or an index of ours is on another table.
+pub(crate) fn has_drifted(
+    tables: &CutoverTables<'_>,
+    conn: &Connection,
+    filled: &Filled,
+) -> Result<bool, DbError> {
+    for index in &tables.prebuilt {
+        if has_moved(conn, index)? {
+            return Ok(true);
         }
-        // Dropping a column and adding it again are two changes.
-        let may_be_emptied = conn.setting::<i64>("schema_version")?.abs_diff(filled.version) > 1;
-        for log in &self.logs {
-            let column = filled.columns.get(&log.source.table.name).filter(|_| may_be_emptied);
-            if was_created_again(conn, log)?
-                || may_be_cut_off(conn, log)?
-                || column.map_or(Ok(false), |column| was_emptied(conn, log, column))?
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
+    // Dropping a column and adding it again are two changes.
+    let may_be_emptied = conn.setting::<i64>("schema_version")?.abs_diff(filled.version) > 1;
+    for log in &tables.logs {
+        let column = filled.columns.get(&log.source.table.name).filter(|_| may_be_emptied);
+        if was_created_again(conn, log)?
+            || may_be_cut_off(conn, log)?
+            || column.map_or(Ok(false), |column| was_emptied(conn, log, column))?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
 
-    /// Finds the last column of each tracked table that has a value other than its default.
-    pub fn filled(&self, conn: &Connection) -> Result<Filled, DbError> {
-        let mut filled = Filled { version: conn.setting("schema_version")?, ..Filled::default() };
-        for source in self.logs.iter().map(|log| log.source) {
-            for at in (0..source.table.columns.len()).rev() {
-                let column = &source.columns[at];
-                if !column.is_generated && has_value(conn, source, at, "1", &[END_ROWS])? {
-                    filled.columns.insert(source.table.name.clone(), column.name.clone());
-                    break;
-                }
+/// Finds the last column of each tracked table that has a value other than its default.
+pub(crate) fn find_filled_columns(
+    logs: &[SourceLog<'_>],
+    conn: &Connection,
+) -> Result<Filled, DbError> {
+    let mut filled = Filled { version: conn.setting("schema_version")?, ..Filled::default() };
+    for source in logs.iter().map(|log| log.source) {
+        for at in (0..source.table.columns.len()).rev() {
+            let column = &source.columns[at];
+            if !column.is_generated && has_value(conn, source, at, "1", &[END_ROWS])? {
+                filled.columns.insert(source.table.name.clone(), column.name.clone());
+                break;
             }
         }
-        Ok(filled)
     }
+    Ok(filled)
 }
 
 /// Whether the table is younger than its log. A tool that rebuilds a table also creates our triggers again.

@@ -3,118 +3,128 @@
 
 use std::collections::BTreeSet;
 
+use typed_index_collections::TiVec;
+
 use crate::db::{self, Datum, Doing, Sql};
 use crate::job::btree;
 use crate::job::error::Result;
 use crate::job::thresholds::thresholds;
-use crate::script::cutover::analyse::flow::IdOrigin;
+use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan};
-use crate::script::cutover::index_types::StepId;
-use crate::script::cutover::run::Cutover;
+use crate::script::cutover::catch_up::CatchUp;
+use crate::script::cutover::index_types::{CopyId, StepId};
+use crate::script::cutover::pace;
+use crate::script::cutover::special::assigned_ids;
+use crate::script::cutover::state::{self, Verification};
 use crate::script::cutover::tables::rows::RowBuffer;
 use crate::script::ledger::cutover::differences_table;
 use crate::script::proof::{Difference, Differences};
+use crate::script::runner::Runner;
 
 const WHAT: &str = "list the rows that differ";
 
 /// The differences that one transaction lists.
 const BATCH_ROWS: usize = 256;
 
-impl Cutover<'_, '_, '_> {
-    /// Computes the differing rows again. Slices do that where they can, so a fault of the analysis is not hidden.
-    pub fn repair(&mut self, differences: &Differences) -> Result<()> {
-        self.runner
-            .job
-            .monitor
-            .note("some rows differ from the file in one go: they are computed again");
-        let copies = &self.slices.plan.copies;
-        let mut waiting: Vec<BTreeSet<Vec<u8>>> = vec![BTreeSet::new(); copies.len()];
-        let mut whole = BTreeSet::new();
-        differences.each(&mut |difference| {
-            let Some(at) = copies.iter().position(|copy| concerns(copy, &difference)) else {
-                return Ok(());
-            };
-            let copy = &copies[at];
-            let partitions = difference
-                .rows
-                .iter()
-                .flatten()
-                .map(|row| partition_of(copy, difference.columns, row));
-            // Only all rows together get the ids of the file in one go.
-            let needs_all = copy.flow.is_whole()
-                || copy.flow.ids != IdOrigin::Given && !self.state().are_ids_open(at);
-            match partitions
-                .collect::<Option<Vec<_>>>()
-                .filter(|_| !needs_all && difference.table != COUNTERS)
-            {
-                Some(partitions) => waiting[at].extend(partitions),
-                None => _ = whole.insert(at),
-            }
-            if waiting[at].len() >= thresholds().slice_values {
-                self.recompute_values(at, &std::mem::take(&mut waiting[at]))?;
-            }
-            Ok(())
-        })?;
-        for (at, values) in waiting.iter().enumerate().filter(|(at, _)| !whole.contains(at)) {
-            self.recompute_values(at, values)?;
-        }
-        // Copies that can only be computed whole may share random values.
-        if whole.iter().any(|at| copies[*at].flow.is_whole()) {
-            whole.extend((0..copies.len()).filter(|at| copies[*at].flow.is_whole()));
-        }
-        if !whole.is_empty() {
-            self.copy_again(&Vec::from_iter(whole))?;
-        }
-        // A row that only the plain result has may have another hidden rowid in its source.
-        self.update(|state| (state.is_verified, state.may_lack_writes) = (false, true))?;
-        self.verify_indexes()?;
-        self.verify_rows()
-    }
-
-    fn recompute_values(&mut self, at: usize, values: &BTreeSet<Vec<u8>>) -> Result<()> {
-        if values.is_empty() {
+/// Computes the differing rows again. Slices do that where they can, so a fault of the analysis is not hidden.
+pub(super) fn repair(
+    runner: &mut Runner<'_, '_>,
+    catch_up: &mut CatchUp<'_>,
+    differences: &Differences,
+) -> Result<()> {
+    runner.job.monitor.note("some rows differ from the file in one go: they are computed again");
+    let copies = &catch_up.slices.plan.copies;
+    let mut waiting: TiVec<CopyId, BTreeSet<Vec<u8>>> =
+        copies.iter().map(|_| BTreeSet::new()).collect();
+    let mut whole = BTreeSet::new();
+    differences.each(&mut |difference| {
+        let Some(at) = copies.position(|copy| concerns(copy, &difference)) else {
             return Ok(());
-        }
-        self.build_helpers()?;
-        self.recompute(at, &values.iter().map(Vec::as_slice).collect::<RowBuffer>())
-    }
-
-    /// Stores all differences for `--left`. Returns a sentence with their number and the first one.
-    pub fn list_differences(&mut self, differences: &Differences) -> Result<String> {
-        self.forget_differences()?;
-        let (table, slices) = (differences_table(self.runner.ledger.n), self.slices);
-        let create = format!("CREATE TABLE {table} (line, table_name, key, reason)");
-        self.paced(|conn| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
-        let insert = format!("INSERT INTO {table} VALUES (?1, ?2, ?3, ?4)");
-        let store = |this: &mut Self, rows: Vec<(usize, String, String, String)>| {
-            this.paced(|conn| {
-                Ok(rows.into_iter().try_for_each(|row| conn.run(WHAT, &insert, row).map(drop))?)
-            })
         };
-        let (mut batch, mut first, mut count) = (Vec::new(), None, 0_u64);
-        differences.each(&mut |difference| {
-            first.get_or_insert_with(|| difference.summary());
-            let copy = slices.plan.copies.iter().find(|copy| concerns(copy, &difference));
-            let step =
-                &slices.steps[copy.map_or(StepId::FIRST, |copy| slices.plan.last_step(copy))];
-            batch.push((
-                step.statement.line,
-                difference.table.to_owned(),
-                difference.key,
-                difference.description,
-            ));
-            count += 1;
-            if batch.len() < BATCH_ROWS { Ok(()) } else { store(self, std::mem::take(&mut batch)) }
-        })?;
-        store(self, batch)?;
-        let rows =
-            if count == 1 { "1 row differs".to_owned() } else { format!("{count} rows differ") };
-        Ok(format!("{rows} from the result of the file in one go: {}", first.unwrap_or_default()))
+        let copy = &copies[at];
+        let partitions =
+            difference.rows.iter().flatten().map(|row| partition_of(copy, difference.columns, row));
+        // Only all rows together get the ids of the file in one go.
+        let needs_all =
+            copy.flow.is_whole() || assigned_ids::are_exact(state::of(runner), at, copy);
+        match partitions
+            .collect::<Option<Vec<_>>>()
+            .filter(|_| !needs_all && difference.table != COUNTERS)
+        {
+            Some(partitions) => waiting[at].extend(partitions),
+            None => _ = whole.insert(at),
+        }
+        if waiting[at].len() >= thresholds().slice_values {
+            recompute_values(runner, catch_up, at, &std::mem::take(&mut waiting[at]))?;
+        }
+        Ok(())
+    })?;
+    for (at, values) in waiting.iter_enumerated().filter(|(at, _)| !whole.contains(at)) {
+        recompute_values(runner, catch_up, at, values)?;
     }
+    // Copies that can only be computed whole may share random values.
+    if whole.iter().any(|at| copies[*at].flow.is_whole()) {
+        whole.extend(copies.keys().filter(|at| copies[*at].flow.is_whole()));
+    }
+    if !whole.is_empty() {
+        catch_up.recompute_whole(runner, &Vec::from_iter(whole))?;
+    }
+    // A row that only the plain result has may have another hidden rowid in its source.
+    state::update(runner, |state| state.verification = Verification::MayLackWrites)?;
+    catch_up.tables.inherited.verify(runner)?;
+    super::verify_rows(runner, catch_up)
+}
 
-    pub fn forget_differences(&mut self) -> Result<()> {
-        btree::drop_table(self.runner.job, &differences_table(self.runner.ledger.n))
+fn recompute_values(
+    runner: &mut Runner<'_, '_>,
+    catch_up: &mut CatchUp<'_>,
+    at: CopyId,
+    values: &BTreeSet<Vec<u8>>,
+) -> Result<()> {
+    if values.is_empty() {
+        return Ok(());
     }
+    catch_up.build_helper_indexes(runner.job)?;
+    catch_up.recompute(runner, at, &values.iter().map(Vec::as_slice).collect::<RowBuffer>())
+}
+
+/// Stores all differences for `--left`. Returns a sentence with their number and the first one.
+pub(super) fn list_differences(
+    runner: &mut Runner<'_, '_>,
+    file: PlannedFile<'_>,
+    differences: &Differences,
+) -> Result<String> {
+    forget_differences(runner)?;
+    let table = differences_table(runner.ledger.n);
+    let create = format!("CREATE TABLE {table} (line, table_name, key, reason)");
+    pace::transact(runner.job, |conn| Ok(conn.execute_batch(&create).doing(WHAT)?))?;
+    let insert = format!("INSERT INTO {table} VALUES (?1, ?2, ?3, ?4)");
+    let mut store = |rows: Vec<(usize, String, String, String)>| {
+        pace::transact(runner.job, |conn| {
+            Ok(rows.into_iter().try_for_each(|row| conn.run(WHAT, &insert, row).map(drop))?)
+        })
+    };
+    let (mut batch, mut first, mut count) = (Vec::new(), None, 0_u64);
+    differences.each(&mut |difference| {
+        first.get_or_insert_with(|| difference.summary());
+        let copy = file.plan.copies.iter().find(|copy| concerns(copy, &difference));
+        let step = &file.steps[copy.map_or(StepId::FIRST, |copy| file.plan.last_step(copy))];
+        batch.push((
+            step.statement.line,
+            difference.table.to_owned(),
+            difference.key,
+            difference.description,
+        ));
+        count += 1;
+        if batch.len() < BATCH_ROWS { Ok(()) } else { store(std::mem::take(&mut batch)) }
+    })?;
+    store(batch)?;
+    let rows = if count == 1 { "1 row differs".to_owned() } else { format!("{count} rows differ") };
+    Ok(format!("{rows} from the result of the file in one go: {}", first.unwrap_or_default()))
+}
+
+pub(super) fn forget_differences(runner: &mut Runner<'_, '_>) -> Result<()> {
+    btree::drop_table(runner.job, &differences_table(runner.ledger.n))
 }
 
 const COUNTERS: &str = "sqlite_sequence";

@@ -1,16 +1,64 @@
 //! Finds out where `SQLite` assigns an id in a slice. A trigger before the `INSERT` sees such an id as -1.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use rusqlite::Connection;
 
+use super::kept;
 use crate::db::quote::ident;
 use crate::db::{Doing, Sql};
 use crate::job::error::Result;
-use crate::script::cutover::slice::WHAT;
+use crate::script::cutover::analyse::flow::IdOrigin;
+use crate::script::cutover::analyse::lineage::{Operation, Use};
+use crate::script::cutover::index_types::ObjectId;
+use crate::script::cutover::slice::input::SliceInput;
+use crate::script::cutover::slice::{SliceRunner, WHAT};
+
+/// Follows the ids that `SQLite` assigns while the file runs in one slice.
+pub(crate) struct SliceIds {
+    /// Whether the slice has only some of the rows of a copy.
+    is_part: bool,
+    /// The table in which only some rows keep their rowids, and the ids that `SQLite` has assigned to the others.
+    mixed: Option<ObjectId>,
+    pub(super) assigned: HashSet<i64>,
+    /// For each numbering, the highest id before the file's first insert.
+    floors: BTreeMap<usize, i64>,
+}
+
+impl SliceIds {
+    pub fn new(input: SliceInput<'_>) -> Self {
+        let copy = if let SliceInput::Part(copy, ..) = input { Some(copy) } else { None };
+        let mixed = copy.filter(|copy| copy.flow.ids == IdOrigin::Mixed).map(|copy| copy.object);
+        Self { is_part: copy.is_some(), mixed, assigned: HashSet::new(), floors: BTreeMap::new() }
+    }
+
+    /// Gives rows their kept ids if operation number `at` reads those. Returns false if the slice must end here, because it
+    /// only runs to find the ids.
+    pub fn before_operation(
+        &mut self,
+        slices: &SliceRunner<'_>,
+        conn: &Connection,
+        uses: &BTreeSet<&Use>,
+        at: usize,
+    ) -> Result<bool> {
+        kept::apply_in_slice(slices, conn, uses, at, &mut self.floors)
+    }
+
+    /// Calls `execute`, which runs `operation`, and notes or refuses the ids that `SQLite` assigns meanwhile.
+    pub fn watch<T>(
+        &mut self,
+        conn: &Connection,
+        operation: &Operation,
+        execute: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        let refused = if self.is_part { operation.nullable_ids() } else { &[] };
+        let noted = self.mixed.and_then(|object| operation.inserts_into(object));
+        noting(conn, noted, &mut self.assigned, || refusing(conn, refused, execute))
+    }
+}
 
 /// Does `work`, which fails if `SQLite` is to assign an id in one of `tables`: a slice would choose another one than all rows do.
-pub(crate) fn refusing<T>(
+fn refusing<T>(
     conn: &Connection,
     tables: &[(String, String)],
     work: impl FnOnce() -> Result<T>,
@@ -31,7 +79,7 @@ pub(crate) fn refusing<T>(
 }
 
 /// Does `work`, and keeps `assigned` the set of the ids that `SQLite` has chosen in `table`, which has that rowid as SQL.
-pub(crate) fn noting<T>(
+fn noting<T>(
     conn: &Connection,
     table: Option<(&str, &str)>,
     assigned: &mut HashSet<i64>,

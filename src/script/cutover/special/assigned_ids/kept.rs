@@ -7,7 +7,6 @@
 //! An id is stored no later than the first row of a copy that has it, and it is never given to another row.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rusqlite::Connection;
@@ -15,15 +14,15 @@ use rusqlite::config::DbConfig;
 
 use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Doing, Sql};
-use crate::job::cancellable::run_cancellable;
+use crate::job::Job;
 use crate::job::error::{Result, RunError};
-use crate::job::progress::ReadProgress;
 use crate::script::cutover::analyse::lineage::{Numbering, Use};
-use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::copy::RowFailure;
+use crate::script::cutover::analyse::plan::Plan;
 use crate::script::cutover::index_types::ObjectId;
-use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{SliceInput, SliceLimit, SliceRunner};
+use crate::script::cutover::pace;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::slice::blame::compute_whole;
+use crate::script::cutover::special::autoincrement::counter;
 
 const WHAT: &str = "keep the ids of new rows";
 
@@ -119,6 +118,21 @@ impl KeptIds {
         if fresh.is_empty() { Ok(()) } else { self.write(conn, &fresh) }
     }
 
+    /// Commits the ids that slices have given out. It must precede the storing of their rows.
+    pub fn commit(&self, job: &mut Job<'_>) -> Result<()> {
+        // Each of these ids is on another page.
+        for ids in self.fresh().chunks(64) {
+            pace::transact(job, |conn| Ok(self.write(conn, ids)?))?;
+            let fresh = &mut self.known.lock().fresh;
+            for (name, id) in ids {
+                if fresh.get(name) == Some(id) {
+                    fresh.remove(name);
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// The kept id of each row. Ids up to `floor` belong to older rows.
     fn assign(&self, live: &Connection, rows: &[Found], floor: i64) -> Result<Vec<i64>> {
         // The snapshot begins under the lock, so it has every id that has left `fresh`.
@@ -195,86 +209,68 @@ fn move_rows(slice: &Connection, numbering: &Numbering, highest: i64) -> Result<
     db::fire_triggers(slice, true)
 }
 
-impl SliceRunner<'_> {
-    /// Does what a slice must do for its ids before operation number `at`. `floors` is what earlier calls have found.
-    /// Returns false if the ids are not stored yet: the slice then ends here, and has them in [`FOUND`].
-    pub fn number(
-        &self,
-        slice: &Connection,
-        uses: &BTreeSet<&Use>,
-        at: usize,
-        floors: &mut BTreeMap<usize, i64>,
-    ) -> Result<bool> {
-        let all = self.plan.numberings.iter().enumerate();
-        for (n, numbering) in all.filter(|(n, _)| uses.contains(&Use::Numbering(*n))) {
-            if numbering.first == at {
-                let floor: Option<i64> = slice.value(WHAT, &numbering.floor, [])?;
-                floors.extend(floor.map(|floor| (n, floor)));
-            }
-            if numbering.reader != at {
-                continue;
-            }
-            let sql = format!(
-                "SELECT coalesce(max({}), 0) FROM main.{}",
-                numbering.rowid,
+/// Does what a slice must do for its ids before operation number `at`. `floors` is what earlier calls have found.
+/// Returns false if the ids are not stored yet: the slice then ends here, and has them in [`FOUND`].
+pub(super) fn apply_in_slice(
+    slices: &SliceRunner<'_>,
+    slice: &Connection,
+    uses: &BTreeSet<&Use>,
+    at: usize,
+    floors: &mut BTreeMap<usize, i64>,
+) -> Result<bool> {
+    let all = slices.plan.numberings.iter().enumerate();
+    for (n, numbering) in all.filter(|(n, _)| uses.contains(&Use::Numbering(*n))) {
+        if numbering.first == at {
+            let floor: Option<i64> = slice.value(WHAT, &numbering.floor, [])?;
+            floors.extend(floor.map(|floor| (n, floor)));
+        }
+        if numbering.reader != at {
+            continue;
+        }
+        let sql = format!(
+            "SELECT coalesce(max({}), 0) FROM main.{}",
+            numbering.rowid,
+            ident(&numbering.table)
+        );
+        let (highest, floor) =
+            (slice.value(WHAT, &sql, [])?, floors.get(&n).copied().unwrap_or(i64::MIN));
+        if highest > ID_MAX {
+            let message = format!(
+                "table {} has ids above {ID_MAX}, too high to be kept",
                 ident(&numbering.table)
             );
-            let (highest, floor) =
-                (slice.value(WHAT, &sql, [])?, floors.get(&n).copied().unwrap_or(i64::MIN));
-            if highest > ID_MAX {
-                let message = format!(
-                    "table {} has ids above {ID_MAX}, too high to be kept",
-                    ident(&numbering.table)
-                );
-                return Err(RunError::TakenBack { message });
-            }
-            if self.kept_ids.known.lock().highest.len() <= n {
-                return list_ids(slice, (n, numbering), floor).map(|()| false);
-            }
-            self.renumber(slice, (n, numbering), floor, highest)?;
+            return Err(RunError::TakenBack { message });
         }
-        Ok(true)
+        if slices.kept_ids.known.lock().highest.len() <= n {
+            return list_ids(slice, (n, numbering), floor).map(|()| false);
+        }
+        renumber(slices, slice, (n, numbering), floor, highest)?;
     }
-
-    /// The copies whose ids numbering number `n` keeps.
-    fn numbered(&self, n: usize) -> Vec<&CopyPlan> {
-        self.plan
-            .copies
-            .iter()
-            .filter(|copy| copy.object == self.plan.numberings[n].object)
-            .collect()
-    }
-
-    fn renumber(
-        &self,
-        slice: &Connection,
-        numbering: (usize, &Numbering),
-        floor: i64,
-        highest: i64,
-    ) -> Result<()> {
-        let sql = format!(
-            "CREATE TABLE IF NOT EXISTS {MOVES} (place INTEGER PRIMARY KEY, own INTEGER, id INTEGER)"
-        );
-        slice.execute_batch(&sql).doing(WHAT)?;
-        let (insert, mut highest) =
-            (format!("INSERT INTO {MOVES} (own, id) VALUES (?1, ?2)"), highest.max(0));
-        each_batch(slice, numbering, floor, &mut |rows| {
-            let ids = self.readers.read(|live| self.kept_ids.assign(live, rows, floor))?;
-            for (Found { own, .. }, id) in rows.iter().zip(ids).filter(|(row, id)| row.own != *id) {
-                highest = highest.max(id);
-                slice.run(WHAT, &insert, (own, id))?;
-            }
-            Ok(())
-        })?;
-        Ok(move_rows(slice, numbering.1, highest)?)
-    }
+    Ok(true)
 }
 
-/// The `AUTOINCREMENT` counter of `table`, which also counts the rows that a conflict clause has left out.
-pub(crate) fn counter(slice: &Connection, table: &str) -> Result<i64, DbError> {
-    let sql =
-        "SELECT coalesce(max(CAST(seq AS INTEGER)), 0) FROM main.sqlite_sequence WHERE name = ?1";
-    if db::has_table(slice, "sqlite_sequence")? { slice.value(WHAT, sql, [table]) } else { Ok(0) }
+fn renumber(
+    slices: &SliceRunner<'_>,
+    slice: &Connection,
+    numbering: (usize, &Numbering),
+    floor: i64,
+    highest: i64,
+) -> Result<()> {
+    let sql = format!(
+        "CREATE TABLE IF NOT EXISTS {MOVES} (place INTEGER PRIMARY KEY, own INTEGER, id INTEGER)"
+    );
+    slice.execute_batch(&sql).doing(WHAT)?;
+    let (insert, mut highest) =
+        (format!("INSERT INTO {MOVES} (own, id) VALUES (?1, ?2)"), highest.max(0));
+    each_batch(slice, numbering, floor, &mut |rows| {
+        let ids = slices.readers.read(|live| slices.kept_ids.assign(live, rows, floor))?;
+        for (Found { own, .. }, id) in rows.iter().zip(ids).filter(|(row, id)| row.own != *id) {
+            highest = highest.max(id);
+            slice.run(WHAT, &insert, (own, id))?;
+        }
+        Ok(())
+    })?;
+    Ok(move_rows(slice, numbering.1, highest)?)
 }
 
 fn list_ids(slice: &Connection, numbering: (usize, &Numbering), floor: i64) -> Result<()> {
@@ -287,74 +283,42 @@ fn list_ids(slice: &Connection, numbering: (usize, &Numbering), floor: i64) -> R
     })
 }
 
-impl Cutover<'_, '_, '_> {
-    /// Stores the ids that `SQLite` assigns to the rows as they are now, unless an earlier run has.
-    pub fn keep_ids(&mut self) -> Result<()> {
-        let kept_ids = &self.tables.kept_ids;
-        for n in 0..self.slices.plan.numberings.len() {
-            if let Some(highest) = kept_ids.read(self.runner.job.conn(), n, &[])? {
-                kept_ids.known.lock().highest.push(highest);
-                continue;
-            }
-            let sql = format!(
-                "DELETE FROM {0} WHERE numbering = ?1 AND row IN (SELECT row FROM {0} WHERE numbering = ?1 LIMIT {BATCH_IDS})",
-                kept_ids.name()
-            );
-            while self.paced(|conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
-            let slice = self.compute_ids(n)?;
-            let counter = counter(&slice, &self.slices.plan.numberings[n].table)?;
-            let highest = self.store_ids(n, &slice)?.max(counter);
+/// Stores the ids that `SQLite` assigns to the rows as they are now, unless an earlier run has.
+pub(crate) fn keep(job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
+    let (kept_ids, plan) = (slices.kept_ids, slices.plan);
+    for n in 0..plan.numberings.len() {
+        if let Some(highest) = kept_ids.read(job.conn(), n, &[])? {
             kept_ids.known.lock().highest.push(highest);
-            self.paced(|conn| Ok(kept_ids.write(conn, &[])?))?;
+            continue;
         }
-        Ok(())
+        let sql = format!(
+            "DELETE FROM {0} WHERE numbering = ?1 AND row IN (SELECT row FROM {0} WHERE numbering = ?1 LIMIT {BATCH_IDS})",
+            kept_ids.name()
+        );
+        while pace::transact(job, |conn| Ok(conn.run(WHAT, &sql, [n])?))? > 0 {}
+        let copies: Vec<_> =
+            plan.copies.iter().filter(|copy| copy.object == plan.numberings[n].object).collect();
+        // The file runs on all rows, and stops before the first statement that reads these ids.
+        let slice = pace::read_long(job, |limit| compute_whole(slices, &copies, limit))?.conn;
+        let counter = counter(&slice, &plan.numberings[n].table)?;
+        let highest = store_ids(job, kept_ids, n, &slice)?.max(counter);
+        kept_ids.known.lock().highest.push(highest);
+        pace::transact(job, |conn| Ok(kept_ids.write(conn, &[])?))?;
     }
+    Ok(())
+}
 
-    /// A private database in which the file has run on all rows, up to the first reader of numbering number `n`.
-    fn compute_ids(&mut self, n: usize) -> Result<Connection> {
-        let (slices, limit) = (self.slices, SliceLimit::default());
-        let copies = slices.numbered(n);
-        let compute =
-            |_: &ReadProgress<'_>| match slices.compute(SliceInput::All(&copies), false, &limit) {
-                Err(RunError::Statement { at, problem }) => {
-                    let failure =
-                        RowFailure { at, table: String::new(), key: None, message: problem };
-                    Err(slices.blame(&copies, failure, &limit)?.into())
-                }
-                slice => slice.map(|slice| slice.conn),
-            };
-        run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), compute)
-    }
-
-    /// Stores the ids of [`FOUND`] in key order. Returns the highest.
-    fn store_ids(&mut self, n: usize, slice: &Connection) -> Result<i64> {
-        let (kept_ids, mut highest) = (&self.tables.kept_ids, 0);
-        let mut select =
-            slice.prepare(&format!("SELECT row, id FROM {FOUND} ORDER BY row")).doing(WHAT)?;
-        let mut ids =
-            select.query_map([], |row| Ok(((n, row.get(0)?), row.get(1)?))).doing(WHAT)?;
-        loop {
-            let batch: Vec<Named> =
-                ids.by_ref().take(BATCH_IDS / 2).collect::<rusqlite::Result<_>>().doing(WHAT)?;
-            let Some(last) = batch.iter().map(|(_, id)| *id).max() else { return Ok(highest) };
-            highest = highest.max(last);
-            self.paced(|conn| Ok(kept_ids.write(conn, &batch)?))?;
-        }
-    }
-
-    /// Commits the ids that slices have given out. It must precede the storing of their rows.
-    pub fn save_ids(&mut self) -> Result<()> {
-        let kept_ids = &self.tables.kept_ids;
-        // Each of these ids is on another page.
-        for ids in kept_ids.fresh().chunks(64) {
-            self.paced(|conn| Ok(kept_ids.write(conn, ids)?))?;
-            let fresh = &mut kept_ids.known.lock().fresh;
-            for (name, id) in ids {
-                if fresh.get(name) == Some(id) {
-                    fresh.remove(name);
-                }
-            }
-        }
-        Ok(())
+/// Stores the ids of [`FOUND`] in key order. Returns the highest.
+fn store_ids(job: &mut Job<'_>, kept_ids: &KeptIds, n: usize, slice: &Connection) -> Result<i64> {
+    let mut highest = 0;
+    let mut select =
+        slice.prepare(&format!("SELECT row, id FROM {FOUND} ORDER BY row")).doing(WHAT)?;
+    let mut ids = select.query_map([], |row| Ok(((n, row.get(0)?), row.get(1)?))).doing(WHAT)?;
+    loop {
+        let batch: Vec<Named> =
+            ids.by_ref().take(BATCH_IDS / 2).collect::<rusqlite::Result<_>>().doing(WHAT)?;
+        let Some(last) = batch.iter().map(|(_, id)| *id).max() else { return Ok(highest) };
+        highest = highest.max(last);
+        pace::transact(job, |conn| Ok(kept_ids.write(conn, &batch)?))?;
     }
 }

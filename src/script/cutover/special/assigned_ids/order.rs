@@ -12,40 +12,30 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use parking_lot::Mutex;
 use rusqlite::Connection;
 
-use super::kept::counter;
 use super::placing::{Batch, Move, Row};
+use super::spent::last_spent_id;
 use crate::db::quote::list;
-use crate::db::{self, DbError, KeyKind, Sql};
+use crate::db::{DbError, KeyKind, Sql};
 use crate::job::error::{Result, RunError};
-use crate::job::thresholds::thresholds;
 use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection, VALUES};
-use crate::script::cutover::analyse::lineage::{Anchor, Reach, Role, Sources};
+use crate::script::cutover::analyse::lineage::{Anchor, Reach, Sources};
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::index_types::SourceId;
-use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{Slice, SliceInput, SliceLimit, SliceRunner};
+use crate::script::cutover::slice::failure::OnFailure;
+use crate::script::cutover::slice::input::{SliceInput, SliceLimit};
+use crate::script::cutover::slice::partitions::{compute_closed, compute_partitions};
+use crate::script::cutover::slice::{Slice, SliceRunner};
 use crate::script::cutover::special::autoincrement::highest_id;
-use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer, RowChange};
-use crate::script::cutover::tables::write_log::{Dirty, SourceLog};
+use crate::script::cutover::tables::rows::{self, RowBuffer, RowChange, first_integer};
+use crate::script::cutover::tables::write_log::SourceLog;
 
 const WHAT: &str = "keep the order of new ids";
 
 /// The table of a slice with each value of the partition key that a written source row has had.
 const IMAGES: &str = "temp._dotfill_images";
-
-/// What a run knows of the ids of the copies, which it names by their numbers.
-#[derive(Default)]
-pub(crate) struct IdOrder {
-    /// Those whose ids are stored as not open.
-    exact: Mutex<BTreeSet<usize>>,
-    /// Those that it has computed whole for their order.
-    sorted: Mutex<BTreeSet<usize>>,
-}
 
 /// How a copy gets the rows for some values of its partition key.
 pub(crate) enum Placement {
@@ -67,82 +57,63 @@ struct Neighbours {
     before_gaps: HashSet<i64>,
 }
 
-impl Plan {
-    /// Whether `SQLite` assigns the ids of `copy`, and later statements read them: see [`super::kept`].
-    pub(crate) fn keeps_ids_of(&self, copy: &CopyPlan) -> bool {
-        self.numberings.iter().any(|one| one.object == copy.object)
-    }
-
-    /// Whether a statement lets `SQLite` assign an `INTEGER PRIMARY KEY`, so that its query plan decides the result.
-    pub(crate) fn assigns_ids(&self) -> bool {
-        self.operations.iter().any(|one| matches!(&one.role, Role::Rows(rows) if rows.ids_vary))
-    }
-
-    /// Whether an `ORDER BY` decides the order of the rows of `copy`.
-    fn sorts(&self, copy: &CopyPlan) -> bool {
-        self.objects[copy.object].parts.iter().any(|part| !part.sorted_by.is_empty())
-    }
+/// Whether an update can take the rows of root number `at` to another value of the partition key. The row of a group does not
+/// move: it belongs to its value.
+fn can_move(flow: &Flow, at: usize, sources: &Sources) -> bool {
+    let root = &flow.nodes[at];
+    let has_key = |sql: &String| root.keys.iter().any(|key| key.to == *sql);
+    let is_group = flow.nodes.iter().any(|node| {
+        let is_shared =
+            |sql: &String| node.keys.iter().any(|key| key.from == *sql && key.to == *sql);
+        (node.anchor, node.source) == (Anchor::Node(at), root.source)
+            && root.keys.iter().all(|key| is_shared(&key.to))
+    });
+    root.reach != Reach::One
+        && !is_group
+        && !sources[root.source].table.scan.terms.iter().all(|term| has_key(&term.sql))
 }
 
-impl Flow {
-    /// Whether an update can take the rows of root number `at` to another value of the partition key. The row of a group does not
-    /// move: it belongs to its value.
-    fn can_move(&self, at: usize, sources: &Sources) -> bool {
-        let root = &self.nodes[at];
-        let has_key = |sql: &String| root.keys.iter().any(|key| key.to == *sql);
-        let is_group = self.nodes.iter().any(|node| {
-            let is_shared =
-                |sql: &String| node.keys.iter().any(|key| key.from == *sql && key.to == *sql);
-            (node.anchor, node.source) == (Anchor::Node(at), root.source)
-                && root.keys.iter().all(|key| is_shared(&key.to))
-        });
-        root.reach != Reach::One
-            && !is_group
-            && !sources[root.source].table.scan.terms.iter().all(|term| has_key(&term.sql))
-    }
-
-    /// Whether ids pass between values of the partition key. One slice must then have all values that the logs name.
-    pub(crate) fn passes_ids(&self, sources: &Sources) -> bool {
-        !self.is_whole()
-            && match self.ids {
-                IdOrigin::Given => false,
-                IdOrigin::Assigned => self.roots().any(|at| self.can_move(at, sources)),
-                IdOrigin::Mixed => true,
-            }
-    }
+/// Whether ids pass between values of the partition key. One slice must then have all values that the logs name.
+pub(crate) fn pass_between_partitions(flow: &Flow, sources: &Sources) -> bool {
+    !flow.is_whole()
+        && match flow.ids {
+            IdOrigin::Given => false,
+            IdOrigin::Assigned => flow.roots().any(|at| can_move(flow, at, sources)),
+            IdOrigin::Mixed => true,
+        }
 }
 
-impl CutoverTables<'_> {
-    /// Whether `dirty` makes the kept ids of copy number `at` open. They stay with their rows, whatever the order is now.
-    pub fn opens_kept_ids(&self, plan: &Plan, at: usize, dirty: &Dirty) -> bool {
-        plan.keeps_ids_of(self.copies[at].copy)
-            && self.id_order.exact.lock().contains(&at)
-            && !matches!(dirty, Dirty::Values(values) if values.is_empty())
-    }
+/// Chooses the ids for rows of one copy that are computed again.
+pub(super) struct Placer<'p> {
+    pub slices: &'p SliceRunner<'p>,
+    pub logs: &'p [SourceLog<'p>],
+    pub copy_table: &'p CopyTable<'p>,
+    /// Whether the ids of the copy still equal those of the file in one go.
+    pub is_exact: bool,
+}
 
-    /// Computes the rows of copy number `at` for `values`, and chooses their ids.
+impl Placer<'_> {
+    /// Computes the rows for `values`, and chooses their ids.
     pub fn place(
         &self,
         conn: &Connection,
-        slices: &SliceRunner<'_>,
-        (at, values): (usize, &RowBuffer),
+        values: &RowBuffer,
         limit: &SliceLimit,
     ) -> Result<Placement> {
-        let copy_table = &self.copies[at];
+        let (slices, copy_table) = (self.slices, self.copy_table);
         // Nothing promises which hidden rowids an ordinary table gets.
         let is_hidden = matches!(copy_table.copy.layout, CopyLayout::Table(_))
             && copy_table.copy.shape.table.key_kind == KeyKind::Rowid;
-        let is_exact = !is_hidden && self.id_order.exact.lock().contains(&at);
+        let is_exact = !is_hidden && self.is_exact;
         let neighbours = if is_exact || copy_table.copy.flow.is_one_list {
-            copy_table.neighbours(conn, values)?
+            neighbours(copy_table, conn, values)?
         } else {
             Neighbours::default()
         };
         let wanted = values.iter().chain(neighbours.values.iter().map(Vec::as_slice)).collect();
-        let Some(slice) = self.compute_with_logs(slices, copy_table, &wanted, limit)? else {
+        let Some(slice) = self.compute_with_logs(&wanted, limit)? else {
             // This names the row that fails, if it is one of these.
-            return slices
-                .compute_partitions(copy_table, values, false, limit)
+            return compute_partitions(slices, copy_table, values, OnFailure::Stop, limit)
                 .map(|_| Placement::Undecided);
         };
         let mut values = RowBuffer::default();
@@ -150,13 +121,13 @@ impl CutoverTables<'_> {
         let stored = copy_table.read_matching(conn, &copy_table.name, &values)?;
         let computed = copy_table.read_matching(&slice.conn, &copy_table.in_slice(), &values)?;
         let is_assigned =
-            |id| copy_table.copy.flow.ids == IdOrigin::Assigned || slice.assigned.contains(&id);
+            |id| copy_table.copy.flow.ids == IdOrigin::Assigned || slice.ids.assigned.contains(&id);
         let batch = Batch {
-            stored: copy_table.with_ids(&stored, &|_| false),
-            computed: copy_table.with_ids(&computed, &is_assigned),
+            stored: with_ids(copy_table, &stored, &|_| false),
+            computed: with_ids(copy_table, &computed, &is_assigned),
             moves: &moves(&slice)?,
         };
-        let spent = copy_table.counted.map(|table| counter(conn, table)).transpose()?.unwrap_or(0);
+        let spent = last_spent_id(conn, slices.plan, copy_table.copy)?.unwrap_or(0);
         if is_exact && let Some(places) = batch.place_exactly(spent) {
             let is_before_gap = |(row, id): (&Row<'_>, &Option<i64>)| {
                 row.is_assigned && id.is_some_and(|id| neighbours.before_gaps.contains(&id))
@@ -177,7 +148,7 @@ impl CutoverTables<'_> {
         let changes = batch.changes(&places);
         Ok(if copy_table.copy.flow.is_one_list && !batch.is_in_order(&places) {
             Placement::Reordered
-        } else if copy_table.collides(conn, &changes)? {
+        } else if collides(copy_table, conn, &changes)? {
             Placement::Undecided
         } else if is_exact {
             Placement::Opening(changes)
@@ -187,18 +158,12 @@ impl CutoverTables<'_> {
     }
 
     /// A slice for at least `values`, which are then in [`VALUES`]. `None` if it fails.
-    fn compute_with_logs(
-        &self,
-        slices: &SliceRunner<'_>,
-        copy_table: &CopyTable<'_>,
-        values: &RowBuffer,
-        limit: &SliceLimit,
-    ) -> Result<Option<Slice>> {
-        let (copy, sql) = (copy_table.copy, self.logged_values(slices.plan, copy_table));
-        let slices = SliceRunner { adds_values: &sql, ..slices.clone() };
-        match slices.compute(SliceInput::Part(copy, Selection::Values, values), false, limit) {
-            Err(RunError::Statement { .. }) if slices.may_fail_falsely(copy) => {
-                match slices.compute_closed(copy, values, limit) {
+    fn compute_with_logs(&self, values: &RowBuffer, limit: &SliceLimit) -> Result<Option<Slice>> {
+        let (copy, sql) = (self.copy_table.copy, self.logged_values());
+        let slices = self.slices.adding_partitions(&sql);
+        match slices.compute(SliceInput::Part(copy, Selection::Values, values), limit) {
+            Err(RunError::Statement { .. }) if slices.plan.may_fail_falsely(copy) => {
+                match compute_closed(&slices, copy, values, limit) {
                     Err(RunError::Statement { .. }) => Ok(None),
                     slice => slice,
                 }
@@ -210,12 +175,13 @@ impl CutoverTables<'_> {
 
     /// The statements that fill [`IMAGES`] in the snapshot of a slice, and add the values with which ids may be exchanged:
     /// those between which source rows have moved, and those of the rows whose ids the application has taken.
-    fn logged_values(&self, plan: &Plan, copy_table: &CopyTable<'_>) -> String {
+    fn logged_values(&self) -> String {
+        let (plan, copy_table) = (self.slices.plan, self.copy_table);
         let (flow, shape) = (&copy_table.copy.flow, &copy_table.copy.shape);
         let log_of = |source: SourceId| self.logs.iter().find(|log| log.number == source);
         let names = list((1..=flow.partition_key.len()).map(|n| format!("v{n}")));
         let mut all = vec![format!("CREATE TABLE {IMAGES} (root, {names})")];
-        for at in flow.roots().filter(|at| flow.can_move(*at, &plan.sources)) {
+        for at in flow.roots().filter(|at| can_move(flow, *at, &plan.sources)) {
             let root = &flow.nodes[at];
             let Some(SourceLog { name, number, source, .. }) = log_of(root.source) else {
                 continue;
@@ -259,134 +225,80 @@ fn moves(slice: &Slice) -> Result<Vec<Move>, DbError> {
     Ok(moves)
 }
 
-fn id_of(row: &[u8]) -> Option<i64> {
-    db::decode(row)?.0.as_i64().ok()
+fn with_ids<'r>(
+    copy_table: &CopyTable<'_>,
+    rows: &'r RowBuffer,
+    is_assigned: &dyn Fn(i64) -> bool,
+) -> Vec<Row<'r>> {
+    let row = |bytes| {
+        let id = first_integer(bytes).expect("a row of a table with rowids begins with its rowid");
+        Row {
+            id,
+            bytes,
+            partition_key: copy_table.partition_of(bytes),
+            is_assigned: is_assigned(id),
+        }
+    };
+    rows.iter().map(row).collect()
 }
 
-impl CopyTable<'_> {
-    fn with_ids<'r>(&self, rows: &'r RowBuffer, is_assigned: &dyn Fn(i64) -> bool) -> Vec<Row<'r>> {
-        let row = |bytes| {
-            let id = id_of(bytes).expect("a row of a table with rowids begins with its rowid");
-            Row { id, bytes, partition_key: self.partition_of(bytes), is_assigned: is_assigned(id) }
-        };
-        rows.iter().map(row).collect()
-    }
-
-    /// The neighbours of its rows for `values`; of one list also the last row, which new ones follow.
-    fn neighbours(&self, conn: &Connection, values: &RowBuffer) -> Result<Neighbours, DbError> {
-        let shape = &self.copy.shape;
-        let (key, partition_key) = (shape.table.scan.columns(), &self.copy.flow.partition_key);
-        let partition_key = list(partition_key.iter().map(|at| shape.column_sql(*at)));
-        let ids: BTreeSet<i64> =
-            self.read_matching(conn, &self.name, values)?.iter().filter_map(id_of).collect();
-        let mut neighbours = Neighbours::default();
-        for (step, sign, direction) in [(-1, "<", "DESC"), (1, ">", "ASC")] {
-            let sql = format!(
-                "SELECT {key}, {partition_key} FROM {} WHERE {key} {sign} ?1 ORDER BY {key} {direction} LIMIT 1",
-                self.name
-            );
-            for &id in ids.iter().filter(|id| !ids.contains(&id.wrapping_add(step))) {
-                let mut found = RowBuffer::default();
-                found.read(conn, &sql, [id])?;
-                let Some(row) = found.iter().next() else { continue };
-                neighbours.values.insert(rows::split(row, 1).1.to_vec());
-                let distant = id_of(row).filter(|other| *other != id.wrapping_add(step));
-                neighbours.before_gaps.extend(distant.map(|other| other.min(id)));
-            }
+/// The neighbours of the rows for `values`. If the copy is one list, they include the last row, which new ones follow.
+fn neighbours(
+    copy_table: &CopyTable<'_>,
+    conn: &Connection,
+    values: &RowBuffer,
+) -> Result<Neighbours, DbError> {
+    let shape = &copy_table.copy.shape;
+    let (key, partition_key) = (shape.table.scan.columns(), &copy_table.copy.flow.partition_key);
+    let partition_key = list(partition_key.iter().map(|at| shape.column_sql(*at)));
+    let ids: BTreeSet<i64> = copy_table
+        .read_matching(conn, &copy_table.name, values)?
+        .iter()
+        .filter_map(first_integer)
+        .collect();
+    let mut neighbours = Neighbours::default();
+    for (step, sign, direction) in [(-1, "<", "DESC"), (1, ">", "ASC")] {
+        let sql = format!(
+            "SELECT {key}, {partition_key} FROM {} WHERE {key} {sign} ?1 ORDER BY {key} {direction} LIMIT 1",
+            copy_table.name
+        );
+        for &id in ids.iter().filter(|id| !ids.contains(&id.wrapping_add(step))) {
+            let mut found = RowBuffer::default();
+            found.read(conn, &sql, [id])?;
+            let Some(row) = found.iter().next() else { continue };
+            neighbours.values.insert(rows::split(row, 1).1.to_vec());
+            let distant = first_integer(row).filter(|other| *other != id.wrapping_add(step));
+            neighbours.before_gaps.extend(distant.map(|other| other.min(id)));
         }
-        if self.copy.flow.is_one_list {
-            let sql =
-                format!("SELECT {partition_key} FROM {} ORDER BY {key} DESC LIMIT 1", self.name);
-            let mut last = RowBuffer::default();
-            last.read(conn, &sql, [])?;
-            neighbours.values.extend(last.iter().map(<[u8]>::to_vec));
-        }
-        Ok(neighbours)
     }
-
-    /// Whether one of `changes` inserts a row whose id another row has.
-    fn collides(&self, conn: &Connection, changes: &[RowChange]) -> Result<bool, DbError> {
-        let key = self.copy.shape.table.scan.columns();
-        for change in changes {
-            if let RowChange::Insert(row) = change
-                && let Some(id) = id_of(row)
-                && conn.has(WHAT, &format!("SELECT 1 FROM {} WHERE {key} = ?1", self.name), [id])?
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    if copy_table.copy.flow.is_one_list {
+        let sql =
+            format!("SELECT {partition_key} FROM {} ORDER BY {key} DESC LIMIT 1", copy_table.name);
+        let mut last = RowBuffer::default();
+        last.read(conn, &sql, [])?;
+        neighbours.values.extend(last.iter().map(<[u8]>::to_vec));
     }
+    Ok(neighbours)
 }
 
-impl Cutover<'_, '_, '_> {
-    /// Lets the site know which ids are stored as open.
-    pub fn read_open_ids(&self) {
-        let exact = (0..self.tables.copies.len()).filter(|at| !self.state().are_ids_open(*at));
-        *self.tables.id_order.exact.lock() = exact.collect();
-    }
-
-    /// Stores that the ids of copy number `at` may differ from those of the file in one go.
-    pub fn open_ids(&mut self, at: usize) -> Result<()> {
-        self.update(|state| state.open_ids.iter_mut().for_each(|all| _ = all.insert(at)))?;
-        self.read_open_ids();
-        Ok(())
-    }
-
-    /// Computes the rows for `values` again in a copy with assigned ids. Returns false if it must be computed whole.
-    pub fn try_place(&mut self, at: usize, values: &RowBuffer) -> Result<bool> {
-        let (tables, slices, copy) = (self.tables, self.slices, self.tables.copies[at].copy);
-        let size = if copy.flow.passes_ids(&slices.plan.sources) {
-            usize::MAX
-        } else {
-            thresholds().slice_values
-        };
-        let mut first = 0;
-        while first < values.len() {
-            let some: RowBuffer = values.iter().skip(first).take(size).collect();
-            match tables.place(
-                self.runner.job.conn(),
-                slices,
-                (at, &some),
-                &SliceLimit::default(),
-            )? {
-                Placement::Changes(changes) => self.store(at, &changes, false)?,
-                Placement::Opening(changes) => {
-                    self.open_ids(at)?;
-                    self.store(at, &changes, false)?;
-                }
-                Placement::Reordered
-                    if !slices.plan.sorts(copy) && !tables.id_order.sorted.lock().insert(at) =>
-                {
-                    self.open_ids(at)?;
-                    continue;
-                }
-                Placement::Reordered | Placement::Undecided => return Ok(false),
-            }
-            first += some.len();
+/// Whether one of `changes` inserts a row whose id another row has.
+fn collides(
+    copy_table: &CopyTable<'_>,
+    conn: &Connection,
+    changes: &[RowChange],
+) -> Result<bool, DbError> {
+    let key = copy_table.copy.shape.table.scan.columns();
+    for change in changes {
+        if let RowChange::Insert(row) = change
+            && let Some(id) = first_integer(row)
+            && conn.has(
+                WHAT,
+                &format!("SELECT 1 FROM {} WHERE {key} = ?1", copy_table.name),
+                [id],
+            )?
+        {
+            return Ok(true);
         }
-        Ok(true)
     }
-
-    /// Computes `copies` whole once more. Rows with assigned ids then change places, so a copy that a kill leaves half
-    /// done lacks some of them, which no log would tell. Such a copy counts as not copied meanwhile.
-    pub fn copy_again(&mut self, copies: &[usize]) -> Result<()> {
-        let assigns = |at: &usize| self.tables.copies[*at].copy.flow.ids != IdOrigin::Given;
-        let moving: Vec<usize> = copies.iter().copied().filter(assigns).collect();
-        if moving.is_empty() {
-            return self.copy_whole(copies, false);
-        }
-        let was_distinct = self.state().is_distinct;
-        let mark = |this: &mut Self, is_done: bool| {
-            this.update(|state| {
-                state.is_distinct = is_done && was_distinct;
-                for at in &moving {
-                    state.copies[*at].is_copied = is_done;
-                }
-            })
-        };
-        mark(self, false)?;
-        self.copy_whole(copies, false)?;
-        mark(self, true)
-    }
+    Ok(false)
 }

@@ -3,82 +3,100 @@
 //! Such an id is spent even if its row is gone again. The rows of a copy that have one are computed again, and those
 //! that may have any id then get a new one.
 
-use parking_lot::Mutex;
 use rusqlite::Connection;
+use typed_index_collections::TiVec;
 
-use super::kept::counter;
 use crate::db::{Datum, DbError, Position, Range};
 use crate::job::error::Result;
 use crate::script::cutover::analyse::flow::IdOrigin;
 use crate::script::cutover::analyse::lineage::{Operation, Role};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
-use crate::script::cutover::run::Cutover;
-use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::special::autoincrement::{counter, sets_counter};
+use crate::script::cutover::state::{self, State};
+use crate::script::cutover::tables::copy_table::CopyTables;
 use crate::script::cutover::tables::write_log::Dirty;
+use crate::script::runner::Runner;
 
-/// For each copy, [`crate::script::cutover::state::CopyProgress::spent_id`] as it was last stored.
-pub(crate) type SpentIds = Mutex<Vec<Option<i64>>>;
-
-/// The number of a copy, and the values of its counter before and after the application's latest inserts.
-pub(crate) type Spent = (usize, i64, i64);
-
-impl Plan {
-    /// The table from whose counter, if it has one, the new rows of `copy` take ids that no statement reads.
-    pub(crate) fn counted_table<'c>(&self, copy: &'c CopyPlan) -> Option<&'c String> {
-        let sets =
-            |one: &Operation| matches!(&one.role, Role::Rows(rows) if self.sets_counter(rows));
-        let is_free = copy.flow.ids != IdOrigin::Given
-            && !copy.flow.is_whole()
-            && !self.operations.iter().any(sets);
-        copy.former_name.as_ref().filter(|_| is_free)
-    }
+/// The table from whose counter, if it has one, the new rows of `copy` take ids that no statement reads.
+fn counted_table<'c>(plan: &Plan, copy: &'c CopyPlan) -> Option<&'c String> {
+    let sets = |one: &Operation| matches!(&one.role, Role::Rows(rows) if sets_counter(plan, rows));
+    let is_free = copy.flow.ids != IdOrigin::Given
+        && !copy.flow.is_whole()
+        && !plan.operations.iter().any(sets);
+    copy.former_name.as_ref().filter(|_| is_free)
 }
 
-impl CutoverTables<'_> {
+/// The present value of that counter.
+pub(crate) fn last_spent_id(
+    conn: &Connection,
+    plan: &Plan,
+    copy: &CopyPlan,
+) -> Result<Option<i64>, DbError> {
+    counted_table(plan, copy).map(|table| counter(conn, table)).transpose()
+}
+
+/// The ids that the application has taken from the counter of one copy's table.
+#[derive(Clone, Copy)]
+pub(crate) struct SpentRange {
+    copy: CopyId,
+    after: i64,
+    through: i64,
+}
+
+pub(crate) struct SpentIds<'c> {
+    plan: &'c Plan,
+    copies: &'c CopyTables<'c>,
+    /// Each counter as the stored state has it.
+    recorded: TiVec<CopyId, Option<i64>>,
+}
+
+impl<'c> SpentIds<'c> {
+    pub(super) fn new(state: &State, plan: &'c Plan, copies: &'c CopyTables<'c>) -> Self {
+        Self { plan, copies, recorded: state.copies.iter().map(|copy| copy.spent_id).collect() }
+    }
+
     /// The ids that were spent since the last round.
-    pub fn spent(&self, conn: &Connection) -> Result<Vec<Spent>, DbError> {
-        let (stored, mut all) = (self.spent_ids.lock().clone(), Vec::new());
-        for (at, (copy_table, before)) in self.copies.iter().zip(stored).enumerate() {
-            let (Some(table), Some(before)) = (copy_table.counted, before) else { continue };
-            let now = counter(conn, table)?;
-            all.extend((now > before).then_some((at, before, now)));
+    pub fn find_new(&self, conn: &Connection) -> Result<Vec<SpentRange>, DbError> {
+        let mut all = Vec::new();
+        for ((at, copy), recorded) in self.plan.copies.iter_enumerated().zip(&self.recorded) {
+            if let Some(after) = *recorded
+                && let Some(through) = last_spent_id(conn, self.plan, copy)?
+                && through > after
+            {
+                all.push(SpentRange { copy: at, after, through });
+            }
         }
         Ok(all)
     }
 
-    /// Adds to `dirty` the rows that have ids which are `spent`.
-    pub fn add_spent(
+    /// Returns those ids, and adds the rows that have one of them to `dirty`.
+    pub fn mark_dirty(
         &self,
         conn: &Connection,
-        spent: &[Spent],
-        dirty: &mut [Dirty],
-    ) -> Result<(), DbError> {
-        for &(at, before, now) in spent {
-            let (copy_table, Dirty::Values(values)) = (&self.copies[at], &mut dirty[at]) else {
+        dirty: &mut TiVec<CopyId, Dirty>,
+    ) -> Result<Vec<SpentRange>, DbError> {
+        let spent = self.find_new(conn)?;
+        for &SpentRange { copy, after, through } in &spent {
+            let (copy_table, Dirty::Values(values)) = (&self.copies[copy], &mut dirty[copy]) else {
                 continue;
             };
-            let [after, through] = [before, now].map(|id| Position(vec![Datum::Integer(id)]));
-            let rows = copy_table.read_range(
-                conn,
-                &copy_table.name,
-                &Range { after: Some(after), through, rows: 0 },
-            )?;
+            let [after, through] = [after, through].map(|id| Position(vec![Datum::Integer(id)]));
+            let range = Range { after: Some(after), through, rows: 0 };
+            let rows = copy_table.read_range(conn, &copy_table.name, &range)?;
             rows.iter().for_each(|row| values.push(&copy_table.partition_of(row)));
         }
-        Ok(())
+        Ok(spent)
     }
-}
 
-impl Cutover<'_, '_, '_> {
     /// Stores that no row of the file has an id which is `spent`.
-    pub fn note_spent(&mut self, spent: &[Spent]) -> Result<()> {
-        self.update(|state| {
-            for &(at, _, now) in spent {
-                state.copies[at].spent_id = Some(now);
+    pub fn record(&mut self, runner: &mut Runner<'_, '_>, spent: &[SpentRange]) -> Result<()> {
+        state::update(runner, |state| {
+            for range in spent {
+                state.copies[range.copy].spent_id = Some(range.through);
             }
         })?;
-        *self.tables.spent_ids.lock() =
-            self.state().copies.iter().map(|copy| copy.spent_id).collect();
+        *self = Self::new(state::of(runner), self.plan, self.copies);
         Ok(())
     }
 }

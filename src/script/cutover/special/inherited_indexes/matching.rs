@@ -1,7 +1,4 @@
-//! Indexes that pass from a table to its copy as they are, instead of being built again.
-//!
-//! A copy that has every row of its source, under the same key, needs the same entries in an index on unchanged columns.
-//! The application keeps that index current, and the switch hands its b-tree over.
+//! Finds the indexes of a source that have the entries which its copy needs.
 //!
 //! An index passes only if all of this holds:
 //!
@@ -9,10 +6,6 @@
 //! - Both indexes have the same fields, directions, collations and condition. The new one is unique only if the old one is.
 //! - Each column that it reads is stored, unchanged, and has an affinity under which its entries mean the same.
 //! - No earlier run has built that index for the copy.
-//!
-//! A wrong entry would corrupt the database, so the analysis only proposes. The proof compares those columns with the
-//! source. Without one, each slice whose rows are not compared with their source in another way checks that it has left those columns alone, and an index that the file creates anew is
-//! compared with its table. If either fails, all indexes are built.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +17,6 @@ use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::analyse::lineage::{Kind, Role, TableShape};
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
 use crate::script::cutover::index_types::SourceId;
-use crate::script::cutover::tables::rows;
 use crate::script::cutover::tables::storage::{Index, Storage};
 use crate::script::proof::KeptColumns;
 
@@ -33,15 +25,16 @@ const WHAT: &str = "compare the indexes of a table with those of its copy";
 /// What one copy takes over.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Inheritance {
-    pub indexes: Vec<Inherited>,
+    pub(super) indexes: Vec<Inherited>,
     /// The queries for the key and the indexed columns of the rows of a slice: in the application's table, and after the file.
-    queries: [String; 2],
+    pub(super) source_query: String,
+    pub(super) result_query: String,
     /// The same columns for the proof.
-    pub kept: Option<KeptColumns>,
+    pub(super) kept: Option<KeptColumns>,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) struct Inherited {
+pub(super) struct Inherited {
     /// Its number among the indexes of the copy.
     pub at: usize,
     /// The index of the source.
@@ -119,22 +112,9 @@ impl Inheritance {
         let (table, key) = (source.table.sql(), source.table.scan.columns());
         let loaded = format!("live.{table} WHERE ({key}) IN (SELECT {key} FROM main.{table})");
         let result = format!("main.{} NOT INDEXED", ident(&copy.name));
-        let queries =
-            [query(&shape, before, loaded), query(&copy.shape, Vec::from_iter(columns), result)];
-        Ok(Self { indexes, queries, kept })
-    }
-
-    pub fn has(&self, index: usize) -> bool {
-        self.indexes.iter().any(|one| one.at == index)
-    }
-
-    /// A hash of what the indexes hold for the rows of a slice, while it is loaded or after the file has run there.
-    pub fn hash(&self, slice: &Connection, is_after: bool) -> Result<u128, DbError> {
-        if self.indexes.is_empty() {
-            Ok(0)
-        } else {
-            rows::hash(slice, &self.queries[usize::from(is_after)])
-        }
+        let source_query = query(&shape, before, loaded);
+        let result_query = query(&copy.shape, Vec::from_iter(columns), result);
+        Ok(Self { indexes, source_query, result_query, kept })
     }
 }
 

@@ -1,3 +1,215 @@
-//! Indexes that pass from a table to its copy.
+//! Indexes that pass from a table to its copy as they are, instead of being built again.
+//!
+//! A copy that has every row of its source, under the same key, needs the same entries in an index on unchanged columns.
+//! The application keeps that index current, and the switch hands its b-tree over.
+//!
+//! A wrong entry would corrupt the database, so [`matching`] only proposes. The proof compares the indexed columns with the
+//! source. Where no other comparison covers them, each slice does. An index that the file creates anew is also compared
+//! with its table. If any of this fails, the stages run again and build all indexes.
 
-pub(crate) mod matching;
+mod matching;
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
+use rusqlite::Connection;
+
+pub(crate) use self::matching::Inheritance;
+use self::matching::Inherited;
+use crate::db::{self, DbError, size};
+use crate::job::btree::schema::Object;
+use crate::job::btree::{self, NewIndex};
+use crate::job::error::{Result, RunError};
+use crate::job::options::RunOptions;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
+use crate::script::cutover::analyse::survey::{free_bytes, with_wal, without_wal};
+use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::state::{self, Stage, UnchangedIndexes, Verification};
+use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
+use crate::script::cutover::tables::rows;
+use crate::script::cutover::tables::storage::Heir;
+use crate::script::ledger::Ledger;
+use crate::script::proof::KeptColumns;
+use crate::script::runner::Runner;
+
+/// Whether this run lets copies inherit indexes. A skipped row would leave its entries behind.
+pub(crate) fn choose(ledger: &Ledger, options: &RunOptions) -> UnchangedIndexes {
+    if options.sql.skip_errors {
+        return UnchangedIndexes::Built;
+    }
+    let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
+    begun.map_or(UnchangedIndexes::Inherited, |state| state.indexes)
+}
+
+/// The names before the file of the indexes that are inherited.
+pub(crate) fn source_names(plan: &Plan, choice: UnchangedIndexes) -> Vec<String> {
+    let copies = plan.copies.iter().filter(|_| choice == UnchangedIndexes::Inherited);
+    copies.flat_map(|copy| &copy.inheritance.indexes).map(|one| one.from.name.clone()).collect()
+}
+
+impl Plan {
+    /// The names after the file of the indexes that copies take over.
+    pub(crate) fn inherited_indexes(&self) -> Vec<&str> {
+        let mut names = Vec::new();
+        for copy in &self.copies {
+            let CopyLayout::Table(storage) = &copy.layout else { continue };
+            names.extend(
+                copy.inheritance.indexes.iter().map(|one| storage.indexes[one.at].name.as_str()),
+            );
+        }
+        names
+    }
+}
+
+/// The indexes that the copies inherit in this run.
+pub(crate) struct InheritedIndexes<'p> {
+    choice: UnchangedIndexes,
+    transfers: Vec<Transfer<'p>>,
+    is_abandoned: AtomicBool,
+}
+
+/// An index, the table that has it now, and the index of the copy that it becomes.
+struct Transfer<'p> {
+    index: &'p Inherited,
+    table: &'p str,
+    becomes: NewIndex,
+}
+
+impl<'p> InheritedIndexes<'p> {
+    pub fn new(plan: &'p Plan, copies: &CopyTables<'p>, choice: UnchangedIndexes) -> Self {
+        let mut transfers = Vec::new();
+        for copy_table in copies.iter().filter(|_| choice == UnchangedIndexes::Inherited) {
+            let (copy, twins) = (copy_table.copy, copy_table.indexes());
+            transfers.extend(copy.inheritance.indexes.iter().map(|index| Transfer {
+                index,
+                table: &plan.root_table(copy).name,
+                becomes: twins[index.at].clone(),
+            }));
+        }
+        Self { choice, transfers, is_abandoned: AtomicBool::new(false) }
+    }
+
+    /// The other indexes of a copy, each with its number among all of them.
+    pub fn left_to_build(&self, copy_table: &CopyTable<'_>) -> Vec<(usize, NewIndex)> {
+        let is_inherited =
+            |index: &NewIndex| self.transfers.iter().any(|one| one.becomes.name == index.name);
+        copy_table
+            .indexes()
+            .into_iter()
+            .enumerate()
+            .filter(|(_, index)| !is_inherited(index))
+            .collect()
+    }
+
+    pub fn slice_check(&self) -> SliceCheck<'_> {
+        SliceCheck((self.choice == UnchangedIndexes::Inherited).then_some(self))
+    }
+
+    /// The columns of `copy` that the proof must find unchanged.
+    pub fn kept_columns(&self, copy: &CopyPlan) -> Option<KeptColumns> {
+        copy.inheritance.kept.clone().filter(|_| self.choice == UnchangedIndexes::Inherited)
+    }
+
+    /// Compares an index with its table if the file would build it anew, or if writes may have bypassed the triggers.
+    pub fn verify(&self, runner: &mut Runner<'_, '_>) -> Result<()> {
+        // An earlier run may have decided otherwise and built the index, as when a backup has a newer file format.
+        for Transfer { becomes, .. } in &self.transfers {
+            if db::definition(runner.job.conn(), "index", &becomes.name)?.is_some() {
+                return Err(self.abandon());
+            }
+        }
+        for Transfer { index, table, .. } in &self.transfers {
+            let is_due = match state::of(runner).verification {
+                Verification::Due => index.is_new,
+                Verification::MayLackWrites => true,
+                Verification::Done => false,
+            };
+            if is_due {
+                state::enter(runner, Stage::Verifying)?;
+                let twin = index.from.twin("_dotfill_same", table);
+                if !btree::is_sound(runner.job, &index.from.name, &twin)? {
+                    return Err(self.abandon());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The indexes that the switch hands over. It asks before it runs the file's statements.
+    pub fn heirs(&self, conn: &Connection) -> Result<Vec<Heir>, DbError> {
+        let heir = |one: &Transfer<'_>| {
+            let rowid = Object::existing(conn, &one.index.from.name)?.rowid;
+            Ok(Heir { rowid, becomes: one.becomes.clone() })
+        };
+        self.transfers.iter().map(heir).collect()
+    }
+
+    /// Records that an index does not fit its copy. Returns an error that ends the stages; [`build_instead`] follows.
+    pub fn abandon(&self) -> RunError {
+        self.is_abandoned.store(true, Relaxed);
+        RunError::SchemaChanged
+    }
+
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.load(Relaxed)
+    }
+}
+
+/// Checks that the file leaves the indexed columns of a slice unchanged.
+#[derive(Clone, Copy)]
+pub(crate) struct SliceCheck<'i>(Option<&'i InheritedIndexes<'i>>);
+
+impl SliceCheck<'_> {
+    pub const NONE: Self = Self(None);
+
+    /// Hashes those columns in the application's tables, which must be attached to the slice.
+    pub fn hash_sources(
+        self,
+        slice: &Connection,
+        copies: &[&CopyPlan],
+    ) -> Result<Vec<u128>, DbError> {
+        inheriting(copies)
+            .filter(|_| self.0.is_some())
+            .map(|one| rows::hash(slice, &one.source_query))
+            .collect()
+    }
+
+    /// Compares the results in the slice with the `hashes` of their sources.
+    pub fn compare(self, slice: &Connection, copies: &[&CopyPlan], hashes: &[u128]) -> Result<()> {
+        let Some(indexes) = self.0 else { return Ok(()) };
+        for (one, hash) in inheriting(copies).zip(hashes) {
+            if rows::hash(slice, &one.result_query)? != *hash {
+                return Err(indexes.abandon());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn inheriting<'c>(copies: &[&'c CopyPlan]) -> impl Iterator<Item = &'c Inheritance> {
+    copies.iter().map(|copy| &copy.inheritance).filter(|one| !one.indexes.is_empty())
+}
+
+/// Stores that the copies build all of their indexes.
+///
+/// # Errors
+/// [`RunError::Blocked`] if the disk for that is not free. The first estimate has left it out.
+pub(crate) fn build_instead(runner: &mut Runner<'_, '_>, file: PlannedFile<'_>) -> Result<()> {
+    let names = source_names(file.plan, UnchangedIndexes::Inherited);
+    let bytes: u64 = size::estimated(runner.job.conn(), &names)?.iter().sum();
+    if let Some(free) = free_bytes(runner.job.conn())?.filter(|free| *free < with_wal(bytes)) {
+        let problem = format!(
+            "an index does not fit the copy of its table, and building the indexes again needs about {} bytes of disk, \
+             of which {free} are free; the application's tables are unchanged: free some space, and repeat the command",
+            with_wal(bytes)
+        );
+        return Err(RunError::Blocked { at: file.place(StepId::FIRST), problem });
+    }
+    let note = "an index does not fit the copy of its table: the indexes are built again";
+    runner.job.monitor.note(note);
+    state::update(runner, |state| {
+        state.disinherit();
+        state.disk_bytes = state.disk_bytes.map(|disk| with_wal(without_wal(disk) + bytes));
+    })
+}

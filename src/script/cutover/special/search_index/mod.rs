@@ -4,237 +4,55 @@
 //! begins as an ordinary table. Its index is then built and merged in a private database, and loaded page by page. The
 //! ordinary table becomes the content of an FTS5 table of the same name, which takes the application's later writes.
 
-pub(crate) mod levels;
+mod build;
+mod exchange;
+mod finder;
+mod levels;
 
-use std::sync::Arc;
 use std::time::Instant;
 
-use rusqlite::Connection;
-use xxhash_rust::xxh3::Xxh3;
-
-use self::levels::BUILT_LEVEL;
-use crate::db::full_text::{FTS5_TABLES, fts5_tables};
-use crate::db::{self, DbError, Doing, Splitter, Sql, Table};
-use crate::job::btree::schema::{self, Object};
-use crate::job::cancellable::run_cancellable;
-use crate::job::error::{Result, RunError};
-use crate::job::progress::ReadProgress;
-use crate::job::thresholds::thresholds;
-use crate::job::{btree, monitor};
-use crate::script::cutover::analyse::lineage::Search;
+pub(crate) use self::build::build_all;
+pub(crate) use self::exchange::{drop_copy, drop_exchanged, exchanged, retire, why_no_copy};
+pub(crate) use self::finder::Finder;
+use crate::db::Sql;
+use crate::job::error::Result;
+use crate::job::{Job, btree};
 use crate::script::cutover::analyse::plan::CopyLayout;
-use crate::script::cutover::run::Cutover;
-use crate::script::cutover::slice::{SliceLimit, SliceRunner};
-use crate::script::cutover::state::Stage;
 use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::tables::storage::swapped;
 
 const WHAT: &str = "build a search index";
 
-/// The name of the index in the private database.
-const PRIVATE: &str = "search";
-/// The bytes of one step of a transaction that loads pages, and the steps that are read ahead.
-const STEP_BYTES: usize = 16 << 10;
-const STEPS_AHEAD: usize = 256;
+/// The transactions after which a search index merges the segments that they have added.
+pub(crate) const SEGMENTS_BEFORE_MERGE: u32 = 8;
 
-/// Sets the options of `search` on `table`. Only [`Cutover::merge_segments`] merges, unless a level gets that many segments.
-fn options_of_copy(search: &Search, table: &str) -> String {
-    format!(
-        "INSERT INTO {table} ({table}, rank) VALUES ('automerge', 0), ('crisismerge', 256); {}",
-        search.configure(table)
-    )
-}
-
-/// Gives the FTS5 table `name` the format version of its `copy`, which rises with the first secure delete.
-pub(crate) fn adopt_version(conn: &Connection, name: &str, copy: &str) -> Result<(), DbError> {
-    let config = db::quote::ident(&format!("{name}_config"));
-    let sql = format!(
-        "UPDATE main.{config} AS own SET v = copy.v FROM main.{copy}_config AS copy \
-         WHERE own.k = 'version' AND copy.k = 'version' AND copy.v > own.v"
-    );
-    conn.run(WHAT, &sql, []).map(drop)
-}
-
-impl Cutover<'_, '_, '_> {
-    /// Gives every copy of an FTS5 table its index, unless it has one.
-    pub fn load_search_indexes(&mut self) -> Result<()> {
-        for copy_table in &self.tables.copies {
-            let CopyLayout::Search(search) = &copy_table.copy.layout else { continue };
-            if Object::existing(self.runner.job.conn(), &copy_table.name)?.root_page == 0 {
-                continue;
-            }
-            self.enter(Stage::Loading)?;
-            self.runner.job.pace.stage(monitor::Stage::Building, 0, 0);
-            let (slices, limit) = (self.slices, SliceLimit::default());
-            let build = |progress: &ReadProgress<'_>| {
-                slices.build_search(copy_table, search, &limit, progress)
-            };
-            let private = run_cancellable(self.runner.job, &limit.leave, &mut |_| Ok(()), build)?;
-            for inner in FTS5_TABLES {
-                self.load_inner(&private, copy_table, inner)?;
-            }
-            self.paced(|conn| Ok(assemble(conn, copy_table, search)?))?;
-        }
-        Ok(())
-    }
-
-    /// Copies one inner table of the private index, if it has that one, and reads it back.
-    fn load_inner(
-        &mut self,
-        private: &Connection,
-        copy_table: &CopyTable<'_>,
-        inner: &str,
-    ) -> Result<()> {
-        let (from, to) = (format!("{PRIVATE}_{inner}"), loaded(copy_table, inner));
-        let Some(sql) = db::definition(private, "table", &from)? else { return Ok(()) };
-        btree::drop_table(self.runner.job, &to)?;
-        self.paced(|conn| Ok(conn.execute_batch(&sql.replacen(&from, &to, 1)).doing(WHAT)?))?;
-        let mut select = private.prepare(&format!("SELECT * FROM {from}")).doing(WHAT)?;
-        let columns = select.column_count();
-        let (inserts, mut all) =
-            (rows::inserts(&format!("INSERT OR FAIL INTO {to}"), columns), select.raw_query());
-        let (mut steps, mut hash, mut row) =
-            (std::collections::VecDeque::new(), Xxh3::new(), Vec::new());
-        loop {
-            while steps.len() < STEPS_AHEAD {
-                let (mut step, mut bytes) = (RowBuffer::default(), 0);
-                while bytes < STEP_BYTES
-                    && let Some(next) = all.next().doing(WHAT)?
-                {
-                    row.clear();
-                    db::encode_row(next, columns, &mut row).doing(WHAT)?;
-                    hash.update(&row);
-                    step.push(&row);
-                    // A small row costs more than its bytes.
-                    bytes += row.len().max(STEP_BYTES / 64);
+/// Merges the segments that changes have added to the index of a copy, in short transactions.
+/// `urgency` lengthens those. Does nothing for the copy of an ordinary table.
+pub(crate) fn merge_segments(
+    job: &mut Job<'_>,
+    copy_table: &CopyTable<'_>,
+    urgency: u32,
+) -> Result<()> {
+    let CopyLayout::Search(_) = copy_table.copy.layout else { return Ok(()) };
+    let (name, mut pages) = (&copy_table.name, 8_u32);
+    let merge = format!("INSERT INTO {name} ({name}, rank) VALUES ('merge', ?1)");
+    let mut has_more = true;
+    while has_more {
+        has_more = btree::transact(job, |conn, budget| {
+            budget.time *= urgency;
+            loop {
+                let (began, before) = (Instant::now(), conn.total_changes());
+                conn.run(WHAT, &merge, [pages])?;
+                // The command itself counts as one change.
+                if conn.total_changes() - before < 2 {
+                    return Ok(false);
                 }
-                if step.is_empty() {
-                    break;
+                let is_short = began.elapsed() < budget.time / 3;
+                pages = if is_short { (pages + 2).min(256) } else { (pages * 3 / 4).max(4) };
+                if !budget.spend(0, 0) {
+                    return Ok(true);
                 }
-                steps.push_back((step, bytes as u64));
             }
-            if steps.is_empty() {
-                break;
-            }
-            btree::transact(self.runner.job, |conn, budget| {
-                while let Some((step, bytes)) = steps.pop_front() {
-                    inserts.run(conn, step.len(), step.values()).doing(WHAT)?;
-                    if !budget.spend(0, bytes) {
-                        break;
-                    }
-                }
-                Ok(())
-            })?;
-        }
-        let (slices, limit) = (self.slices, SliceLimit::default());
-        let read = |_: &ReadProgress<'_>| {
-            slices.read_within(&limit, |conn| Ok(rows::hash(conn, &format!("SELECT * FROM {to}"))?))
-        };
-        if run_cancellable(self.runner.job, &Arc::clone(&limit.leave), &mut |_| Ok(()), read)?
-            == hash.digest128()
-        {
-            return Ok(());
-        }
-        Err(RunError::Unverified {
-            migration: self.runner.job.id().to_owned(),
-            rows: 1,
-            example: Some(format!("a page of the search index {}", copy_table.in_slice())),
-            diverged: false,
-            remedy: "the application's tables are unchanged; repeat the command".to_owned(),
-        })
+        })?;
     }
-
-    /// Merges the segments that changes have added to the index of a copy, in short transactions.
-    pub fn merge_segments(&mut self, copy_table: &CopyTable<'_>) -> Result<()> {
-        let CopyLayout::Search(_) = copy_table.copy.layout else { return Ok(()) };
-        let (name, mut pages) = (&copy_table.name, 8_u32);
-        let merge = format!("INSERT INTO {name} ({name}, rank) VALUES ('merge', ?1)");
-        let mut has_more = self.has_indexes;
-        while has_more {
-            let urgency = self.urgency;
-            has_more = btree::transact(self.runner.job, |conn, budget| {
-                budget.time *= urgency;
-                loop {
-                    let (began, before) = (Instant::now(), conn.total_changes());
-                    conn.run(WHAT, &merge, [pages])?;
-                    // The command itself counts as one change.
-                    if conn.total_changes() - before < 2 {
-                        return Ok(false);
-                    }
-                    let is_short = began.elapsed() < budget.time / 3;
-                    pages = if is_short { (pages + 2).min(256) } else { (pages * 3 / 4).max(4) };
-                    if !budget.spend(0, 0) {
-                        return Ok(true);
-                    }
-                }
-            })?;
-        }
-        Ok(())
-    }
-}
-
-impl SliceRunner<'_> {
-    /// A private database with the index of the rows of a copy, in one segment.
-    fn build_search(
-        &self,
-        copy_table: &CopyTable<'_>,
-        search: &Search,
-        limit: &SliceLimit,
-        progress: &ReadProgress<'_>,
-    ) -> Result<Connection> {
-        let private = self.open_empty(true, limit)?;
-        let command = format!("INSERT INTO {PRIVATE} ({PRIVATE}");
-        let (create, options) = (search.index(PRIVATE), options_of_copy(search, PRIVATE));
-        private
-            .execute_batch(&format!(
-                "BEGIN; {create}; {options} {command}, rank) VALUES ('hashsize', 8388608)"
-            ))
-            .doing(WHAT)?;
-        let table = self.readers.read(|conn| Ok(Table::read_to_index(conn, &copy_table.name)?))?;
-        let (mut ranges, insert) = (
-            Splitter::new(&table, thresholds().snapshot_rows, None).weighing(8),
-            copy_table.insert_into(PRIVATE),
-        );
-        let mut next = |conn: &mut Connection| {
-            Ok(ranges
-                .next_range(conn)?
-                .map(|range| copy_table.read_range(conn, &copy_table.name, &range))
-                .transpose()?)
-        };
-        while let Some(some) = self.readers.read(&mut next)? {
-            // FTS5 would write a segment for each statement with several rows.
-            let mut insert = private.prepare_cached(&insert).doing(WHAT)?;
-            for row in some.iter() {
-                rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
-            }
-            progress.passed(some.len() as u64);
-        }
-        private.execute_batch(&format!("{command}) VALUES ('optimize'); COMMIT")).doing(WHAT)?;
-        levels::raise(&private, PRIVATE, BUILT_LEVEL)?;
-        Ok(private)
-    }
-}
-
-/// The table that holds the rows of an inner table until the copy is assembled.
-fn loaded(copy_table: &CopyTable<'_>, inner: &str) -> String {
-    format!("{}new{inner}", copy_table.name)
-}
-
-/// Replaces the ordinary table of a copy with an FTS5 table that has its rows and the loaded index.
-fn assemble(conn: &Connection, copy_table: &CopyTable<'_>, search: &Search) -> Result<(), DbError> {
-    let (name, content) = (&copy_table.name, loaded(copy_table, "content"));
-    let (sql, plain) = (Some(search.content(&content)), Object::existing(conn, name)?);
-    schema::write(conn, &[Object { name: content.clone(), table: content, sql, ..plain }])?;
-    let (create, options) = (search.copy(name), options_of_copy(search, name));
-    conn.execute_batch(&format!("{create}; {options} SAVEPOINT flush; RELEASE flush"))
-        .doing(WHAT)?;
-    let (mut rows, mut drops) = (Vec::new(), Vec::new());
-    for (inner, own) in fts5_tables(conn, name)? {
-        let loaded = loaded(copy_table, inner);
-        rows.extend(swapped(conn, &own, &loaded)?);
-        drops.push(format!("DROP TABLE {loaded};"));
-    }
-    schema::write(conn, &rows)?;
-    conn.execute_batch(&drops.concat()).doing(WHAT)
+    Ok(())
 }

@@ -1,0 +1,42 @@
+//! A plan together with the statements to which it refers.
+
+use super::lineage::Use;
+use super::plan::{CopyPlan, Plan};
+use crate::migration::Migration;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::cutover::index_types::StepId;
+
+#[derive(Clone, Copy)]
+pub(crate) struct PlannedFile<'f> {
+    pub plan: &'f Plan,
+    pub steps: &'f [Step],
+    pub migration: &'f Migration,
+}
+
+impl PlannedFile<'_> {
+    /// The file name and the line of a step, for messages.
+    pub fn place(self, step: StepId) -> String {
+        place(self.migration, &self.steps[step].statement)
+    }
+
+    /// Whether computing a copy again would pay for calls that an earlier run has made.
+    pub fn calls_functions(self, copy: &CopyPlan) -> bool {
+        let plan = self.plan;
+        let calls = |at: &usize| self.steps[plan.operations[*at].step].calls_functions;
+        plan.objects[copy.object]
+            .uses
+            .iter()
+            .any(|used| matches!(used, Use::Operation(at) if calls(at)))
+    }
+
+    /// Whether computing a copy again costs no calls, and gives the same rows.
+    pub fn is_repeatable(self, copy: &CopyPlan) -> bool {
+        let plan = self.plan;
+        let differs = |at: &usize| plan.volatile.contains(at);
+        !self.calls_functions(copy)
+            && !plan.objects[copy.object]
+                .uses
+                .iter()
+                .any(|used| matches!(used, Use::Operation(at) if differs(at)))
+    }
+}

@@ -1,0 +1,145 @@
+//! Creates the tables and triggers of a cut-over, or continues with those of an earlier run.
+
+use std::collections::BTreeSet;
+
+use super::analyse::file::PlannedFile;
+use super::analyse::survey::Survey;
+use super::special::counters::Counters;
+use super::special::{assigned_ids, inherited_indexes, utf16};
+use super::state::{self, CopyProgress, Rollback, Scope, State, UnchangedIndexes, VERSION};
+use super::tables::CutoverTables;
+use super::tables::activity::Activity;
+use super::verify::drift;
+use super::{clean_up, copy, pace};
+use crate::db::Sql;
+use crate::job::error::Result;
+use crate::script::analyse::rehearse::Step;
+use crate::script::connection::Equipment;
+use crate::script::runner::Runner;
+
+/// A cut-over whose tables exist, and whose triggers record the application's writes.
+pub(super) struct Begun<'c> {
+    pub counters: Counters<'c>,
+    pub origin: Origin,
+}
+
+/// The run that has begun the copies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    ThisRun,
+    EarlierRun,
+}
+
+/// The state with which this run would begin a new cut-over.
+pub(super) fn initial_state(
+    runner: &Runner<'_, '_>,
+    survey: &Survey,
+    steps: &[Step],
+    equipment: &Equipment,
+    scope: Scope,
+) -> State {
+    let (plan, options) = (&survey.plan, runner.job.options);
+    let is_undoable =
+        scope == Scope::File && crate::script::locked::can_roll_back_after(&runner.ledger, steps);
+    State {
+        version: VERSION,
+        scope,
+        digest: plan.digest(steps, equipment),
+        sizes: survey.sizes.clone(),
+        small: plan.small,
+        waits: survey.waits,
+        tables: plan.tables(),
+        open_ids: Some(BTreeSet::new()),
+        rollback: if is_undoable { Rollback::UntilClose } else { Rollback::UntilSwitch },
+        indexes: inherited_indexes::choose(&runner.ledger, options),
+        preparing_token: options.sql.prepare.then(|| runner.job.session.token()),
+        ..State::default()
+    }
+}
+
+/// Continues the stored cut-over if it has the same plan and its copies are usable. Otherwise begins with `initial`.
+pub(super) fn begin_or_continue<'c>(
+    runner: &mut Runner<'_, '_>,
+    file: PlannedFile<'c>,
+    survey: &Survey,
+    tables: &CutoverTables<'_>,
+    initial: State,
+) -> Result<Begun<'c>> {
+    if let Some(stored) = &runner.ledger.cutover {
+        // Copies may have fingerprints that nobody needs any more, but must not lack those that are needed.
+        let has_fingerprints =
+            stored.rollback == Rollback::UntilClose || initial.rollback == Rollback::UntilSwitch;
+        let is_same = stored.is_open() && stored.digest == initial.digest && has_fingerprints;
+        let conn = runner.job.conn();
+        if is_same && tables.is_intact(conn)? && !drift::has_drifted(tables, conn, &stored.filled)?
+        {
+            let counters = Counters::read(conn, file, stored)?;
+            // A run that repeats its stages has the same survey, which remembers the answers of the user's functions.
+            let origin = if survey.has_begun.get() { Origin::ThisRun } else { Origin::EarlierRun };
+            continue_stored(runner, &tables.activity, &initial)?;
+            return Ok(Begun { counters, origin });
+        }
+        if stored.is_open() {
+            runner.job.monitor.note("the file or its tables have changed: the copy begins again");
+        }
+        clean_up::discard(runner)?;
+    }
+    let counters = begin_new(runner, file, survey, tables, initial)?;
+    survey.has_begun.set(true);
+    Ok(Begun { counters, origin: Origin::ThisRun })
+}
+
+/// Gives the stored state the options of this run, and upgrades what an earlier release has stored.
+fn continue_stored(
+    runner: &mut Runner<'_, '_>,
+    activity: &Activity,
+    initial: &State,
+) -> Result<()> {
+    let version = runner.job.session.schema_version();
+    state::update(runner, |stored| {
+        drift::distrust_after_change(stored, version);
+        stored.version = VERSION;
+        (stored.rollback, stored.preparing_token) = (initial.rollback, initial.preparing_token);
+        if initial.indexes == UnchangedIndexes::Built {
+            stored.disinherit();
+        }
+    })?;
+    if activity.exists(runner.job.conn())? {
+        return Ok(());
+    }
+    pace::transact(runner.job, |conn| Ok(activity.create(conn)?))?;
+    // This stores the schema's new version, so that the next run does not blame that change on the application.
+    state::update(runner, |_| {})
+}
+
+fn begin_new<'c>(
+    runner: &mut Runner<'_, '_>,
+    file: PlannedFile<'c>,
+    survey: &Survey,
+    tables: &CutoverTables<'_>,
+    mut state: State,
+) -> Result<Counters<'c>> {
+    let (conn, plan) = (runner.job.conn(), file.plan);
+    for log in &tables.logs {
+        utf16::check_keys(file, conn, log, utf16::Keys::All)?;
+    }
+    for copy in &plan.copies {
+        let progress = copy::initial_progress(conn, plan, copy)?;
+        let spent_id = assigned_ids::last_spent_id(conn, plan, copy)?;
+        state.copies.push(CopyProgress { spent_id, ..progress });
+    }
+    state.disk_bytes = Some(survey.disk_bytes(conn)?);
+    state.filled = drift::find_filled_columns(&tables.logs, conn)?;
+    let mut counters = Counters::new(file, &state);
+    runner.job.turn()?;
+    let done = runner.transact(|conn, ledger| {
+        crate::script::conflicts::checks::check_is_free(conn, file.migration, file.steps)?;
+        tables.create(conn)?;
+        counters.create(conn, ledger)?;
+        state.filled.version = conn.setting("schema_version")?;
+        ledger.cutover = Some(state);
+        Ok(())
+    })?;
+    runner.job.pace.after_transaction(done, 0);
+    Ok(counters)
+}

@@ -1,0 +1,66 @@
+//! Reads the oldest writes from the logs with the partitions that they affect, and removes them afterwards.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+use typed_index_collections::TiVec;
+
+use crate::job::error::Result;
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::slice::input::SliceLimit;
+use crate::script::cutover::special::assigned_ids::{IdTracker, SpentRange};
+use crate::script::cutover::special::utf16;
+use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::tables::write_log::{self, Dirty, Images};
+
+/// The work of one round.
+pub(super) struct Affected<'t> {
+    /// The oldest images of each log that has any.
+    pub images: Vec<Images<'t>>,
+    pub spent: Vec<SpentRange>,
+    pub dirty: TiVec<CopyId, Dirty>,
+}
+
+impl<'t> Affected<'t> {
+    /// Reads at most `images_max` images of each log, in one snapshot.
+    pub fn read(
+        slices: &SliceRunner<'_>,
+        tables: &'t CutoverTables<'t>,
+        ids: &IdTracker<'_>,
+        images_max: u64,
+        limit: &SliceLimit,
+    ) -> Result<Self> {
+        slices.read_within(limit, |conn| {
+            let (plan, mut images, mut dirty) = (slices.plan, Vec::new(), TiVec::new());
+            for log in &tables.logs {
+                utf16::check_keys(slices.file(), conn, log, utf16::Keys::Logged)?;
+                images.extend(log.first_images(conn, images_max)?);
+            }
+            for copy in &plan.copies {
+                dirty.push(write_log::dirty(conn, &plan.sources, &copy.flow, &images)?);
+            }
+            let spent = ids.spent.mark_dirty(conn, &mut dirty)?;
+            // Copies that can only be computed whole may share random values, so they are always computed together.
+            let whole = || plan.copies.keys().filter(|at| plan.copies[*at].flow.is_whole());
+            if whole().any(|at| matches!(dirty[at], Dirty::All)) {
+                whole().for_each(|at| dirty[at] = Dirty::All);
+            }
+            Ok(Self { images, spent, dirty })
+        })
+    }
+}
+
+/// Removes at most `limit` images that a round has dealt with. Returns whether any of those is left.
+pub(crate) fn remove_images(
+    tables: &CutoverTables<'_>,
+    conn: &Connection,
+    Images { log, last }: Images<'_>,
+    limit: u64,
+) -> Result<bool> {
+    let keys = log.remove(conn, last, limit)?;
+    tables.activity.count(conn, keys.iter().collect::<BTreeSet<_>>().len())?;
+    keys.iter().try_for_each(|key| tables.unique.probe(conn, &log.source.table.name, key))?;
+    // Once the log is empty, its numbers begin again.
+    Ok(log.first_images(conn, 1)?.is_some_and(|first| first.last <= last))
+}

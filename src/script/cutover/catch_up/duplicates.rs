@@ -1,0 +1,53 @@
+//! Searches the unique indexes for duplicates once they are built. From then on, each stored row is checked by itself.
+
+use super::{CatchUp, repeat};
+use crate::job::Job;
+use crate::job::error::Result;
+use crate::script::cutover::pace;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::state::{self, Work};
+use crate::script::cutover::tables::unique::{FOUND_MAX, UniqueIndexes};
+use crate::script::runner::Runner;
+
+/// Makes every duplicate a suspect, which the next last round decides. Returns false if the copies cannot catch up.
+pub(crate) fn search(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+    while state::of(runner).duplicate_search == Work::Due {
+        let search = find_suspects(runner.job, catch_up.slices, &catch_up.tables.unique)?;
+        state::update(runner, |state| state.duplicate_search = search)?;
+        // A search returns a limited number of suspects, so those must be cleared before the next one finds others.
+        if search == Work::Due
+            && !repeat::converge(runner, catch_up, |runner, catch_up| {
+                pace::transact(runner.job, |conn| catch_up.last_round(conn))
+            })?
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// Returns [`Work::Done`] if it has found all duplicates.
+fn find_suspects(
+    job: &mut Job<'_>,
+    slices: &SliceRunner<'_>,
+    unique: &UniqueIndexes<'_>,
+) -> Result<Work> {
+    let mut search = Work::Done;
+    for (number, index) in unique.indexes.iter().enumerate() {
+        let found = pace::read_long(job, |limit| {
+            slices.read_within(limit, |conn| Ok(index.search(conn)?))
+        })?;
+        if found.len() >= FOUND_MAX {
+            search = Work::Due;
+        }
+        if !found.is_empty() {
+            pace::transact(job, |conn| {
+                for values in found.iter() {
+                    unique.suspects.add_duplicate(conn, number, values)?;
+                }
+                Ok(())
+            })?;
+        }
+    }
+    Ok(search)
+}

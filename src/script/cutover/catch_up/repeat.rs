@@ -1,0 +1,90 @@
+//! Repeats the rounds of catching up: until so few writes are left that the last round can take them, or for `--follow`.
+
+use std::time::{Duration, Instant};
+
+use super::CatchUp;
+use super::last_round::LAST_IMAGES;
+use crate::job::error::Result;
+use crate::job::state::lease::Fence;
+use crate::script::cutover::{pace, state};
+use crate::script::runner::Runner;
+
+/// How often all rows are computed again, and how often the switch is tried, before the cut-over gives up.
+const WHOLE_ROUNDS_MAX: u32 = 3;
+const SWITCHES_MAX: u32 = 100;
+/// The backlog below which the switch is tried.
+const NEARLY_THERE: u64 = 32;
+/// For how long the backlog must grow before that is reported.
+const FALLING: Duration = Duration::from_secs(5);
+/// How often a prepared cut-over that follows catches up, and checks for duplicates.
+const FOLLOW_EVERY: Duration = Duration::from_millis(20);
+const SETTLE_EVERY: Duration = Duration::from_secs(5);
+
+/// Catches up, and makes an `attempt` whenever little is left, until one succeeds. Returns false if it gives up.
+pub(crate) fn converge(
+    runner: &mut Runner<'_, '_>,
+    catch_up: &mut CatchUp<'_>,
+    mut attempt: impl FnMut(&mut Runner<'_, '_>, &mut CatchUp<'_>) -> Result<bool>,
+) -> Result<bool> {
+    let (mut whole_rounds, mut attempts) = (0, 0);
+    let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    while whole_rounds <= WHOLE_ROUNDS_MAX && attempts < SWITCHES_MAX {
+        let round = catch_up.round(runner)?;
+        whole_rounds += u32::from(round.was_whole);
+        if round.backlog < least || round.backlog <= LAST_IMAGES {
+            (least, last_gain) = (round.backlog, Instant::now());
+        }
+        report_falling(runner, last_gain)?;
+        // The switch is shortest once further rounds gain nothing.
+        let left = catch_up.tables.backlog(runner.job.conn())?;
+        if left <= NEARLY_THERE || left <= LAST_IMAGES && left * 2 > round.backlog {
+            if attempt(runner, catch_up)? {
+                return Ok(true);
+            }
+            attempts += 1;
+        }
+    }
+    Ok(false)
+}
+
+/// Keeps catching up until another run asks for the lease.
+pub(crate) fn follow(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<()> {
+    let mut settled = Instant::now();
+    let (mut least, mut last_gain) = (u64::MAX, Instant::now());
+    while runner.job.session.fence()? == Fence::Ours {
+        let (began, round) = (Instant::now(), catch_up.round(runner)?);
+        if round.backlog < least || round.backlog <= LAST_IMAGES || round.was_whole {
+            (least, last_gain) = (round.backlog, Instant::now());
+        }
+        report_falling(runner, last_gain)?;
+        if round.backlog > 0
+            && settled.elapsed() > SETTLE_EVERY
+            && pace::transact(runner.job, |conn| catch_up.last_round(conn))?
+        {
+            settled = Instant::now();
+        }
+        let until =
+            Instant::now() + if round.was_whole { began.elapsed() * 4 } else { Duration::ZERO };
+        if round.backlog > LAST_IMAGES && !round.was_whole {
+            continue;
+        }
+        loop {
+            runner.job.idle(FOLLOW_EVERY)?;
+            if Instant::now() >= until || runner.job.session.fence()? != Fence::Ours {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reports that the copies fall behind if the backlog has not shrunk for a while.
+fn report_falling(runner: &mut Runner<'_, '_>, last_gain: Instant) -> Result<()> {
+    let is_falling = last_gain.elapsed() > FALLING;
+    if is_falling && !state::of(runner).is_falling_behind {
+        runner.job.monitor.warn(
+            "the application writes faster than the copy catches up; raise --hold-ms, or let the application write less for a while",
+        );
+    }
+    state::update(runner, |state| state.is_falling_behind = is_falling)
+}

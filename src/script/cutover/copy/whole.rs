@@ -1,0 +1,73 @@
+//! Computes copies from all source rows, in one private database, and writes the rows that differ in key order.
+
+use super::sizing;
+use crate::db::{Range, Splitter};
+use crate::job::error::Result;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::pace;
+use crate::script::cutover::slice::blame::compute_whole;
+use crate::script::cutover::slice::{Slice, SliceRunner};
+use crate::script::cutover::tables::rows;
+use crate::script::cutover::tables::writer::{CopyWriter, Purpose, read_back};
+use crate::script::runner::Runner;
+
+pub(crate) fn copy_whole(
+    runner: &mut Runner<'_, '_>,
+    slices: &SliceRunner<'_>,
+    writer: &mut CopyWriter<'_>,
+    copies: &[CopyId],
+    purpose: Purpose,
+) -> Result<()> {
+    let plans: Vec<&CopyPlan> = copies.iter().map(|at| &slices.plan.copies[*at]).collect();
+    let slice = pace::read_long(runner.job, |limit| compute_whole(slices, &plans, limit))?;
+    copies.iter().try_for_each(|at| synchronise(runner, writer, *at, &slice, purpose))
+}
+
+/// Makes a copy equal to its table in `slice`.
+fn synchronise(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut CopyWriter<'_>,
+    at: CopyId,
+    slice: &Slice,
+    purpose: Purpose,
+) -> Result<()> {
+    let (copy_table, skipped) = (&writer.tables.copies[at], &writer.tables.skipped);
+    let is_first = purpose == Purpose::FirstCopy;
+    writer.counters.begin_whole(runner, at, slice, purpose)?;
+    if is_first {
+        super::show_progress(runner);
+    }
+    let (rows, mut after) = (sizing::slice_rows(runner.job), None);
+    let mut splitter = Splitter::new(&copy_table.copy.shape.table, rows, None).weighing(8);
+    loop {
+        let next = splitter.next_range(&slice.conn)?;
+        let range = Range { after: after.take(), ..next.clone().unwrap_or(Range::beyond(None)) };
+        let new = copy_table.read_range(&slice.conn, &copy_table.in_slice(), &range)?;
+        let old = copy_table.read_range(runner.job.conn(), &copy_table.name, &range)?;
+        let changes = rows::difference(&old, &new, copy_table.key);
+        writer.store(runner, at, &changes, purpose)?;
+        if !changes.is_empty() {
+            read_back(runner.job, copy_table, &range, &new)?;
+        }
+        if is_first || next.is_none() {
+            let done = writer.counters.transact(runner, at, |conn, _, tally| {
+                // A copy that is computed whole skips no row.
+                skipped.remove(conn, at, None)?;
+                if is_first {
+                    tally.progress.rows_done += new.len() as u64;
+                }
+                if next.is_none() {
+                    tally.set_totals(slice);
+                }
+                Ok(())
+            })?;
+            runner.job.pace.after_transaction(done, 0);
+        }
+        if is_first {
+            super::count_passed(runner, new.len() as u64);
+        }
+        let Some(next) = next else { return Ok(()) };
+        after = Some(next.through);
+    }
+}

@@ -1,0 +1,76 @@
+//! The failure of a statement, with the row that has caused it.
+
+use crate::db::quote::{ident, shown};
+use crate::db::{self, DbError, Position, Table};
+use crate::job::error::{Result, RunError};
+use crate::job::readers::Readers;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::tables::rows;
+
+/// A row for which a statement fails.
+#[derive(Clone, Debug)]
+pub(crate) struct RowFailure {
+    /// File and line.
+    pub at: String,
+    pub table: String,
+    /// The row's key as people know it, if one row is to blame.
+    pub key: Option<String>,
+    pub message: String,
+}
+
+impl RowFailure {
+    /// A failure whose row is not known yet.
+    pub fn without_row(at: String, message: String) -> Self {
+        Self { at, table: String::new(), key: None, message }
+    }
+}
+
+impl From<RowFailure> for RunError {
+    fn from(RowFailure { at, table, key, message }: RowFailure) -> Self {
+        let row = key.map_or(String::new(), |key| {
+            format!("table {}, row ({}): ", ident(&table), shown(&key))
+        });
+        let message = crate::script::analyse::rehearse::with_foreign_key_hint(&message);
+        let problem = format!(
+            "{row}{message}; the application's tables are unchanged: correct the row or the statement, and the same command continues"
+        );
+        Self::Statement { at, problem }
+    }
+}
+
+/// What happens to a row for which a statement fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnFailure {
+    Stop,
+    Skip,
+}
+
+/// Names the statement in an error that its rows have caused.
+pub(crate) fn name_statement(file: PlannedFile<'_>, step: StepId, error: RunError) -> RunError {
+    let problem = match error {
+        RunError::Db(DbError::Sql { source, .. }) if db::is_row_error(&source) => {
+            db::expr::plain(&source)
+        }
+        RunError::TakenBack { message } => message,
+        other => return other,
+    };
+    RunError::Statement { at: file.place(step), problem }
+}
+
+/// The key of the row at `position`, for messages.
+pub(crate) fn describe_key(
+    readers: &Readers,
+    table: &Table,
+    position: &Position,
+) -> Result<String> {
+    readers.read(|conn| Ok(position.key(conn, table)?.to_string()))
+}
+
+/// A value of a partition key, for messages.
+pub(crate) fn describe_partition(copy: &CopyPlan, value: &[u8]) -> String {
+    let values = rows::position(value).0.into_iter().map(|one| db::Position(vec![one]));
+    let pairs = copy.flow.partition_key.iter().zip(values);
+    db::quote::list(pairs.map(|(at, value)| format!("{} = {value}", copy.shape.columns[*at].name)))
+}

@@ -1,0 +1,81 @@
+//! Says which source rows a slice has, and for how long it may run.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use crate::db::DbError;
+use crate::job::error::RunError;
+use crate::script::cutover::analyse::checks::Check;
+use crate::script::cutover::analyse::flow::{Flow, IdOrigin, Selection};
+use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
+use crate::script::cutover::tables::rows::RowBuffer;
+
+/// The source rows of a slice.
+#[derive(Clone, Copy)]
+pub(crate) enum SliceInput<'i> {
+    /// The rows that a copy reaches from some roots. The rows have the values of the partition key, if that selects them.
+    Part(&'i CopyPlan, Selection<'i>, &'i RowBuffer),
+    /// The same for one flow of a check.
+    Check(&'i Check, &'i Flow, Selection<'i>, &'i RowBuffer),
+    /// All rows that these copies depend on.
+    All(&'i [&'i CopyPlan]),
+    /// All rows that the checks depend on.
+    AllChecks,
+}
+
+impl<'i> SliceInput<'i> {
+    pub fn copies(&self) -> &[&'i CopyPlan] {
+        match self {
+            Self::Part(copy, ..) => std::slice::from_ref(copy),
+            Self::Check(..) | Self::AllChecks => &[],
+            Self::All(copies) => copies,
+        }
+    }
+
+    /// The flow of a slice that has only some rows, with its roots.
+    pub fn part(self) -> Option<(&'i Flow, Selection<'i>, &'i RowBuffer)> {
+        match self {
+            Self::Part(CopyPlan { flow, .. }, selection, values)
+            | Self::Check(_, flow, selection, values) => Some((flow, selection, values)),
+            Self::All(_) | Self::AllChecks => None,
+        }
+    }
+
+    pub fn checks(self, plan: &'i Plan) -> Vec<&'i Check> {
+        match self {
+            Self::Check(check, ..) => vec![check],
+            Self::AllChecks => plan.checks().collect(),
+            Self::Part(..) | Self::All(_) => Vec::new(),
+        }
+    }
+
+    /// Whether statements may look up other rows, or their query plans decide the order of ids.
+    pub fn searches(self) -> bool {
+        !matches!(self, Self::Part(copy, ..) if copy.flow.nodes.len() == 1 && copy.flow.ids == IdOrigin::Given)
+    }
+}
+
+/// What ends a slice early, apart from a signal.
+#[derive(Clone, Default)]
+pub(crate) struct SliceLimit {
+    pub deadline: Option<Instant>,
+    pub leave: Arc<AtomicBool>,
+}
+
+impl SliceLimit {
+    /// Ends statements after `time`.
+    pub fn within(time: Duration) -> Self {
+        Self { deadline: Some(Instant::now() + time), ..Self::default() }
+    }
+
+    pub fn has_caused(&self, error: &RunError) -> bool {
+        let RunError::Db(DbError::Sql { source, .. }) = error else { return false };
+        self.is_over()
+            && source.sqlite_error_code() == Some(rusqlite::ErrorCode::OperationInterrupted)
+    }
+
+    pub fn is_over(&self) -> bool {
+        self.leave.load(Ordering::Relaxed) || self.deadline.is_some_and(|at| Instant::now() > at)
+    }
+}

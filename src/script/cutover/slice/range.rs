@@ -1,0 +1,99 @@
+//! Computes the result for a range of source keys. If a statement fails, it halves the range until it has the row.
+
+use super::blame::is_caused_by_a_root;
+use super::failure::{OnFailure, RowFailure, describe_key};
+use super::input::{SliceInput, SliceLimit};
+use super::{SliceRunner, Statements};
+use crate::db::{Position, Range, Table};
+use crate::job::error::{Result, RunError};
+use crate::script::cutover::analyse::flow::Selection;
+use crate::script::cutover::special::counters::Counts;
+use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::cutover::tables::skipped::Skipped;
+
+type Halves = (Range, Range);
+
+/// The result of a range of the source.
+#[derive(Default)]
+pub(crate) struct RangeResult {
+    pub rows: RowBuffer,
+    pub counts: Counts,
+    /// The source rows that it covers, and the position of the last.
+    pub passed: u64,
+    pub through: Option<Position>,
+    pub skipped: Vec<Skipped>,
+    /// The row after these, if it has failed.
+    pub failure: Option<RowFailure>,
+}
+
+/// Computes a range of a copy that keeps its keys, up to the first row that fails and is not skipped.
+pub(crate) fn compute_range(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    range: &Range,
+    limit: &SliceLimit,
+) -> Result<RangeResult> {
+    let (mut result, table) = (RangeResult::default(), slices.plan.root_table(copy_table.copy));
+    let (mut waiting, none) = (vec![range.clone()], RowBuffer::default());
+    while let Some(range) = waiting.pop() {
+        let input = SliceInput::Part(copy_table.copy, Selection::Range(0, &range), &none);
+        let slice = match slices.compute(input, limit) {
+            Err(RunError::Statement { at, problem }) => {
+                let (rows, halves) = halves(slices, table, &range)?;
+                if let Some((first, second)) = halves {
+                    waiting.extend([second, first]);
+                    continue;
+                }
+                let mut failure =
+                    RowFailure { at, table: table.name.clone(), key: None, message: problem };
+                let is_own = is_caused_by_a_root(slices, copy_table.copy, &failure, limit)?;
+                let row = rows.first().filter(|_| is_own);
+                failure.key = row
+                    .map(|row| describe_key(&slices.readers, table, &row.through))
+                    .transpose()?;
+                let Some(row) = row.filter(|_| slices.on_failure == OnFailure::Skip) else {
+                    result.failure = Some(failure);
+                    break;
+                };
+                result.skipped.push(Skipped { key: crate::db::encoded(&row.through.0), failure });
+                slices.compute_with(input, Statements::SchemaOnly, limit)?
+            }
+            slice => slice?,
+        };
+        let rows = copy_table.read_range(&slice.conn, &copy_table.in_slice(), &range)?;
+        result.counts.add_range(
+            slices.file(),
+            copy_table.copy,
+            &slice,
+            range.rows,
+            rows.len() as u64,
+        )?;
+        if result.rows.is_empty() {
+            result.rows = rows;
+        } else {
+            rows.iter().for_each(|row| result.rows.push(row));
+        }
+
+        (result.passed, result.through) = (result.passed + range.rows, Some(range.through));
+    }
+    Ok(result)
+}
+
+/// The two halves of a range; or its row, if it has no two.
+pub(crate) fn halves(
+    slices: &SliceRunner<'_>,
+    table: &Table,
+    range: &Range,
+) -> Result<(Vec<Range>, Option<Halves>)> {
+    slices.readers.read(|conn| {
+        let rows = range.count(conn, table)?;
+        if rows > 1
+            && let (first, Some(second)) =
+                (Range { rows, ..range.clone() }).cut(conn, table, rows / 2)?
+        {
+            return Ok((Vec::new(), Some((first, Range { rows: rows - rows / 2, ..second }))));
+        }
+        Ok((range.one_by_one(conn, table)?, None))
+    })
+}

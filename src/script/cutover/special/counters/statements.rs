@@ -1,0 +1,102 @@
+//! Decides which statements have counters, and which of those follow from the number of rows of a table.
+
+use super::StatementCounters;
+use crate::db::Table;
+use crate::job::state::ChangeRow;
+use crate::migration::script::clauses::{Body, Filter};
+use crate::script::analyse::Verb;
+use crate::script::analyse::rebuild::REBUILD;
+use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::lineage::{Role, RowAccess, Use};
+use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::state::State;
+
+/// A row of counters for each statement that a copy computes.
+pub(super) fn list_counters(file: PlannedFile<'_>, state: &State) -> Vec<StatementCounters> {
+    let (plan, mut all) = (file.plan, Vec::<StatementCounters>::new());
+    for (at, copy) in plan.copies.iter_enumerated() {
+        let object = &plan.objects[copy.object];
+        let writing = object.uses.iter().filter_map(|used| match used {
+            Use::Operation(at) if plan.is_computed(&plan.operations[*at]) => {
+                Some(plan.operations[*at].step)
+            }
+            _ => None,
+        });
+        for id in writing.chain([plan.last_step(copy)]) {
+            let step = &file.steps[id];
+            let replaces = object.source.is_none()
+                && plan.roots_of(copy).iter().any(|root| root.eq_ignore_ascii_case(&copy.name));
+            let verb = step
+                .batched()
+                .map(|batched| batched.verb.as_str())
+                .filter(|verb| *verb != "insert" || !replaces);
+            let change = ChangeRow::for_statement(
+                file.migration.id.as_str(),
+                step.position,
+                &copy.name,
+                verb.unwrap_or(REBUILD),
+            );
+            let rows_total =
+                state.copies.get(usize::from(at)).map_or(0, |progress| progress.rows_total);
+            if all.iter().all(|other| other.row.position != step.position) {
+                let follows_copy = writes_every_row(plan, file.steps, copy.object, step.position);
+                all.push(StatementCounters {
+                    copy: at,
+                    step: id,
+                    follows_copy,
+                    row: ChangeRow { rows_total, ..change },
+                });
+            }
+        }
+    }
+    all
+}
+
+/// Whether the statement at `position` writes as many rows as the file leaves in `object`: it updates all of them, or is
+/// alone in filling a new table, and no later statement adds or removes any.
+fn writes_every_row(plan: &Plan, steps: &[Step], object: ObjectId, position: usize) -> bool {
+    let writers = plan.operations.iter().filter_map(|operation| match &operation.role {
+        Role::Rows(rows) if rows.writes.contains(&object) => Some((&steps[operation.step], rows)),
+        _ => None,
+    });
+    // The clauses of a statement whose target is `object`, and which replaces no rows.
+    let clauses = |(step, rows): (_, &RowAccess)| {
+        let batched = Step::batched(step).filter(|batched| batched.target.is_some());
+        let clauses = batched.filter(|_| rows.writes.len() == 1).map(|batched| &batched.clauses);
+        clauses.filter(|clauses| clauses.conflict.as_deref() != Some("REPLACE"))
+    };
+    let mut from_here =
+        writers.clone().skip_while(|(step, _)| step.position < position).map(clauses);
+    let is_first = writers.clone().all(|(step, _)| step.position >= position);
+    let writes_all = from_here.next().flatten().is_some_and(|clauses| match &clauses.body {
+        Body::Update { from: None, filter, .. } => {
+            *filter == Filter::default() && clauses.conflict.is_none()
+        }
+        Body::Insert { upsert, .. } => {
+            upsert.is_empty() && is_first && plan.objects[object].source.is_none()
+        }
+        _ => false,
+    });
+    writes_all
+        && writers.clone().any(|(step, _)| step.position == position)
+        && from_here.all(|later| later.is_some_and(|one| matches!(one.body, Body::Update { .. })))
+}
+
+/// The application's table whose rows step number `step` deletes without a condition, if earlier steps only update them.
+pub(super) fn emptied_table<'p>(plan: &'p Plan, steps: &[Step], step: StepId) -> Option<&'p Table> {
+    let batched = steps[step].batched()?;
+    if batched.clauses.body != Body::Delete(Filter::default()) {
+        return None;
+    }
+    let name = &batched.target.as_ref()?.name;
+    let only_updates = |earlier: &Step| {
+        !earlier.changes(name)
+            || earlier.batched().is_some_and(|one| one.verb == Verb::Update && !one.may_replace())
+    };
+    let mut sources = plan.sources.iter().map(|source| &source.table);
+    sources
+        .find(|table| table.name == *name)
+        .filter(|_| steps[..step.index()].iter().all(only_updates))
+}

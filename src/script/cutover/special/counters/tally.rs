@@ -1,0 +1,77 @@
+//! Carries what slices have counted to the transaction that stores their rows.
+
+use typed_index_collections::TiVec;
+
+use crate::db::DbError;
+use crate::script::analyse::Verb;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::index_types::StepId;
+use crate::script::cutover::slice::Slice;
+use crate::script::cutover::special::autoincrement;
+use crate::script::cutover::state::CopyProgress;
+use crate::script::cutover::tables::skipped::Heading;
+
+/// What the slices of a range have counted.
+#[derive(Default)]
+pub(crate) struct Counts {
+    /// For each step, the rows that it has written.
+    written: TiVec<StepId, u64>,
+    /// See [`CopyProgress::lost_id`].
+    lost_id: Option<i64>,
+}
+
+impl Counts {
+    /// Adds a slice whose `passed` source rows have given `kept` rows of `copy`.
+    pub fn add_range(
+        &mut self,
+        file: PlannedFile<'_>,
+        copy: &CopyPlan,
+        slice: &Slice,
+        passed: u64,
+        kept: u64,
+    ) -> Result<(), DbError> {
+        self.lost_id = self.lost_id.max(autoincrement::lost_id(file.plan, copy, &slice.conn)?);
+        self.written.resize(file.steps.len(), 0);
+        // The slice has also written rows that it has only looked up. Their own ranges count those.
+        for (id, step) in StepId::enumerate(file.steps) {
+            let most = match step.batched().map(|batched| batched.verb) {
+                Some(Verb::Delete) => passed.saturating_sub(kept),
+                Some(Verb::Insert) if file.plan.may_fail_falsely(copy) => kept,
+                _ => passed,
+            };
+            self.written[id] += slice.written[id].min(most);
+        }
+        Ok(())
+    }
+}
+
+/// What one transaction has done for a copy.
+pub(crate) struct Tally {
+    pub progress: CopyProgress,
+    pub heading: Heading,
+    /// For each step, the rows that it has written since the last transaction.
+    pub(super) written: TiVec<StepId, u64>,
+    /// For each step, the rows that it has written in all.
+    pub(super) totals: Option<TiVec<StepId, u64>>,
+}
+
+impl Tally {
+    /// Counts the share of `counts` for the `stored` ones of `total` rows. A run that continues begins after those rows.
+    pub fn add_share(&mut self, counts: &Counts, stored: std::ops::Range<usize>, total: usize) {
+        self.progress.lost_id = self.progress.lost_id.max(counts.lost_id);
+        let share = |rows: u64, up_to: usize| rows * up_to as u64 / total.max(1) as u64;
+        let up_to_end =
+            |rows: u64| if stored.end == total { rows } else { share(rows, stored.end) };
+        self.written = counts
+            .written
+            .iter()
+            .map(|&rows| up_to_end(rows) - share(rows, stored.start))
+            .collect();
+    }
+
+    /// Replaces the counts with those of a `slice` that has all rows.
+    pub fn set_totals(&mut self, slice: &Slice) {
+        self.totals = Some(slice.written.clone());
+    }
+}

@@ -1,0 +1,268 @@
+//! The one transaction in which a file takes effect.
+//!
+//! 1. The copies get the last writes.
+//! 2. Each computed table gives its rows to a twin, as does a large table just before it is dropped. An
+//!    index that a copy inherits goes to that copy.
+//! 3. The author's statements run, except those that write computed tables. They take no time on empty tables, and leave
+//!    the schema exactly as they would in one go.
+//! 4. Each computed table gets the b-trees of its copy.
+
+use rusqlite::Connection;
+
+use super::{WHAT, dangling};
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Doing, Sql};
+use crate::job::btree::schema::{self, Object};
+use crate::job::error::Result;
+use crate::job::options::RunOptions;
+use crate::job::track;
+use crate::migration::script::Temporary;
+use crate::script::analyse::counts::Counts;
+use crate::script::analyse::rehearse::{Step, run_to_end, statements};
+use crate::script::analyse::settings;
+use crate::script::cutover::analyse::file::PlannedFile;
+use crate::script::cutover::analyse::layout::stored_index;
+use crate::script::cutover::analyse::lineage::{Kind, Operation, Role};
+use crate::script::cutover::analyse::plan::CopyLayout;
+use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::special::{autoincrement, search_index};
+use crate::script::cutover::state::{Rollback, Stage, Undo};
+use crate::script::cutover::tables::CutoverTables;
+use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::cutover::tables::storage::{Heir, Index, retire};
+use crate::script::ledger::Ledger;
+use crate::script::locked::statement;
+use crate::script::way_back::SwitchBack;
+
+pub(super) struct Switch<'s> {
+    conn: &'s Connection,
+    tables: &'s CutoverTables<'s>,
+    file: PlannedFile<'s>,
+    /// The step that is running, which an error names.
+    running: &'s mut StepId,
+    heirs: Vec<Heir>,
+}
+
+impl<'s> Switch<'s> {
+    pub fn new(
+        conn: &'s Connection,
+        tables: &'s CutoverTables<'s>,
+        file: PlannedFile<'s>,
+        running: &'s mut StepId,
+    ) -> Self {
+        Self { conn, tables, file, running, heirs: Vec::new() }
+    }
+
+    /// Returns what is left to do if the file is the way back from another.
+    pub fn run(&mut self, ledger: &mut Ledger) -> Result<Option<SwitchBack>> {
+        let (conn, plan, steps) = (self.conn, self.file.plan, self.file.steps);
+        track::drop_all(conn, &self.tables.prefix)?;
+        let back = SwitchBack::begin(conn, self.file.migration)?;
+        let keeper = plan.keeper(conn, ledger, steps)?;
+        // FTS5 writes what it holds in memory at a savepoint.
+        conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
+        let is_undoable =
+            ledger.cutover.as_ref().is_some_and(|state| state.rollback == Rollback::UntilClose);
+        let highest = autoincrement::highest_ids(conn, plan, self.tables, ledger)?;
+        self.heirs = self.tables.inherited.heirs(conn)?;
+        for &object in &plan.computed {
+            if let (Some(name), Kind::Table) =
+                (&plan.objects[object].former_name, &plan.objects[object].kind)
+            {
+                self.retire(object, name)?;
+            }
+        }
+        let (mut counts, mut late) = (Counts::new(steps), Vec::new());
+        let first_record = ledger.last_record(conn)?;
+        for (at, step) in StepId::enumerate(steps) {
+            *self.running = at;
+            let operations: Vec<_> =
+                plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
+            if operations.iter().any(|(_, one)| plan.is_late(one)) {
+                late.push(at);
+            } else if !self.replace_step(ledger, step, &operations, &highest)? {
+                statement::run_whole(conn, ledger, step, (&mut counts, is_undoable))?;
+            }
+            // Statements at the end that run afterwards record themselves.
+            if steps[at.index()..].iter().any(|step| step.upkeep().is_none()) {
+                ledger.done.push(step.statement.digest.clone());
+            }
+        }
+        dangling::check_references(self.tables, conn, self.file)?;
+        self.exchange()?;
+        for at in late {
+            *self.running = at;
+            statement::run_whole(conn, ledger, &steps[at], (&mut counts, is_undoable))?;
+        }
+        settings::drop_temporary_objects(conn)?;
+        keeper.map_or(Ok(()), |keeper| keeper.finish(conn, ledger))?;
+        let undo = is_undoable
+            .then(|| Undo::new(conn, ledger, self.tables, self.file, first_record))
+            .transpose()?;
+        ledger.verified = ledger.last_record(conn)?;
+        if let Some(state) = &mut ledger.cutover {
+            (state.stage, state.undo, state.is_falling_behind) =
+                (Stage::Switched, undo.flatten(), false);
+            let caught_up = self.tables.activity.caught_up(conn)?;
+            if let Some(proof) = &mut state.proof {
+                proof.rows_after = Some(caught_up.saturating_sub(proof.rows_before));
+            }
+        }
+        Ok(back)
+    }
+
+    /// Adds the file to the history of the application's tool, unless statements are left.
+    pub fn record(&self, ledger: &Ledger, options: &RunOptions) -> Result<()> {
+        if statements(self.file.migration).len()
+            == ledger.done.len()
+                + self.file.steps.iter().rev().take_while(|step| step.upkeep().is_some()).count()
+        {
+            crate::script::history::complete(self.conn, self.file.migration, options)?;
+        }
+        Ok(())
+    }
+
+    /// Moves the rows of a table to a twin. The helper indexes on them go there too.
+    fn retire(&self, object: ObjectId, name: &str) -> Result<(), DbError> {
+        let (conn, twin) = (self.conn, format!("{}old{object}", self.tables.prefix));
+        let is_ours = |index: &Object| index.name.starts_with(&self.tables.prefix);
+        if retire(conn, name, &twin, &self.heirs)? {
+            let helpers = Object::of_table(conn, name)?.into_iter().filter(is_ours);
+            return helpers
+                .into_iter()
+                .try_for_each(|index| conn.execute_batch(&format!("DROP INDEX {}", index.name)))
+                .doing(WHAT);
+        }
+        Ok(())
+    }
+
+    /// Does what a step does, if it must not simply run as written. Returns whether it has.
+    fn replace_step(
+        &self,
+        ledger: &mut Ledger,
+        step: &Step,
+        operations: &[(usize, &Operation)],
+        highest: &[Vec<i64>],
+    ) -> Result<bool> {
+        let (conn, plan) = (self.conn, self.file.plan);
+        let is_kept = |object: ObjectId| !plan.computed.contains(&object) && !plan.is_small(object);
+        let is_computed = operations.iter().any(|(_, one)| plan.is_computed(one));
+        for (number, operation) in operations {
+            let ours = format!("{}index{number}", self.tables.prefix);
+            match &operation.role {
+                Role::Define { object, .. } if is_computed => {
+                    let created = plan.objects[*object]
+                        .is_temporary
+                        .then(|| operation.sql.replacen("CREATE", "CREATE TEMP", 1));
+                    let name = crate::script::analyse::rehearse::cut(&step.sql).table;
+                    match created.filter(|_| step.statement.temporary == Temporary::Target) {
+                        Some(sql) => run_to_end(conn, &sql).doing(WHAT)?,
+                        None => {
+                            statement::change_schema(conn, ledger, step, Some(&name), &|conn| {
+                                run_to_end(conn, &operation.sql)
+                            })?;
+                        }
+                    }
+                }
+                Role::Rows(rows) if is_computed => {
+                    rows.counters.iter().zip(&highest[*number]).try_for_each(|(counter, id)| {
+                        autoincrement::raise(conn, plan, counter, *id)
+                    })?;
+                }
+                Role::CreateIndex { object, name, .. }
+                    if is_kept(*object) && Object::named(conn, &ours)?.is_some() =>
+                {
+                    return self
+                        .rename_index(ledger, step, &ours, name, stored_index(&operation.sql, ""))
+                        .map(|()| true);
+                }
+                Role::DropIndex { object, name }
+                    if is_kept(*object) && plan.objects[*object].source.is_some() =>
+                {
+                    let Some(index) = Object::named(conn, name)? else { continue };
+                    let twin = Index::read(conn, &index.table, &index)?.twin(&ours, &index.table);
+                    return self.rename_index(ledger, step, name, &ours, twin.sql).map(|()| true);
+                }
+                Role::DropTable { object }
+                    if step.ddl().is_some() && plan.objects[*object].former_name.is_some() =>
+                {
+                    let one = &plan.objects[*object];
+                    if matches!(one.kind, Kind::Foreign | Kind::Search(_)) {
+                        search_index::retire(
+                            conn,
+                            &one.name,
+                            &format!("{}old{object}", self.tables.prefix),
+                        )?;
+                    } else if is_kept(*object) {
+                        self.retire(*object, &one.name)?;
+                    }
+                }
+                _ => {}
+            }
+        }
+        Ok(is_computed)
+    }
+
+    /// Gives an index another name and text in place of running `step`, and records how `step` is undone.
+    fn rename_index(
+        &self,
+        ledger: &mut Ledger,
+        step: &Step,
+        from: &str,
+        to: &str,
+        sql: String,
+    ) -> Result<()> {
+        let index = Object::named(self.conn, from)?.map(|index| Object {
+            name: to.to_owned(),
+            sql: Some(sql),
+            ..index
+        });
+        statement::change_schema(self.conn, ledger, step, None, &|_| Ok(()))?;
+        db::statistics::delete(self.conn, "idx = ?1 COLLATE NOCASE", from)?;
+        Ok(schema::write(self.conn, &Vec::from_iter(index))?)
+    }
+
+    /// Gives each computed table the b-trees of its copy.
+    fn exchange(&self) -> Result<(), DbError> {
+        let (conn, mut rows) = (self.conn, Vec::new());
+        conn.execute_batch("SAVEPOINT flush; RELEASE flush").doing(WHAT)?;
+        for copy_table in &self.tables.copies {
+            let name = &copy_table.copy.name;
+            match &copy_table.copy.layout {
+                CopyLayout::Table(storage) => {
+                    rows.extend(storage.exchanged(conn, name, &copy_table.name)?);
+                }
+                CopyLayout::Search(_) => {
+                    rows.extend(search_index::exchanged(conn, copy_table)?);
+                }
+            }
+        }
+        if rows.is_empty() {
+            return Ok(());
+        }
+        schema::write(conn, &rows)?;
+        search_index::drop_exchanged(conn, &self.tables.copies)?;
+        self.tables.copies.iter().try_for_each(|copy_table| self.move_helper(copy_table))?;
+        self.tables.copies.iter().try_for_each(|copy_table| {
+            // A search index would read its content table, which the file may have renamed or dropped.
+            let inner =
+                if matches!(copy_table.copy.layout, CopyLayout::Search(_)) { "_data" } else { "" };
+            let table = ident(&format!("{}{inner}", copy_table.copy.name));
+            conn.has(WHAT, &format!("SELECT 1 FROM main.{table}"), []).map(drop)
+        })
+    }
+
+    /// Lets an index by which slices have searched a copy follow its rows, until it is dropped.
+    fn move_helper(&self, copy_table: &CopyTable<'_>) -> Result<(), DbError> {
+        let (conn, table) = (self.conn, &copy_table.copy.name);
+        let is_helper =
+            |index: &Object| index.name.starts_with(&format!("{}helper", self.tables.prefix));
+        let Some(helper) = Object::of_table(conn, &copy_table.name)?.into_iter().find(is_helper)
+        else {
+            return Ok(());
+        };
+        let sql = Index::read(conn, &copy_table.name, &helper)?.twin(&helper.name, table).sql;
+        let last = "UPDATE main.sqlite_schema SET rowid = (SELECT max(rowid) + 1 FROM main.sqlite_schema), tbl_name = ?2, sql = ?3 WHERE rowid = ?1";
+        schema::edit(conn, || conn.execute(last, (helper.rowid, table, sql)).map(drop))
+    }
+}

@@ -1,0 +1,214 @@
+//! Writes rows into the copies, for the first copy, for catching up and for repairs.
+
+use std::time::{Duration, Instant};
+
+use rusqlite::Connection;
+
+use super::CutoverTables;
+use super::copy_table::{Applied, CopyTable};
+use super::rows::{self, RowBuffer, RowChange};
+use super::skipped::Skipped;
+use crate::db::{DbError, Range};
+use crate::job::Job;
+use crate::job::error::{Result, RunError};
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::pace;
+use crate::script::cutover::special::counters::Counters;
+use crate::script::cutover::special::search_index;
+use crate::script::runner::Runner;
+
+/// By how much transactions may exceed their target time while catching up does not gain on the application.
+const URGENCY_MAX: u32 = 16;
+
+/// Why rows are written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// Only these rows count as progress, and against a limit on rows.
+    FirstCopy,
+    CatchUp,
+}
+
+/// Changes the copies, together with their counters and the suspected duplicates.
+pub(crate) struct CopyWriter<'c> {
+    pub tables: &'c CutoverTables<'c>,
+    pub counters: Counters<'c>,
+    has_indexes: bool,
+    /// The factor by which it lengthens its transactions.
+    urgency: u32,
+}
+
+impl<'c> CopyWriter<'c> {
+    pub fn new(tables: &'c CutoverTables<'c>, counters: Counters<'c>) -> Self {
+        Self { tables, counters, has_indexes: false, urgency: 1 }
+    }
+
+    /// The writer for copies whose indexes are built. It looks for a duplicate of each row that it stores.
+    pub fn with_indexes(self) -> Self {
+        Self { has_indexes: true, ..self }
+    }
+
+    pub fn lengthen_transactions(&mut self) {
+        self.urgency = (self.urgency * 2).min(URGENCY_MAX);
+    }
+
+    pub fn shorten_transactions(&mut self) {
+        self.urgency = self.urgency.div_ceil(2);
+    }
+
+    /// Commits what must be stored before any row of the slices that were computed so far.
+    pub fn prepare(&self, job: &mut Job<'_>) -> Result<()> {
+        self.tables.kept_ids.commit(job)
+    }
+
+    /// Applies `changes` to a copy inside the caller's transaction.
+    pub fn apply(&self, conn: &Connection, at: CopyId, changes: &[RowChange]) -> Result<()> {
+        let (copy_table, unique) = (&self.tables.copies[at], &self.tables.unique);
+        for change in changes {
+            let applied =
+                copy_table.apply(conn, change).map_err(|error| copy_table.blame(change, error))?;
+            self.counters.count_change(conn, at, change, &applied)?;
+            match applied {
+                Applied::Stored(key) if self.has_indexes => {
+                    unique.probe(conn, &copy_table.name, &key)?;
+                }
+                Applied::Collides(row) => {
+                    unique.suspects.add_collision(conn, at, &copy_table.partition_of(row))?;
+                }
+                Applied::Stored(_) | Applied::Deleted => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies `changes` to a copy in as many transactions as the job's pace asks for.
+    pub fn store(
+        &self,
+        runner: &mut Runner<'_, '_>,
+        at: CopyId,
+        mut changes: &[RowChange],
+        purpose: Purpose,
+    ) -> Result<()> {
+        let (copy_table, mut transactions) = (&self.tables.copies[at], 0);
+        self.prepare(runner.job)?;
+        while !changes.is_empty() {
+            let rows = pace::next_batch_rows(runner)?.min(changes.len());
+            let time = runner.job.pace.budget().time / 2 * self.urgency;
+            let done = runner.job.session.transact(|conn| match purpose {
+                Purpose::FirstCopy => self.append_or_apply(conn, at, &changes[..rows], time),
+                Purpose::CatchUp => self.apply_within(conn, at, changes, time),
+            })?;
+            let count = done.value;
+            match purpose {
+                Purpose::FirstCopy => runner.job.pace.after_batch(done, count as u64, 0),
+                Purpose::CatchUp => runner.job.pace.after_transaction(done, 0),
+            };
+            (changes, transactions) = (&changes[count..], transactions + 1);
+            if self.has_indexes
+                && (changes.is_empty() || transactions % search_index::SEGMENTS_BEFORE_MERGE == 0)
+            {
+                search_index::merge_segments(runner.job, copy_table, self.urgency)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Self::apply_within`], but faster if all `changes` are new rows.
+    fn append_or_apply(
+        &self,
+        conn: &Connection,
+        at: CopyId,
+        changes: &[RowChange],
+        time: Duration,
+    ) -> Result<usize> {
+        let new_rows = changes.iter().filter_map(|change| match change {
+            RowChange::Insert(row) => Some(row.as_slice()),
+            _ => None,
+        });
+        if self.has_indexes || new_rows.clone().count() < changes.len() {
+            return self.apply_within(conn, at, changes, time);
+        }
+        self.tables.copies[at].append(conn, new_rows)?;
+        Ok(changes.len())
+    }
+
+    /// Applies the first of `changes`, and more until `time` has passed. Returns how many.
+    fn apply_within(
+        &self,
+        conn: &Connection,
+        at: CopyId,
+        changes: &[RowChange],
+        time: Duration,
+    ) -> Result<usize> {
+        let (began, mut count) = (Instant::now(), 0);
+        while count < changes.len() && (count == 0 || began.elapsed() < time) {
+            self.apply(conn, at, &changes[count..=count])?;
+            count += 1;
+        }
+        Ok(count)
+    }
+
+    /// Takes the rows of a copy with `keys`, or else all of its rows, off the list of skipped rows.
+    pub fn unskip(
+        &self,
+        conn: &Connection,
+        at: CopyId,
+        keys: Option<&RowBuffer>,
+    ) -> Result<(), DbError> {
+        let rows = self.tables.skipped.remove(conn, at, keys)?;
+        self.counters.count_skipped(conn, at, -rows)
+    }
+
+    /// Records that, of the rows with `keys`, exactly those in `skipped` are skipped now.
+    pub fn replace_skipped(
+        &mut self,
+        runner: &mut Runner<'_, '_>,
+        at: CopyId,
+        keys: &RowBuffer,
+        skipped: &[Skipped],
+    ) -> Result<()> {
+        let list = &self.tables.skipped;
+        if skipped.is_empty() && !list.has(runner.job.conn(), at, keys)? {
+            return Ok(());
+        }
+        let counters = self.counters.clone();
+        self.counters.transact(runner, at, |conn, ledger, tally| {
+            counters.count_skipped(conn, at, -list.remove(conn, at, Some(keys))?)?;
+            counters.count_skipped(conn, at, skipped.len().try_into().unwrap_or(0))?;
+            Ok(list.add(conn, ledger, at, tally.heading, skipped)?)
+        })?;
+        Ok(())
+    }
+}
+
+/// Fails unless a range of a copy has exactly `rows`.
+pub(crate) fn read_back(
+    job: &Job<'_>,
+    copy_table: &CopyTable<'_>,
+    range: &Range,
+    rows: &RowBuffer,
+) -> Result<()> {
+    let stored = copy_table.read_range(job.conn(), &copy_table.name, range)?;
+    check_same(job.id(), copy_table, &rows::difference(&stored, rows, copy_table.key))
+}
+
+/// Fails if a copy needs any of `changes` although it has just been written.
+pub(crate) fn check_same(
+    id: &str,
+    copy_table: &CopyTable<'_>,
+    changes: &[RowChange],
+) -> Result<()> {
+    let Some(first) = changes.first() else { return Ok(()) };
+    Err(RunError::Unverified {
+        migration: id.to_owned(),
+        rows: changes.len() as u64,
+        example: Some(format!(
+            "row ({}) of the copy of table {}",
+            rows::position(first.key(copy_table.key)),
+            copy_table.in_slice()
+        )),
+        diverged: false,
+        remedy: format!(
+            "the application's tables are unchanged; pause writes through BLOB handles and repeat the command, or discard the copy with `dotfill rollback {id} --db FILE`"
+        ),
+    })
+}
