@@ -103,7 +103,8 @@ pages! {
     trust: "what is guaranteed for derived values, and why they work as they do",
     servers: "migrate at service startup; indexes and constraints on PostgreSQL and CockroachDB",
 
-    design: "why dotfill works the way it does",
+    design: "how dotfill is built, and where new code goes",
+    decisions: "why dotfill works the way it does",
     lineage: "a worked example of how a cut-over finds the rows of a slice",
     development: "tests, tools, releases and the layout of the source",
 }
