@@ -10,7 +10,7 @@ use super::plan::{Obstacle, Plan, PlanInput};
 use crate::db::{COLUMNS_MAX, KeyKind};
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::autoincrement;
-use crate::script::cutover::switch::dangling::Reference;
+use crate::script::cutover::special::dangling::Reference;
 use crate::script::cutover::tables::storage::may_fail;
 
 impl Plan {

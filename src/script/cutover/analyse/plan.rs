@@ -21,8 +21,8 @@ use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
 use crate::script::cutover::special::assigned_ids;
+use crate::script::cutover::special::dangling::Reference;
 use crate::script::cutover::special::inherited_indexes::Inheritance;
-use crate::script::cutover::switch::dangling::Reference;
 use crate::script::cutover::tables::storage::{Index, Storage};
 
 /// The most rows of a table that a statement may go through in the switch.

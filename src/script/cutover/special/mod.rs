@@ -5,6 +5,7 @@
 //! | [`assigned_ids`] | `SQLite` chooses the ids of inserted rows |
 //! | [`autoincrement`] | the file raises, reads or sets a counter in `sqlite_sequence` |
 //! | [`counters`] | a statement that runs in slices must report how many rows it has written |
+//! | [`dangling`] | the file drops a table to which a foreign key refers |
 //! | [`inherited_indexes`] | a copy takes over an index instead of building it |
 //! | [`search_index`] | the copy is an FTS5 table |
 //! | [`utf16`] | a UTF-16 database has a text that UTF-8 cannot hold |
@@ -12,6 +13,7 @@
 pub(super) mod assigned_ids;
 pub(super) mod autoincrement;
 pub(super) mod counters;
+pub(super) mod dangling;
 pub(super) mod inherited_indexes;
 pub(super) mod search_index;
 pub(super) mod utf16;

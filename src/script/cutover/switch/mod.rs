@@ -1,7 +1,6 @@
 //! The fifth stage: catches up until the last round fits under the write lock, and then makes the file take effect in
 //! the same [transaction].
 
-pub(super) mod dangling;
 mod former;
 mod transaction;
 

@@ -9,7 +9,7 @@
 
 use rusqlite::Connection;
 
-use super::{WHAT, dangling};
+use super::WHAT;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -25,7 +25,7 @@ use crate::script::cutover::analyse::layout::stored_index;
 use crate::script::cutover::analyse::lineage::{Kind, Operation, Role};
 use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::index_types::{ObjectId, StepId};
-use crate::script::cutover::special::{autoincrement, search_index};
+use crate::script::cutover::special::{autoincrement, dangling, search_index};
 use crate::script::cutover::state::{Rollback, Stage, Undo};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::CopyTable;
