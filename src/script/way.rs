@@ -251,7 +251,7 @@ fn cut_over_if_possible(
     if let Some(step) = steps.iter().find(|step| step.attaches()) {
         return locks(step, "it attaches another database file".to_owned());
     }
-    let survey = match Survey::new((conn, schema), ledger, steps, options, earlier) {
+    let survey = match Survey::new(conn, schema, ledger, steps, options, earlier) {
         Err(RunError::Db(error @ DbError::Sql { .. }))
             if !error.is_of_file()
                 && !error.is_busy()

@@ -21,8 +21,7 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::function::{Functions, restore_names};
 use crate::job::error::{Result, RunError};
 use crate::job::options::RunOptions;
-use crate::migration::script::clauses::{Body, Clauses};
-use crate::migration::script::tokens::Tokens;
+use crate::migration::script::clauses::Body;
 use crate::migration::script::{Action, ParsedSql, Statement, Temporary, Upkeep};
 use crate::migration::{Migration, MigrationError};
 use crate::script::connection::Equipment;
@@ -297,11 +296,6 @@ pub(crate) fn run_to_end(conn: &Connection, sql: &str) -> rusqlite::Result<()> {
     let mut rows = statement.raw_query();
     while rows.next()?.is_some() {}
     Ok(())
-}
-
-/// The clauses of a statement that has been read.
-pub(crate) fn cut(sql: &str) -> Clauses {
-    Tokens::new(sql).map(|tokens| Clauses::cut(&tokens)).unwrap_or_default()
 }
 
 fn rehearse_rows(

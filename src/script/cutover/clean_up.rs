@@ -12,7 +12,7 @@ use crate::script::runner::Runner;
 
 const WHAT: &str = "remove the copies";
 
-/// The names of our objects that `condition` selects.
+/// The names of the cut-over's objects that `condition` selects.
 fn names(conn: &Connection, prefix: &str, condition: &str) -> Result<Vec<String>, DbError> {
     let sql = format!(
         "SELECT name FROM sqlite_schema WHERE substr(name, 1, length(?1)) = ?1 AND {condition} ORDER BY rowid"

@@ -135,8 +135,8 @@ fn write_rows(
     let Some(effects) = step.effects().filter(|_| keeps_undo && !is_temporary) else {
         return run();
     };
-    if let Some(why) = why_unrecorded(conn, step, &table)? {
-        let (line, table) = (step.statement.line, ident(&table));
+    if let Some(why) = why_unrecorded(conn, step, table)? {
+        let (line, table) = (step.statement.line, ident(table));
         let stays = format!("what line {line} has written to {table} stays: {why}");
         return record(conn, ledger, step, &Inverse::Impossible(stays)).and_then(|()| run());
     }
@@ -153,7 +153,7 @@ fn write_rows(
     for block in capture.blocks(conn, events, ledger.keeps_undo)? {
         ledger.append(conn, (step.position, enforces), "rows", &block)?;
     }
-    note_unrecorded(conn, ledger, step, &table)?;
+    note_unrecorded(conn, ledger, step, table)?;
     capture::uninstall(conn).map(|()| written)
 }
 

@@ -11,7 +11,7 @@ use crate::db::quote::ident;
 use crate::db::{self, Doing};
 use crate::job::btree::schema;
 use crate::job::error::Result;
-use crate::migration::script::tokens::Tokens;
+use crate::migration::script::ParsedSql;
 use crate::script::analyse::rehearse::copy_schema;
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{ObjectId, StepId};
@@ -125,8 +125,8 @@ impl Plan {
 }
 
 /// The text that `SQLite` stores for a `CREATE INDEX`, with `name` in place of its own unless that is empty.
-pub(crate) fn stored_index(sql: &str, name: &str) -> String {
-    let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
+pub(crate) fn stored_index(sql: &ParsedSql, name: &str) -> String {
+    let tokens = sql.tokens();
     let on = tokens.find(tokens.all(), "on").unwrap_or(1);
     let unique = if tokens.is(1, "unique") { "UNIQUE " } else { "" };
     let rest = |from: usize| tokens.text(from..tokens.all().end);

@@ -15,8 +15,8 @@ use super::lineage::{
 use crate::db::{self, Doing, Sql, Table};
 use crate::function::Remembered;
 use crate::job::error::Result;
-use crate::migration::script::Temporary;
 use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{ParsedSql, Temporary};
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
@@ -81,7 +81,7 @@ pub(crate) struct SchemaEntry {
     pub kind: String,
     pub name: String,
     pub table: String,
-    pub sql: String,
+    pub sql: ParsedSql,
 }
 
 impl SchemaEntry {
@@ -151,8 +151,8 @@ impl Plan {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
         let mut definitions = schema.all(what, sql, [], |row| {
-            let (kind, name, table, sql) = row.try_into()?;
-            Ok(SchemaEntry { kind, name, table, sql })
+            let (kind, name, table, sql): (_, _, _, String) = row.try_into()?;
+            Ok(SchemaEntry { kind, name, table, sql: ParsedSql::new(sql) })
         })?;
         let empty = copy_schema(schema, input.equipment)?;
         let Trace {
@@ -275,7 +275,7 @@ impl Plan {
         let checked = self.all_checks.iter().flat_map(|check| &check.flows);
         let flows = self.copies.iter().map(|copy| &copy.flow).chain(checked);
         let nodes = flows.flat_map(|flow| &flow.nodes).map(|node| {
-            let filter = node.filter.iter().filter(|_| node.anchor == lineage::Anchor::Everywhere);
+            let filter = node.filter.iter().filter(|_| node.anchor == Anchor::Everywhere);
             (
                 node.source,
                 node.keys.iter().map(|key| key.to.clone()).chain(filter.cloned()).collect(),
@@ -305,7 +305,7 @@ impl Plan {
     /// The names of the tables from whose rows a copy derives.
     pub(crate) fn roots_of(&self, copy: &CopyPlan) -> Vec<&str> {
         let is_root = |node: &&lineage::Node| {
-            node.anchor == lineage::Anchor::Root || copy.flow.roots().next().is_none()
+            node.anchor == Anchor::Root || copy.flow.roots().next().is_none()
         };
         let roots: BTreeSet<SourceId> =
             copy.flow.nodes.iter().filter(is_root).map(|node| node.source).collect();
@@ -326,7 +326,7 @@ impl Plan {
             _ => None,
         });
         let texts: Vec<String> = operations
-            .chain(definitions.map(|one| one.sql.clone()))
+            .chain(definitions.map(|one| one.sql.to_string()))
             .chain([shape])
             .chain(kept)
             .chain(options)
@@ -345,9 +345,9 @@ impl Plan {
     /// What decides the meaning of the operations apart from their text. A default adds nothing, so a digest that was stored
     /// without settings still fits a file that has none.
     fn settings(&self, steps: &[Step], equipment: &Equipment) -> Vec<String> {
-        let definitions = self.definitions.iter().map(|one| one.sql.as_str());
-        let mut texts = definitions.chain(self.operations.iter().map(|one| one.sql.as_str()));
-        let has_keys = texts.any(|sql| lineage::mentions(sql, &["references"]));
+        let definitions = self.definitions.iter().map(|one| &one.sql);
+        let mut texts = definitions.chain(self.operations.iter().map(|one| &one.sql));
+        let has_keys = texts.any(|sql| sql.mentions(&["references"]));
         let has_triggers = self.definitions.iter().any(|one| one.kind == "trigger")
             || self.operations.iter().any(|one| matches!(one.role, Role::Create(Use::Trigger(_))));
         let mut all = Vec::new();

@@ -72,7 +72,8 @@ impl Survey {
     /// Plans `steps` as the cut-over that `ledger` has begun, if it has begun one. `schema` is as in [`PlanInput`].
     /// Returns the `earlier` survey of this run if nothing has changed that it depends on.
     pub fn new(
-        (live, schema): (&Connection, Option<&Connection>),
+        live: &Connection,
+        schema: Option<&Connection>,
         ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,

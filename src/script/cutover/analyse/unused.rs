@@ -11,11 +11,10 @@ use std::collections::BTreeSet;
 
 use typed_index_collections::TiVec;
 
-use super::lineage::{Anchor, Role, Source, mentions};
+use super::lineage::{Anchor, Role, Source};
 use super::plan::{Plan, SchemaEntry};
 use crate::db::Affinity;
 use crate::job::thresholds::thresholds;
-use crate::migration::script::tokens::Tokens;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
 
 /// For each source, the numbers of its unused columns.
@@ -35,7 +34,7 @@ pub(crate) fn filler(source: &Source, column: usize) -> &'static str {
 
 /// The number of the column with which an index of `source` begins, if it begins with a plain one.
 pub(crate) fn first_column(source: &Source, index: &SchemaEntry) -> Option<usize> {
-    let tokens = Tokens::new(&index.sql).ok()?;
+    let tokens = index.sql.tokens();
     let first = tokens.find(tokens.all(), "(")? + 1;
     let name = tokens.is_any(first + 1, ", ) asc desc collate").then(|| tokens.name(first))?;
     source.columns.iter().position(|column| column.name.eq_ignore_ascii_case(&name))
@@ -68,7 +67,7 @@ fn of_source(plan: &Plan, number: SourceId) -> Option<BTreeSet<usize>> {
     let keys: Vec<usize> =
         plan.objects[object].shape.as_ref()?.plain_unique_keys().flatten().collect();
     let is_unused = |at: &usize| {
-        let is_indexed = |index: &&SchemaEntry| mentions(&index.sql, &[&source.columns[*at].name]);
+        let is_indexed = |index: &&SchemaEntry| index.sql.mentions(&[&source.columns[*at].name]);
         !is_read(*at) && !keys.contains(at) && !indexes.iter().any(is_indexed)
     };
     Some((0..source.table.columns.len()).filter(is_unused).collect())

@@ -11,8 +11,7 @@ use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing};
 use crate::function::FunctionError;
 use crate::job::error::{Result, RunError};
-use crate::migration::script::Ddl;
-use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Ddl, ParsedSql};
 use crate::script::analyse::rehearse::run_to_end;
 use crate::script::analyse::settings;
 use crate::script::cutover::analyse::lineage::{Operation, Role, Use};
@@ -118,11 +117,10 @@ fn execute(slices: &SliceRunner<'_>, conn: &Connection, operation: &Operation) -
 }
 
 /// Empties the table of an `ALTER TABLE` whose rows nothing needs any more, so that they cannot fail it.
-fn clear(conn: &Connection, alter: &str) -> Result<(), DbError> {
-    let Ok(tokens) = Tokens::new(alter) else { return Ok(()) };
+fn clear(conn: &Connection, alter: &ParsedSql) -> Result<(), DbError> {
+    let (table, _) = alter.tokens().qualified_name(2);
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_FKEY, false).doing(WHAT)?;
     conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false).doing(WHAT)?;
-    conn.execute_batch(&format!("DELETE FROM {}", ident(&tokens.qualified_name(2).0)))
-        .doing(WHAT)?;
+    conn.execute_batch(&format!("DELETE FROM {}", ident(&table))).doing(WHAT)?;
     db::fire_triggers(conn, true)
 }

@@ -15,7 +15,7 @@ pub(crate) struct RowFailure {
     /// File and line.
     pub at: String,
     pub table: String,
-    /// The row's key as people know it, if one row is to blame.
+    /// The row's declared key, if one row is to blame.
     pub key: Option<String>,
     pub message: String,
 }

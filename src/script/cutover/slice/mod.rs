@@ -142,7 +142,7 @@ impl<'w> SliceRunner<'w> {
     /// Runs the file on `input`.
     ///
     /// # Errors
-    /// [`RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
+    /// [`crate::job::error::RunError::Statement`] with `SQLite`'s bare message if a statement fails for these rows.
     pub fn compute(&self, input: SliceInput<'_>, limit: &SliceLimit) -> Result<Slice> {
         self.compute_with(input, Statements::All, limit)
     }

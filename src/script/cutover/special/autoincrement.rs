@@ -9,8 +9,7 @@ use rusqlite::Connection;
 
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Sql, Table};
-use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::analyse::lineage::{self, Counter, Operation, Role, RowAccess};
+use crate::script::cutover::analyse::lineage::{Counter, Operation, Role, RowAccess};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::tables::CutoverTables;
@@ -48,7 +47,7 @@ fn holds_counters(plan: &Plan, object: ObjectId) -> bool {
 /// Whether an operation sets a counter by a query, whose rows a slice may lack.
 fn computes_counter(plan: &Plan, operation: &Operation) -> bool {
     matches!(&operation.role, Role::Rows(rows) if sets_counter(plan, rows)
-        && (!rows.reads.is_subset(&rows.writes) || lineage::mentions(&operation.sql, &["select"])))
+        && (!rows.reads.is_subset(&rows.writes) || operation.sql.mentions( &["select"])))
 }
 
 /// Whether operation number `at` reads the counters between two inserts into the same copy. The switch knows only the
@@ -63,14 +62,11 @@ fn reads_counter_early(plan: &Plan, at: usize, rows: &RowAccess) -> bool {
         counters.map(|counter| counter.object).collect()
     };
     let only_overwrites = || {
-        plan.is_internal(rows)
-            && Tokens::new(&plan.operations[at].sql).is_ok_and(|tokens| {
-                let is_read = |at: usize| {
-                    tokens.name(at).eq_ignore_ascii_case("seq")
-                        && !tokens.is(at.wrapping_sub(1), "set")
-                };
-                !tokens.all().any(|at| tokens.is(at, "select") || is_read(at))
-            })
+        let tokens = plan.operations[at].sql.tokens();
+        let is_read = |at: usize| {
+            tokens.name(at).eq_ignore_ascii_case("seq") && !tokens.is(at.wrapping_sub(1), "set")
+        };
+        plan.is_internal(rows) && !tokens.all().any(|at| tokens.is(at, "select") || is_read(at))
     };
     rows.reads.union(&rows.writes).any(|object| holds_counters(plan, *object))
         && !only_overwrites()

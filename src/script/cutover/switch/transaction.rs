@@ -154,11 +154,11 @@ impl<'s> Switch<'s> {
                     let created = plan.objects[*object]
                         .is_temporary
                         .then(|| operation.sql.replacen("CREATE", "CREATE TEMP", 1));
-                    let name = crate::script::analyse::rehearse::cut(&step.sql).table;
+                    let name = &step.sql.clauses().table;
                     match created.filter(|_| step.statement.temporary == Temporary::Target) {
                         Some(sql) => run_to_end(conn, &sql).doing(WHAT)?,
                         None => {
-                            statement::change_schema(conn, ledger, step, Some(&name), &|conn| {
+                            statement::change_schema(conn, ledger, step, Some(name), &|conn| {
                                 run_to_end(conn, &operation.sql)
                             })?;
                         }

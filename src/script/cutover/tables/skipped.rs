@@ -16,7 +16,7 @@ const WHAT: &str = "list a skipped row";
 
 /// A source row that a copy has left as it was.
 pub(crate) struct Skipped {
-    /// Its key in the write log, which may not be the one that people know.
+    /// Its key in the write log, which may be a hidden rowid instead of the declared key.
     pub key: Vec<u8>,
     pub failure: RowFailure,
 }

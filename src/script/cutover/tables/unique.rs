@@ -74,7 +74,7 @@ impl UniqueIndex<'_> {
         Ok(self.duplicates(conn, &values)?.map(|_| values))
     }
 
-    /// The keys by which people know two rows that have these values.
+    /// The declared keys of two rows that have these values.
     pub fn duplicates(
         &self,
         conn: &Connection,

@@ -1,7 +1,7 @@
 //! Notices changes of the schema that leave its text as it was, but spoil the copies.
 //!
 //! Other changes of the schema must not begin the copies again: applications make them at every start. But any of them may
-//! have hidden writes, as when a program drops our triggers and creates them again. So the copies are verified again.
+//! have hidden writes, as when a program drops the log's triggers and creates them again. So the copies are verified again.
 
 use rusqlite::Connection;
 
@@ -9,7 +9,7 @@ use crate::db::quote::list;
 use crate::db::{self, DbError, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::Object;
-use crate::migration::script::tokens::Tokens;
+use crate::migration::script::ParsedSql;
 use crate::script::cutover::analyse::lineage::Source;
 use crate::script::cutover::state::{Filled, State, Verification, Work};
 use crate::script::cutover::tables::CutoverTables;
@@ -34,7 +34,7 @@ pub(crate) fn distrust_after_change(state: &mut State, version: i64) {
     }
 }
 
-/// Whether rows may have changed without our triggers, or an index of ours is on another table.
+/// Whether rows may have changed without the log's triggers, or a prebuilt index is on another table.
 pub(crate) fn has_drifted(
     tables: &CutoverTables<'_>,
     conn: &Connection,
@@ -77,20 +77,20 @@ pub(crate) fn find_filled_columns(
     Ok(filled)
 }
 
-/// Whether the table is younger than its log. A tool that rebuilds a table also creates our triggers again.
+/// Whether the table is younger than its log. A tool that rebuilds a table also creates the log's triggers again.
 fn was_created_again(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbError> {
     let place = |name: &str| Object::existing(conn, name).map(|table| table.rowid);
     Ok(place(&log.source.table.name)? > place(&log.name)?)
 }
 
-/// Whether a trigger of the application may keep a write and prevent ours from running. The youngest trigger fires first,
+/// Whether a trigger of the application may keep a write and prevent the log's from running. The youngest trigger fires first,
 /// and `RAISE(IGNORE)` or a conflict that is resolved by `FAIL` abandons the others.
 fn may_be_cut_off(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbError> {
     let sql = "SELECT sql FROM sqlite_schema WHERE type = 'trigger' AND tbl_name = ?1 COLLATE NOCASE \
                AND name NOT GLOB '_dotfill*' AND rowid > (SELECT rowid FROM sqlite_schema WHERE name = ?2)";
-    let texts = |row: &rusqlite::Row<'_>| row.get::<_, String>(0);
+    let texts = |row: &rusqlite::Row<'_>| row.get::<_, String>(0).map(ParsedSql::new);
     let mut younger = conn.all(WHAT, sql, [&log.source.table.name, &log.name], texts)?;
-    // A BEFORE trigger that abandons ours also prevents the write.
+    // A BEFORE trigger that abandons the log's also prevents the write.
     younger.retain(|sql| may_have(sql, "after"));
     if younger.is_empty() {
         return Ok(false);
@@ -102,8 +102,8 @@ fn may_be_cut_off(conn: &Connection, log: &SourceLog<'_>) -> Result<bool, DbErro
 }
 
 /// Whether `sql` has these words in a row, or cannot be read.
-fn may_have(sql: &str, words: &str) -> bool {
-    Tokens::new(sql).map_or(true, |tokens| tokens.all().any(|at| tokens.skip(at, words) > at))
+fn may_have(sql: &ParsedSql, words: &str) -> bool {
+    sql.is_malformed() || sql.has_phrase(words)
 }
 
 /// Whether a column that had values has none any more, apart from the rows that are computed again anyway.

@@ -42,7 +42,6 @@ pub(crate) use self::model::{
 };
 pub(crate) use self::risks::{Cause, Risk};
 pub(crate) use self::search::Search;
-pub(crate) use self::syntax::mentions;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 
 pub(crate) use crate::script::ledger::cutover::Sizes;

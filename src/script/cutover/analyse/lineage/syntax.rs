@@ -4,8 +4,6 @@ use sqlite3_parser::ast::{
     As, Expr, OneSelect, Operator, ResolveType, ResultColumn, Select, Upsert, UpsertDo,
 };
 
-use crate::migration::script::ParsedSql;
-
 /// A name without its quotes.
 pub(crate) fn unquoted(name: &str) -> String {
     let inner = name.get(1..name.len().saturating_sub(1)).unwrap_or_default();
@@ -102,9 +100,4 @@ pub(crate) fn resolves(clause: ResolveType) -> bool {
 /// Whether an upsert only leaves rows out.
 pub(crate) fn ignores(upsert: &Upsert<'_>) -> bool {
     upsert.next.is_none() && matches!(upsert.do_clause, UpsertDo::Nothing)
-}
-
-/// [`ParsedSql::mentions`] for a text that is asked only once, such as a definition from the schema.
-pub(crate) fn mentions(sql: &str, words: &[&str]) -> bool {
-    ParsedSql::new(sql).mentions(words)
 }

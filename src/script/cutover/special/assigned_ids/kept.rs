@@ -159,7 +159,8 @@ impl KeptIds {
 /// Hands the rows above `floor` of numbering number `at` to `take`, in batches. Rows with the same key stay together.
 fn each_batch(
     slice: &Connection,
-    (at, numbering): (usize, &Numbering),
+    at: usize,
+    numbering: &Numbering,
     floor: i64,
     take: &mut dyn FnMut(&[Found]) -> Result<()>,
 ) -> Result<()> {
@@ -242,9 +243,9 @@ pub(super) fn apply_in_slice(
             return Err(RunError::TakenBack { message });
         }
         if slices.kept_ids.known.lock().highest.len() <= n {
-            return list_ids(slice, (n, numbering), floor).map(|()| false);
+            return list_ids(slice, n, numbering, floor).map(|()| false);
         }
-        renumber(slices, slice, (n, numbering), floor, highest)?;
+        renumber(slices, slice, n, numbering, floor, highest)?;
     }
     Ok(true)
 }
@@ -252,7 +253,8 @@ pub(super) fn apply_in_slice(
 fn renumber(
     slices: &SliceRunner<'_>,
     slice: &Connection,
-    numbering: (usize, &Numbering),
+    n: usize,
+    numbering: &Numbering,
     floor: i64,
     highest: i64,
 ) -> Result<()> {
@@ -262,7 +264,7 @@ fn renumber(
     slice.execute_batch(&sql).doing(WHAT)?;
     let (insert, mut highest) =
         (format!("INSERT INTO {MOVES} (own, id) VALUES (?1, ?2)"), highest.max(0));
-    each_batch(slice, numbering, floor, &mut |rows| {
+    each_batch(slice, n, numbering, floor, &mut |rows| {
         let ids = slices.readers.read(|live| slices.kept_ids.assign(live, rows, floor))?;
         for (Found { own, .. }, id) in rows.iter().zip(ids).filter(|(row, id)| row.own != *id) {
             highest = highest.max(id);
@@ -270,13 +272,13 @@ fn renumber(
         }
         Ok(())
     })?;
-    Ok(move_rows(slice, numbering.1, highest)?)
+    Ok(move_rows(slice, numbering, highest)?)
 }
 
-fn list_ids(slice: &Connection, numbering: (usize, &Numbering), floor: i64) -> Result<()> {
+fn list_ids(slice: &Connection, n: usize, numbering: &Numbering, floor: i64) -> Result<()> {
     slice.execute_batch(&format!("CREATE TABLE {FOUND} (row BLOB, id INTEGER)")).doing(WHAT)?;
     let insert = format!("INSERT INTO {FOUND} VALUES (?1, ?2)");
-    each_batch(slice, numbering, floor, &mut |rows| {
+    each_batch(slice, n, numbering, floor, &mut |rows| {
         Ok(rows
             .iter()
             .try_for_each(|row| slice.run(WHAT, &insert, (&row.name.1[..], row.own)).map(drop))?)

@@ -9,7 +9,7 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
 use crate::job::error::Result;
 use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::analyse::lineage::{Operation, Role, mentions};
+use crate::script::cutover::analyse::lineage::{Operation, Role};
 use crate::script::cutover::analyse::plan::{CopyLayout, Plan};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::storage::{self, swapped};
@@ -22,7 +22,7 @@ pub(crate) fn why_no_copy(plan: &Plan, scratch: &Connection, name: &str) -> Resu
             return Ok(Some(format!("the inner table {} has an index", ident(&inner))));
         }
         let names =
-            |one: &Operation| matches!(one.role, Role::Rows(_)) && mentions(&one.sql, &[&inner]);
+            |one: &Operation| matches!(one.role, Role::Rows(_)) && one.sql.mentions(&[&inner]);
         if plan.operations.iter().any(names) {
             return Ok(Some(format!("the file uses the inner table {}", ident(&inner))));
         }
