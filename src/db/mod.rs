@@ -5,6 +5,7 @@ pub(crate) mod absent;
 mod affinity;
 pub(crate) mod application;
 mod begin;
+pub(crate) mod bulk_create;
 pub(crate) mod busy_handler;
 pub(crate) mod clock;
 pub(crate) mod cluster;

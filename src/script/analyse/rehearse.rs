@@ -71,18 +71,7 @@ pub(crate) fn copy_schema_to(
     let what = "copy the schema";
     crsqlite::register(scratch)?;
     equipment.equip(scratch)?;
-    let sql = "SELECT name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
-               ORDER BY type <> 'table', rootpage <> 0, type = 'trigger', rowid";
-    for (name, sql) in conn.all(what, sql, [], |row| <(String, String)>::try_from(row))? {
-        // A virtual table makes its own inner tables, or needs a module that only the application has. A statement
-        // that uses what is missing here is refused.
-        if is_application_trigger(&name)
-            && let Err(error) = db::absent::imitate(scratch, &sql)
-        {
-            super::explain::note_missing_module(scratch, &name, &error).doing(what)?;
-            super::explain::imitate_tokenizer(scratch, &sql);
-        }
-    }
+    copy_objects(conn, scratch)?;
     if db::has_table(conn, "sqlite_sequence")? {
         let counted = "CREATE TABLE _dotfill_counted (n INTEGER PRIMARY KEY AUTOINCREMENT)";
         scratch.execute_batch(counted).doing(what)?;
@@ -91,6 +80,36 @@ pub(crate) fn copy_schema_to(
     // A misspelt name in double quotes must not pass for a text.
     scratch.set_db_config(DbConfig::SQLITE_DBCONFIG_DQS_DML, false).doing(what)?;
     quoted_text::accept_for_views(scratch)
+}
+
+/// Creates the tables, indexes, views and triggers. A statement that uses one which cannot be created is refused later.
+fn copy_objects(conn: &Connection, scratch: &Connection) -> Result<(), DbError> {
+    let what = "copy the schema";
+    let sql = "SELECT name, sql FROM sqlite_schema WHERE sql IS NOT NULL AND name NOT LIKE 'sqlite\\_%' ESCAPE '\\' \
+               ORDER BY type <> 'table', rootpage <> 0, type = 'trigger', rowid";
+    let mut objects = conn.all(what, sql, [], |row| <(String, String)>::try_from(row))?;
+    objects.retain(|(name, _)| is_application_trigger(name));
+    let imitate = |(name, sql): &(String, String)| {
+        if let Err(error) = db::absent::imitate(scratch, sql) {
+            super::explain::note_missing_module(scratch, name, &error).doing(what)?;
+            super::explain::imitate_tokenizer(scratch, sql);
+        }
+        Ok::<_, DbError>(())
+    };
+    // A virtual table makes its own inner tables, or needs a module that only the application has.
+    let virtual_tables =
+        objects.iter().take_while(|(_, sql)| sql.starts_with("CREATE VIRTUAL")).count();
+    let mut others = objects.split_off(virtual_tables);
+    objects.iter().try_for_each(imitate)?;
+    let tables = "SELECT name FROM sqlite_schema WHERE type = 'table'";
+    let inner: Vec<String> = scratch.all(what, tables, [], |row| row.get(0))?;
+    others.retain(|(name, sql)| !(sql.starts_with("CREATE TABLE") && inner.contains(name)));
+    if !others.is_empty() {
+        db::absent::imitate_collations(scratch).doing(what)?;
+    }
+    db::bulk_create::create_all(scratch, others.iter().map(|(_, sql)| sql.as_str()), |at| {
+        imitate(&others[at])
+    })
 }
 
 /// Gives `scratch` the statistics by which `SQLite` chooses its plans on `conn`.
