@@ -247,3 +247,42 @@ fn only_a_search_trigger_that_changes_nothing_is_skipped() {
         );
     }
 }
+
+#[test]
+fn a_slice_leaves_out_only_unrelated_tables() {
+    let table = |name: &str| {
+        format!(
+            "CREATE TABLE {name} (id INTEGER PRIMARY KEY, n INT); CREATE UNIQUE INDEX {name}_n ON {name} (n);
+             INSERT INTO {name} SELECT i, i + unicode('{name}') FROM numbers WHERE i <= 150;"
+        )
+    };
+    let rebuild = |name: &str, new: &str| {
+        format!(
+            "CREATE TABLE {new} (id INTEGER PRIMARY KEY, n TEXT NOT NULL); INSERT INTO {new} SELECT * FROM {name};
+             DROP TABLE {name}; ALTER TABLE {new} RENAME TO {name};"
+        )
+    };
+    let swap = "ALTER TABLE a RENAME TO x; ALTER TABLE b RENAME TO 'A'; ALTER TABLE x RENAME TO b; UPDATE a SET n = -n;";
+    let trigger =
+        "CREATE TRIGGER g AFTER DELETE ON a BEGIN UPDATE b SET n = -n WHERE id = old.id; END";
+    let key = "ALTER TABLE b ADD p REFERENCES a ON DELETE CASCADE; UPDATE b SET p = id";
+    let view = "CREATE VIEW v AS SELECT * FROM a";
+    let index = "DROP INDEX a_n; CREATE UNIQUE INDEX a_n ON b (n, id); UPDATE a SET n = 0; UPDATE b SET n = -n;";
+    let counter =
+        "CREATE TABLE d (id INTEGER PRIMARY KEY AUTOINCREMENT, n); INSERT INTO d SELECT * FROM a;
+                   UPDATE sqlite_sequence SET seq = 900;";
+    for (link, sql) in [
+        ("", (rebuild("a", "x") + &rebuild("b", "y")).as_str()),
+        ("", (rebuild("a", "x") + &rebuild("b", "x")).as_str()),
+        ("", swap),
+        ("", index),
+        ("", counter),
+        (trigger, "DELETE FROM a WHERE id % 2;"),
+        (key, "DELETE FROM a WHERE id % 2;"),
+        (view, "UPDATE b SET n = (SELECT -n FROM v WHERE v.id = b.id);"),
+    ] {
+        let schema = ["a", "b", "c"].map(table).concat() + link;
+        scene(&schema, &format!("{sql} {}", rebuild("c", "z")))
+            .switches_after("UPDATE a SET n = 999 WHERE id = 7; DELETE FROM c WHERE id = 9");
+    }
+}

@@ -115,6 +115,17 @@ impl Step {
         Some(Ddl::Create { kind: "table".to_owned(), name })
     }
 
+    /// The name that it gives to a table, an index, a view or a trigger, also a temporary one.
+    pub fn given_name(&self) -> Option<String> {
+        match &self.statement.action {
+            Action::Schema(Ddl::Create { name, .. } | Ddl::RenameTable { to: name, .. }) => {
+                Some(name.clone())
+            }
+            Action::Rows => Creation::of(&self.sql).map(|creation| creation.table),
+            _ => None,
+        }
+    }
+
     pub fn upkeep(&self) -> Option<&Upkeep> {
         if let Action::Afterwards(upkeep) = &self.statement.action { Some(upkeep) } else { None }
     }

@@ -8,6 +8,7 @@
 //! | [`checks`] | which statements must also run to see whether they fail |
 //! | [`guards`] | which statements would have another meaning in a cut-over |
 //! | [`unused`] | which columns a slice need not load |
+//! | [`groups`] | which tables a slice need not create |
 //!
 //! The result is a [`plan::Plan`]. [`survey`] adds its cost, and is what the rest of dotfill asks.
 
@@ -15,6 +16,7 @@ pub(super) mod checks;
 mod computed;
 pub(super) mod file;
 pub(super) mod flow;
+pub(super) mod groups;
 mod guards;
 pub(super) mod layout;
 pub(super) mod lineage;

@@ -8,6 +8,7 @@ use typed_index_collections::TiVec;
 
 use super::checks::Check;
 use super::flow::Flow;
+use super::groups::Groups;
 use super::lineage::{
     self, Anchor, IdPolicy, Numbering, Object, Operation, Role, Search, Sizes, Sources, TableShape,
     Trace, Use,
@@ -111,6 +112,7 @@ pub(crate) struct Plan {
     pub(crate) definitions: Vec<SchemaEntry>,
     /// For each source, the columns that slices need not load.
     pub(crate) unused: TiVec<SourceId, BTreeSet<usize>>,
+    pub(crate) groups: Groups,
     /// The most rows of a table that counts as small.
     pub(crate) small: u64,
     pub obstacle: Option<Obstacle>,
@@ -188,6 +190,7 @@ impl Plan {
             references: Vec::new(),
             definitions,
             unused: TiVec::new(),
+            groups: Groups::default(),
             small,
             obstacle,
         };
@@ -207,6 +210,7 @@ impl Plan {
             // SQLite may scan an index on columns that nothing names, and the ids then follow its order.
             plan.unused.iter_mut().for_each(BTreeSet::clear);
         }
+        plan.groups = Groups::of(&plan, input.steps);
         plan.add_prebuilt(schema, input.equipment)?;
         plan.references = Reference::all(&plan, input.live, input.steps);
         plan.obstacle = plan

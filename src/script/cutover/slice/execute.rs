@@ -45,6 +45,7 @@ pub(super) fn run_file(
             return Ok(None);
         }
         let runs = match &operation.role {
+            _ if !slice.groups.contains(&slices.plan.groups.of_operation(at)) => false,
             Role::Rows(rows) if slices.plan.is_internal(rows) => {
                 at < last && autoincrement::runs_in_slice(slices.plan, rows, conn)?
             }

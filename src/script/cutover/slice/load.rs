@@ -15,8 +15,9 @@ use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
 use crate::script::cutover::analyse::checks::Check;
 use crate::script::cutover::analyse::flow::{Flow, Selection, VALUES};
+use crate::script::cutover::analyse::groups::Group;
 use crate::script::cutover::analyse::lineage::{Reach, Role, Use};
-use crate::script::cutover::analyse::plan::SchemaEntry;
+use crate::script::cutover::analyse::plan::{Plan, SchemaEntry};
 use crate::script::cutover::analyse::unused::{filler, first_column};
 use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::special::assigned_ids::SliceIds;
@@ -53,9 +54,11 @@ fn open_loaded(
     limit: &SliceLimit,
 ) -> Result<Slice> {
     let capacity = if input.part().is_some() { Capacity::SomeRows } else { Capacity::WholeTables };
-    let conn = open(slices, capacity, limit)?;
+    let groups = needed_groups(slices, input, uses);
+    let conn = open(slices, &groups, capacity, limit)?;
     let mut slice = Slice {
         conn,
+        groups,
         written: vec![0; slices.steps.len()].into(),
         ids: SliceIds::new(input),
         indexed_values: Vec::new(),
@@ -73,15 +76,43 @@ fn open_loaded(
     Ok(slice)
 }
 
-/// A private database with the empty tables of the sources.
+/// The groups of all that a slice loads, runs and returns.
+fn needed_groups(
+    slices: &SliceRunner<'_>,
+    input: SliceInput<'_>,
+    uses: &BTreeSet<&Use>,
+) -> BTreeSet<Group> {
+    let Plan { groups, objects, sources, numberings, .. } = slices.plan;
+    let used = uses.iter().map(|used| match used {
+        Use::Operation(at) => groups.of_operation(*at),
+        Use::Trigger(name) | Use::View(name) => groups.of_name(name),
+        Use::Numbering(at) => groups.of_name(&numberings[*at].table),
+    });
+    let checked =
+        input.checks(slices.plan).into_iter().map(|check| groups.of_operation(check.operation));
+    let copied = input.copies().iter().map(|copy| &objects[copy.object].name);
+    let loaded = selections(slices, input).into_keys().map(|source| &sources[source].table.name);
+    copied.chain(loaded).map(|name| groups.of_name(name)).chain(used).chain(checked).collect()
+}
+
+/// The objects of these groups that exist before the file.
+fn definitions<'p>(
+    plan: &'p Plan,
+    groups: &BTreeSet<Group>,
+) -> impl Iterator<Item = &'p SchemaEntry> {
+    plan.definitions.iter().filter(move |one| groups.contains(&plan.groups.of_name(&one.name)))
+}
+
+/// A private database with the empty tables of the sources in `groups`.
 fn open(
     slices: &SliceRunner<'_>,
+    groups: &BTreeSet<Group>,
     capacity: Capacity,
     limit: &SliceLimit,
 ) -> Result<Connection, DbError> {
     let conn = slices.open_empty(capacity, limit)?;
     conn.execute_batch("BEGIN").doing(WHAT)?;
-    for table in slices.plan.definitions.iter().filter(|one| one.kind == "table") {
+    for table in definitions(slices.plan, groups).filter(|one| one.kind == "table") {
         db::absent::naming_functions(&conn, || conn.execute_batch(&table.sql)).doing(WHAT)?;
     }
     conn.execute_batch("COMMIT").doing(WHAT)?;
@@ -173,7 +204,7 @@ fn complete_schema(
     uses: &BTreeSet<&Use>,
 ) -> Result<(), DbError> {
     let (conn, searches) = (&slice.conn, slice.searches);
-    for one in &slices.plan.definitions {
+    for one in definitions(slices.plan, &slice.groups) {
         let name = one.name.to_ascii_lowercase();
         let is_needed = match one.kind.as_str() {
             "view" => uses.contains(&Use::View(name)),

@@ -23,6 +23,7 @@ use typed_index_collections::TiVec;
 use self::failure::{OnFailure, name_statement};
 use self::input::{SliceInput, SliceLimit};
 use super::analyse::file::PlannedFile;
+use super::analyse::groups::Group;
 use super::analyse::plan::{CopyPlan, Plan};
 use super::index_types::StepId;
 use super::special::assigned_ids::{KeptIds, SliceIds};
@@ -75,6 +76,8 @@ pub(crate) struct Slice {
     searches: bool,
     /// The operations that it runs to see whether they fail. It ends with the last of them.
     checked: BTreeSet<usize>,
+    /// It has no table, and runs no operation, of any other group.
+    groups: BTreeSet<Group>,
 }
 
 /// The statements of the file that a slice runs.
