@@ -21,7 +21,8 @@ use crate::script::cutover::analyse::plan::{Plan, SchemaEntry};
 use crate::script::cutover::analyse::unused::{filler, first_column};
 use crate::script::cutover::index_types::{SourceId, StepId};
 use crate::script::cutover::special::assigned_ids::SliceIds;
-use crate::script::cutover::tables::rows::{self, RowBuffer};
+use crate::script::cutover::tables::rows::RowBuffer;
+use crate::script::key::bind;
 
 /// A private database with `input`, before the file; and what must run there.
 pub(super) fn prepare<'s>(
@@ -256,9 +257,9 @@ fn fill_values(conn: &Connection, flow: &Flow, values: &RowBuffer) -> rusqlite::
     ))?;
     let mut insert =
         conn.prepare(&format!("INSERT INTO {VALUES} VALUES ({})", parameters(count)))?;
-    values.iter().try_for_each(|row| {
-        rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).map(drop)
-    })
+    values
+        .iter()
+        .try_for_each(|row| bind(&mut insert, 1, row).and_then(|_| insert.raw_execute()).map(drop))
 }
 
 /// Copies the counters of `AUTOINCREMENT`, and for a slice that searches, the statistics by which `SQLite` orders its loops.

@@ -15,6 +15,7 @@ use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::special::autoincrement;
 use crate::script::cutover::special::search_index::Finder;
 use crate::script::cutover::undo::Fingerprints;
+use crate::script::key::bind;
 
 pub(crate) const WHAT: &str = "write the copy of a table";
 
@@ -223,8 +224,8 @@ impl<'p> CopyTable<'p> {
             let sql =
                 format!("UPDATE {} SET {sets} WHERE {}", self.name, self.is_at(names.len() + 1));
             let mut update = conn.prepare_cached(&sql).doing(WHAT)?;
-            rows::bind(&mut update, &[&values.concat(), key].concat())
-                .and_then(|()| update.raw_execute())
+            bind(&mut update, 1, &[&values.concat(), key].concat())
+                .and_then(|_| update.raw_execute())
                 .doing(WHAT)?;
         }
         self.note_partition(conn, new)?;
@@ -247,8 +248,8 @@ impl<'p> CopyTable<'p> {
         }
         let counted = autoincrement::next_id(self, conn, key)?.map(|id| [&id, rest].concat());
         let mut insert = conn.prepare_cached(&self.insert_into(&self.name)).doing(WHAT)?;
-        rows::bind(&mut insert, counted.as_deref().unwrap_or(row))
-            .and_then(|()| insert.raw_execute())
+        bind(&mut insert, 1, counted.as_deref().unwrap_or(row))
+            .and_then(|_| insert.raw_execute())
             .doing(WHAT)?;
         let has_rowid = self.copy.shape.rowid().is_some();
         let key = if has_rowid {

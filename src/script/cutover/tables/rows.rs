@@ -4,11 +4,12 @@
 
 use std::collections::HashMap;
 
-use rusqlite::types::{ToSqlOutput, ValueRef};
-use rusqlite::{Connection, Params, Statement};
+use rusqlite::types::ValueRef;
+use rusqlite::{Connection, Params};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::db::{self, DbError, Inserts, Position};
+use crate::script::key::values;
 
 /// The rows of one `INSERT`.
 const STATEMENT_ROWS: usize = 32;
@@ -69,7 +70,7 @@ impl RowBuffer {
 
     /// The values of all rows.
     pub fn values(&self) -> impl Iterator<Item = ValueRef<'_>> {
-        cells(&self.bytes).map(|(value, _)| value)
+        values(&self.bytes)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> + Clone {
@@ -107,13 +108,6 @@ pub(crate) fn split(row: &[u8], count: usize) -> (&[u8], &[u8]) {
 
 pub(crate) fn position(key: &[u8]) -> Position {
     Position::decode(key).unwrap_or(Position(Vec::new()))
-}
-
-/// Binds the values of a row to the parameters from `?1` on.
-pub(crate) fn bind(statement: &mut Statement<'_>, row: &[u8]) -> rusqlite::Result<()> {
-    cells(row).zip(1_usize..).try_for_each(|((value, _), at)| {
-        statement.raw_bind_parameter(at, ToSqlOutput::Borrowed(value))
-    })
 }
 
 /// The statements that store rows of `columns` values by `insert`, the text before `VALUES`.

@@ -23,6 +23,7 @@ use crate::script::cutover::state::{self, Stage};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::storage::swapped;
+use crate::script::key::bind;
 use crate::script::runner::Runner;
 
 /// The name of the index in the private database.
@@ -162,7 +163,7 @@ fn build_search(
         // FTS5 would write a segment for each statement with several rows.
         let mut insert = private.prepare_cached(&insert).doing(WHAT)?;
         for row in some.iter() {
-            rows::bind(&mut insert, row).and_then(|()| insert.raw_execute()).doing(WHAT)?;
+            bind(&mut insert, 1, row).and_then(|_| insert.raw_execute()).doing(WHAT)?;
         }
         progress.passed(some.len() as u64);
     }
