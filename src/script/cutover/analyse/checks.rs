@@ -9,9 +9,9 @@ use super::flow::Flow;
 use super::lineage::{Anchor, Cause, Node, Part, Reach, Risk, Role, Sizes, Use};
 use super::plan::{CopyPlan, Plan};
 use crate::db::DbError;
+use crate::script::analyse::fallible::index_may_fail;
 use crate::script::analyse::rehearse::Step;
 use crate::script::cutover::index_types::SourceId;
-use crate::script::cutover::tables::storage::may_fail;
 
 /// An operation that runs only to see whether it fails.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl Plan {
                     Role::DropIndex { name: other, .. } => other.eq_ignore_ascii_case(name),
                     _ => false,
                 };
-                return !may_fail(&operation.sql)
+                return !index_may_fail(&operation.sql)
                     || own.is_some() && !later.iter().any(|one| changes(&one.role));
             }
             (Cause::Duplicate, _) => !risk.is_hidden,

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use super::lineage::{self, Kind, Operation, Role, RowAccess, Use};
 use super::plan::{Obstacle, Plan, PlanInput};
 use crate::db::{COLUMNS_MAX, KeyKind};
+use crate::script::analyse::fallible::index_may_fail;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::autoincrement;
 use crate::script::cutover::special::dangling::Reference;
-use crate::script::cutover::tables::storage::may_fail;
 
 impl Plan {
     pub(crate) fn is_small(&self, object: ObjectId) -> bool {
@@ -85,7 +85,7 @@ impl Plan {
                     found.extend((!self.is_small(*object)).then_some(*object));
                 }
                 // An index that is built beforehand would make the application's writes fail.
-                Role::CreateIndex { object, .. } if waits && may_fail(&operation.sql) => {
+                Role::CreateIndex { object, .. } if waits && index_may_fail(&operation.sql) => {
                     found.extend((!self.is_small(*object)).then_some(*object));
                 }
                 // An index that is built beforehand would be checked against rows that the switch then changes.

@@ -8,7 +8,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql};
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Object};
 use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::analyse::lineage::{Column, SAFE_TEXT, TableShape};
+use crate::script::cutover::analyse::lineage::{Column, TableShape};
 
 pub(crate) const WHAT: &str = "exchange a table with its copy";
 
@@ -75,19 +75,6 @@ impl Index {
         let sql = format!("CREATE INDEX {} ON {} ({terms}){condition}", quoted.0, quoted.1);
         NewIndex { name: name.to_owned(), table: table.to_owned(), sql }
     }
-}
-
-/// Whether a `CREATE INDEX` has an expression that may fail for some row.
-pub(crate) fn may_fail(sql: &str) -> bool {
-    const SAFE: &str = "length substr instr typeof coalesce ifnull nullif iif cast where and or not in is when then else between";
-    let Ok(tokens) = Tokens::new(sql) else { return true };
-    let is_call = |at: usize| {
-        tokens.call(at).is_some_and(|name| name.contains(char::is_alphabetic))
-            && !tokens.is_any(at, SAFE_TEXT)
-            && !tokens.is_any(at, SAFE)
-    };
-    let terms = tokens.find(tokens.all(), "(").unwrap_or(0)..tokens.all().end;
-    terms.into_iter().any(|at| is_call(at) || tokens.is_any(at, "-> ->> like glob regexp match"))
 }
 
 /// `sql` without the name of `table` before its columns.

@@ -38,7 +38,7 @@ pub(crate) use self::file::trace;
 pub(crate) use self::ids::{IdPolicy, Numbering};
 pub(crate) use self::model::{
     Anchor, Column, Counter, Key, Kind, Node, Object, Operation, Part, Reach, Role, RowAccess,
-    SAFE_TEXT, Source, Sources, TableShape, Use,
+    Source, Sources, TableShape, Use,
 };
 pub(crate) use self::risks::{Cause, Risk};
 pub(crate) use self::search::Search;

@@ -13,14 +13,8 @@ use super::model::{Part, Role, RowAccess, Use, sources_of};
 use crate::db::DbError;
 use crate::db::foreign_keys::ForeignKey;
 use crate::migration::script::{Ddl, ParsedSql};
+use crate::script::analyse::fallible::calls_what_may_fail;
 use crate::script::cutover::index_types::{ObjectId, SourceId};
-
-/// The functions that fail for no value, and the keywords that a bracket may follow.
-const NEVER_FAILS: &str = "avg char coalesce count date datetime dense_rank group_concat hex ifnull iif instr julianday \
-    length lower ltrim max min nullif quote random randomblob rank replace round row_number rtrim strftime substr substring \
-    time total trim typeof unicode unixepoch upper _dotfill_now \
-    all and as between by case cast distinct else exists filter from in is join like materialized not on or over select set \
-    then using values when where";
 
 /// The words in the definition of a table that can refuse a row.
 const CONSTRAINTS: [&str; 7] = ["as", "check", "not", "primary", "references", "strict", "unique"];
@@ -47,19 +41,6 @@ pub(crate) struct Risk {
     pub sources: BTreeSet<SourceId>,
     /// Whether a later operation may remove rows of the object, change their unique keys, or drop a unique index.
     pub is_hidden: bool,
-}
-
-fn calls_what_may_fail(sql: &ParsedSql) -> bool {
-    let tokens = sql.tokens();
-    let may_fail = |at: usize| {
-        tokens.call(at).is_some_and(|name| name.contains(char::is_alphabetic))
-            && !tokens.is_any(at, NEVER_FAILS)
-            && !tokens.is_any(at.wrapping_sub(1), "into view")
-    };
-    sql.is_malformed()
-        || tokens
-            .all()
-            .any(|at| may_fail(at) || tokens.is_any(at, "-> ->> escape limit match regexp"))
 }
 
 /// The risks of the operations so far.
