@@ -9,19 +9,19 @@ use super::rehearse::Step;
 use crate::db::quote::ident;
 use crate::db::{DbError, Sql};
 use crate::job::btree::schema::{self, Object};
-use crate::migration::script::Ddl;
 use crate::migration::script::tokens::Tokens;
+use crate::migration::script::{Ddl, ParsedSql};
 
 /// Checking fewer rows is faster than reading the schema twice more.
 const ROWS_MIN: u64 = 2000;
 
 /// Whether `sql`, which adds a column to the `STRICT` table `table`, succeeds whatever rows that has.
-pub(crate) fn suits_any_row(table: &str, sql: &str) -> bool {
+pub(crate) fn suits_any_row(table: &str, sql: &ParsedSql) -> bool {
     let table = ident(table);
     let one_row = format!(
         "PRAGMA foreign_keys = OFF; CREATE TABLE {table} (_dotfill INT) STRICT; INSERT INTO {table} VALUES (1)"
     );
-    Tokens::new(sql).is_ok_and(|tokens| tokens.find(tokens.all(), "check as").is_none())
+    !sql.checks_rows()
         && Connection::open_in_memory()
             .and_then(|conn| conn.execute_batch(&one_row).and_then(|()| conn.execute_batch(sql)))
             .is_ok()
