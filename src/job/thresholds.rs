@@ -20,6 +20,8 @@ pub(crate) struct Thresholds {
     pub whole_cache_kib: u64,
     /// The rows that an index reads in one snapshot.
     pub snapshot_rows: u64,
+    /// The most rows of a table whose index is built by its statement because it has NULLs.
+    pub null_index_rows: u64,
     /// The most memory of one sorted run of index entries. Beyond it the run is written to a file.
     pub run_bytes: usize,
 }
@@ -34,6 +36,7 @@ impl Thresholds {
         slice_cache_kib: 12 << 10,
         whole_cache_kib: 32 << 10,
         snapshot_rows: 8192,
+        null_index_rows: 8192,
         run_bytes: 8 << 20,
     };
 
@@ -46,6 +49,7 @@ impl Thresholds {
         slice_cache_kib: 16,
         whole_cache_kib: 16,
         snapshot_rows: 50,
+        null_index_rows: 50,
         run_bytes: 1 << 10,
     };
 }

@@ -288,6 +288,29 @@ fn a_long_lock_is_avoided_without_being_asked_and_a_stopped_build_is_rolled_back
 }
 
 #[test]
+fn only_a_large_index_with_nulls_is_ever_half_built() {
+    for (rows, is_large) in [(8192, crate::scene::has_low_thresholds()), (8193, true)] {
+        let schema = format!(
+            "CREATE TABLE t (a, b, c); WITH RECURSIVE n(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM n WHERE x < {rows})
+             INSERT INTO t SELECT nullif(x % 5, 0), x, zeroblob(20) FROM n"
+        );
+        let scene = Scene::new(
+            &schema,
+            "UPDATE t SET a = a + b; ALTER TABLE t DROP COLUMN b; CREATE INDEX i ON t (a)",
+        );
+        let (want, mut older, mut has_holder) = (scene.in_one_go(), Older::open(&scene.db), false);
+        let watcher = AfterCommit(parking_lot::Mutex::new(|| {
+            has_holder |= older
+                .ask("SELECT count(*) FROM sqlite_schema WHERE name GLOB '_dotfill_btree_*_nulls'")
+                != "0";
+        }));
+        engine::run(&scene.db, &scene.migration(), &scene.options, &watcher).unwrap();
+        assert_eq!(has_holder, is_large, "{rows} rows");
+        assert_eq!(Some(contents(&scene.db)), want);
+    }
+}
+
+#[test]
 fn a_large_index_is_dropped_in_batches() {
     let rows = "CREATE TABLE t (a, b); WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 12000)
                 INSERT INTO t SELECT nullif(x % 5, 0), iif(x % 7, x * 7919 % 12000, NULL) FROM c";

@@ -23,11 +23,15 @@ use crate::job::Job;
 use crate::job::error::{Result, RunError};
 use crate::job::options::SqlOptions;
 use crate::job::panics::caught;
+use crate::job::thresholds::thresholds;
 
 const WHAT: &str = "build an index";
 
 /// The pages of a table whose index is built by its statement, in about the time of a batch.
 const SMALL_PAGES: u64 = 32;
+/// The same for an index with NULLs, which may take some milliseconds; and the least `--max-lock` that allows them.
+const NULL_INDEX_PAGES: u64 = 256;
+const NULL_INDEX_LOCK: Duration = Duration::from_millis(100);
 /// What `CREATE INDEX` takes for each row on a fast machine.
 const ENTRY_TIME_MIN: Duration = Duration::from_micros(1);
 /// Threads that sort, at most.
@@ -131,7 +135,7 @@ fn begin(
         return remove::discard(job, &is_its).map(|()| None);
     }
     let is_small = is_small(job.conn(), &index.table)?;
-    if is_small {
+    if is_small || is_short_with_nulls(job, index)? {
         match run_statement(job, index, record) {
             // The build in batches names the rows.
             Err(RunError::Db(error)) if error.is_row_error() => {}
@@ -170,6 +174,22 @@ fn begin(
 fn is_small(conn: &Connection, table: &str) -> Result<bool, DbError> {
     let Some(table) = Object::named(conn, table)? else { return Ok(true) };
     Ok(batch::count_pages(conn, &table.name, SMALL_PAGES)? < SMALL_PAGES)
+}
+
+/// Whether `index` has NULLs, and its statement takes a small part of `--max-lock`. That statement spares the application
+/// a holder that the integrity check of an older `SQLite` reports: see [`super::holder`].
+fn is_short_with_nulls(job: &Job<'_>, index: &NewIndex) -> Result<bool> {
+    let (conn, options) = (job.conn(), &job.options.sql);
+    let table = Object::existing(conn, &index.table)?.name;
+    if options.online_indexes
+        || options.effective_max_lock() < NULL_INDEX_LOCK
+        || batch::count_pages(conn, &table, NULL_INDEX_PAGES)? == NULL_INDEX_PAGES
+    {
+        return Ok(false);
+    }
+    let Some(definition) = define(job, index)? else { return Ok(false) };
+    Ok(definition.table.count_rows(conn)? <= thresholds().null_index_rows
+        && definition.has_null(conn)?)
 }
 
 /// Warns that `index` will be built by its statement, or refuses that if it cannot keep to the user's `--max-lock`.

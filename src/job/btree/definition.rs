@@ -152,6 +152,15 @@ impl Definition {
         format!("SELECT {values} FROM {from} WHERE {condition} AND {}", self.filter)
     }
 
+    /// Whether an entry is known to have a NULL. An expression that fails for a row leaves that unknown.
+    pub fn has_null(&self, conn: &Connection) -> Result<bool, DbError> {
+        let is_whole = all(self.values.iter().map(|value| format!("({value}) NOT NULL")));
+        match conn.has(WHAT, &self.select(&self.table.sql(), &format!("NOT ({is_whole})")), []) {
+            Err(error) if error.is_row_error() => Ok(false),
+            found => found,
+        }
+    }
+
     /// Selects the entries that an imposter holds.
     pub fn select_held(&self, imposter: &str) -> String {
         let values = self.layout.columns().zip(&self.reals).map(|(name, is_real)| {
