@@ -176,6 +176,26 @@ fn only_what_sqlite_leaves_open_is_left_out() {
 }
 
 #[test]
+fn the_fixed_cells_of_a_random_column_are_compared() {
+    for value in ["coalesce(token, random())", "iif(id = 70, token, hex(randomblob(8)))"] {
+        let program =
+            prepared(&format!("UPDATE t SET token = {value}; ALTER TABLE t DROP COLUMN n"));
+        write_unseen(&program, "UPDATE t SET token = 'unseen' WHERE id = 70");
+        assert_eq!(passes(&program, "--prove")["copy_proof_left_out"], json!(["t.token"]));
+        assert_eq!(program.ask("SELECT token FROM t WHERE id = 70"), "unseen", "{value}");
+    }
+}
+
+#[test]
+fn a_cell_that_repeats_by_chance_is_no_difference() {
+    for value in ["random() % 2", "abs(random()) % 1000", "iif(random() % 100, token, 'picked')"] {
+        let program =
+            with_file(&format!("UPDATE t SET token = {value}; ALTER TABLE t DROP COLUMN n"));
+        assert_eq!(passes(&program, "")["copy_proof_left_out"], json!(["t.token"]), "{value}");
+    }
+}
+
+#[test]
 fn a_reference_to_an_assigned_id_is_compared_through_its_parent() {
     let program = prepared(LOOKUP);
     program.ask("INSERT INTO t VALUES (15, 0, 'Bern', 'x')");

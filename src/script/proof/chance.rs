@@ -11,8 +11,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::db::{self, ShiftedClock};
 
-/// How often a file runs at most.
+/// How often a file runs at most to show its random columns.
 pub(super) const DRAWS: u64 = 4;
+/// The further runs, with unrelated values, in which a cell must keep its value before it counts as wrong in a copy.
+pub(super) const CONFIRMING_DRAWS: [u64; 5] = [6, 9, 12, 15, 18];
 /// By how much each further run finds the clock advanced: every field of a date changes.
 const CLOCK_STEP: Duration =
     Duration::from_millis(((400 * 24 + 13) * 3600 + 31 * 60 + 31) * 1000 + 501);

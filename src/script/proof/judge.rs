@@ -5,9 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::chance::DRAWS;
+use super::chance::{CONFIRMING_DRAWS, DRAWS};
 use super::differences::Differences;
 use super::digest::{Digest, Profile};
+use super::fixed_cells::{FirstRun, WrongCells};
 use super::plain::{Run, Runner};
 use super::subject::{PlainRows, References, Source, Stored, Subject, SwitchedRows};
 use super::usage::{TableId, Usage};
@@ -34,6 +35,8 @@ pub(super) struct Judge<'j> {
     /// Whether declared ids were left out, and whether their counters were.
     pub has_other_ids: bool,
     pub has_other_counters: bool,
+    /// For each subject that differs only in cells of its random columns, those cells.
+    wrong_cells: BTreeMap<usize, WrongCells>,
 }
 
 /// What runs with other random values have shown of one subject.
@@ -52,11 +55,19 @@ impl<'j> Judge<'j> {
         plain: PlainRows<'j>,
         switched: SwitchedRows<'j>,
     ) -> Self {
-        Self { subjects, usage, plain, switched, has_other_ids: false, has_other_counters: false }
+        Self {
+            subjects,
+            usage,
+            plain,
+            switched,
+            has_other_ids: false,
+            has_other_counters: false,
+            wrong_cells: BTreeMap::new(),
+        }
     }
 
     /// Explains why the `differing` subjects differ after the first `run`, which it may replace by a later one. Returns the
-    /// finding for each subject that it has compared again.
+    /// findings; a subject without one is equal.
     pub fn explain(
         &mut self,
         runner: &Runner<'_>,
@@ -89,19 +100,73 @@ impl<'j> Judge<'j> {
             }
             return Ok(active.iter().copied().zip(self.compare(&active, &assigned)?).collect());
         }
+        let mut first_runs = BTreeMap::new();
+        for &at in differing {
+            if !matches!(self.subjects[at].stored, Stored::Search(_)) {
+                first_runs.insert(at, FirstRun::record(&self.plain, &self.subjects[at])?);
+            }
+        }
+        let findings = self.compare_random(runner, run, &active, &watched, assigned)?;
+        // Other ids can explain any cell that is computed from them.
+        if self.has_other_ids || findings.iter().any(|(_, finding)| *finding != Finding::Equal) {
+            return Ok(findings);
+        }
+        self.find_wrong_cells(runner, run, first_runs)?;
+        Ok(self.wrong_cells.keys().map(|at| (*at, Finding::Differs)).collect())
+    }
+
+    /// Compares the fixed cells of random columns, in the subjects whose rows have the same keys on both sides.
+    fn find_wrong_cells(
+        &mut self,
+        runner: &Runner<'_>,
+        run: &mut Run,
+        first_runs: BTreeMap<usize, FirstRun>,
+    ) -> Result<(), Halt> {
+        for (at, first) in first_runs {
+            let subject = &self.subjects[at];
+            if subject.layout.key.iter().all(|place| !subject.open.contains(place)) {
+                let cells = WrongCells::find(first, subject, [&self.plain, &self.switched])?;
+                self.wrong_cells.insert(at, cells);
+            }
+        }
+        for draw in CONFIRMING_DRAWS {
+            if self.wrong_cells.values().all(WrongCells::is_empty) {
+                break;
+            }
+            *run = runner.run(draw, &BTreeSet::new())?;
+            for (at, cells) in &mut self.wrong_cells {
+                cells.confirm(&self.subjects[*at], &self.plain)?;
+            }
+        }
+        self.wrong_cells.retain(|_, cells| !cells.is_empty());
+        for (at, cells) in &self.wrong_cells {
+            self.subjects[*at].open.retain(|place| !cells.has_column(*place));
+        }
+        Ok(())
+    }
+
+    /// Runs the file with other random values, and compares the `active` subjects without the columns that vary.
+    fn compare_random(
+        &mut self,
+        runner: &Runner<'_>,
+        run: &mut Run,
+        active: &[usize],
+        watched: &BTreeSet<TableId>,
+        mut assigned: BTreeSet<TableId>,
+    ) -> Result<Vec<(usize, Finding)>, Halt> {
         let mut variations = BTreeMap::new();
-        for &at in &active {
+        for &at in active {
             let first = self.plain.profile(&self.subjects[at], &References::new())?;
             variations.insert(at, Variation { first, previous: None, is_unstable: false });
         }
         let mut findings = Vec::new();
         for draw in 1..DRAWS {
-            *run = runner.run(draw, &watched)?;
+            *run = runner.run(draw, watched)?;
             assigned.extend(&run.assigned);
             for (at, variation) in &mut variations {
                 self.open_random_columns(*at, variation)?;
             }
-            findings = self.compare(&active, &assigned)?;
+            findings = self.compare(active, &assigned)?;
             if findings.iter().all(|finding| *finding == Finding::Equal) {
                 break;
             }
@@ -200,6 +265,13 @@ impl<'j> Judge<'j> {
     pub fn list(&self, at: usize, differences: &mut Differences) -> Result<()> {
         let subject = &self.subjects[at];
         let table = subject.table.and_then(|id| self.usage.table(id).after.as_ref());
-        differences.add(table.unwrap_or(&subject.name), subject, [&self.plain, &self.switched])
+        let (table, plain, switched) =
+            (table.unwrap_or(&subject.name), &self.plain, &self.switched);
+        match self.wrong_cells.get(&at) {
+            Some(cells) => {
+                differences.add(table, subject, [&cells.rows_of(plain), &cells.rows_of(switched)])
+            }
+            None => differences.add(table, subject, [plain, switched]),
+        }
     }
 }

@@ -11,6 +11,7 @@
 //! | [`Proof::decide`] | [`decide`], [`plain`] | copies the snapshot, ends it, and runs the file |
 //! | | [`subject`], [`layout`], [`digest`] | compares sums of the hashes of rows |
 //! | | [`judge`], [`chance`], [`ids`] | leaves out random columns and assigned ids, if those differ |
+//! | | [`fixed_cells`] | compares the cells of random columns that are the same in every run |
 //! | | [`kept`] | compares the columns of the indexes that a copy takes over with its source |
 //! | | [`differences`] | lists the rows that still differ |
 //!
@@ -22,6 +23,7 @@ mod coverage;
 mod decide;
 mod differences;
 mod digest;
+mod fixed_cells;
 mod ids;
 mod judge;
 mod kept;
@@ -150,6 +152,15 @@ impl From<RunError> for Halt {
 impl From<DbError> for Halt {
     fn from(error: DbError) -> Self {
         RunError::from(error).into()
+    }
+}
+
+impl From<std::io::Error> for Halt {
+    fn from(error: std::io::Error) -> Self {
+        match error.kind() {
+            std::io::ErrorKind::StorageFull => Self::DiskFull,
+            _ => Self::Undecided(format!("a temporary file cannot be used ({error})")),
+        }
     }
 }
 

@@ -141,7 +141,7 @@ impl Source for PlainRows<'_> {
             Stored::Search(_) => {
                 format!("{} AS t", list_entries(self.0, "fts5", "main", &subject.name)?)
             }
-            _ => format!("main.{} AS t", ident(&subject.name)),
+            _ => format!("main.{} AS t NOT INDEXED", ident(&subject.name)),
         };
         let sql = format!("{} FROM {table}", subject.select(Side::Plain, references));
         let (count, mut cells) =
