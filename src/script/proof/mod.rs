@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | [`Proof::prepare`] | [`usage`], [`scratch`], [`cost`] | asks `SQLite` what the file uses, and makes an empty scratch database |
 //! | [`Proof::begin`] | [`coverage`] | under the write lock, begins the snapshot and reads the small tables that the switch writes |
-//! | [`Proof::decide`] | [`decide`], [`plain`] | copies the snapshot, ends it, and runs the file |
+//! | [`Proof::decide`] | [`decide`], [`plain`], [`unindexed`] | copies the snapshot, ends it, and runs the file |
 //! | | [`subject`], [`layout`], [`digest`] | compares sums of the hashes of rows |
 //! | | [`judge`], [`chance`], [`ids`] | leaves out random columns and assigned ids, if those differ |
 //! | | [`fixed_cells`] | compares the cells of random columns that are the same in every run |
@@ -31,6 +31,7 @@ mod layout;
 mod plain;
 mod scratch;
 mod subject;
+mod unindexed;
 mod usage;
 mod watch;
 

@@ -8,11 +8,13 @@ use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
 use super::chance::Draw;
+use super::unindexed::BulkWrite;
 use super::usage::{StepUsage, TableId, Usage};
 use super::watch::Watch;
 use super::{File, Halt, WHAT};
 use crate::db::{self, DbError, Doing};
 use crate::job::error::RunError;
+use crate::job::thresholds::thresholds;
 use crate::migration::script::{Action, Ddl, ParsedSql};
 use crate::script::analyse::creation::Creation;
 use crate::script::analyse::rehearse::{Step, run_to_end};
@@ -77,16 +79,20 @@ impl Runner<'_> {
     pub fn run(&self, draw: u64, watched: &BTreeSet<TableId>) -> Result<Run, Halt> {
         let conn = self.conn;
         if !conn.is_autocommit() {
-            conn.execute_batch("ROLLBACK").doing(WHAT)?;
+            conn.execute_batch("ROLLBACK; PRAGMA writable_schema = RESET").doing(WHAT)?;
         }
         let (values, mut run) = (Draw::new(conn, draw).doing(WHAT)?, Run::default());
         let _ = db::absent::has_compared();
         conn.execute_batch("BEGIN").doing(WHAT)?;
         for (at, (step, used)) in self.file.steps.iter().zip(&self.usage.steps).enumerate() {
-            let cache = if used.sorts || step.ddl().is_some() { CACHE_KIB / 2 } else { CACHE_KIB };
+            let is_large = self.rows[at] >= thresholds().reindexed_rows && !step.calls_functions;
+            let bulk = used.bulk_write.as_ref().filter(|_| is_large);
+            let sorts = used.sorts || step.ddl().is_some() || bulk.is_some();
+            let cache = if sorts { CACHE_KIB / 2 } else { CACHE_KIB };
             conn.execute_batch(&format!("PRAGMA cache_size = -{cache}")).doing(WHAT)?;
             self.watch.begin(self.rows[at], used.instructions.max(20));
-            let done = noting_ids(conn, used, watched, &mut run.assigned, || self.run_step(step));
+            let done =
+                noting_ids(conn, used, watched, &mut run.assigned, || self.run_step(step, bulk));
             run.has_drawn = values.was_used() || self.usage.calls_volatile;
             if db::absent::has_compared() {
                 let why = format!("line {}: {}", step.statement.line, db::absent::NEEDS_COLLATION);
@@ -104,7 +110,7 @@ impl Runner<'_> {
         committed.map_err(|error| self.failure(last, error.into(), !run.has_drawn))
     }
 
-    fn run_step(&self, step: &Step) -> Result<(), RunError> {
+    fn run_step(&self, step: &Step, bulk: Option<&BulkWrite>) -> Result<(), RunError> {
         let (conn, parts) = (self.conn, Parts::of(step));
         let is_left_out = match step.ddl() {
             Some(Ddl::Create { kind, name } | Ddl::Drop { kind, name }) if kind == "index" => {
@@ -115,7 +121,10 @@ impl Runner<'_> {
         settings::with(conn, &step.statement, || {
             parts.schema.iter().filter(|_| !is_left_out).try_for_each(|sql| execute(conn, sql))?;
             let Some(sql) = &parts.rows else { return Ok(()) };
-            self.file.functions.run(conn, sql, |sql| Ok(execute(conn, sql)?))
+            match bulk {
+                Some(bulk) => Ok(bulk.run(conn, sql)?),
+                None => self.file.functions.run(conn, sql, |sql| Ok(execute(conn, sql)?)),
+            }
         })
     }
 

@@ -140,7 +140,7 @@ fn copy_table(conn: &mut Connection, name: &str, has_indexes: bool) -> Result<()
     let is_keyed = has_indexes || layout.key_kind != KeyKind::Rowid;
     // SQLite can copy the records themselves, but gives them new rowids unless a key or an index refers to those.
     let records = format!("INSERT OR ABORT INTO main.{quoted} SELECT * FROM live.{quoted}");
-    let copies_record = |one: &Instruction| ["RowCell", "RowData"].contains(&one.opcode.as_str());
+    let copies_record = |one: &Instruction| one.is_any(&["RowCell", "RowData"]);
     let is_generated = "SELECT 1 FROM pragma_table_xinfo(?1, 'main') WHERE hidden > 1";
     if is_keyed
         && !conn.has(WHAT, is_generated, [name])?

@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 
 use super::plain::{Parts, execute};
+use super::unindexed::BulkWrite;
 use super::{File, WHAT};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
@@ -45,6 +46,7 @@ pub(super) struct StepUsage {
     /// Whether it reads a description of the database, which is another one in a private database.
     pub reads_schema: bool,
     pub sorts: bool,
+    pub bulk_write: Option<BulkWrite>,
     pub instructions: u64,
 }
 
@@ -218,6 +220,14 @@ impl Usage {
                 self.add_sources(conn, catalog, entry, used)?;
             }
         }
+        let is_only_written = |entry: &&Entry| used.writes.iter().eq(catalog.ids.get(&entry.place));
+        if used.writes.len() == 1
+            && !used.reads_schema
+            && let Some(table) =
+                catalog.entries.iter().find(is_only_written).filter(|entry| entry.place.0 == 0)
+        {
+            used.bulk_write = BulkWrite::of(conn, &table.name, &program)?;
+        }
         Ok(functions)
     }
 
@@ -330,8 +340,14 @@ fn is_rowid(conn: &Connection, table: &Entry, column: &str) -> Result<bool, DbEr
 pub(super) struct Instruction {
     address: i64,
     pub opcode: String,
-    operands: [i64; 3],
+    pub operands: [i64; 3],
     text: String,
+}
+
+impl Instruction {
+    pub fn is_any(&self, opcodes: &[&str]) -> bool {
+        opcodes.contains(&self.opcode.as_str())
+    }
 }
 
 /// A table that the authorizer has named.

@@ -1,0 +1,177 @@
+//! Runs a large `INSERT` or `DELETE` without the indexes of its table, and has `SQLite` rebuild them afterwards.
+//!
+//! Keeping an index on random keys current costs a read and a write for each row once it outgrows the cache; `REINDEX` sorts.
+//! The result is the same if the statement never reads those indexes, and if a duplicate can only make it fail: `REINDEX`
+//! then fails instead.
+
+use rusqlite::Connection;
+
+use super::WHAT;
+use super::layout::Layout;
+use super::plain::execute;
+use super::usage::Instruction;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, KeyKind, Sql};
+use crate::job::btree::schema::{self, Object};
+use crate::migration::script::tokens::Tokens;
+
+/// A statement that either only inserts into one table, or only deletes from it.
+#[derive(Debug)]
+pub(super) struct BulkWrite {
+    table: String,
+    inserts: bool,
+}
+
+impl BulkWrite {
+    /// Returns `None` unless the `program` that writes `table` is known to give the same rows without its indexes.
+    pub fn of(
+        conn: &Connection,
+        table: &str,
+        program: &[Instruction],
+    ) -> Result<Option<Self>, DbError> {
+        let objects = Object::of_table(conn, table)?;
+        let Some((own, indexes)) = objects.split_first() else { return Ok(None) };
+        let opens = |one: &Instruction, object: &Object| {
+            one.is_any(&["OpenRead", "ReopenIdx", "OpenWrite"])
+                && one.operands[1..] == [object.root_page, 0]
+        };
+        let uses = |object: &Object, opcodes: &[&str]| {
+            program.iter().filter(|one| opens(one, object)).any(|open| {
+                program.iter().any(|one| one.is_any(opcodes) && one.operands[0] == open.operands[0])
+            })
+        };
+        let reads =
+            ["OpenRead", "ReopenIdx", "SeekGE", "SeekGT", "SeekLE", "SeekLT", "Rewind", "Last"];
+        let (inserts, deletes) = (uses(own, &["Insert"]), uses(own, &["Delete"]));
+        let only_fails =
+            |pair: &[Instruction]| !pair[0].is_any(&["NoConflict"]) || pair[1].is_any(&["Halt"]);
+        let is_safe = inserts != deletes
+            && !indexes.iter().any(|index| uses(index, &reads))
+            && !program.iter().any(|one| one.is_any(&["Program"]))
+            && program.windows(2).all(only_fails);
+        // An UPDATE has no `NewRowid`, and an upsert reads a `Column`. A copy of whole records is fast as it is, and so is a DELETE that does not scan.
+        let is_bulk = uses(own, &[if inserts { "NewRowid" } else { "Rewind" }])
+            && !program.iter().any(|one| one.is_any(&["RowCell"]))
+            && !(inserts && uses(own, &["Column"]));
+        Ok((is_safe && is_bulk).then(|| Self { table: own.name.clone(), inserts }))
+    }
+
+    /// Runs the statement `sql`. After an error, the caller must roll back.
+    pub fn run(&self, conn: &Connection, sql: &str) -> Result<(), DbError> {
+        let (objects, table) =
+            (Object::of_table(conn, &self.table)?, format!("main.{}", ident(&self.table)));
+        let key = Layout::of_table(conn, &self.table)?.key_kind;
+        let appends = self.inserts && conn.has(WHAT, &format!("SELECT 1 FROM {table}"), [])?;
+        let bare = match &objects[..] {
+            [own, _, ..] if !appends && key != KeyKind::WithoutRowid => without_keys(own, key),
+            _ => None,
+        };
+        let Some(bare) = bare else { return execute(conn, sql) };
+        let columns = self.columns(conn)?;
+        replace(conn, &objects, &[bare])?;
+        // The key of a STRICT table also refuses NULL, and a foreign key cannot be compiled without the key of its parent.
+        if self.columns(conn)? != columns || conn.prepare(sql).is_err() {
+            replace(conn, &objects, &objects)?;
+            return execute(conn, sql);
+        }
+        execute(conn, sql)?;
+        replace(conn, &objects, &objects)?;
+        execute(conn, &format!("REINDEX {table}"))
+    }
+
+    fn columns(&self, conn: &Connection) -> Result<Vec<Vec<db::Datum>>, DbError> {
+        let sql = "SELECT name, type, \"notnull\", dflt_value FROM pragma_table_xinfo(?1, 'main')";
+        conn.all(WHAT, sql, [&self.table], db::cells)
+    }
+}
+
+/// The table without the constraints that have an index; `None` if it has a conflict clause.
+fn without_keys(table: &Object, key: KeyKind) -> Option<Object> {
+    let tokens = Tokens::new(table.sql.as_deref()?).ok()?;
+    if tokens.all().any(|at| tokens.is(at, "conflict")) {
+        return None;
+    }
+    let constraint = |at: usize| {
+        let is_key = key == KeyKind::Rowid && tokens.is(at, "primary");
+        let after = (is_key || tokens.is(at, "unique")).then_some(at + 1 + usize::from(is_key))?;
+        let end = if tokens.is(after, "(") {
+            tokens.close(after) + 1
+        } else {
+            after + usize::from(tokens.is(after, "asc") || tokens.is(after, "desc"))
+        };
+        Some((tokens.bytes(&(at..end)), " CHECK (1) ".to_owned()))
+    };
+    Some(Object {
+        sql: Some(tokens.replaced(tokens.all().filter_map(constraint).collect())),
+        ..table.clone()
+    })
+}
+
+/// Replaces rows of `sqlite_schema`. Their b-trees stay as they are.
+fn replace(conn: &Connection, old: &[Object], new: &[Object]) -> Result<(), DbError> {
+    schema::edit(conn, || {
+        for object in old {
+            conn.execute("DELETE FROM main.sqlite_schema WHERE rowid = ?1", [object.rowid])?;
+        }
+        let insert = "INSERT INTO main.sqlite_schema (rowid, type, name, tbl_name, rootpage, sql) VALUES (?1, ?2, ?3, ?4, ?5, ?6)";
+        new.iter().try_for_each(|Object { rowid, kind, name, table, root_page, sql }| {
+            conn.execute(insert, (rowid, kind, name, table, root_page, sql)).map(drop)
+        })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::proof::usage::explain;
+
+    const SCHEMA: &str = "PRAGMA foreign_keys = ON;
+        CREATE TABLE s (k TEXT PRIMARY KEY, v INT); INSERT INTO s VALUES ('c', 1), ('a', 2), ('b', 2);
+        CREATE TABLE t (k TEXT CONSTRAINT own PRIMARY KEY DESC, \"unique\" INT DEFAULT 'unique', UNIQUE (k, \"unique\"));
+        CREATE TABLE n (id INTEGER PRIMARY KEY AUTOINCREMENT, k UNIQUE);
+        CREATE TABLE strict (k TEXT PRIMARY KEY, v INT) STRICT;
+        CREATE TABLE parent (k TEXT PRIMARY KEY, v INT); INSERT INTO parent VALUES ('a', 1);
+        CREATE TABLE child (k REFERENCES parent); INSERT INTO child VALUES ('a'); BEGIN";
+
+    /// Whether the statement is a bulk write, and its error or all that it leaves.
+    fn outcome(table: &str, sql: &str, may_leave_out: bool) -> (bool, String) {
+        let mut conn = Connection::open_in_memory().expect("a database");
+        conn.execute_batch(SCHEMA).expect("a schema");
+        let program = explain(&mut conn, sql).expect(sql).0;
+        let bulk = BulkWrite::of(&conn, table, &program).expect(sql).filter(|_| may_leave_out);
+        let ran = bulk.as_ref().map_or_else(|| execute(&conn, sql), |bulk| bulk.run(&conn, sql));
+        let queries = [
+            &format!("SELECT rowid, * FROM {table} ORDER BY 1"),
+            "SELECT * FROM sqlite_schema",
+            "PRAGMA integrity_check",
+        ];
+        let left = ran.map(|()| queries.map(|sql| conn.all("", sql, [], db::cells).expect(sql)));
+        (bulk.is_some(), format!("{:?}", left.map_err(|error| error.to_string())))
+    }
+
+    #[test]
+    fn a_statement_ends_as_it_does_with_its_indexes() {
+        for (table, sql, is_bulk) in [
+            ("t", "INSERT INTO t (k) SELECT k || v FROM s", true),
+            ("t", "INSERT INTO t SELECT v, k FROM s", true),
+            ("n", "INSERT INTO n SELECT rowid * 5, k FROM s", true),
+            ("strict", "INSERT INTO strict SELECT NULL, v FROM s", true),
+            ("s", "INSERT INTO s VALUES ('a', 3)", true),
+            ("s", "DELETE FROM s WHERE v = 2", true),
+            ("parent", "DELETE FROM parent WHERE v = 1", true),
+            ("t", "INSERT OR IGNORE INTO t SELECT v, k FROM s", false),
+            ("t", "REPLACE INTO t SELECT v, k FROM s", false),
+            ("n", "REPLACE INTO n SELECT v, k FROM s", false),
+            (
+                "n",
+                "INSERT INTO n SELECT v, k FROM s WHERE 1 ON CONFLICT (id) DO UPDATE SET k = 7",
+                false,
+            ),
+            ("s", "DELETE FROM s WHERE k > 'a'", false),
+            ("s", "DELETE FROM s WHERE v = unicode((SELECT k FROM s LIMIT 1)) - 95", false),
+            ("s", "UPDATE s SET k = k || v", false),
+        ] {
+            assert_eq!(outcome(table, sql, true), (is_bulk, outcome(table, sql, false).1), "{sql}");
+        }
+    }
+}
