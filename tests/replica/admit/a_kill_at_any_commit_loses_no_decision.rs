@@ -110,7 +110,7 @@ fn a_panic_is_an_error_that_frees_the_lock_and_loses_no_decision() {
     for call in 1.. {
         let (projects, monitor) = (template(), PanicAt(call.into()));
         let mut admission =
-            Admission::open(&projects.db(), AdmitLimits::default(), &monitor).unwrap();
+            Admission::open(projects.db().as_ref(), AdmitLimits::default(), &monitor).unwrap();
         let Err(error) = admit_all(&mut admission) else {
             assert!(call > 4, "only {call} points");
             break;
@@ -119,6 +119,6 @@ fn a_panic_is_an_error_that_frees_the_lock_and_loses_no_decision() {
         assert!(error.to_string().contains("the database is consistent"), "{error}");
         projects.conn().execute_batch("BEGIN IMMEDIATE; COMMIT").expect("the lock is free");
         admit_all(&mut admission).unwrap();
-        assert_eq!(dump(&projects.db()), dump(&expected.db()), "at {call}");
+        assert_eq!(dump(projects.db().as_ref()), dump(expected.db().as_ref()), "at {call}");
     }
 }
