@@ -63,7 +63,7 @@ impl Functions {
         self.count_random_calls(sql) > 0
     }
 
-    /// Whether a trigger or a default with this text may give another value each time. Unlike the file's own statements,
+    /// Whether a view, a trigger or a default with this text may give another value each time. Unlike the file's own statements,
     /// these read the real clock.
     pub fn calls_random_or_clock(&self, sql: &ParsedSql) -> bool {
         let tokens = sql.tokens();

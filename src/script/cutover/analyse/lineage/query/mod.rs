@@ -63,6 +63,7 @@ impl QueryTracer<'_, '_> {
             return Err(Opaque("a view is not understood"));
         };
         check_random(self.functions, &sql, Vec::new())?;
+        self.statement.is_volatile |= self.functions.calls_random_or_clock(&sql);
         self.statement.used.insert(Use::View(name.to_ascii_lowercase()));
         let relation = self.with_only(0, |this| this.trace_select(select))?;
         let sql = "SELECT name FROM pragma_table_info(?1)";
