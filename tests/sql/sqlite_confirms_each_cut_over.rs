@@ -187,6 +187,43 @@ fn the_fixed_cells_of_a_random_column_are_compared() {
 }
 
 #[test]
+fn fixed_cells_are_compared_beside_an_index_with_all_columns() {
+    let program = with_file("UPDATE w SET token = coalesce(token, random())");
+    program.ask(
+        "CREATE TABLE w (k TEXT COLLATE NOCASE PRIMARY KEY DESC, n, token) WITHOUT ROWID;
+         CREATE UNIQUE INDEX i ON w (n, token); INSERT INTO w SELECT id, n, token FROM t",
+    );
+    program.ends(4, "run m.sql --prepare");
+    write_unseen(&program, "UPDATE w SET token = 'unseen' WHERE n = 7");
+    passes(&program, "--prove");
+    assert_eq!(program.ask("SELECT token FROM w WHERE n = 7"), "unseen");
+}
+
+#[test]
+fn rows_that_expire_during_the_run_are_no_difference() {
+    let is_due = "n < julianday('now')";
+    for (schema, sql) in [
+        (
+            format!(
+                "CREATE TRIGGER g AFTER UPDATE OF city ON t BEGIN UPDATE t SET token = {is_due} WHERE id = new.id; END"
+            ),
+            "UPDATE t SET city = upper(city)",
+        ),
+        (
+            format!("CREATE VIEW v AS SELECT id, {is_due} FROM t"),
+            "CREATE TABLE r (id INTEGER PRIMARY KEY, is_due); INSERT INTO r SELECT * FROM v",
+        ),
+    ] {
+        let program = with_file(sql);
+        // A row expires every 20 ms, and the last one tomorrow.
+        program.ask(&format!(
+            "UPDATE t SET n = julianday('now') + iif(n = 2500, 1, n / 50.0 / 86400); {schema}"
+        ));
+        passes(&program, "--atomic");
+    }
+}
+
+#[test]
 fn a_cell_that_repeats_by_chance_is_no_difference() {
     for value in ["random() % 2", "abs(random()) % 1000", "iif(random() % 100, token, 'picked')"] {
         let program =

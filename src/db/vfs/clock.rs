@@ -26,6 +26,12 @@ impl ShiftedClock {
         Self(PhantomData)
     }
 
+    /// Turns the clock back by its shift instead.
+    pub fn backwards(self) -> Self {
+        SHIFT_MS.set(-SHIFT_MS.get());
+        self
+    }
+
     #[expect(clippy::unused_self, reason = "the answer is about the time since it was made")]
     pub fn may_have_been_read(&self) -> bool {
         WAS_READ.get() || super::name().is_none()

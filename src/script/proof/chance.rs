@@ -50,7 +50,12 @@ impl Draw {
             Ok(words.flatten().take(bytes).collect::<Vec<u8>>())
         })?;
         let steps = u32::try_from(draw).unwrap_or(u32::MAX);
-        Ok(Self { calls, clock: ShiftedClock::by(CLOCK_STEP * steps) })
+        let clock = ShiftedClock::by(CLOCK_STEP * steps);
+        // The copies were computed before the first run, so a fixed cell must have its value in the past too.
+        Ok(Self {
+            calls,
+            clock: if draw == CONFIRMING_DRAWS[0] { clock.backwards() } else { clock },
+        })
     }
 
     /// Whether the run may have used any of them.

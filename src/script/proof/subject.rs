@@ -137,9 +137,13 @@ pub(super) struct PlainRows<'p>(pub &'p Connection);
 
 impl Source for PlainRows<'_> {
     fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
-        let table = match subject.stored {
+        let table = match &subject.stored {
             Stored::Search(_) => {
                 format!("{} AS t", list_entries(self.0, "fts5", "main", &subject.name)?)
+            }
+            // The rows come in the order of the copy, also where an index has all of their columns.
+            Stored::Copy { order, .. } if subject.layout.rowid.is_none() => {
+                format!("main.{} AS t ORDER BY {}", ident(&subject.name), order.order())
             }
             _ => format!("main.{} AS t NOT INDEXED", ident(&subject.name)),
         };

@@ -69,8 +69,8 @@ impl BulkWrite {
         let Some(bare) = bare else { return execute(conn, sql) };
         let columns = self.columns(conn)?;
         replace(conn, &objects, &[bare])?;
-        // The key of a STRICT table also refuses NULL, and a foreign key cannot be compiled without the key of its parent.
-        if self.columns(conn)? != columns || conn.prepare(sql).is_err() {
+        // The key of a STRICT table also refuses NULL.
+        if self.columns(conn)? != columns || !checks_each_row(conn, sql) {
             replace(conn, &objects, &objects)?;
             return execute(conn, sql);
         }
@@ -83,6 +83,13 @@ impl BulkWrite {
         let sql = "SELECT name, type, \"notnull\", dflt_value FROM pragma_table_xinfo(?1, 'main')";
         conn.all(WHAT, sql, [&self.table], db::cells)
     }
+}
+
+/// Whether `sql` still compiles, which a foreign key may not without the key of its parent, and still checks each row.
+/// `SQLite` copies whole records between tables that have become alike, and then skips their `CHECK` constraints.
+fn checks_each_row(conn: &Connection, sql: &str) -> bool {
+    let opcodes = conn.all(WHAT, &format!("EXPLAIN {sql}"), [], |row| row.get::<_, String>(1));
+    opcodes.is_ok_and(|all| all.iter().all(|opcode| opcode != "RowData"))
 }
 
 /// The table without the constraints that have an index; `None` if it has a conflict clause.
@@ -131,7 +138,9 @@ mod tests {
         CREATE TABLE n (id INTEGER PRIMARY KEY AUTOINCREMENT, k UNIQUE);
         CREATE TABLE strict (k TEXT PRIMARY KEY, v INT) STRICT;
         CREATE TABLE parent (k TEXT PRIMARY KEY, v INT); INSERT INTO parent VALUES ('a', 1);
-        CREATE TABLE child (k REFERENCES parent); INSERT INTO child VALUES ('a'); BEGIN";
+        CREATE TABLE child (k REFERENCES parent); INSERT INTO child VALUES ('a');
+        CREATE TABLE former (v CHECK (v > 0)); CREATE TABLE alike (v CHECK (v > 0)); CREATE UNIQUE INDEX i ON alike (v);
+        PRAGMA ignore_check_constraints = ON; INSERT INTO former VALUES (0); PRAGMA ignore_check_constraints = OFF; BEGIN";
 
     /// Whether the statement is a bulk write, and its error or all that it leaves.
     fn outcome(table: &str, sql: &str, may_leave_out: bool) -> (bool, String) {
@@ -158,6 +167,7 @@ mod tests {
             ("strict", "INSERT INTO strict SELECT NULL, v FROM s", true),
             ("s", "INSERT INTO s VALUES ('a', 3)", true),
             ("s", "DELETE FROM s WHERE v = 2", true),
+            ("alike", "INSERT INTO alike SELECT * FROM former", true),
             ("parent", "DELETE FROM parent WHERE v = 1", true),
             ("t", "INSERT OR IGNORE INTO t SELECT v, k FROM s", false),
             ("t", "REPLACE INTO t SELECT v, k FROM s", false),
