@@ -15,6 +15,7 @@ use crate::scene::{Scene, text};
 
 /// Keys whose values scripts compare with a word. `tools/fixtures.py` has the same list.
 const WORDS: &str = "outcome phase mode verdict delivery strategy way severity name evaluated_by";
+const EVALUATORS: [&str; 2] = ["readers", "writer"];
 
 /// Adds the path of every member, and its value if that is a word.
 fn paths(value: &Value, path: &str, found: &mut BTreeSet<String>) {
@@ -26,6 +27,12 @@ fn paths(value: &Value, path: &str, found: &mut BTreeSet<String>) {
             found.insert(format!("{path}.{key}"));
             paths(item, &format!("{path}.{key}"), found);
         }),
+        // A measured time chooses between these two, so a busy machine may give either.
+        Value::String(word)
+            if path.ends_with(".evaluated_by") && EVALUATORS.contains(&word.as_str()) =>
+        {
+            found.extend(EVALUATORS.map(|word| format!("{path}={word}")));
+        }
         Value::String(word) if WORDS.split(' ').any(|key| path.ends_with(&format!(".{key}"))) => {
             found.insert(format!("{path}={word}"));
         }
