@@ -89,7 +89,7 @@ impl BulkWrite {
 /// `SQLite` copies whole records between tables that have become alike, and then skips their `CHECK` constraints.
 fn checks_each_row(conn: &Connection, sql: &str) -> bool {
     let opcodes = conn.all(WHAT, &format!("EXPLAIN {sql}"), [], |row| row.get::<_, String>(1));
-    opcodes.is_ok_and(|all| all.iter().all(|opcode| opcode != "RowData"))
+    opcodes.is_ok_and(|all| all.iter().all(|opcode| opcode != "RowCell" && opcode != "RowData"))
 }
 
 /// The table without the constraints that have an index; `None` if it has a conflict clause.
