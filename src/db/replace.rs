@@ -79,6 +79,11 @@ impl Collisions {
         Ok(found)
     }
 
+    /// The columns that the constraints read.
+    pub(crate) fn columns(&self) -> &[String] {
+        &self.columns
+    }
+
     /// Returns the triggers that record colliding rows; none if no row can collide.
     ///
     /// Each statement is `{insert} SELECT {values} FROM table WHERE ..`, so `values` are

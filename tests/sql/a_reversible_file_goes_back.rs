@@ -29,15 +29,15 @@ pub const BLOG: &str = "
 pub const POINTS: &str = "ALTER TABLE users ADD points INT; UPDATE users SET points = round(score * 10); ALTER TABLE users DROP score;";
 pub const POINTS_DOWN: &str = "ALTER TABLE users ADD score REAL; UPDATE users SET score = points / 10.0; ALTER TABLE users DROP points;";
 
-struct Trip {
-    scene: Scene,
-    mirror: PathBuf,
+pub struct Trip {
+    pub scene: Scene,
+    pub mirror: PathBuf,
 }
 
 impl Trip {
     /// Runs `up` reversibly.
     #[track_caller]
-    fn new(more: &str, up: &str) -> Self {
+    pub fn new(more: &str, up: &str) -> Self {
         let mut scene = Scene::new(&format!("{BLOG} {more}"), up);
         let mirror = scene.folder.path().join("mirror.db");
         std::fs::copy(&scene.db, &mirror).unwrap();
@@ -46,7 +46,7 @@ impl Trip {
         Self { scene, mirror }
     }
 
-    fn down(mut self, sql: &str) -> Self {
+    pub fn down(mut self, sql: &str) -> Self {
         let path = self.scene.folder.path().join("m.down.sql");
         std::fs::write(&path, sql).unwrap();
         self.scene.options.sql.down = Some(Migration::load_down(&path).unwrap());
@@ -55,7 +55,7 @@ impl Trip {
 
     /// A write of the new version, and its old form.
     #[track_caller]
-    fn write(self, new: &str, old: &str) -> Self {
+    pub fn write(self, new: &str, old: &str) -> Self {
         self.scene.write(&format!("PRAGMA foreign_keys = ON; {new}"));
         connect(&self.mirror)
             .execute_batch(&format!("PRAGMA foreign_keys = ON; {old}"))
@@ -64,12 +64,12 @@ impl Trip {
     }
 
     #[track_caller]
-    fn both(self, sql: &str) -> Self {
+    pub fn both(self, sql: &str) -> Self {
         self.write(sql, sql)
     }
 
     #[track_caller]
-    fn prepared(mut self) -> Self {
+    pub fn prepared(mut self) -> Self {
         self.scene.options.sql.prepare = true;
         assert_eq!(self.scene.rollback().outcome, Outcome::Interrupted);
         self.scene.options.sql.prepare = false;
@@ -78,7 +78,7 @@ impl Trip {
 
     /// Returns what the rollback has listed.
     #[track_caller]
-    fn goes_back(&self) -> Vec<String> {
+    pub fn goes_back(&self) -> Vec<String> {
         let report = self.scene.rollback();
         let (got, wanted) = (contents(&self.scene.db), contents(&self.mirror));
         let differs =
@@ -116,7 +116,7 @@ impl Trip {
     }
 
     #[track_caller]
-    fn stops(self, words: &str) -> Self {
+    pub fn stops(self, words: &str) -> Self {
         let own = || {
             let mut all = contents(&self.scene.db);
             all.retain(|name, _| !name.contains("_dotfill"));
@@ -299,7 +299,9 @@ fn few_and_many_lost_columns_return_and_few_leave_the_indexes_alone() {
         let up = columns
             .chars()
             .fold(String::new(), |up, name| format!("{up} ALTER TABLE t DROP {name};"));
-        let trip = Trip::new(more, &up).both("REPLACE INTO t (k) VALUES ('u3@x')").prepared();
+        // The table is copied because the down file writes it.
+        let trip = Trip::new(more, &up).down("ALTER TABLE t ADD z; UPDATE t SET z = 1");
+        let trip = trip.both("REPLACE INTO t (k) VALUES ('u3@x')").prepared();
         let trip = trip
             .both("UPDATE t SET k = 'new' WHERE k = 'u4@x'; REPLACE INTO t (k) VALUES ('u120@x')");
         let before = trip.scene.read(root);

@@ -35,6 +35,7 @@ mod every_command_takes_a_sql_file;
 mod every_function_runs_in_each_way;
 mod every_option_works_or_is_refused;
 mod files_run_as_in_sqlite;
+mod former_rows_return_without_a_copy;
 mod in_place_is_honest;
 mod invalid_utf16_is_never_changed;
 mod json_from_a_subquery_is_nested;

@@ -41,7 +41,7 @@ pub(crate) use clean_up::{discard, forget, tidy};
 pub(crate) use run::{Outcome, run};
 pub(crate) use state::{Scope, Stage, State};
 pub(crate) use tables::activity::Activity;
-pub(super) use tables::storage::Index;
+pub(super) use tables::storage::{Index, swapped};
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{

@@ -11,11 +11,12 @@
 //! | `_dotfill_back_<n>_log<i>_<event>` | the triggers that record them |
 //! | `<cut>back_witness` | one row with rowid 2, which a `VACUUM` renumbers |
 //!
-//! While a rollback is under way, there are also the following. They can always be computed again.
+//! While a rollback is under way, there are also the following. Only `saved<i>` has values that exist nowhere else.
 //!
 //! | name | what it is |
 //! |---|---|
 //! | `__dotfill_back_<n>_cells<i>`, `__dotfill_back_<n>_rows<i>` | what the down file cannot restore: see `way_back/loss.rs` |
+//! | `__dotfill_back_<n>_saved<i>`, `.._patched<i>`, `.._mismatches<i>` | the writes to the former rows: see `way_back/patch/apply.rs` |
 //! | `__dotfill_back_<n>_stops` | the writes that have no old form: see `way_back/follow.rs` |
 //! | `_dotfill_back_<n>_follow_<name>` | the triggers that keep these tables current |
 //!
@@ -93,6 +94,8 @@ pub(crate) struct Rollback {
     /// The former definitions of the tables and indexes that keep their b-trees: see `way_back/redefine.rs`.
     #[serde(default)]
     pub redefined: Vec<Definition>,
+    #[serde(default)]
+    pub patched: Vec<Patched>,
     /// The rows that get former values, or return.
     pub rows: u64,
     /// What the result says besides the rows that it lists.
@@ -100,6 +103,17 @@ pub(crate) struct Rollback {
     /// Whether writes that have no old form may be lost.
     pub accepts_loss: bool,
     pub has_switched: bool,
+}
+
+/// A table that gets its former b-tree back: see `way_back/patch`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Patched {
+    pub table: String,
+    /// The table of ours that has its rows.
+    pub rows: String,
+    /// For each former index, the one whose b-tree it gets: of the present table, or of `rows`.
+    pub present_indexes: BTreeMap<String, String>,
+    pub kept_indexes: BTreeMap<String, String>,
 }
 
 impl Kept {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use rusqlite::Connection;
 
 use super::log::Log;
+use super::loss::Loss;
 use super::schema::{self, definitions, is_keyless, is_ordinary_table, is_virtual};
 use super::{Names, blocked, is_same, kept_of};
 use crate::db::application::Definition;
@@ -71,8 +72,8 @@ pub(super) struct Pairing<'d> {
     pub carrier: Option<usize>,
     /// For each of `columns`, its name in `source`.
     pub cells: Vec<Option<String>>,
-    /// Whether [`super::intact`] has found that it has no loss.
-    pub is_intact: bool,
+    /// Its loss, if [`super::intact`] has found that.
+    pub known_loss: Option<Loss>,
 }
 
 impl<'d> Down<'d> {
@@ -245,7 +246,7 @@ impl<'d> Down<'d> {
             source,
             carrier,
             cells,
-            is_intact: false,
+            known_loss: None,
         })
     }
 }

@@ -90,6 +90,9 @@ pub(super) fn drop_work(runner: &mut Runner<'_, '_>) -> Result<()> {
             .for_each(|kept| _ = kept.rollback.take_if(|one| !one.has_switched));
         Ok(track::drop_all(conn, &names.trigger("follow_"))?)
     })?;
+    if let Some(kept) = runner.ledger.way_back.clone().filter(|kept| kept.rollback.is_none()) {
+        super::patch::revert(runner, &kept)?;
+    }
     work_tables(runner.job.conn(), names)?
         .iter()
         .try_for_each(|name| btree::drop_table(runner.job, name))

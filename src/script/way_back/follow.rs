@@ -147,7 +147,8 @@ impl Follower<'_> {
             self.references.iter().map(|one| one.on_entry(self.down, self.losses, at, &stops)),
         );
         for (pairing, loss) in self.tables() {
-            if pairing.carrier == Some(at) && loss.matching == Match::ByKey {
+            if pairing.carrier == Some(at) && matches!(loss.matching, Match::ByKey | Match::Patched)
+            {
                 body += &require_values(pairing, &stops);
             }
             if loss.tracker == Some(at) {

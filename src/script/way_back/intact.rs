@@ -1,46 +1,65 @@
-//! Finds the tables in which the file has lost nothing, without a private copy of their rows.
+//! Compares a former table with the present one that carries its cells, without a private copy of their rows.
 //!
 //! The rows of the switch are the present ones that nobody has written, and the former selves of the others. Only the latter
-//! go to the private database. The search ends at the first former row that is in neither group.
+//! go to the private database.
 
 use super::down::{Down, Pairing};
 use super::log::{DELETE, Log, Side};
-use super::loss::differs;
+use super::loss::{Loss, Match, differs};
+use super::patch::Patch;
 use super::references::Reference;
 use super::schema::{is_keyless, was_renumbered};
 use super::scratch::{Scratch, WHAT, loaded_columns};
 use crate::db::quote::{all, ident, list};
-use crate::db::{DbError, KeyKind, Sql};
+use crate::db::{self, DbError, KeyKind, Sql};
 use crate::job::Job;
 use crate::job::error::Result;
 
-/// The numbers of the former tables whose cells the down file only carries, and which the switch has left equal.
-pub(super) fn find(job: &Job<'_>, down: &Down<'_>, references: &[Reference]) -> Result<Vec<usize>> {
-    let (mut found, was_renumbered) = (Vec::new(), was_renumbered(job.conn(), down.names)?);
-    for (at, pairing) in down.old.iter().enumerate() {
+/// Sets the loss of each table that has none or can be patched, and returns the patches. It makes none for `copied`.
+pub(super) fn compare(
+    job: &Job<'_>,
+    down: &mut Down<'_>,
+    references: &[Reference],
+    copied: &[usize],
+) -> Result<Vec<Patch>> {
+    let (mut patches, was_renumbered) = (Vec::new(), was_renumbered(job.conn(), down.names)?);
+    for at in 0..down.old.len() {
+        let Some(pair) = CarriedTable::of(down, &down.old[at]) else { continue };
         // The loss has the references that no foreign key action has reached.
-        let needs_loss = references.iter().any(|one| one.child == at && one.is_unenforced);
-        if let Some(pair) = CarriedTable::of(down, pairing).filter(|_| !needs_loss)
-            && !(was_renumbered && is_keyless(&pairing.table))
-            && pair.is_equal(&Scratch::open(job, down, "")?)?
+        if references.iter().any(|one| one.child == at && one.is_unenforced)
+            || was_renumbered && is_keyless(&pair.pairing.table)
         {
-            found.push(at);
+            continue;
         }
+        let scratch = Scratch::open(job, down, "")?;
+        if !pair.load_written(&scratch)? {
+            continue;
+        }
+        let is_equal = pair.is_equal(&scratch)?;
+        let is_settled = copied.contains(&at) || is_equal && pair.has_former_layout();
+        let patch = if is_settled {
+            None
+        } else {
+            Patch::find(job.conn(), &scratch, (at, &pair), references)?
+        };
+        let loss = patch.as_ref().map(|patch| patch.loss.clone());
+        down.old[at].known_loss = loss.or_else(|| is_equal.then(Loss::default));
+        patches.extend(patch);
     }
-    Ok(found)
+    Ok(patches)
 }
 
-/// A former table, and the present one that has all of its columns and the same key.
-struct CarriedTable<'c> {
-    pairing: &'c Pairing<'c>,
-    former_rows: &'c str,
-    log: &'c Log,
-    /// For each former column, its number in the log.
-    columns: Vec<usize>,
+/// A former table, and the present one with the same key whose cells the down file only carries.
+pub(super) struct CarriedTable<'c> {
+    pub pairing: &'c Pairing<'c>,
+    pub former_rows: &'c str,
+    pub log: &'c Log,
+    /// For each former column, its number in the log; `None` if the file has dropped it.
+    pub columns: Vec<Option<usize>>,
 }
 
 impl<'c> CarriedTable<'c> {
-    fn of(down: &'c Down<'c>, pairing: &'c Pairing<'c>) -> Option<Self> {
+    pub fn of(down: &'c Down<'c>, pairing: &'c Pairing<'c>) -> Option<Self> {
         let new = Some(&down.new[pairing.carrier?]).filter(|new| !new.is_written)?;
         let (log, successor) = (&new.log, new.successor.as_ref()?);
         let column = |(at, cell): (usize, &Option<String>)| {
@@ -49,14 +68,24 @@ impl<'c> CarriedTable<'c> {
             }
             log.position(successor.origin(cell.as_ref()?)?)
         };
-        let columns: Vec<usize> =
-            pairing.cells.iter().enumerate().map(column).collect::<Option<_>>()?;
-        let has_same_key = pairing.key().iter().map(|at| &columns[*at]).eq(&log.key);
+        let columns: Vec<_> = pairing.cells.iter().enumerate().map(column).collect();
+        let has_same_key =
+            pairing.key().iter().map(|at| columns[*at]).eq(log.key.iter().copied().map(Some));
         let former_rows = pairing.old.rows.as_deref()?;
         has_same_key.then_some(Self { pairing, former_rows, log, columns })
     }
 
-    fn is_equal(&self, scratch: &Scratch<'_>) -> Result<bool, DbError> {
+    /// Whether the present table probably needs only its former definition: see [`super::redefine`].
+    fn has_former_layout(&self) -> bool {
+        let affinities = |table: &db::Table| -> Vec<_> {
+            table.columns.iter().map(|one| db::Affinity::of(&one.type_name, table.strict)).collect()
+        };
+        affinities(&self.pairing.table) == affinities(&self.log.table) && self.columns.is_sorted()
+    }
+
+    /// Begins a snapshot, and gives `scratch` the former selves of the written rows. Returns whether the switch has left as
+    /// many rows as there were before.
+    fn load_written(&self, scratch: &Scratch<'_>) -> Result<bool, DbError> {
         let (log, table) = (self.log, &self.log.table);
         let (name, columns, position) = (table.sql(), loaded_columns(table), table.scan.columns());
         let (own, marks) = (table.scan.qualified("d").columns(), table.scan.over('k').columns());
@@ -72,39 +101,109 @@ impl<'c> CarriedTable<'c> {
             log.name,
             log.undoing()
         ))?;
-        let (former, is_equal) = (self.former_rows, self.has_same_cells());
-        let has_key = log.has_key("d.", &|at| {
-            let own = self.columns.iter().position(|one| *one == at).unwrap_or_default();
-            format!("+{}", self.pairing.former_cell(own))
-        });
+        let has_as_many = format!(
+            "SELECT (SELECT count(*) FROM live.{}) + (SELECT count(*) FROM _dotfill_written) \
+                  = (SELECT count(*) FROM live.{name}) + (SELECT count(*) FROM main.{name})",
+            self.former_rows
+        );
+        scratch.conn.value(WHAT, &has_as_many, [])
+    }
+
+    /// Whether the switch has left every former row. The search ends at the first that it has not.
+    fn is_equal(&self, scratch: &Scratch<'_>) -> Result<bool, DbError> {
+        let is_same = |at: usize| {
+            Some(format!("NOT {}", differs(&self.pairing.former_cell(at), &self.cell(at)?)))
+        };
+        let Some(cells) = (0..self.columns.len()).map(is_same).collect::<Option<Vec<_>>>() else {
+            return Ok(false);
+        };
+        let (name, is_equal, has_key) = (self.log.table.sql(), all(cells), self.has_same_key());
         let lacks = |schema: &str, search: &str| {
             format!("NOT EXISTS (SELECT 1 FROM {schema}.{name} AS d WHERE {search} AND {is_equal})")
         };
-        let is_unwritten = format!(
-            "NOT EXISTS (SELECT 1 FROM _dotfill_written AS w WHERE ({}) = ({own}))",
-            list((1..=table.scan.terms.len()).map(|n| format!("w.k{n}")))
-        );
-        // A copy usually keeps hidden rowids, by which both tables are read in order.
-        let old = &self.pairing.table;
-        let has_rowid = ([old.key_kind, table.key_kind] == [KeyKind::Rowid; 2])
-            .then(|| format!("{own} = a.{}", old.scan.terms[0].sql));
-        let searches = has_rowid.iter().chain([&has_key]);
-        let is_lost = searches.map(|search| lacks("live", &format!("{search} AND {is_unwritten}")));
+        let searches = self.has_same_rowid().into_iter().chain([has_key.clone()]);
+        let is_lost = searches.map(|search| lacks("live", &all([search, self.is_unwritten()])));
         let is_lost = all(is_lost.chain([lacks("main", &has_key)]));
-        let has_as_many = format!(
-            "SELECT (SELECT count(*) FROM live.{former}) + (SELECT count(*) FROM _dotfill_written) \
-                  = (SELECT count(*) FROM live.{name}) + (SELECT count(*) FROM main.{name})"
-        );
-        let lost = format!("SELECT 1 FROM live.{former} AS a WHERE {is_lost}");
-        Ok(!scratch.conn.has(WHAT, &lost, [])? && scratch.conn.value(WHAT, &has_as_many, [])?)
+        let lost = format!("SELECT 1 FROM live.{} AS a WHERE {is_lost}", self.former_rows);
+        Ok(!scratch.conn.has(WHAT, &lost, [])?)
     }
 
-    /// The condition that the former row `a` equals the row `d`. A key with a NULL identifies no row.
-    fn has_same_cells(&self) -> String {
-        let old = |at: usize| self.pairing.former_cell(at);
-        let cells = self.columns.iter().enumerate().map(|(at, new)| {
-            format!("NOT {}", differs(&old(at), &format!("d.{}", ident(&self.log.columns[*new]))))
+    /// The columns and the number of rows that the switch has changed; `None` unless each row has kept its key, and each
+    /// unwritten one its rowid.
+    pub fn loss(&self, scratch: &Scratch<'_>) -> Result<Option<Loss>, DbError> {
+        // A digit for each column: 2 if its value differs, 1 if only its type does or the file has dropped it.
+        let grades = (0..self.columns.len()).map(|at| match (self.pairing.former_cell(at), self.cell(at)) {
+            (old, Some(new)) => format!("CASE WHEN {old} IS NOT {new} COLLATE BINARY THEN '2' WHEN typeof({old}) <> typeof({new}) THEN '1' ELSE '0' END"),
+            (old, None) => format!("iif({old} IS NULL, '0', '1')"),
         });
-        all(cells.chain(self.pairing.key().into_iter().map(|at| format!("{} NOT NULL", old(at)))))
+        let (grades, name, has_key) = (list(grades), self.log.table.sql(), self.has_same_key());
+        let sql = format!(
+            "SELECT coalesce((SELECT concat({grades}) FROM live.{name} AS d WHERE {} AND {}), \
+                             (SELECT concat({grades}) FROM main.{name} AS d WHERE {has_key})) FROM live.{} AS a",
+            self.has_same_rowid().unwrap_or_else(|| has_key.clone()),
+            self.is_unwritten(),
+            self.former_rows
+        );
+        let (key, mut highest) = (self.pairing.key(), vec![b'0'; self.columns.len()]);
+        let (mut changed, mut is_paired) = (0, true);
+        db::each_row(&scratch.conn, (WHAT, &sql), [], &mut |row| {
+            let grades = row.get_ref(0)?.as_bytes().unwrap_or_default();
+            is_paired = key.iter().all(|at| grades.get(*at) == Some(&b'0'));
+            changed += u64::from(grades.iter().any(|grade| *grade != b'0'));
+            for (highest, grade) in highest.iter_mut().zip(grades) {
+                *highest = (*highest).max(*grade);
+            }
+            Ok(is_paired)
+        })?;
+        let graded = |least: u8| (0..highest.len()).filter(|at| highest[*at] >= least).collect();
+        Ok(is_paired.then(|| Loss {
+            matching: Match::Patched,
+            columns: graded(b'1'),
+            converted: graded(b'2'),
+            changed,
+            tracker: self.pairing.carrier,
+            ..Loss::default()
+        }))
+    }
+
+    /// The value of former column number `at` in the present row `d`.
+    fn cell(&self, at: usize) -> Option<String> {
+        Some(format!("d.{}", ident(&self.log.columns[self.columns[at]?])))
+    }
+
+    /// The condition that the former row `a` has a key. One with a NULL identifies no row.
+    fn is_identified(&self) -> String {
+        all(self
+            .pairing
+            .key()
+            .iter()
+            .map(|at| format!("{} NOT NULL", self.pairing.former_cell(*at))))
+    }
+
+    fn has_same_key(&self) -> String {
+        let has_key = self.log.has_key("d.", &|at| {
+            let own = self.columns.iter().position(|one| *one == Some(at)).unwrap_or_default();
+            format!("+{}", self.pairing.former_cell(own))
+        });
+        all([has_key, self.is_identified()])
+    }
+
+    /// A copy usually keeps hidden rowids, by which both tables are read in order.
+    fn has_same_rowid(&self) -> Option<String> {
+        let (old, new) = (&self.pairing.table, &self.log.table);
+        ([old.key_kind, new.key_kind] == [KeyKind::Rowid; 2]).then(|| {
+            format!(
+                "d.{} = a.{} AND {}",
+                new.scan.columns(),
+                old.scan.columns(),
+                self.is_identified()
+            )
+        })
+    }
+
+    fn is_unwritten(&self) -> String {
+        let scan = &self.log.table.scan;
+        let (marks, own) = (scan.over('k').qualified("w").columns(), scan.qualified("d").columns());
+        format!("NOT EXISTS (SELECT 1 FROM _dotfill_written AS w WHERE ({marks}) = ({own}))")
     }
 }

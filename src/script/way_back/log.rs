@@ -2,16 +2,18 @@
 //!
 //! # Format (version 1)
 //! The log has the columns `(op, o0, o1, .., n0, n1, ..)`: the old and the new value of each stored column, and then of the
-//! hidden rowid if the table has no key. Its rowids give the order of the writes.
+//! hidden rowid if the table has one. Its rowids give the order of the writes.
 //!
 //! | `op` | the write | what is recorded |
 //! |---|---|---|
 //! | 1 | inserts a row | all new values |
-//! | 2 | updates a row | the old and the new key, and both values of each cell that changes; NULL for the others |
+//! | 2 | updates a row | the old and the new key and rowid, and both values of each cell that changes; NULL for the others |
 //! | 3 | deletes a row, also by `REPLACE` | all old values |
 //!
 //! The log has no constraint, so the application's conflict clauses do not affect it. `REPLACE` fires no delete trigger:
 //! the rows that it may remove wait in `<log>_maybe` until the write is done.
+
+use std::collections::BTreeSet;
 
 use rusqlite::Connection;
 
@@ -19,7 +21,7 @@ use super::Names;
 use super::schema::is_keyless;
 use crate::db::quote::{all, ident, list};
 use crate::db::replace::Collisions;
-use crate::db::{DbError, Doing, Table};
+use crate::db::{DbError, Doing, KeyKind, ROWID, Table};
 use crate::job::track::Triggers;
 
 pub(super) const INSERT: u8 = 1;
@@ -90,14 +92,30 @@ impl Log {
         self.columns.iter().position(|one| one.eq_ignore_ascii_case(column))
     }
 
-    /// The columns of the log for one side.
-    pub fn side(&self, side: Side) -> String {
-        list((0..self.columns.len()).map(|at| side.column(at)))
+    /// The quoted names of what an entry records: [`Self::columns`], and the hidden rowid of a table that has a key.
+    fn recorded(&self) -> Vec<String> {
+        let has_both = self.table.key_kind == KeyKind::Rowid && !is_keyless(&self.table);
+        let rowid = has_both.then(|| self.table.scan.columns());
+        self.columns.iter().map(|name| ident(name)).chain(rowid).collect()
     }
 
-    /// The table's columns, each after `row`.
-    pub fn cells(&self, row: &str) -> String {
-        list(self.columns.iter().map(|name| format!("{row}{}", ident(name))))
+    /// The numbers of the recorded values that give a row's position in the table.
+    pub fn scan_columns(&self) -> Vec<usize> {
+        if self.table.key_kind == KeyKind::Rowid {
+            vec![self.recorded().len() - 1]
+        } else {
+            self.key.clone()
+        }
+    }
+
+    /// The columns of the log for one side.
+    fn side(&self, side: Side) -> String {
+        list((0..self.recorded().len()).map(|at| side.column(at)))
+    }
+
+    /// The recorded values, each after `row`.
+    fn cells(&self, row: &str) -> String {
+        list(self.recorded().iter().map(|name| format!("{row}{name}")))
     }
 
     /// The condition that the key's columns after `row` have the values that `value` gives for their numbers.
@@ -133,33 +151,25 @@ impl Log {
             "INSERT INTO {name} (op, {old}) SELECT {DELETE}, {old} FROM {maybe} WHERE {is_gone} \
              AND NOT EXISTS (SELECT 1 FROM {maybe} AS earlier WHERE earlier.rowid < {maybe}.rowid AND {is_twin})"
         );
-        let changes = |row: &str| {
-            list(self.columns.iter().map(|name| ident(name)).enumerate().map(|(at, column)| {
-                if self.key.contains(&at) {
-                    return format!("{row}.{column}");
-                }
-                format!("CASE WHEN OLD.{column} IS NOT NEW.{column} COLLATE BINARY THEN {row}.{column} END")
-            }))
-        };
         let mut triggers = Triggers::new(self.trigger_prefix.clone());
         let insert = format!(
             "{replaced};\nDELETE FROM {maybe} WHERE {is_gone};\nINSERT INTO {name} (op, {new}) VALUES ({INSERT}, {});\n",
             self.cells("NEW.")
         );
         triggers.add("insert", "AFTER INSERT", &on, &[], &insert);
+        // Most updates change no unique value, and so replace no row. Their trigger has one statement.
+        let (collisions, entry) = (Collisions::all(conn, &self.table)?, self.record_update());
+        let (event, is_plain) = self.unique_update(&collisions);
+        triggers.add("update", "AFTER UPDATE", &on, &[&is_plain], &entry);
         let update = format!(
-            "{replaced} AND NOT ({is_own});\nDELETE FROM {maybe} WHERE {is_own} OR {is_gone};\n\
-             INSERT INTO {name} VALUES ({UPDATE}, {}, {});\n",
-            changes("OLD"),
-            changes("NEW")
+            "{replaced} AND NOT ({is_own});\nDELETE FROM {maybe} WHERE {is_own} OR {is_gone};\n{entry}"
         );
-        triggers.add("update", "AFTER UPDATE", &on, &[], &update);
+        triggers.add("update_unique", &event, &on, &[&format!("NOT ({is_plain})")], &update);
         let delete = format!(
             "DELETE FROM {maybe} WHERE {is_own};\nINSERT INTO {name} (op, {old}) VALUES ({DELETE}, {});\n",
             self.cells("OLD.")
         );
         triggers.add("delete", "AFTER DELETE", &on, &[], &delete);
-        let collisions = Collisions::all(conn, &self.table)?;
         for one in
             collisions.triggers(&self.table, &format!("INSERT INTO {maybe}"), &self.cells(""))
         {
@@ -168,6 +178,35 @@ impl Log {
             triggers.add(one.name, &one.event, &on, &[], &body);
         }
         Ok(triggers)
+    }
+
+    /// The statement that records an update.
+    fn record_update(&self) -> String {
+        let changes = |row: &str| {
+            list(self.recorded().iter().enumerate().map(|(at, column)| {
+                if self.key.contains(&at) || at == self.columns.len() {
+                    return format!("{row}.{column}");
+                }
+                format!("CASE WHEN OLD.{column} IS NOT NEW.{column} COLLATE BINARY THEN {row}.{column} END")
+            }))
+        };
+        format!(
+            "INSERT INTO {} VALUES ({UPDATE}, {}, {});\n",
+            self.name,
+            changes("OLD"),
+            changes("NEW")
+        )
+    }
+
+    /// The event of an update that sets a unique value or the rowid, and the condition that it changes neither.
+    fn unique_update(&self, collisions: &Collisions) -> (String, String) {
+        let unique = self.columns.iter().filter(|name| collisions.columns().contains(name));
+        let position = self.table.scan.terms.iter().map(|term| term.sql.clone());
+        let columns: BTreeSet<String> = unique.map(|name| ident(name)).chain(position).collect();
+        let is_kept =
+            all(columns.iter().map(|name| format!("OLD.{name} IS NEW.{name} COLLATE BINARY")));
+        let names: BTreeSet<String> = columns.into_iter().chain(ROWID.map(ident)).collect();
+        (format!("AFTER UPDATE OF {}", list(names)), is_kept)
     }
 
     /// The statements that take the recorded writes out of a private copy of the table. The log is in the database `live`.
@@ -179,7 +218,7 @@ impl Log {
                 format!("{column} = iif(NEW.o{at} IS NEW.n{at}, {column}, NEW.o{at})")
             }));
         let values = list((0..self.columns.len()).map(|at| Side::Old.value(at)));
-        let nulls = list((0..=2 * self.columns.len()).map(|_| "NULL".to_owned()));
+        let nulls = list((0..=2 * self.recorded().len()).map(|_| "NULL".to_owned()));
         format!(
             "CREATE TEMP VIEW _dotfill_undone (op, {old}, {new}) AS SELECT {nulls};
              CREATE TEMP TRIGGER _dotfill_undo INSTEAD OF INSERT ON _dotfill_undone BEGIN
@@ -189,7 +228,7 @@ impl Log {
              END;
              INSERT INTO _dotfill_undone SELECT * FROM live.{} ORDER BY rowid DESC;
              DROP VIEW _dotfill_undone;",
-            self.cells(""),
+            list(self.columns.iter().map(|name| ident(name))),
             self.name
         )
     }

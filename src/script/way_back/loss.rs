@@ -26,11 +26,13 @@ pub(super) enum Match {
     #[default]
     Equal,
     ByKey,
+    /// By key too, but the former rows return with the writes applied to them: see [`super::patch`].
+    Patched,
     /// Nothing tells which row is which, so all former rows return and the result is ignored.
     Unknown,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Loss {
     pub matching: Match,
     /// The names of its two tables, if they have rows, with the declarations of their columns.
@@ -53,9 +55,14 @@ pub(super) struct Loss {
 }
 
 impl Loss {
+    /// Whether the former table gets rows from the down file's result.
+    pub fn uses_result(&self) -> bool {
+        matches!(self.matching, Match::Equal | Match::ByKey)
+    }
+
     /// Whether the down file's result has exactly the former rows.
     pub fn is_empty(&self) -> bool {
-        self.matching != Match::Unknown && self.cells.is_none() && self.rows.is_none()
+        self.uses_result() && self.cells.is_none() && self.rows.is_none()
     }
 }
 
@@ -97,7 +104,7 @@ impl Comparison<'_> {
     pub fn run(&self) -> Result<Loss, DbError> {
         let (pairing, mut loss) = (self.pairing(), Loss::default());
         if !self.down.is_compared(pairing) {
-            return Ok(loss);
+            return Ok(pairing.known_loss.clone().unwrap_or_default());
         }
         // Rowids that the file has changed would pair the wrong rows.
         let is_renumbered = is_keyless(&pairing.table)

@@ -13,7 +13,8 @@
 //! | [`check`] | refuses a file that has no way back, and a later file on the same tables |
 //! | [`keep`], [`log`] | in the file's switch: keep A, and record the writes from then on |
 //! | [`schema`], [`down`] | the former schema, and what the down file does to each table |
-//! | [`intact`] | finds the tables that have no loss, without copying them |
+//! | [`intact`] | compares the tables whose cells are only carried, without copying them |
+//! | [`patch`] | applies the writes to the former rows of such a table, so that no loss is stored and nothing is copied |
 //! | [`scratch`] | computes down(B) in a private database; B is C without the recorded writes |
 //! | [`loss`], [`probe`] | compare that with A, and find out which writes concern the lost values |
 //! | [`follow`], [`references`] | triggers that apply each write to the loss, and note those that have no old form |
@@ -31,6 +32,7 @@ mod intact;
 mod keep;
 mod log;
 mod loss;
+mod patch;
 mod prepare;
 mod probe;
 mod redefine;

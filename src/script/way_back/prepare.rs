@@ -12,7 +12,7 @@ use super::references::Reference;
 use super::scratch::Scratch;
 use super::script::Script;
 use super::switch::check_stops;
-use super::{Names, Rollback, blocked, intact, kept_of, probe, schema};
+use super::{Names, Rollback, blocked, intact, kept_of, patch, probe, schema};
 use crate::db::keys::parameters;
 use crate::db::quote::{ident, list, shown};
 use crate::db::{Doing, Sql};
@@ -53,6 +53,9 @@ pub(crate) fn prepared(job: &mut Job<'_>) -> Result<Option<Rollback>> {
     let Some(rollback) = rollback.filter(|one| one.down == down && one.schema == schema) else {
         return Ok(None);
     };
+    if patch::has_mismatch(runner.job.conn(), names, kept_of(&runner.ledger))? {
+        return Ok(None);
+    }
     let accepts_loss = runner.job.options.sql.drop_anyway;
     runner
         .retry_on_schema_change(|runner| {
@@ -69,9 +72,15 @@ pub(crate) fn prepare(job: &mut Job<'_>) -> Result<Rollback> {
     job.pace.stage(Stage::Preparing, 0, 0);
     let cancel = &job.options.cancel;
     let done = runner(job)?.retry_on_schema_change(|runner| {
-        super::end::drop_work(runner)?;
-        let rollback = runner.job.pace.wal.checkpointer().beside(|| build(runner))?;
-        store(runner, rollback)
+        // Each further round copies one more table.
+        let mut copied = Vec::new();
+        loop {
+            super::end::drop_work(runner)?;
+            match runner.job.pace.wal.checkpointer().beside(|| build(runner, &copied))? {
+                Built::Complete(rollback) => return store(runner, rollback),
+                Built::MustCopy(table) => copied.push(table),
+            }
+        }
     });
     match done {
         Err(RunError::Db(_)) if cancel.load(std::sync::atomic::Ordering::Relaxed) => {
@@ -91,29 +100,66 @@ fn store(runner: &mut Runner<'_, '_>, rollback: Rollback) -> Result<Rollback> {
     Ok(rollback)
 }
 
-fn build(runner: &mut Runner<'_, '_>) -> Result<Rollback> {
+enum Built {
+    Complete(Rollback),
+    /// The writes do not fit the former rows of the table with this number.
+    MustCopy(usize),
+}
+
+/// The former tables with the numbers `copied` are not patched.
+fn build(runner: &mut Runner<'_, '_>, copied: &[usize]) -> Result<Built> {
     let (ledger, id, options) = (runner.ledger.clone(), runner.job.id(), runner.job.options);
     let schema = schema::digest(runner.job.conn(), Names(ledger.n))?;
     let mut down = Down::new(runner.job.conn(), id, &ledger, options)?;
     let references = Reference::all(runner.job.conn(), &down)?;
-    for at in intact::find(runner.job, &down, &references)? {
-        down.old[at].is_intact = true;
-    }
+    let patches = intact::compare(runner.job, &mut down, &references, copied)?;
     let (scratch, filled) = Scratch::after_down(runner.job, &down)?;
     let losses = compare(runner.job, &scratch, &down, &references)?;
     scratch.execute("DETACH live")?;
     let follower =
         Follower { down: &down, losses: &losses, references: &references, filled: &filled };
+    store_losses(runner, &scratch, &follower)?;
+    let Script { sql, rebuilt, redefined } = Script::write(&down, &losses, &references)?;
+    let rollback = Rollback {
+        down: down_digest(runner.job),
+        schema,
+        sql,
+        now: down.equipment.now.clone(),
+        double_quoted_text: ledger.double_quoted_text || options.sql.double_quoted_text,
+        rebuilt,
+        redefined,
+        patched: patches.iter().map(|patch| patch.stored.clone()).collect(),
+        rows: losses.iter().map(|loss| loss.changed + loss.made + loss.destroyed).sum(),
+        notes: notes(&down),
+        accepts_loss: options.sql.drop_anyway,
+        has_switched: false,
+    };
+    for patch in &patches {
+        // A rollback that stops leaves the former rows alone.
+        check_stops(runner.job.conn(), id, down.names, &rollback)?;
+        if !patch.apply(runner, &down)? {
+            return Ok(Built::MustCopy(patch.number));
+        }
+    }
+    Ok(Built::Complete(rollback))
+}
+
+/// Moves the losses to the application's database, and applies the logs to them.
+fn store_losses(
+    runner: &mut Runner<'_, '_>,
+    scratch: &Scratch<'_>,
+    follower: &Follower<'_>,
+) -> Result<()> {
+    let Follower { down, losses, references, .. } = *follower;
     let mut statements = vec![create_stops(&down.names.work("stops"))];
     statements.extend(
         down.old
             .iter()
-            .zip(&losses)
+            .zip(losses)
             .flat_map(|(pairing, loss)| create_tables(pairing.key().len(), loss)),
     );
-    statements.extend(
-        references.iter().enumerate().flat_map(|(at, one)| one.indexes(&down, &losses, at)),
-    );
+    statements
+        .extend(references.iter().enumerate().flat_map(|(at, one)| one.indexes(down, losses, at)));
     let mut triggers = Triggers::new(down.names.trigger("follow_"));
     for (at, loss) in losses.iter().enumerate() {
         if let Some(((rows, _), body)) =
@@ -126,25 +172,12 @@ fn build(runner: &mut Runner<'_, '_>) -> Result<Rollback> {
     runner.job.turn()?;
     runner.transact(|conn, _| Ok(conn.execute_batch(&statements.join(";\n")).doing(WHAT)?))?;
     for (name, _) in losses.iter().flat_map(|loss| loss.cells.iter().chain(&loss.rows)) {
-        load(runner, &scratch, name)?;
+        load(runner, scratch, name)?;
     }
     for (at, new) in down.new.iter().enumerate() {
         follow_log(runner, &new.log, &format!("log{at}"), &follower.on_entry(at))?;
     }
-    let Script { sql, rebuilt, redefined } = Script::write(&down, &losses, &references)?;
-    Ok(Rollback {
-        down: down_digest(runner.job),
-        schema,
-        sql,
-        now: down.equipment.now.clone(),
-        double_quoted_text: ledger.double_quoted_text || options.sql.double_quoted_text,
-        rebuilt,
-        redefined,
-        rows: losses.iter().map(|loss| loss.changed + loss.made + loss.destroyed).sum(),
-        notes: notes(&down),
-        accepts_loss: options.sql.drop_anyway,
-        has_switched: false,
-    })
+    Ok(())
 }
 
 /// The loss of each former table.
@@ -242,7 +275,12 @@ fn load(runner: &mut Runner<'_, '_>, scratch: &Scratch<'_>, table: &str) -> Resu
 }
 
 /// Runs `body` for each entry of a log, and with the last one creates the trigger that runs it for all later ones.
-fn follow_log(runner: &mut Runner<'_, '_>, log: &Log, name: &str, body: &str) -> Result<()> {
+pub(super) fn follow_log(
+    runner: &mut Runner<'_, '_>,
+    log: &Log,
+    name: &str,
+    body: &str,
+) -> Result<()> {
     if body.is_empty() {
         return Ok(());
     }

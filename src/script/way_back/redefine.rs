@@ -122,18 +122,18 @@ fn spelling(tokens: &Tokens<'_>, span: std::ops::Range<usize>, table: &Table) ->
 }
 
 /// How a table stores its rows, and which rows it admits.
-struct Form {
-    table: Table,
+pub(super) struct Form {
+    pub table: Table,
     /// For each column, its `COLLATE` clauses and the expression that generates it; `None` if the definition is not understood.
-    clauses: Option<Vec<Vec<String>>>,
-    checks: BTreeSet<Vec<String>>,
-    has_counter: bool,
+    pub clauses: Option<Vec<Vec<String>>>,
+    pub checks: BTreeSet<Vec<String>>,
+    pub has_counter: bool,
     /// The fields of the automatic indexes, and which columns are stored.
     layout: Vec<Vec<Datum>>,
 }
 
 impl Form {
-    fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
+    pub fn read(conn: &Connection, name: &str) -> Result<Self, DbError> {
         let table = Table::read_to_index(conn, name)?;
         let sql = "SELECT substr(i.name, length('sqlite_autoindex_' || ?1) + 1), i.origin, x.seqno, x.cid, x.\"desc\", upper(x.coll), x.key \
                    FROM pragma_index_list(?1) AS i, pragma_index_xinfo(i.name) AS x WHERE i.origin <> 'c' \
@@ -162,6 +162,13 @@ impl Form {
         clauses.truncate(form.table.columns.len());
         let has_counter = tokens.all().any(|at| tokens.is(at, "autoincrement"));
         Ok(Self { clauses: Some(clauses), has_counter, ..form })
+    }
+
+    /// The affinity and the clauses of a column, which decide how its values compare.
+    pub fn comparison(&self, column: &str) -> Option<(Affinity, &Vec<String>)> {
+        let mut columns = self.table.columns.iter().zip(self.clauses.as_ref()?);
+        let (column, clauses) = columns.find(|(one, _)| is_same(&one.name, column))?;
+        Some((Affinity::of(&column.type_name, self.table.strict), clauses))
     }
 
     fn can_become(&self, former: &Self, has_whole_rows: bool) -> bool {

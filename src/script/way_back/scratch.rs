@@ -23,7 +23,7 @@ const SAMPLE_ROWS: u64 = 100;
 
 pub(super) struct Scratch<'s> {
     pub conn: Connection,
-    down: &'s Down<'s>,
+    pub down: &'s Down<'s>,
 }
 
 impl<'s> Scratch<'s> {
@@ -227,7 +227,7 @@ impl Down<'_> {
     /// Whether the down file's result for a table may differ from its former rows.
     pub fn is_compared(&self, pairing: &Pairing<'_>) -> bool {
         let Some(keeper) = self.keeper_of(pairing).filter(|at| pairing.carrier == Some(*at)) else {
-            return !pairing.is_intact;
+            return pairing.known_loss.is_none();
         };
         let (new, before) = (&self.new[keeper], pairing.old.successor.as_ref());
         let is_carried = |at: usize| {

@@ -110,7 +110,7 @@ impl Writer<'_> {
 
     /// The changed tables that get rows from the down file's result, each with the name of that result.
     fn sources(&self) -> impl Iterator<Item = (usize, &str)> {
-        let read = self.changed.iter().filter(|at| self.losses[**at].matching != Match::Unknown);
+        let read = self.changed.iter().filter(|at| self.losses[**at].uses_result());
         read.filter_map(|at| Some((*at, self.down.old[*at].source.as_ref()?.name.as_str())))
     }
 

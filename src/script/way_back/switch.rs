@@ -6,7 +6,7 @@ use rusqlite::Connection;
 
 use super::follow::Stop;
 use super::keep::counters;
-use super::{Names, Rollback, blocked, is_way_back, kept_of, schema};
+use super::{Names, Rollback, blocked, is_way_back, kept_of, patch, schema};
 use crate::db::quote::{ident, shown};
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::error::{Result, RunError};
@@ -92,7 +92,12 @@ impl SwitchBack {
             }
             super::down::intact_logs(conn, &id, &ledger)?;
             check_stops(conn, &id, names, rollback)?;
+            if patch::has_mismatch(conn, names, kept_of(&ledger))? {
+                let problem = "a row that was written meanwhile does not fit its former table; repeat the command";
+                return Err(blocked(&id, problem));
+            }
             track::drop_all(conn, &names.trigger(""))?;
+            rollback.patched.iter().try_for_each(|one| patch::set_indexes_aside(conn, one))?;
             return Ok(Some(Self { id, ledger, counters: counters(conn)? }));
         }
         let id = migration.id.as_str();
@@ -107,6 +112,8 @@ impl SwitchBack {
     pub fn finish(mut self, conn: &Connection) -> Result<()> {
         let (id, kept) = (self.id.as_str(), kept_of(&self.ledger));
         kept.rollback.iter().try_for_each(|one| super::redefine::apply(conn, &one.redefined))?;
+        let mut patched = kept.rollback.iter().flat_map(|one| &one.patched);
+        patched.try_for_each(|one| patch::hand_over(conn, one))?;
         self.restore_counters(conn, kept)?;
         restore_statistics(conn, kept)?;
         kept.header

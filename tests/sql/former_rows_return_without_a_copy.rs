@@ -1,0 +1,84 @@
+//! Where that is known to be right, the way back applies the later writes to the former rows, and copies nothing.
+
+use crate::a_reversible_file_goes_back::Trip;
+use crate::scene::connect;
+
+const ROWS: &str =
+    "INSERT INTO t (k, a, b, c) SELECT id, id, name, score FROM users; DELETE FROM t WHERE a = 9";
+const DROP: &str = "ALTER TABLE t DROP c";
+const LOWER: &str = "UPDATE t SET b = lower(b)";
+
+fn trip(table: &str, up: &str) -> Trip {
+    Trip::new(&format!("CREATE TABLE t {table}; {ROWS}"), up)
+}
+
+/// Goes back, and returns whether the table then has its former b-tree.
+#[track_caller]
+fn is_patched(trip: &Trip) -> bool {
+    trip.goes_back();
+    let sql = "SELECT rootpage FROM sqlite_schema WHERE name = 't'";
+    let root = |db| connect(db).query_row(sql, [], |row| row.get::<_, i64>(0)).unwrap();
+    root(&trip.scene.db) == root(&trip.mirror)
+}
+
+#[test]
+fn every_kind_of_write_reaches_every_kind_of_table() {
+    let writes = |n: u32| {
+        format!(
+            "UPDATE t SET k = 50{n} WHERE a = 1{n}; UPDATE t SET b = NULL WHERE a = 2{n}; DELETE FROM t WHERE a IN (3{n}, 120);
+             INSERT INTO t (k, a) VALUES (3{n}, 120); REPLACE INTO t (k, a, b) VALUES (4{n}, 5{n}, 'x');
+             INSERT OR IGNORE INTO t (k, a) VALUES (6{n}, 6{n}); UPDATE t SET b = 'y' WHERE a = 6{n};
+             UPDATE OR REPLACE t SET a = 7{n} WHERE a = 8{n}"
+        )
+    };
+    for (key, options) in [
+        ("INTEGER PRIMARY KEY AUTOINCREMENT", ""),
+        ("TEXT PRIMARY KEY", ""),
+        ("TEXT COLLATE NOCASE PRIMARY KEY", "WITHOUT ROWID"),
+        ("", ""),
+    ] {
+        let table = format!(
+            "(k {key}, c REAL DEFAULT 2, a INT UNIQUE CHECK (a > 0), b TEXT) {options};
+             CREATE INDEX t_b ON t (lower(b)) WHERE a > 5; CREATE INDEX t_c ON t (c DESC, b)"
+        );
+        let trip = trip(&table, &format!("DROP INDEX t_c; {DROP}"));
+        assert!(is_patched(&trip.both(&writes(1)).prepared().both(&writes(2))), "{key}");
+    }
+}
+
+#[test]
+fn a_table_is_copied_if_a_write_could_fail_or_go_unchecked() {
+    for (rest, up, wanted) in [
+        ("b UNIQUE, c)", LOWER, true),
+        ("b, c)", "ALTER TABLE t ADD d; UPDATE t SET d = a", true),
+        ("b, c); CREATE INDEX i ON t (length(b))", LOWER, false),
+        ("b CHECK (b <> ''), c)", LOWER, false),
+        ("b, c, g AS (a + 1))", DROP, false),
+        ("b, c DEFAULT (random()))", DROP, false),
+        ("b, c)", "DELETE FROM t WHERE a = 50", false),
+    ] {
+        let trip = trip(&format!("(k TEXT PRIMARY KEY, a, {rest}"), up);
+        assert_eq!(is_patched(&trip.both("UPDATE t SET a = 0 WHERE a = 3")), wanted, "{rest}");
+    }
+}
+
+#[test]
+fn a_former_constraint_stops_it_and_the_former_rows_are_restored() {
+    let up = "CREATE TABLE n (k TEXT PRIMARY KEY, a, b); INSERT INTO n SELECT k, a, b FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t";
+    for (value, words) in [("NULL", "NOT NULL"), ("4", "UNIQUE")] {
+        let trip = trip("(k TEXT PRIMARY KEY, a NOT NULL UNIQUE, b, c)", up)
+            .both("UPDATE t SET k = 'moved' WHERE a = 5; REPLACE INTO t (k, a) VALUES (6, 600)")
+            .prepared()
+            .write(&format!("UPDATE t SET a = {value} WHERE k = 3"), "")
+            .stops(words);
+        assert!(is_patched(&trip.both("UPDATE t SET a = 300 WHERE k = 3")));
+    }
+}
+
+#[test]
+fn a_prepared_rollback_survives_a_vacuum_and_another_down_file() {
+    let writes = "UPDATE t SET k = 'moved' WHERE a = 5; DELETE FROM t WHERE a = 120; INSERT INTO t (k) VALUES (5)";
+    let prepared = || trip("(k TEXT PRIMARY KEY, a, b, c)", DROP).both(writes).prepared();
+    prepared().both("VACUUM; UPDATE t SET b = 'x' WHERE a < 7").goes_back();
+    assert!(!is_patched(&prepared().down("ALTER TABLE t ADD c")));
+}
