@@ -34,6 +34,7 @@ pub(crate) mod output;
 pub(crate) mod quote;
 pub(crate) mod replace;
 pub(crate) mod reserved;
+mod scan;
 pub(crate) mod scratch;
 pub(crate) mod series;
 pub(crate) mod size;
@@ -69,6 +70,7 @@ pub use open::{Access, open};
 pub(crate) use open::{
     attach_to_read, begins_as_database, fire_triggers, is_database, is_in_wal_mode, open_private,
 };
+pub(crate) use scan::{Cells, scan};
 pub(crate) use split::Pick;
 pub use split::{Position, Range, Splitter};
 pub(crate) use sql::{Sql, cells, each_row, encode_row, json_column};

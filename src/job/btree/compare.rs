@@ -118,11 +118,9 @@ fn read_holder(
         Held::By(holder) => holder.open(conn, &index.layout),
         Held::In(name) => index.layout.open(conn, Object::existing(conn, name)?.root_page),
     }?);
-    let (mut checksum, mut entry, mut read) = (Checksum::default(), Vec::new(), 0);
-    db::each_row(conn, (WHAT, &sql), [], &mut |row| {
-        entry.clear();
-        db::encode_row(row, index.layout.fields, &mut entry)?;
-        add(&mut checksum, &entry, pending);
+    let (mut checksum, mut read) = (Checksum::default(), 0);
+    db::scan(conn, (WHAT, &sql), [], &mut |row| {
+        add(&mut checksum, row.span(&(0..index.layout.fields)), pending);
         read += 1;
         if read % REPORT_EVERY == 0 {
             read_progress.passed(REPORT_EVERY);

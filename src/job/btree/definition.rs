@@ -181,12 +181,10 @@ impl Definition {
         take: &mut dyn FnMut(&[u8]),
     ) -> Result<()> {
         let from = format!("{} NOT INDEXED", self.table.sql());
-        let (sql, mut entry) = (self.select(&from, &self.table.scan.within(range)), Vec::new());
+        let sql = self.select(&from, &self.table.scan.within(range));
         let scanned =
-            db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
-                entry.clear();
-                db::encode_row(row, self.layout.fields, &mut entry)?;
-                take(&entry);
+            db::scan(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
+                take(row.span(&(0..self.layout.fields)));
                 Ok(true)
             });
         if scanned.as_ref().is_err_and(DbError::is_row_error) {

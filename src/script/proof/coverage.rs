@@ -12,13 +12,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::Connection;
 
-use super::digest::{Cells, Digest};
+use super::digest::Digest;
 use super::layout::{Layout, list_entries};
 use super::subject::{Stored, Subject, name_value};
 use super::usage::{TableId, Usage};
 use super::{Candidate, WHAT};
 use crate::db::quote::{ident, list};
-use crate::db::{self, DbError, ScanKey, ScanTerm, Table};
+use crate::db::{self, Cells, DbError, ScanKey, ScanTerm, Table};
 
 /// The most that is read of one table under the write lock.
 const SMALL_ROWS_MAX: usize = 2000;
@@ -197,11 +197,7 @@ pub(super) fn each_result(
     sql: &str,
     more: &mut dyn FnMut(&Cells) -> bool,
 ) -> Result<(), DbError> {
-    let mut cells = Cells::default();
-    db::each_row(conn, (WHAT, sql), [], &mut |row| {
-        cells.read(row, row.as_ref().column_count())?;
-        Ok(more(&cells))
-    })
+    db::scan(conn, (WHAT, sql), [], &mut |row| Ok(more(row)))
 }
 
 /// The rows of a table of the scratch database, or what a search index finds, without regard to the names of columns.

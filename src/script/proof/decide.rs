@@ -39,7 +39,7 @@ impl Proof<'_> {
         let (of_copies, of_plain) = beside(
             move || {
                 let copies = SwitchedRows { conn: reader, readers, watch };
-                Ok((digests(&copies, all)?, kept::of_copies(&copies, all, candidate)?))
+                kept::with_copies(&copies, all, candidate)
             },
             || first_run(&runner, &subjects),
         )?;
@@ -69,7 +69,7 @@ impl Proof<'_> {
     }
 
     /// Copies the snapshot, and ends it. Returns the digests of [`kept::of_sources`].
-    fn load(&mut self, ids: Ids, room_bytes: u64) -> Result<Vec<Digest>, Halt> {
+    fn load(&mut self, ids: Ids, room_bytes: u64) -> Result<kept::KeptDigests, Halt> {
         let pages = (room_bytes / self.scratch.setting::<u64>("page_size")?).min(u32::MAX.into());
         self.scratch.pragma_update(Some("main"), "max_page_count", pages).doing(WHAT)?;
         let (reader, candidate) = (&mut self.reader, self.candidate);

@@ -1,57 +1,13 @@
 //! Sums of the hashes of rows. A sum does not depend on the order of the rows, and counts equal rows.
 
+use std::ops::Range;
+
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
-use crate::db;
+use crate::db::{self, Cells};
 
 /// Rows are summed in so many buckets, so that only the few that differ need to be compared row by row.
 const BUCKETS: usize = 1024;
-
-/// The values of one row, in the encoding of [`db::encode`].
-#[derive(Clone, Debug, Default)]
-pub(super) struct Cells {
-    bytes: Vec<u8>,
-    ends: Vec<usize>,
-}
-
-impl Cells {
-    /// Replaces the values with the first `count` of `row`.
-    pub fn read(&mut self, row: &rusqlite::Row<'_>, count: usize) -> rusqlite::Result<()> {
-        self.bytes.clear();
-        self.ends.clear();
-        for at in 0..count {
-            db::encode(row.get_ref(at)?, &mut self.bytes);
-            self.ends.push(self.bytes.len());
-        }
-        Ok(())
-    }
-
-    pub fn get(&self, at: usize) -> &[u8] {
-        &self.bytes[at.checked_sub(1).map_or(0, |before| self.ends[before])..self.ends[at]]
-    }
-
-    pub fn len(&self) -> usize {
-        self.ends.len()
-    }
-
-    pub fn bytes(&self) -> &[u8] {
-        &self.bytes
-    }
-
-    /// The values at `places`, one after another.
-    pub fn pick<'c>(&'c self, places: &[usize], buffer: &'c mut Vec<u8>) -> &'c [u8] {
-        if let Some(last) = places.len().checked_sub(1)
-            && places.iter().copied().eq(0..=last)
-        {
-            return &self.bytes[..self.ends[last]];
-        }
-        buffer.clear();
-        for at in places {
-            buffer.extend_from_slice(self.get(*at));
-        }
-        buffer
-    }
-}
 
 /// The digest of a set of rows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,6 +36,33 @@ impl Digest {
     }
 }
 
+/// Adds some of the values of each row to a digest.
+pub(super) struct Summing {
+    pub digest: Digest,
+    /// The places of those values, with neighbours joined.
+    spans: Vec<Range<usize>>,
+    buffer: Vec<u8>,
+}
+
+impl Summing {
+    pub fn new(places: &[usize]) -> Self {
+        let runs = places.chunk_by(|one, next| one + 1 == *next);
+        let spans = runs.map(|run| run[0]..run[0] + run.len()).collect();
+        Self { digest: Digest::default(), spans, buffer: Vec::new() }
+    }
+
+    pub fn add(&mut self, row: &Cells) {
+        if let [span] = &self.spans[..] {
+            return self.digest.add(row.span(span));
+        }
+        self.buffer.clear();
+        for span in &self.spans {
+            self.buffer.extend_from_slice(row.span(span));
+        }
+        self.digest.add(&self.buffer);
+    }
+}
+
 fn bucket(hash: u128) -> usize {
     usize::from((hash >> 112) as u16) % BUCKETS
 }
@@ -102,7 +85,7 @@ pub(super) struct ColumnDigest {
 impl Profile {
     pub fn add(&mut self, row: &Cells, key: &[usize]) {
         let seed = xxhash_rust::xxh3::xxh3_64(row.pick(key, &mut Vec::new()));
-        self.columns.resize_with(row.ends.len(), ColumnDigest::default);
+        self.columns.resize_with(row.len(), ColumnDigest::default);
         for (at, column) in self.columns.iter_mut().enumerate() {
             let cell = row.get(at);
             column.values = column.values.wrapping_add(xxh3_128(cell));

@@ -9,9 +9,9 @@ use std::io::{self, BufReader, BufWriter, Read, Seek, Write};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Halt;
-use super::digest::Cells;
 use super::subject::{References, See, Source, Subject};
 use crate::db;
+use crate::db::Cells;
 use crate::db::temporary::TemporaryFile;
 use crate::job::error::Result;
 

@@ -2,24 +2,29 @@
 //!
 //! The plain result cannot show that: it may have other hidden rowids, and has no such indexes.
 
+use std::collections::BTreeMap;
+
 use rusqlite::Connection;
 
 use super::coverage::each_result;
-use super::digest::Digest;
+use super::digest::{Digest, Summing};
 use super::subject::{References, Source, Stored, Subject, SwitchedRows};
 use super::{Candidate, KeptColumns, WHAT};
 use crate::db::quote::{ident, list};
 use crate::db::{DbError, Doing};
 use crate::job::error::Result;
 
+/// The digests of the kept columns, by the name of their table after the file.
+pub(super) type KeptDigests = BTreeMap<String, Digest>;
+
 fn claims(candidate: &Candidate) -> impl Iterator<Item = (&str, &KeptColumns)> {
     candidate.copies.iter().filter_map(|copy| Some((copy.table.as_str(), copy.kept.as_ref()?)))
 }
 
 /// The digests of those columns in the sources. Ends the snapshot that `conn` has of `live`.
-pub(super) fn of_sources(conn: &Connection, candidate: &Candidate) -> Result<Vec<Digest>, DbError> {
-    let mut digests = Vec::new();
-    for (_, kept) in claims(candidate) {
+pub(super) fn of_sources(conn: &Connection, candidate: &Candidate) -> Result<KeptDigests, DbError> {
+    let mut digests = KeptDigests::new();
+    for (table, kept) in claims(candidate) {
         let columns = list(kept.columns.iter().map(|(source, _)| ident(source)));
         let (sql, mut digest) = (
             format!("SELECT {columns} FROM live.{} NOT INDEXED", ident(&kept.source)),
@@ -29,31 +34,37 @@ pub(super) fn of_sources(conn: &Connection, candidate: &Candidate) -> Result<Vec
             digest.add(row.bytes());
             true
         })?;
-        digests.push(digest);
+        digests.insert(table.to_owned(), digest);
     }
     conn.execute_batch("COMMIT").doing(WHAT).map(|()| digests)
 }
 
-/// The same digests in the copies.
-pub(super) fn of_copies(
+/// The digests of all `subjects`, and from the same pass those of their kept columns.
+pub(super) fn with_copies(
     copies: &SwitchedRows<'_>,
     subjects: &[Subject],
     candidate: &Candidate,
-) -> Result<Vec<Digest>> {
-    let mut digests = Vec::new();
-    for (table, kept) in claims(candidate) {
-        let Some(Subject { name, layout, stored: Stored::Copy { table, order }, .. }) =
-            subjects.iter().find(|subject| subject.name.eq_ignore_ascii_case(table))
-        else {
+) -> Result<(Vec<Digest>, KeptDigests)> {
+    let (mut whole, mut of_kept, none) = (Vec::new(), KeptDigests::new(), References::new());
+    for subject in subjects {
+        let claim = claims(candidate).find(|(table, _)| subject.name.eq_ignore_ascii_case(table));
+        let (Some((table, kept)), Stored::Copy { .. }) = (claim, &subject.stored) else {
+            whole.push(copies.digest(subject, &none)?);
             continue;
         };
-        let stored = Stored::Copy { table: table.clone(), order: order.clone() };
-        let mut subject = Subject::new(None, name, layout.clone(), stored);
+        let columns = &subject.layout.columns;
         let is_kept = |at: &usize| {
-            kept.columns.iter().any(|(_, own)| own.eq_ignore_ascii_case(&layout.columns[*at]))
+            kept.columns.iter().any(|(_, own)| own.eq_ignore_ascii_case(&columns[*at]))
         };
-        subject.open.extend((0..layout.columns.len()).filter(|at| !is_kept(at)));
-        digests.push(copies.digest(&subject, &References::new())?);
+        let mut all = Summing::new(&subject.compared(&none));
+        let mut some = Summing::new(&Vec::from_iter((0..columns.len()).filter(is_kept)));
+        copies.read(subject, &none, &mut |row| {
+            all.add(row);
+            some.add(row);
+            Ok(())
+        })?;
+        whole.push(all.digest);
+        of_kept.insert(table.to_owned(), some.digest);
     }
-    Ok(digests)
+    Ok((whole, of_kept))
 }

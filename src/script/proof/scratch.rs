@@ -11,7 +11,7 @@ use rusqlite::config::DbConfig;
 
 use super::layout::Layout;
 use super::plain::execute;
-use super::usage::{Instruction, TableId, Usage, explain};
+use super::usage::{COPIES_RECORD, Instruction, TableId, Usage, explain};
 use super::watch::Watch;
 use super::{File, Halt, WHAT};
 use crate::db::quote::{ident, list};
@@ -140,7 +140,7 @@ fn copy_table(conn: &mut Connection, name: &str, has_indexes: bool) -> Result<()
     let is_keyed = has_indexes || layout.key_kind != KeyKind::Rowid;
     // SQLite can copy the records themselves, but gives them new rowids unless a key or an index refers to those.
     let records = format!("INSERT OR ABORT INTO main.{quoted} SELECT * FROM live.{quoted}");
-    let copies_record = |one: &Instruction| one.is_any(&["RowCell", "RowData"]);
+    let copies_record = |one: &Instruction| one.is_any(COPIES_RECORD);
     let is_generated = "SELECT 1 FROM pragma_table_xinfo(?1, 'main') WHERE hidden > 1";
     if is_keyed
         && !conn.has(WHAT, is_generated, [name])?

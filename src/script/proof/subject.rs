@@ -5,13 +5,13 @@ use std::path::Path;
 
 use rusqlite::{Connection, params_from_iter};
 
-use super::digest::{Cells, Digest, Profile};
+use super::digest::{Digest, Profile, Summing};
 use super::layout::{Layout, list_entries};
 use super::usage::TableId;
 use super::watch::Watch;
 use super::{File, WHAT};
 use crate::db::quote::{ident, list};
-use crate::db::{self, Datum, Doing, Position, Range, ScanKey, Sql};
+use crate::db::{self, Cells, Datum, Doing, Position, Range, ScanKey, Sql};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::readers::Readers;
 
@@ -111,13 +111,12 @@ pub(super) trait Source {
     fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()>;
 
     fn digest(&self, subject: &Subject, references: &References) -> Result<Digest> {
-        let (places, mut digest, mut buffer) =
-            (subject.compared(references), Digest::default(), Vec::new());
+        let mut summing = Summing::new(&subject.compared(references));
         self.read(subject, references, &mut |row| {
-            digest.add(row.pick(&places, &mut buffer));
+            summing.add(row);
             Ok(())
         })?;
-        Ok(digest)
+        Ok(summing.digest)
     }
 
     fn profile(&self, subject: &Subject, references: &References) -> Result<Profile> {
@@ -148,11 +147,8 @@ impl Source for PlainRows<'_> {
             _ => format!("main.{} AS t NOT INDEXED", ident(&subject.name)),
         };
         let sql = format!("{} FROM {table}", subject.select(Side::Plain, references));
-        let (count, mut cells) =
-            (subject.layout.columns.len() + references.len(), Cells::default());
-        Ok(db::each_row(self.0, (WHAT, &sql), [], &mut |row| {
-            cells.read(row, count)?;
-            if subject.counts(&cells) { see(&cells).map(|()| true) } else { Ok(true) }
+        Ok(db::scan(self.0, (WHAT, &sql), [], &mut |cells| {
+            if subject.counts(cells) { see(cells).map(|()| true) } else { Ok(true) }
         })?)
     }
 }
@@ -182,7 +178,6 @@ impl SwitchedRows<'_> {
         &self,
         query: &dyn Fn(&Range) -> String,
         places: &[usize],
-        count: usize,
         see: See<'_>,
     ) -> Result<()> {
         let mut rest = Some(Range::beyond(None));
@@ -190,10 +185,9 @@ impl SwitchedRows<'_> {
             if self.watch.wait() {
                 return Err(RunError::Stopped(Stop::Interrupted));
             }
-            let (mut cells, mut buffer) = (Cells::default(), Vec::new());
+            let mut buffer = Vec::new();
             let (mut rows, mut bytes, mut last) = (0, 0, None::<Vec<u8>>);
-            let mut more = |row: &rusqlite::Row<'_>| {
-                cells.read(row, count)?;
+            let mut more = |cells: &Cells| {
                 if let Some(last) =
                     last.as_ref().filter(|last| **last != cells.pick(places, &mut buffer))
                 {
@@ -204,10 +198,10 @@ impl SwitchedRows<'_> {
                 if last.is_none() && (rows >= SNAPSHOT_ROWS || bytes >= SNAPSHOT_BYTES) {
                     last = Some(cells.pick(places, &mut buffer).to_vec());
                 }
-                see(&cells).map(|()| true)
+                see(cells).map(|()| true)
             };
             let (sql, bounds) = (query(&range), params_from_iter(range.parameters()));
-            self.readers.read(|_| Ok(db::each_row(self.conn, (WHAT, &sql), bounds, &mut more)?))?;
+            self.readers.read(|_| Ok(db::scan(self.conn, (WHAT, &sql), bounds, &mut more)?))?;
         }
         Ok(())
     }
@@ -216,7 +210,6 @@ impl SwitchedRows<'_> {
 impl Source for SwitchedRows<'_> {
     fn read(&self, subject: &Subject, references: &References, see: See<'_>) -> Result<()> {
         let (layout, select) = (&subject.layout, subject.select(Side::Switched, references));
-        let count = layout.columns.len() + references.len();
         match &subject.stored {
             Stored::Rows(rows) => {
                 Ok(rows.iter().filter(|row| subject.counts(row)).try_for_each(see).doing(WHAT)?)
@@ -227,7 +220,7 @@ impl Source for SwitchedRows<'_> {
                     let (rest, order) = (order.within(range), order.order());
                     format!("{select} FROM live.{table} AS t WHERE {rest} ORDER BY {order}")
                 };
-                self.read_in_parts(&query, &places, count, see)
+                self.read_in_parts(&query, &places, see)
             }
             Stored::Search(table) => {
                 let entries = list_entries(self.conn, "fts5", "live", table)?;
@@ -237,7 +230,7 @@ impl Source for SwitchedRows<'_> {
                         if range.after.is_some() { "term >= ?1 AND term <> ?1" } else { "1" };
                     format!("{select} FROM {entries} AS t WHERE {rest}")
                 };
-                self.read_in_parts(&query, &[1], count, see)
+                self.read_in_parts(&query, &[1], see)
             }
         }
     }

@@ -9,7 +9,7 @@ use rusqlite::Connection;
 use super::WHAT;
 use super::layout::Layout;
 use super::plain::execute;
-use super::usage::Instruction;
+use super::usage::{COPIES_RECORD, Instruction};
 use crate::db::quote::ident;
 use crate::db::{self, DbError, KeyKind, Sql};
 use crate::job::btree::schema::{self, Object};
@@ -89,7 +89,7 @@ impl BulkWrite {
 /// `SQLite` copies whole records between tables that have become alike, and then skips their `CHECK` constraints.
 fn checks_each_row(conn: &Connection, sql: &str) -> bool {
     let opcodes = conn.all(WHAT, &format!("EXPLAIN {sql}"), [], |row| row.get::<_, String>(1));
-    opcodes.is_ok_and(|all| all.iter().all(|opcode| opcode != "RowCell" && opcode != "RowData"))
+    opcodes.is_ok_and(|all| all.iter().all(|opcode| !COPIES_RECORD.contains(&opcode.as_str())))
 }
 
 /// The table without the constraints that have an index; `None` if it has a conflict clause.

@@ -344,6 +344,9 @@ pub(super) struct Instruction {
     text: String,
 }
 
+/// The instructions that copy a whole record without decoding it.
+pub(super) const COPIES_RECORD: &[&str] = &["RowCell", "RowData"];
+
 impl Instruction {
     pub fn is_any(&self, opcodes: &[&str]) -> bool {
         opcodes.contains(&self.opcode.as_str())

@@ -28,11 +28,8 @@ impl RowBuffer {
         sql: &str,
         values: impl Params,
     ) -> Result<(), DbError> {
-        let mut columns = None;
-        db::each_row(conn, ("read rows", sql), values, &mut |row| {
-            let columns = *columns.get_or_insert_with(|| row.as_ref().column_count());
-            db::encode_row(row, columns, &mut self.bytes)?;
-            self.ends.push(self.bytes.len());
+        db::scan(conn, ("read rows", sql), values, &mut |row| {
+            self.push(row.bytes());
             Ok(true)
         })
     }
@@ -117,11 +114,9 @@ pub(crate) fn inserts(insert: &str, columns: usize) -> Inserts {
 
 /// A hash of the rows of a query, in their order.
 pub(crate) fn hash(conn: &Connection, sql: &str) -> Result<u128, DbError> {
-    let (mut hash, mut bytes) = (Xxh3::new(), Vec::new());
-    db::each_row(conn, ("read rows", sql), [], &mut |row| {
-        bytes.clear();
-        db::encode_row(row, row.as_ref().column_count(), &mut bytes)?;
-        hash.update(&bytes);
+    let mut hash = Xxh3::new();
+    db::scan(conn, ("read rows", sql), [], &mut |row| {
+        hash.update(row.bytes());
         Ok(true)
     })?;
     Ok(hash.digest128())
