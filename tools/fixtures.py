@@ -10,6 +10,7 @@ and the exit codes and JSON keys of the commands in script.txt. Record each rele
 """
 
 import json
+import os
 import re
 import shutil
 import socket
@@ -106,6 +107,12 @@ WAY_BACK_DATABASES = {
     "back-prepared": [*REVERSIBLE, f"rollback shout.sql --down shout.down.sql {PREPARE}", ROW_WRITES],
 }
 
+# Those releases also have shortcuts, which small tables take only with lowered thresholds.
+SHORTCUT_DATABASES = {
+    "shortcut-rebuild-half": [f"run require.sql {HALF}", ROW_WRITES],
+    "shortcut-rebuild-prepared": [f"run require.sql {PREPARE}", ROW_WRITES],
+}
+
 # Keys whose values scripts compare with a word. tests/releases/scripts.rs has the same list.
 WORDS = {"outcome", "phase", "mode", "verdict", "delivery", "strategy", "way", "severity", "name", "evaluated_by"}
 
@@ -116,6 +123,7 @@ class Scene:
     def __init__(self, program: Path, folder: Path) -> None:
         self.program, self.folder = program, folder
         self.crsqlite = False
+        self.environment = dict(os.environ)
         for file in [*FIXTURES.glob("*.toml"), *FIXTURES.glob("files/*.sql")]:
             shutil.copy(file, folder)
         (folder / "fleet").mkdir()
@@ -131,7 +139,8 @@ class Scene:
         return subprocess.check_output(["sqlite3", "-bail", db], input=text, text=True, cwd=self.folder)
 
     def call(self, line: str) -> subprocess.CompletedProcess[bytes]:
-        return subprocess.run([self.program, *line.split()], cwd=self.folder, capture_output=True, check=False)
+        command = [str(self.program), *line.split()]
+        return subprocess.run(command, cwd=self.folder, env=self.environment, capture_output=True, check=False)
 
     def step(self, line: str) -> bytes:
         if line.endswith(";"):
@@ -156,9 +165,11 @@ def record_databases(program: Path, out: Path, sql_only: bool) -> None:
         # These releases build an index without a copy of its table, and --stage does not stop that.
         del databases["index-half"]
     if b"--reversible" in usage:
-        databases |= WAY_BACK_DATABASES
+        databases |= WAY_BACK_DATABASES | SHORTCUT_DATABASES
     for name, steps in databases.items():
         with scene(program) as here:
+            if name in SHORTCUT_DATABASES:
+                here.environment["DOTFILL_TEST_THRESHOLDS"] = "shortcuts"
             for step in steps:
                 here.step(step)
             dump = here.sql(".dump" if name in DATABASES else ".dump --preserve-rowids")

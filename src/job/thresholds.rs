@@ -1,13 +1,15 @@
 //! The sizes at which a cut-over or an index takes other code. None of them changes a result.
 //!
-//! Tests have small tables. So that they also run the code for large ones, `DOTFILL_TEST_THRESHOLDS=low` lowers all of these
-//! for a process. That variable is no part of the interface.
+//! Tests have small tables. So that they also run the code for large ones, `DOTFILL_TEST_THRESHOLDS=low` lowers these
+//! for a process, and the value `shortcuts` lowers `copied_rows`. That variable is no part of the interface.
 
 use std::sync::LazyLock;
 
 pub(crate) struct Thresholds {
     /// The most rows of a table that a statement may go through in the switch.
     pub small_rows: u64,
+    /// The most rows of a table that is copied even if a shortcut applies.
+    pub copied_rows: u64,
     /// The most rows that every slice may load in addition to its own.
     pub shared_rows: u64,
     /// The most rows of a slice of the first copy. The splitter also bounds their bytes.
@@ -31,6 +33,7 @@ pub(crate) struct Thresholds {
 impl Thresholds {
     pub const USUAL: Self = Self {
         small_rows: 100,
+        copied_rows: 4096,
         shared_rows: 2000,
         slice_rows: 8192,
         slice_values: 512,
@@ -45,6 +48,7 @@ impl Thresholds {
 
     const LOW: Self = Self {
         small_rows: 5,
+        copied_rows: 4096,
         shared_rows: 20,
         slice_rows: 64,
         slice_values: 16,
@@ -60,8 +64,11 @@ impl Thresholds {
 
 /// The thresholds of this process.
 pub(crate) fn thresholds() -> &'static Thresholds {
-    static ARE_LOW: LazyLock<bool> = LazyLock::new(|| {
-        std::env::var_os("DOTFILL_TEST_THRESHOLDS").is_some_and(|value| value == "low")
-    });
-    if *ARE_LOW { &Thresholds::LOW } else { &Thresholds::USUAL }
+    static CHOSEN: LazyLock<Thresholds> =
+        LazyLock::new(|| match std::env::var("DOTFILL_TEST_THRESHOLDS").as_deref() {
+            Ok("low") => Thresholds::LOW,
+            Ok("shortcuts") => Thresholds { copied_rows: 0, ..Thresholds::USUAL },
+            _ => Thresholds::USUAL,
+        });
+    &CHOSEN
 }

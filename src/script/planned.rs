@@ -27,6 +27,8 @@ pub struct ScriptPlan {
     pub way_reason: String,
     /// The tables that a cut-over builds beside the application's, by the names that they will have.
     pub copies: Vec<String>,
+    /// The rebuilt tables that keep their stored rows, which are only checked. If a row would change, they are copied.
+    pub kept_tables: Vec<String>,
     /// The free disk that the run needs.
     pub disk_bytes: u64,
     /// The time of the one transaction in which the file takes effect; `None` in place.

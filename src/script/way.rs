@@ -7,7 +7,7 @@ use rusqlite::Connection;
 use super::analyse::Refusal;
 use super::analyse::counts;
 use super::analyse::rehearse::{Step, place, refused};
-use super::cutover::{self, Outcome, Survey};
+use super::cutover::{self, Outcome, Shortcuts, Survey};
 use super::ledger::Ledger;
 use super::locked::afterwards::blocking_name;
 use super::locked::long::{self, LongLock};
@@ -251,7 +251,12 @@ fn cut_over_if_possible(
     if let Some(step) = steps.iter().find(|step| step.attaches()) {
         return locks(step, "it attaches another database file".to_owned());
     }
-    let survey = match Survey::new(conn, schema, ledger, steps, options, earlier) {
+    let shortcuts = if super::way_back::is_way_back(&migration.text) {
+        Shortcuts::Forbidden
+    } else {
+        Shortcuts::of_file(ledger, options)
+    };
+    let survey = match Survey::new(conn, schema, ledger, steps, options, shortcuts, earlier) {
         Err(RunError::Db(error @ DbError::Sql { .. }))
             if !error.is_of_file()
                 && !error.is_busy()

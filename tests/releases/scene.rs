@@ -33,9 +33,15 @@ impl Scene {
             let name = format!("{name}.toml");
             scene.write(&name, text(&name));
         }
-        for name in
-            ["mark.sql", "archive.sql", "rebuild.sql", "index.sql", "shout.sql", "shout.down.sql"]
-        {
+        for name in [
+            "mark.sql",
+            "archive.sql",
+            "rebuild.sql",
+            "require.sql",
+            "index.sql",
+            "shout.sql",
+            "shout.down.sql",
+        ] {
             scene.write(name, text(&format!("files/{name}")));
         }
         scene.write("fleet/fleet.toml", "[[replica]]\nid = \"a\"\n");

@@ -15,7 +15,7 @@ fn each(name: &str, id: &str, test: impl Fn(&Scene)) {
     let releases = match name {
         // Later releases build an index without a copy of its table.
         "index-half" => &all[2..3],
-        _ if name.starts_with("back-") => &all[4..],
+        _ if name.starts_with("back-") || name.starts_with("shortcut-") => &all[4..],
         _ if name.starts_with("cut-") || name.ends_with("prepared") => &all[3..],
         _ => &all[2..],
     };
@@ -64,6 +64,20 @@ fn a_rebuild_is_finished_with_the_writes_since() {
         scene.done("run rebuild.sql --close");
         assert_eq!(scene.rows(PEOPLE), "1:Al:3 2:Bob:3 3:Cy:2 4:Di:2 6:Flo:3 7:Gus:-");
     });
+}
+
+#[test]
+fn a_rebuild_without_a_copy_is_finished_without_one() {
+    let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'people'";
+    for name in ["shortcut-rebuild-half", "shortcut-rebuild-prepared"] {
+        each(name, "require", |scene| {
+            let before = scene.rows(root);
+            scene.done("run require.sql --close");
+            assert_eq!(scene.rows(PEOPLE), UNMIGRATED, "{name}");
+            assert_eq!(scene.rows(INDEXES), "people_name");
+            assert_eq!(scene.rows(root), before, "{name}");
+        });
+    }
 }
 
 const UNSWITCHED: [&str; 3] = ["cut-half", "cut-prepared", "cut-small-prepared"];

@@ -191,6 +191,15 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
     if !plan.copies.is_empty() {
         lines.push(("copies", shown(&plan.copies.join(", "))));
     }
+    if !plan.kept_tables.is_empty() {
+        let tables = shown(&plan.kept_tables.join(", "));
+        lines.push((
+            "no copy",
+            format!(
+                "the rows of {tables} are only checked, unless the file turns out to change one"
+            ),
+        ));
+    }
     if let Some((time, disk)) = plan.proof_seconds.zip(plan.proof_bytes) {
         let (time, disk) = (units::seconds(time), units::bytes(disk));
         lines.push(("proof", format!("SQLite runs the file on a snapshot first: about {time}, and {disk} of temporary disk")));

@@ -90,40 +90,45 @@ impl Layout {
 
     /// Returns the name of an imposter for the b-tree at `root_page`, which the caller has read in its open transaction.
     /// The imposter lasts until the connection reads the schema again; see [`close_imposters`].
-    #[expect(unsafe_code, reason = "SQLite makes an imposter through its C interface only")]
     pub fn open(&self, conn: &Connection, root_page: i64) -> Result<String, DbError> {
         let name =
             format!("_dotfill_imposter_{root_page}_{:x}", xxh3_64(self.table("").as_bytes()));
         if conn.table_exists(Some("main"), name.as_str()).doing(WHAT)? {
             return Ok(name);
         }
-        let root_page = u32::try_from(root_page).map_err(|_| rusqlite::Error::InvalidQuery);
-        let root_page = root_page.doing(WHAT)?.cast_signed();
-        let control = |is_on: i32, root_page: i32| {
-            // SAFETY: this operation takes an open connection, the name of a schema and two ints.
-            unsafe {
-                let operation = ffi::SQLITE_TESTCTRL_IMPOSTER;
-                ffi::sqlite3_test_control(
-                    operation,
-                    conn.handle(),
-                    c"main".as_ptr(),
-                    is_on,
-                    root_page,
-                );
-            }
-        };
-        control(1, root_page);
-        let created = conn.execute_batch(&self.table(&name));
-        control(0, 0);
-        created.doing(WHAT)?;
-        // A build of SQLite without that operation has created a real table.
-        if conn.has(WHAT, "SELECT 1 FROM main.sqlite_schema WHERE name = ?1", [&name])? {
-            let problem = "this build of SQLite cannot write an index in batches";
-            let remedy = "build dotfill without SQLITE_UNTESTABLE";
-            return Err(DbError::unusable(conn.path().unwrap_or_default(), problem, remedy));
-        }
+        create_imposter(conn, &name, &self.table(&name), root_page)?;
         Ok(name)
     }
+}
+
+/// Lets `conn` read the b-tree at `root_page` as the table `name`, which `sql` creates.
+#[expect(unsafe_code, reason = "SQLite makes an imposter through its C interface only")]
+pub(crate) fn create_imposter(
+    conn: &Connection,
+    name: &str,
+    sql: &str,
+    root_page: i64,
+) -> Result<(), DbError> {
+    let root_page = u32::try_from(root_page).map_err(|_| rusqlite::Error::InvalidQuery);
+    let root_page = root_page.doing(WHAT)?.cast_signed();
+    let control = |is_on: i32, root_page: i32| {
+        // SAFETY: this operation takes an open connection, the name of a schema and two ints.
+        unsafe {
+            let operation = ffi::SQLITE_TESTCTRL_IMPOSTER;
+            ffi::sqlite3_test_control(operation, conn.handle(), c"main".as_ptr(), is_on, root_page);
+        }
+    };
+    control(1, root_page);
+    let created = conn.execute_batch(sql);
+    control(0, 0);
+    created.doing(WHAT)?;
+    // A build of SQLite without that operation has created a real table.
+    if conn.has(WHAT, "SELECT 1 FROM main.sqlite_schema WHERE name = ?1", [name])? {
+        let problem = "this build of SQLite cannot write an index in batches";
+        let remedy = "build dotfill without SQLITE_UNTESTABLE";
+        return Err(DbError::unusable(conn.path().unwrap_or_default(), problem, remedy));
+    }
+    Ok(())
 }
 
 /// Removes the imposters of a connection. That is due before a root page can be freed or moved.

@@ -33,6 +33,7 @@ mod write_log;
 pub(crate) use batch::transact;
 pub(crate) use build::{build, build_recorded, is_sound, prefers_online, takes_online_way};
 pub(crate) use holder::{forget, is_building, is_recording_writes};
+pub(crate) use layout::create_imposter;
 pub(crate) use remove::{LargeIndexes, abandon, drop_index, drop_table, finish_drops};
 
 /// An index to build.

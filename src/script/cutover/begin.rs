@@ -48,6 +48,7 @@ pub(super) fn initial_state(
         sizes: survey.sizes.clone(),
         small: plan.small,
         waits: survey.waits,
+        takes_shortcut: plan.takes_shortcut(),
         tables: plan.tables(),
         open_ids: Some(BTreeSet::new()),
         rollback: if is_undoable { Rollback::UntilClose } else { Rollback::UntilSwitch },

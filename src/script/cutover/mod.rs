@@ -16,6 +16,7 @@
 //! | [`mod@slice`] | runs the author's statements on some rows, in a private database |
 //! | [`tables`] | reads and writes the copies and the logs |
 //! | [`state`], [`pace`] | store how far the cut-over is, and obey the job's limits |
+//! | [`shortcut`] | reads a table instead of copying it, and gives that up if the rows do not allow it |
 //! | [`special`] | assigned ids, counters, inherited indexes, search indexes and UTF-16 |
 //!
 //! Until the switch no table of the application is written, and no constraint of the file can make its statements fail.
@@ -28,6 +29,7 @@ mod copy;
 mod index_types;
 mod pace;
 mod run;
+mod shortcut;
 mod slice;
 mod special;
 mod state;
@@ -39,6 +41,7 @@ mod verify;
 pub(crate) use analyse::survey::Survey;
 pub(crate) use clean_up::{discard, forget, tidy};
 pub(crate) use run::{Outcome, run};
+pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};
 pub(crate) use tables::activity::Activity;
 pub(super) use tables::storage::{Index, swapped};

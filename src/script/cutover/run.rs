@@ -5,9 +5,10 @@ use super::analyse::survey::Survey;
 use super::begin::{self, Begun};
 use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
+use super::shortcut::Shortcuts;
 use super::slice::SliceRunner;
-use super::special::{assigned_ids, dangling, inherited_indexes, search_index};
-use super::state::{self, Scope, Stage};
+use super::special::{assigned_ids, dangling, inherited_indexes, kept_records, search_index};
+use super::state::{self, Scope, Stage, Verification};
 use super::switch::{self, Around};
 use super::tables::CutoverTables;
 use super::tables::activity::ProgressOf;
@@ -17,7 +18,8 @@ use super::verify::{self, drift, prove};
 use super::{clean_up, copy};
 use crate::job::error::{Result, RunError, Stop};
 use crate::job::monitor;
-use crate::script::analyse::rehearse::Step;
+use crate::script::analyse::rehearse::{Step, place};
+use crate::script::ledger::proof::{self, Record};
 use crate::script::runner::Runner;
 
 /// How a cut-over has ended.
@@ -39,7 +41,9 @@ pub(crate) fn run(
     around: Option<Around<'_>>,
 ) -> Result<Outcome> {
     runner.job.pace.wal.checkpointer().beside(|| {
+        let mut with_copies = None;
         loop {
+            let survey = with_copies.as_ref().unwrap_or(survey);
             if let Some(outcome) = attempt(runner, steps, survey, around)? {
                 match outcome {
                     Outcome::Switched => clean_up::tidy(runner)?,
@@ -47,11 +51,32 @@ pub(crate) fn run(
                 }
                 return Ok(outcome);
             }
+            if let Some(why) = survey.plan.shortcut.why_abandoned() {
+                with_copies = Some(plan_copies(runner, steps, why)?);
+            }
         }
     })
 }
 
-/// Returns `None` if the stages must run again because an index cannot be inherited. That happens at most once.
+/// Discards a shortcut that does not apply, and plans `steps` without one.
+fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result<Survey> {
+    let needed = format!("a table must be copied after all, because {why}");
+    runner.job.monitor.note(&needed);
+    clean_up::discard(runner)?;
+    let (conn, ledger, options) = (runner.job.conn(), &runner.ledger, runner.job.options);
+    let survey = Survey::new(conn, None, ledger, steps, options, Shortcuts::Forbidden, None)?;
+    let obstacle = survey.plan.obstacle.clone().map(|(_, why)| why);
+    match obstacle.or(survey.why_not_now(conn, ledger)?) {
+        None => Ok(survey),
+        Some(why) => Err(RunError::Blocked {
+            at: place(runner.job.migration, &steps[0].statement),
+            problem: format!("{needed}; nothing has changed: {why}"),
+        }),
+    }
+}
+
+/// Returns `None` if the stages must run again, because a shortcut does not apply or an index cannot be inherited. Each
+/// happens at most once.
 fn attempt(
     runner: &mut Runner<'_, '_>,
     steps: &[Step],
@@ -68,8 +93,12 @@ fn attempt(
     let outcome = begin::begin_or_continue(runner, file, survey, &tables, initial)
         .and_then(|begun| run_stages(runner, &slices, &tables, begun, around));
     runner.job.pace.store_progress_by(None);
+    if tables.inherited.is_abandoned() && file.plan.keeps_records() {
+        file.plan.shortcut.abandon("an index does not fit its rows");
+    }
     match outcome {
         Ok(outcome) => Ok(Some(outcome)),
+        Err(_) if file.plan.shortcut.why_abandoned().is_some() => Ok(None),
         Err(_) if tables.inherited.is_abandoned() => {
             inherited_indexes::build_instead(runner, file).map(|()| None)
         }
@@ -89,7 +118,12 @@ fn run_stages<'c>(
     runner.job.pace.store_progress_by(Some(tables.activity.progress_sql()));
 
     assigned_ids::keep(runner.job, slices)?;
-    let writer = copy::fill(runner, slices, CopyWriter::new(tables, begun.counters))?;
+    let mut writer = CopyWriter::new(tables, begun.counters);
+    if slices.plan.keeps_records() {
+        kept_records::check_all(runner, slices, &mut writer)?;
+    } else {
+        writer = copy::fill(runner, slices, writer)?;
+    }
     let checker = Checker::start(runner, slices)?;
     copy::build_indexes(runner, tables)?;
     search_index::build_all(runner, slices, &tables.copies)?;
@@ -97,7 +131,12 @@ fn run_stages<'c>(
 
     let mut catch_up = CatchUp::new(state::of(runner), slices, writer.with_indexes(), checker);
     tables.inherited.verify(runner)?;
-    if !prove::replaces_verification(runner) {
+    if slices.plan.keeps_records() {
+        let proof = Record::new(proof::Outcome::NotNeeded, "no row is copied, and all are checked");
+        state::update(runner, |state| {
+            (state.verification, state.proof) = (Verification::Done, Some(proof));
+        })?;
+    } else if !prove::replaces_verification(runner) {
         verify::verify_rows(runner, &mut catch_up)?;
     }
     let answers = Answers::new(slices, &tables.prefix, begun.origin);
@@ -123,7 +162,7 @@ fn finish(
         catch_up.build_helper_indexes(runner.job)?;
     }
     let mut has_caught_up = duplicates::search(runner, &mut catch_up)?;
-    if has_caught_up {
+    if has_caught_up && !catch_up.slices.plan.keeps_records() {
         has_caught_up = prove::prove(runner, &mut catch_up, &mut answers)?;
     } else if prepares {
         verify::verify_rows(runner, &mut catch_up)?;

@@ -33,7 +33,8 @@ fn survey(
     (group, copy): (&[Step], &Step),
     options: &RunOptions,
 ) -> Result<Survey> {
-    let survey = Survey::new(conn, None, ledger, group, options, None)?;
+    let survey =
+        Survey::new(conn, None, ledger, group, options, cutover::Shortcuts::Forbidden, None)?;
     match survey
         .plan
         .obstacle

@@ -1,6 +1,6 @@
 //! What a database keeps of a cut-over.
 //!
-//! # Format (version 2)
+//! # Format (version 3)
 //! [`State`] is the member `cutover` of the file's ledger. Everything else has a name that begins with
 //! `_dotfill_cut_<n>_`, where `n` is the ledger's number:
 //!
@@ -8,9 +8,11 @@
 //! |---|---|
 //! | `copy<i>`, `copy<i>_<j>` | a copy, and its indexes |
 //! | `copy<i>new<inner>` | the pages of an FTS5 index while they are loaded; until then `copy<i>` is an ordinary table |
+//! | `copy<i>_<j>new` | a new index of a table that keeps its records, while it is on that table; `copy<i>` is then empty |
 //! | `log<s>`, `log<s>_<event>` | the application's writes to a source, and the triggers that record them |
 //! | `index<k>` | an index that the file creates or drops on a table that is not copied |
 //! | `helper_<hash>` | an index by which slices find their rows |
+//! | `helper_former<r>` | after the switch, an index that a table which keeps its records no longer has |
 //! | `copy<i>keys` | for an FTS5 copy whose rowids are assigned, the values by which its rows are found |
 //! | `ids` | assigned ids that later statements read: see `cutover/special/assigned_ids/kept.rs` |
 //! | `skipped` | for each skipped row its key, and its entry in the list of rows that were left alone |
@@ -23,7 +25,7 @@
 //! | `wrote<i>` | fingerprints of the rows of a copy, for a rollback |
 //!
 //! Version 1 has no `proof`, `open_ids` or `activity`. A run that continues such a cut-over adds the table, takes all ids
-//! for open, and proves the copies.
+//! for open, and proves the copies. Versions 1 and 2 have no `takes_shortcut`, and continue with their copies.
 
 mod flags;
 
@@ -34,7 +36,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::flags::{Rollback, Scope, UnchangedIndexes, Verification, Work};
 use super::forms::{Inverse, Shape};
 
-pub(crate) const VERSION: u32 = 2;
+pub(crate) const VERSION: u32 = 3;
 
 /// How far a cut-over is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +73,7 @@ impl Stage {
 /// `checks`, `verification` and `duplicate_search` are not stages: each can become due again by itself, also while the
 /// cut-over is prepared.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct State {
     pub version: u32,
     pub stage: Stage,
@@ -84,6 +87,9 @@ pub(crate) struct State {
     /// Whether `--prepare` has begun it, so that the switch may be long in coming.
     #[serde(default)]
     pub waits: bool,
+    /// Whether it only reads its tables: see `cutover/shortcut.rs`. `copies` then says how far they are read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub takes_shortcut: bool,
     /// The tables that no other migration may change meanwhile.
     pub tables: Vec<String>,
     pub copies: Vec<CopyProgress>,

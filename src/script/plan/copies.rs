@@ -18,6 +18,8 @@ use crate::script::planned::StatementPlan;
 /// verifies both, and writes them to the disk.
 const ROWS_FACTOR: f64 = 10.0;
 const INDEXES_FACTOR: f64 = 5.5;
+/// The same for rows that are only checked.
+const CHECK_FACTOR: f64 = 1.0;
 /// The most source rows that are charged for each row of a copy.
 const LOADED_MAX: f64 = 20.0;
 /// The least of so many measurements counts: each takes about a millisecond, and any other process can lengthen it.
@@ -76,11 +78,16 @@ pub(super) fn charge_copies(
             copies.push((name.to_owned(), at));
         }
     }
+    let stores_rows = survey.is_none_or(|survey| !survey.plan.keeps_records());
+    let factor = if stores_rows { ROWS_FACTOR } else { CHECK_FACTOR };
     for (table, at) in copies {
-        let bytes = scaled(by_copy(sample, &table, inherited)?, surviving(steps, planned, &table));
+        let bytes = scaled(
+            by_copy(sample, &table, inherited, stores_rows)?,
+            surviving(steps, planned, &table),
+        );
         planned[at].bytes_written += bytes;
         planned[at].seconds +=
-            seconds_of_copy(sample, (&table, inherited), planned[at].rows_total)?;
+            seconds_of_copy(sample, (&table, inherited), planned[at].rows_total, factor)?;
         // Each of the small batches also writes some pages of dotfill's own tables.
         planned[at].bytes_written_beside_writers += bytes + bytes / 4;
     }
@@ -126,6 +133,7 @@ fn seconds_of_copy(
     sample: &Sample,
     (name, inherited): (&str, &[&str]),
     source_rows: u64,
+    rows_factor: f64,
 ) -> Result<f64, DbError> {
     let (conn, what) = (&sample.conn, "copy the sample");
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0.0) };
@@ -152,5 +160,5 @@ fn seconds_of_copy(
     let indexes = measure(reindex.concat())?;
     // Of very few rows, the time is that of the statement itself.
     let loaded = loaded.min(LOADED_MAX * sample.scale(name));
-    Ok(loaded * ROWS_FACTOR * rows + sample.scale(name) * INDEXES_FACTOR * indexes)
+    Ok(loaded * rows_factor * rows + sample.scale(name) * INDEXES_FACTOR * indexes)
 }

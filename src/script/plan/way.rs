@@ -89,7 +89,8 @@ impl Tried<'_> {
             plan.bytes_written_beside_writers += cost.bytes_written();
         }
         for copy in &survey.plan.copies {
-            plan.copies.push(copy.name.clone());
+            let names = if copy.kept.is_some() { &mut plan.kept_tables } else { &mut plan.copies };
+            names.push(copy.name.clone());
             let Some((step, why)) =
                 copy.why_whole.and_then(|(at, why)| Some((self.steps.get(at.index())?, why)))
             else {

@@ -194,12 +194,18 @@ pub(super) fn built_indexes(
 }
 
 /// What a copy of a table writes, as the sample has it now.
-pub(super) fn by_copy(sample: &Sample, name: &str, inherited: &[&str]) -> Result<u64, DbError> {
+pub(super) fn by_copy(
+    sample: &Sample,
+    name: &str,
+    inherited: &[&str],
+    stores_rows: bool,
+) -> Result<u64, DbError> {
     let (conn, scale) = (&sample.conn, sample.scale(name));
     let Ok(table) = Table::read_to_index(conn, name) else { return Ok(0) };
     let indexes = built_indexes(conn, &table, inherited)?.into_iter().map(|name| size(conn, &name));
     let index_bytes = indexes.map(|size| Ok(size?.0)).sum::<Result<f64, DbError>>()?;
-    Ok(copying(scale * size(conn, &table.name)?.0, scale * index_bytes))
+    let row_bytes = if stores_rows { size(conn, &table.name)?.0 } else { 0.0 };
+    Ok(copying(scale * row_bytes, scale * index_bytes))
 }
 
 /// What a copy of a full-text table writes, whose rows come from a table with this `scale`.

@@ -90,6 +90,7 @@ impl Plan {
                 columns,
                 flow,
                 inheritance: Inheritance::default(),
+                kept: None,
                 why_whole,
             });
         }

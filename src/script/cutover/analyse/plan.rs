@@ -21,9 +21,11 @@ use crate::migration::script::{ParsedSql, Temporary};
 use crate::script::analyse::rehearse::{Step, copy_schema};
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
+use crate::script::cutover::shortcut::{self, Shortcuts};
 use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::special::dangling::Reference;
 use crate::script::cutover::special::inherited_indexes::Inheritance;
+use crate::script::cutover::special::kept_records::{self, KeptRecords};
 use crate::script::cutover::tables::storage::{Index, Storage};
 
 /// The most rows of a table that a statement may go through in the switch.
@@ -43,6 +45,8 @@ pub(crate) struct CopyPlan {
     pub(crate) columns: Vec<usize>,
     pub(crate) flow: Flow,
     pub(crate) inheritance: Inheritance,
+    /// Set if it stays empty, because its table keeps its records.
+    pub(crate) kept: Option<KeptRecords>,
     /// Why it cannot catch up row by row, if it cannot: the step, and the reason.
     pub why_whole: Option<(StepId, &'static str)>,
 }
@@ -116,6 +120,7 @@ pub(crate) struct Plan {
     /// The most rows of a table that counts as small.
     pub(crate) small: u64,
     pub obstacle: Option<Obstacle>,
+    pub(crate) shortcut: shortcut::Verdict,
 }
 
 /// What a plan is made from.
@@ -131,6 +136,7 @@ pub(crate) struct PlanInput<'i> {
     pub skips_errors: bool,
     /// Whether the former rows of every table that the file writes are kept.
     pub is_reversible: bool,
+    pub shortcuts: Shortcuts,
 }
 
 impl Plan {
@@ -193,6 +199,7 @@ impl Plan {
             groups: Groups::default(),
             small,
             obstacle,
+            shortcut: shortcut::Verdict::default(),
         };
         plan.mark_pragma_readers(input.steps);
         while plan.mark_computed(input) {}
@@ -218,7 +225,15 @@ impl Plan {
             .or_else(|| plan.trial_without_rows(&trials))
             .or(plan.obstacle.take())
             .or_else(|| plan.find_obstacle());
+        if plan.obstacle.is_none() {
+            kept_records::mark(&mut plan, input, [schema, &scratch])?;
+        }
         Ok(plan)
+    }
+
+    /// Whether it reads tables that another plan for the same file would copy.
+    pub(crate) fn takes_shortcut(&self) -> bool {
+        self.keeps_records()
     }
 
     /// The table of the one root of a copy that keeps its keys.
@@ -334,6 +349,7 @@ impl Plan {
             .chain([shape])
             .chain(kept)
             .chain(options)
+            .chain(self.takes_shortcut().then(|| "shortcut".to_owned()))
             .chain(self.settings(steps, equipment))
             .chain(self.all_checks.iter().map(|check| format!("check {}", check.operation)))
             .chain(

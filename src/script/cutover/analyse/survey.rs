@@ -19,6 +19,7 @@ use crate::job::thresholds::thresholds;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{ObjectId, StepId};
+use crate::script::cutover::shortcut::Shortcuts;
 use crate::script::cutover::special::inherited_indexes;
 use crate::script::cutover::state::{self, UnchangedIndexes};
 use crate::script::cutover::verify::prove;
@@ -63,9 +64,16 @@ pub(crate) struct Survey {
 struct Basis {
     schema: Vec<Definition>,
     statements: Vec<String>,
+    choices: Choices,
+}
+
+/// What decides a plan, apart from the file and the schema.
+#[derive(Clone, PartialEq)]
+struct Choices {
     small: u64,
     /// The sizes that an earlier run has recorded.
     sizes: Sizes,
+    shortcuts: Shortcuts,
 }
 
 impl Survey {
@@ -77,6 +85,7 @@ impl Survey {
         ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,
+        shortcuts: Shortcuts,
         earlier: Option<Self>,
     ) -> Result<Self> {
         let begun = ledger.cutover.as_ref().filter(|state| state.is_open());
@@ -92,11 +101,11 @@ impl Survey {
             rows > small || live.has("count rows", &sql, []).is_ok_and(|has_grown| !has_grown)
         };
         sizes.retain(|table, rows| is_current(table, *rows));
+        let choices = Choices { small, sizes, shortcuts };
         let basis = Some(Basis {
             schema: Definition::all(schema.unwrap_or(live))?,
             statements: steps.iter().map(|step| step.sql.to_string()).collect(),
-            small,
-            sizes: sizes.clone(),
+            choices: choices.clone(),
         });
         let holds = |earlier: &Self| {
             earlier.basis == basis
@@ -104,9 +113,7 @@ impl Survey {
         };
         Ok(match earlier.filter(holds) {
             Some(earlier) => earlier,
-            None => {
-                Self { basis, ..Self::with(live, schema, ledger, steps, options, small, sizes)? }
-            }
+            None => Self { basis, ..Self::with(live, schema, ledger, steps, options, choices)? },
         })
     }
 
@@ -118,8 +125,8 @@ impl Survey {
         equipment: &Equipment,
     ) -> Option<Cost> {
         let file = File { steps, equipment, functions: &self.functions };
-        let candidate =
-            Some(prove::candidate(&self.plan, None)).filter(|one| !one.copies.is_empty())?;
+        let candidate = Some(prove::candidate(&self.plan, None))
+            .filter(|one| !one.copies.is_empty() && !self.plan.takes_shortcut())?;
         Proof::prepare(live, &file, &candidate, &Arc::default()).ok().map(|proof| proof.cost)
     }
 
@@ -130,7 +137,8 @@ impl Survey {
         steps: &[Step],
         options: &RunOptions,
     ) -> Result<Self> {
-        Self::with(live, None, ledger, steps, options, 0, Sizes::new())
+        let choices = Choices { small: 0, sizes: Sizes::new(), shortcuts: Shortcuts::Forbidden };
+        Self::with(live, None, ledger, steps, options, choices)
     }
 
     fn with(
@@ -139,8 +147,7 @@ impl Survey {
         ledger: &Ledger,
         steps: &[Step],
         options: &RunOptions,
-        small: u64,
-        mut sizes: Sizes,
+        Choices { small, mut sizes, shortcuts }: Choices,
     ) -> Result<Self> {
         let asking = AskOptions {
             skip_errors: options.sql.skip_errors,
@@ -163,6 +170,7 @@ impl Survey {
             waits,
             skips_errors: options.sql.skip_errors,
             is_reversible: ledger.is_reversible,
+            shortcuts,
         };
         let plan = Plan::new(&input, small, &mut sizes)?;
         let indexes = inherited_indexes::choose(ledger, options);
@@ -233,10 +241,17 @@ impl Survey {
         let prebuilt =
             plan.prebuilt.iter().map(|one| (vec![plan.sources[one.source].table.name.as_str()], 1));
         // A copy that is computed whole also needs a temporary file, with its sources and itself.
-        let copies = plan
-            .copies
-            .iter()
-            .map(|copy| (plan.roots_of(copy), if copy.flow.keeps_keys { 4 } else { 12 }));
+        let inherited = plan.inherited_indexes();
+        let copies = plan.copies.iter().map(move |copy| {
+            let indexes = copy.storage().into_iter().flat_map(|storage| &storage.indexes);
+            let built = indexes.filter(|index| !inherited.contains(&index.name.as_str()));
+            let quarters = match copy.kept {
+                Some(_) => built.count().min(4) as u64,
+                None if copy.flow.keeps_keys => 4,
+                None => 12,
+            };
+            (plan.roots_of(copy), quarters)
+        });
         copies.chain(prebuilt)
     }
 

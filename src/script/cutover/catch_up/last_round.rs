@@ -16,6 +16,7 @@ use crate::script::cutover::slice::failure::{OnFailure, RowFailure, describe_par
 use crate::script::cutover::slice::input::{SliceInput, SliceLimit};
 use crate::script::cutover::slice::partitions::compute_partitions;
 use crate::script::cutover::special::assigned_ids::{self, IdTracker};
+use crate::script::cutover::special::kept_records;
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::write_log::Dirty;
@@ -69,7 +70,7 @@ impl LastRound<'_> {
         let is_light = |(at, dirty): (CopyId, &Dirty)| match dirty {
             _ if !ids.is_prepared_for(at, dirty) => false,
             Dirty::Values(values) => values.len() <= thresholds().slice_values,
-            Dirty::All => is_small(at),
+            Dirty::All => is_small(at) && !plan.keeps_records(),
         };
         if !dirty.iter_enumerated().all(is_light) {
             return Ok(false);
@@ -118,6 +119,9 @@ impl LastRound<'_> {
         let Some(computed) = computed.filter(|one| one.skipped.is_empty()) else {
             return Ok(false);
         };
+        if copy_table.copy.kept.is_some() {
+            return kept_records::confirm_keys(self.slices, copy_table.copy, values).map(|()| true);
+        }
         self.writer.unskip(self.conn, at, Some(values))?;
         self.writer.apply(self.conn, at, &computed.changes(self.conn, copy_table, values)?)?;
         Ok(true)

@@ -21,6 +21,7 @@ use super::slice::SliceRunner;
 use super::slice::input::SliceLimit;
 use super::slice::partitions::compute_partitions;
 use super::special::assigned_ids::{self, IdTracker};
+use super::special::kept_records;
 use super::state::State;
 use super::tables::CutoverTables;
 use super::tables::rows::RowBuffer;
@@ -146,6 +147,9 @@ impl<'c> CatchUp<'c> {
         runner: &mut Runner<'_, '_>,
         copies: &[CopyId],
     ) -> Result<()> {
+        if self.slices.plan.keeps_records() {
+            return Err(self.slices.plan.shortcut.abandon("a write affects all of its rows"));
+        }
         assigned_ids::while_renumbering(runner, self.slices.plan, copies, |runner| {
             copy::copy_whole(runner, self.slices, &mut self.writer, copies, Purpose::CatchUp)
         })
@@ -169,6 +173,10 @@ impl<'c> CatchUp<'c> {
             else {
                 return Ok(false);
             };
+            if copy_table.copy.kept.is_some() {
+                kept_records::confirm_keys(slices, copy_table.copy, &values)?;
+                continue;
+            }
             check_may_skip(slices.file(), &computed.skipped)?;
             let changes = computed.changes(runner.job.conn(), copy_table, &values)?;
             self.writer.store(runner, at, &changes, Purpose::CatchUp)?;

@@ -53,7 +53,7 @@ fn show_progress(runner: &mut Runner<'_, '_>) {
 }
 
 /// Reports that `rows` more source rows are copied, which may complete the share that `--stage` allows.
-fn count_passed(runner: &mut Runner<'_, '_>, rows: u64) {
+pub(super) fn count_passed(runner: &mut Runner<'_, '_>, rows: u64) {
     let (done, total) = state::of(runner).rows();
     runner.job.pace.passed(rows);
     if runner.job.pace.is_staged() {

@@ -50,7 +50,7 @@ pub(crate) struct SliceRunner<'w> {
     pub kept_ids: &'w KeptIds,
     migration: &'w Migration,
     /// The application's database.
-    db: PathBuf,
+    pub db: PathBuf,
     encoding: String,
     pub equipment: &'w Equipment,
     pub functions: &'w Remembered,

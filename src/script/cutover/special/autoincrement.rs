@@ -148,7 +148,9 @@ pub(crate) fn highest_ids(
 ) -> Result<Vec<Vec<i64>>, DbError> {
     let highest = |counter: &Counter| {
         let copy = tables.copies.iter().find(|copy_table| copy_table.copy.object == counter.object);
-        let copy = copy.map(|copy_table| (copy_table.name.clone(), &copy_table.copy.shape.table));
+        let copy = copy.map(|CopyTable { copy, name, .. }| {
+            (ident(plan.kept_table(copy).unwrap_or(name)), &copy.shape.table)
+        });
         let source =
             counter.source.map(|at| &plan.sources[at].table).map(|table| (table.sql(), table));
         let both = copy.into_iter().chain(source);

@@ -7,6 +7,7 @@
 //! | [`counters`] | a statement that runs in slices must report how many rows it has written |
 //! | [`dangling`] | the file drops a table to which a foreign key refers |
 //! | [`inherited_indexes`] | a copy takes over an index instead of building it |
+//! | [`kept_records`] | a rebuild changes no stored value, so its table is only checked |
 //! | [`search_index`] | the copy is an FTS5 table |
 //! | [`utf16`] | a UTF-16 database has a text that UTF-8 cannot hold |
 
@@ -15,5 +16,6 @@ pub(super) mod autoincrement;
 pub(super) mod counters;
 pub(super) mod dangling;
 pub(super) mod inherited_indexes;
+pub(super) mod kept_records;
 pub(super) mod search_index;
 pub(super) mod utf16;

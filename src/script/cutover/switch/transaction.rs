@@ -25,7 +25,7 @@ use crate::script::cutover::analyse::layout::stored_index;
 use crate::script::cutover::analyse::lineage::{Kind, Operation, Role};
 use crate::script::cutover::analyse::plan::CopyLayout;
 use crate::script::cutover::index_types::{ObjectId, StepId};
-use crate::script::cutover::special::{autoincrement, dangling, search_index};
+use crate::script::cutover::special::{autoincrement, dangling, kept_records, search_index};
 use crate::script::cutover::state::{Rollback, Stage, Undo};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::CopyTable;
@@ -65,6 +65,7 @@ impl<'s> Switch<'s> {
             ledger.cutover.as_ref().is_some_and(|state| state.rollback == Rollback::UntilClose);
         let highest = autoincrement::highest_ids(conn, plan, self.tables, ledger)?;
         self.heirs = self.tables.inherited.heirs(conn)?;
+        kept_records::add_heirs(conn, plan, self.tables, &mut self.heirs)?;
         for &object in &plan.computed {
             if let (Some(name), Kind::Table) =
                 (&plan.objects[object].former_name, &plan.objects[object].kind)
@@ -89,6 +90,7 @@ impl<'s> Switch<'s> {
             }
         }
         dangling::check_references(self.tables, conn, self.file)?;
+        kept_records::hand_over(conn, self.tables)?;
         self.exchange()?;
         for at in late {
             *self.running = at;
@@ -242,7 +244,7 @@ impl<'s> Switch<'s> {
         }
         schema::write(conn, &rows)?;
         search_index::drop_exchanged(conn, &self.tables.copies)?;
-        self.tables.copies.iter().try_for_each(|copy_table| self.move_helper(copy_table))?;
+        self.tables.copies.iter().try_for_each(|copy_table| self.move_helpers(copy_table))?;
         self.tables.copies.iter().try_for_each(|copy_table| {
             // A search index would read its content table, which the file may have renamed or dropped.
             let inner =
@@ -252,17 +254,15 @@ impl<'s> Switch<'s> {
         })
     }
 
-    /// Lets an index by which slices have searched a copy follow its rows, until it is dropped.
-    fn move_helper(&self, copy_table: &CopyTable<'_>) -> Result<(), DbError> {
+    /// Lets the helper indexes of a copy follow its rows, until they are dropped.
+    fn move_helpers(&self, copy_table: &CopyTable<'_>) -> Result<(), DbError> {
         let (conn, table) = (self.conn, &copy_table.copy.name);
         let is_helper =
             |index: &Object| index.name.starts_with(&format!("{}helper", self.tables.prefix));
-        let Some(helper) = Object::of_table(conn, &copy_table.name)?.into_iter().find(is_helper)
-        else {
-            return Ok(());
-        };
-        let sql = Index::read(conn, &copy_table.name, &helper)?.twin(&helper.name, table).sql;
-        let last = "UPDATE main.sqlite_schema SET rowid = (SELECT max(rowid) + 1 FROM main.sqlite_schema), tbl_name = ?2, sql = ?3 WHERE rowid = ?1";
-        schema::edit(conn, || conn.execute(last, (helper.rowid, table, sql)).map(drop))
+        for helper in Object::of_table(conn, &copy_table.name)?.into_iter().filter(is_helper) {
+            let sql = Index::read(conn, &copy_table.name, &helper)?.twin(&helper.name, table).sql;
+            schema::write_last(conn, &[Object { table: table.clone(), sql: Some(sql), ..helper }])?;
+        }
+        Ok(())
     }
 }

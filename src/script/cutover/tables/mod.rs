@@ -20,6 +20,7 @@ use super::analyse::plan::{CopyPlan, Plan};
 use super::index_types::CopyId;
 use super::special::assigned_ids::KeptIds;
 use super::special::inherited_indexes::InheritedIndexes;
+use super::special::kept_records;
 use super::state::{Rollback, State};
 use super::undo::Fingerprints;
 use crate::db::{self, DbError, Doing};
@@ -79,8 +80,13 @@ impl<'p> CutoverTables<'p> {
             let (copy, Some(storage)) = (copy_table.copy, copy_table.copy.storage()) else {
                 continue;
             };
-            for (at, twin) in inherited.left_to_build(copy_table) {
-                copy_indexes.push(twin.clone());
+            for (at, mut twin) in inherited.left_to_build(copy_table) {
+                if let Some(table) = plan.kept_table(copy) {
+                    twin = storage.indexes[at].twin(&kept_records::built_name(&twin), table);
+                    prebuilt.push(twin.clone());
+                } else {
+                    copy_indexes.push(twin.clone());
+                }
                 let Some(index) = storage.indexes.get(at).filter(|index| index.is_unique) else {
                     continue;
                 };
@@ -90,7 +96,7 @@ impl<'p> CutoverTables<'p> {
                 uniques.push(UniqueIndex {
                     index,
                     table: &copy.shape.table,
-                    stored_in: copy_table.name.clone(),
+                    stored_in: twin.table,
                     ours: twin.name,
                     step,
                 });

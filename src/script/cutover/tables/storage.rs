@@ -78,7 +78,7 @@ impl Index {
 }
 
 /// `sql` without the name of `table` before its columns.
-fn unqualified(sql: &str, table: &str) -> String {
+pub(crate) fn unqualified(sql: &str, table: &str) -> String {
     let Ok(tokens) = Tokens::new(sql) else { return sql.to_owned() };
     let is_qualifier = |at: &usize| {
         let name = tokens.name(*at);
@@ -199,12 +199,17 @@ impl Storage {
     /// The rows of `sqlite_schema` that a placeholder must get.
     fn described(&self, conn: &Connection, name: &str) -> Result<Vec<Object>, DbError> {
         let indexes = self.twins(name).into_iter().map(|index| index.sql);
-        let texts = std::iter::once(format!("CREATE TABLE {name} {}", self.body)).chain(indexes);
+        let texts = std::iter::once(self.definition(name)).chain(indexes);
         Ok(Object::of_table(conn, name)?
             .into_iter()
             .zip(texts)
             .map(|(object, sql)| Object { sql: Some(sql), ..object })
             .collect())
+    }
+
+    /// The `CREATE TABLE` of the twin `name`.
+    pub fn definition(&self, name: &str) -> String {
+        format!("CREATE TABLE {name} {}", self.body)
     }
 
     /// The indexes of the twin `name`.

@@ -130,6 +130,19 @@ impl<'c> Counters<'c> {
         Ok(())
     }
 
+    /// Forgets the checkpoint and the counts of a copy that stores no rows.
+    pub fn start_again(&mut self, runner: &mut Runner<'_, '_>, at: CopyId) -> Result<()> {
+        let totals = Some(vec![0; self.file.steps.len()].into());
+        let done = self.transact(runner, at, |_, _, tally| {
+            let progress = &mut tally.progress;
+            (progress.checkpoint, progress.is_copied, progress.rows_done) = (None, false, 0);
+            tally.totals = totals;
+            Ok(())
+        })?;
+        runner.job.pace.after_transaction(done, 0);
+        Ok(())
+    }
+
     /// Records that a copy is about to get the rows of a `slice` that has all of them.
     pub fn begin_whole(
         &mut self,

@@ -2,7 +2,7 @@
 
 use typed_index_collections::TiVec;
 
-use crate::db::DbError;
+use crate::db::{DbError, Range};
 use crate::script::analyse::Verb;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::analyse::plan::CopyPlan;
@@ -68,6 +68,13 @@ impl Tally {
             .iter()
             .map(|&rows| up_to_end(rows) - share(rows, stored.start))
             .collect();
+    }
+
+    /// Moves the checkpoint past a range whose rows each of the `steps` of a rebuild passes on unchanged.
+    pub fn pass_unchanged(&mut self, range: &Range, steps: usize) {
+        self.progress.checkpoint = Some(range.through.to_text());
+        self.progress.rows_done += range.rows;
+        self.written = vec![range.rows; steps].into();
     }
 
     /// Replaces the counts with those of a `slice` that has all rows.

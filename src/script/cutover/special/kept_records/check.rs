@@ -1,0 +1,174 @@
+//! Checks the rows of the tables that keep their records: all of them by ranges, and later those that the application writes.
+
+use rusqlite::{Connection, ToSql};
+
+use super::KeptRecords;
+use crate::db::crdt::reader;
+use crate::db::{Doing, Position, Range, Sql, Table};
+use crate::job::btree::{self, schema::Object};
+use crate::job::error::Result;
+use crate::job::monitor;
+use crate::script::cutover::analyse::plan::CopyPlan;
+use crate::script::cutover::index_types::CopyId;
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::slice::input::SliceLimit;
+use crate::script::cutover::slice::range::compute_range;
+use crate::script::cutover::state::{self, Stage, Verification, Work};
+use crate::script::cutover::tables::copy_table::CopyTable;
+use crate::script::cutover::tables::rows::{self, RowBuffer};
+use crate::script::cutover::tables::writer::CopyWriter;
+use crate::script::cutover::{copy, shortcut};
+use crate::script::runner::Runner;
+
+const WHAT: &str = "check the rows of a rebuilt table";
+
+/// The rows that a query reads.
+enum Pick<'p> {
+    Range(&'p Range),
+    At(Position),
+}
+
+/// Checks every table from its checkpoint on. It starts again wherever copies would be proven again.
+pub(crate) fn check_all(
+    runner: &mut Runner<'_, '_>,
+    slices: &SliceRunner<'_>,
+    writer: &mut CopyWriter<'_>,
+) -> Result<()> {
+    let (state, options) = (state::of(runner), &runner.job.options.sql);
+    if state.verification == Verification::MayLackWrites
+        || state.stage == Stage::Prepared && (options.prepare || options.prove) && !options.no_proof
+    {
+        for at in slices.plan.copies.keys() {
+            writer.counters.start_again(runner, at)?;
+        }
+        state::update(runner, |state| {
+            (state.stage, state.verification) = (Stage::Copying, Verification::Due);
+            state.duplicate_search = Work::Due;
+        })?;
+    }
+    let (done, total) = state::of(runner).rows();
+    runner.job.pace.stage(monitor::Stage::Filling, done, total);
+    slices.plan.copies.keys().try_for_each(|at| check_table(runner, slices, writer, at))
+}
+
+fn check_table(
+    runner: &mut Runner<'_, '_>,
+    slices: &SliceRunner<'_>,
+    writer: &mut CopyWriter<'_>,
+    at: CopyId,
+) -> Result<()> {
+    let (plan, copy_table) = (slices.plan, &writer.tables.copies[at]);
+    let (copy, progress) = (copy_table.copy, &state::of(runner).copies[at]);
+    if progress.is_copied {
+        return Ok(());
+    }
+    let Some(kept) = copy.kept.as_ref().filter(|_| progress.by_ranges) else {
+        return Err(plan.shortcut.abandon("its rows cannot be checked in slices"));
+    };
+    let ranges = shortcut::Ranges {
+        table: plan.root_table(copy),
+        after: progress.checkpoint.as_deref().and_then(Position::from_text),
+        rows_max: copy::root_rows(runner.job, plan, copy)?,
+    };
+    let slices = &slices.for_first_copy(copy);
+    let work = |range: &Range, limit: &SliceLimit| {
+        check_range(slices, copy_table, kept, range, limit).map(|()| RowBuffer::default())
+    };
+    ranges.scan(runner, slices, &work, &mut |runner, range, _| {
+        writer.counters.transact(runner, at, |_, _, tally| {
+            tally.pass_unchanged(range, slices.steps.len());
+            Ok(())
+        })
+    })?;
+    writer.counters.update_progress(runner, at, |progress| {
+        (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
+    })
+}
+
+fn check_range(
+    slices: &SliceRunner<'_>,
+    copy_table: &CopyTable<'_>,
+    kept: &KeptRecords,
+    range: &Range,
+    limit: &SliceLimit,
+) -> Result<()> {
+    let (copy, picks) = (copy_table.copy, [Pick::Range(range)]);
+    let table = slices.plan.root_table(copy);
+    let is_clean = slices.readers.read(|conn| {
+        slices.equipment.equip(conn)?;
+        // A slice reports an error of the query, with its row.
+        let finds_none = |sql| matches!(has_row(conn, table, &table.sql(), &picks, sql), Ok(false));
+        Ok(kept.suspect.as_deref().is_some_and(finds_none))
+    })?;
+    confirm(slices, copy, &picks, (!is_clean).then_some(&kept.changes))?;
+    if is_clean {
+        return Ok(());
+    }
+    match compute_range(slices, copy_table, range, limit)?.failure {
+        None => Ok(()),
+        Some(_) if slices.plan.may_fail_falsely(copy) => {
+            Err(slices.plan.shortcut.abandon("only all rows together show whether one fails"))
+        }
+        Some(failure) => Err(failure.into()),
+    }
+}
+
+/// Abandons the shortcut if the file would change a row that has one of `keys`. Their slice has shown that none fails.
+pub(crate) fn confirm_keys(
+    slices: &SliceRunner<'_>,
+    copy: &CopyPlan,
+    keys: &RowBuffer,
+) -> Result<()> {
+    let Some(kept) = copy.kept.as_ref().filter(|_| !keys.is_empty()) else { return Ok(()) };
+    let picks: Vec<_> = keys.iter().map(rows::position).map(Pick::At).collect();
+    confirm(slices, copy, &picks, Some(&kept.changes))
+}
+
+/// Abandons the shortcut if one of the rows meets `changes`, or its record has the wrong length.
+fn confirm(
+    slices: &SliceRunner<'_>,
+    copy: &CopyPlan,
+    picks: &[Pick<'_>],
+    changes: Option<&str>,
+) -> Result<()> {
+    let (table, shortcut) = (slices.plan.root_table(copy), &slices.plan.shortcut);
+    slices.readers.read(|conn| {
+        if changes.map_or(Ok(false), |sql| has_row(conn, table, &table.sql(), picks, sql))? {
+            return Err(shortcut.abandon("the file changes a stored value"));
+        }
+        let Some((storage, differs)) = copy.kept.iter().flat_map(|kept| &kept.lengths).next()
+        else {
+            return Ok(());
+        };
+        // An imposter must not outlive the snapshot in which its root page was read.
+        let (own, name) = (reader(&slices.db)?, "_dotfill_records");
+        own.execute_batch("BEGIN").doing(WHAT)?;
+        let root_page = Object::existing(&own, &table.name)?.root_page;
+        btree::create_imposter(&own, name, &storage.definition(name), root_page)?;
+        if has_row(&own, table, name, picks, differs)? {
+            return Err(shortcut.abandon("a row is older than a column whose default changes"));
+        }
+        Ok(())
+    })
+}
+
+/// Whether one of the rows meets `condition` in `from`, which has the key of `table`.
+fn has_row(
+    conn: &Connection,
+    table: &Table,
+    from: &str,
+    picks: &[Pick<'_>],
+    condition: &str,
+) -> Result<bool> {
+    for pick in picks {
+        let (picked, values): (_, Vec<&dyn ToSql>) = match pick {
+            Pick::Range(range) => (table.scan.within(range), range.parameters().collect()),
+            Pick::At(key) => (table.scan.is_at(), key.0.iter().map(|one| one as _).collect()),
+        };
+        let sql = format!("SELECT 1 FROM main.{from} NOT INDEXED WHERE {picked} AND {condition}");
+        if conn.has(WHAT, &sql, &values[..])? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
