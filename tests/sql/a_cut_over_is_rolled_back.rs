@@ -37,6 +37,43 @@ fn a_vacuum_shifts_no_former_value() {
 }
 
 #[test]
+fn rows_with_hidden_rowids_are_found_by_their_declared_keys() {
+    let update = format!("{LOWER} DELETE FROM u WHERE id = 'k70'");
+    let refill =
+        "CREATE TEMP TABLE x AS SELECT id, lower(email) FROM u WHERE id <> 'k70' ORDER BY email;
+                  DELETE FROM u; INSERT INTO u SELECT * FROM x";
+    let renumber = "CREATE TEMP TABLE y AS SELECT * FROM u ORDER BY id DESC; DELETE FROM u; INSERT INTO u SELECT * FROM y; DROP TABLE y";
+    for (sql, first) in [(&*update, ""), (&update, renumber), (refill, ""), (refill, renumber)] {
+        let (scene, _) = switched(GAP, sql);
+        scene.write(&format!(
+            "{first}; DELETE FROM u WHERE id = 'k120'; INSERT INTO u VALUES ('new', 'user120');
+             REPLACE INTO u VALUES ('k1', 'user1'), ('k2', 'mine')"
+        ));
+        let mut kept = scene.rollback().kept;
+        kept.sort();
+        let wanted = [
+            "u ('k120'): it has been deleted since, or has another key",
+            "u ('k2'): it has changed since",
+            "u ('new'): it was inserted since, and may have the new form",
+        ];
+        assert_eq!(kept, wanted, "{sql}; {first}");
+        let restored = "SELECT count(*) FROM u WHERE email = 'User' || substr(id, 2) AND rowid > 0";
+        assert_eq!(scene.read(restored), "117", "{sql}; {first}");
+    }
+}
+
+#[test]
+fn a_row_that_gets_its_key_back_is_restored_by_the_next_rollback() {
+    for sql in [LOWER, "UPDATE u SET email = NULL"] {
+        let (scene, before) = switched(&format!("{GAP}; ALTER TABLE u ADD z DEFAULT 1"), sql);
+        scene.write("UPDATE u SET id = 'other' WHERE id = 'k7'");
+        assert!(scene.rollback().kept.iter().any(|line| line.starts_with("u ('k7')")), "{sql}");
+        scene.write("UPDATE u SET id = 'k7' WHERE id = 'other'");
+        assert_restored(&scene, &before);
+    }
+}
+
+#[test]
 fn rows_that_may_have_been_renumbered_are_refused() {
     let keyless = GAP.replace("PRIMARY KEY", "NOT NULL");
     for (schema, drops_index, writes) in
@@ -51,8 +88,12 @@ fn rows_that_may_have_been_renumbered_are_refused() {
         }
         scene.write(writes);
         let after = contents(&scene.db);
-        let error = scene.try_rollback().expect_err("a refusal").to_string();
-        assert!(error.contains("may have renumbered") && contents(&scene.db) == after, "{error}");
+        let error = scene.try_rollback().expect_err("a refusal");
+        assert!(matches!(error, engine::RunError::Blocked { .. }), "{error}");
+        assert!(
+            error.to_string().contains("may have renumbered") && contents(&scene.db) == after,
+            "{error}"
+        );
     }
 }
 

@@ -237,4 +237,7 @@ pub(crate) struct Pass {
     /// Whether the file may have given rows of the table other keys, in any way.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub moves_rows: bool,
+    /// The declared key by which rows with hidden rowids are found; empty if their positions identify them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub key: Vec<String>,
 }

@@ -84,6 +84,11 @@ fn check(conn: &Connection, id: &str, phase: Option<Phase>, ledger: Option<&Ledg
         }
     };
     if let Some(why) = why {
+        if let Some(ledger) = ledger.filter(|one| one.can_roll_back())
+            && ledger.missing_table(conn)?.is_none()
+        {
+            super::cutover::check_rowids(conn, id, ledger)?;
+        }
         let remedy = format!(
             "restore a backup, or undo it with a new file; `dotfill forget {id} --db FILE` ends it and keeps the rows as they are"
         );

@@ -260,13 +260,13 @@ impl Restorer {
         let key_names: Vec<&String> =
             table.iter().flat_map(|table| &table.key).map(|key| &key.name).collect();
         let is_deleted = shape.verb == Verb::Delete;
-        let key = match shape
-            .old_values(old, key_names.iter().copied())
-            .filter(|_| is_deleted && table.is_some())
-        {
-            Some(key) => key.to_string(),
-            None => shown(conn, table.as_deref(), &entry.key)?,
+        let key = match table.as_deref() {
+            Some(table) => {
+                Row { conn, table, shape, old, foreign_keys: &[] }.missing_key(&entry.key)?
+            }
+            None => None,
         };
+        let key = key.map_or_else(|| shown(conn, table.as_deref(), &entry.key), Ok)?;
         if is_deleted || stay == Stay::Unsure {
             let position = entry.key.position();
             let key = table

@@ -49,6 +49,19 @@ pub(crate) fn fingerprint(encoded: &[u8]) -> Fingerprint {
     low
 }
 
+/// So many rowids, far below zero, stand for rows whose own hidden rowids other rows have taken.
+const VACANT_ROWIDS: i64 = 1 << 48;
+
+/// The key of an entry for such a row. Inserting the row gives it a new rowid.
+pub(crate) fn vacant_key(rowid: i64) -> Key {
+    Key::Integer(i64::MIN + VACANT_ROWIDS + rowid.rem_euclid(VACANT_ROWIDS))
+}
+
+pub(crate) fn is_vacant(table: &Table, key: &Key) -> bool {
+    table.key_kind == db::KeyKind::Rowid
+        && matches!(key, Key::Integer(rowid) if vacant_key(*rowid) == *key)
+}
+
 impl Shape {
     /// Whether its entries only tell verification what a trigger or a cascade has left in a row. Nothing undoes them.
     pub fn is_witness(&self) -> bool {

@@ -18,6 +18,7 @@ pub(super) mod file;
 pub(super) mod flow;
 pub(super) mod groups;
 mod guards;
+mod keys;
 pub(super) mod layout;
 pub(super) mod lineage;
 pub(super) mod plan;

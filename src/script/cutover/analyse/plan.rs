@@ -399,6 +399,9 @@ impl Plan {
             copy.flow.keeps_keys && object.is_filled && object.source.is_some()
         };
         all.extend(self.copies.iter().any(is_refilled).then(|| "refilled".to_owned()));
+        // Its fingerprints have never had the declared key.
+        let has_keys = self.copies.iter().any(|copy| self.is_renumbered_under_keys(copy));
+        all.extend(has_keys.then(|| "declared keys".to_owned()));
         all
     }
 

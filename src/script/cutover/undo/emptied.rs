@@ -206,7 +206,7 @@ impl<'t> Emptied<'t> {
 }
 
 /// Whether an encoded row has the fingerprint `whole`. Columns that were added after the switch are at its end.
-fn has_fingerprint(row: &[u8], whole: i64) -> bool {
+pub(super) fn has_fingerprint(row: &[u8], whole: i64) -> bool {
     let mut ends = rows::cells(row).scan(0, |end, (_, bytes)| {
         *end += bytes.len();
         Some(*end)

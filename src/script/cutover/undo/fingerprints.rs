@@ -4,6 +4,7 @@ use rusqlite::types::ValueRef;
 use rusqlite::{Connection, params_from_iter};
 
 use super::WHAT;
+use crate::db::quote::list;
 use crate::db::{self, DbError, Doing, Inserts, KeyKind, Sql, Table};
 use crate::script::analyse::query::guards;
 use crate::script::cutover::analyse::plan::{CopyLayout, CopyPlan, Plan};
@@ -11,7 +12,7 @@ use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::undo::block::fingerprint;
 
 /// The table `(k1, .., whole, written)` that has two fingerprints for each row of a copy: of all its columns, and of those
-/// that the file may have updated.
+/// that the file may have updated. If the file changes hidden rowids, the declared key follows as `d1, ..`.
 #[derive(Clone, Debug)]
 pub(crate) struct Fingerprints {
     pub name: String,
@@ -21,6 +22,7 @@ pub(crate) struct Fingerprints {
     /// The columns of each fingerprint, by their place in a row of the copy.
     whole: Vec<usize>,
     written: Vec<usize>,
+    declared_key: Vec<usize>,
     pub(super) updated: Vec<String>,
     pub(super) changes_rows: bool,
 }
@@ -47,16 +49,19 @@ impl Fingerprints {
             copy.columns.iter().position(|at| copy.shape.columns[*at].name == *name)
         };
         let written = guards(table, &updated).iter().chain(&updated).filter_map(place).collect();
+        let declared_key = table.key.iter().filter(|_| plan.is_renumbered_under_keys(copy));
+        let declared_key: Vec<usize> = declared_key.filter_map(|key| place(&key.name)).collect();
         Some(Self {
             inserts: rows::inserts(
                 &format!("INSERT OR REPLACE INTO {name}"),
-                table.scan.terms.len() + 2,
+                table.scan.terms.len() + 2 + declared_key.len(),
             ),
             name,
             key: table.scan.terms.len(),
             is_at: table.scan.over('k').is_at(),
             whole: stored.iter().filter_map(place).collect(),
             written,
+            declared_key,
             updated,
             changes_rows: object.changes_rows || !is_in_place || object.source.is_none(),
         })
@@ -69,8 +74,18 @@ impl Fingerprints {
                 "CREATE TABLE {} ({keys}, whole, written, PRIMARY KEY ({order})) WITHOUT ROWID",
                 self.name
             )
-        } else {
+        } else if self.declared_key.is_empty() {
             format!("CREATE TABLE {} (k1 INTEGER PRIMARY KEY, whole, written)", self.name)
+        } else {
+            let declared = table.key.iter().zip(1..).map(|(key, n)| {
+                format!("d{n} {} COLLATE {}", key.affinity.declaration(), key.collation)
+            });
+            format!(
+                "CREATE TABLE {0} (k1 INTEGER PRIMARY KEY, whole, written, {1}); CREATE INDEX {0}_key ON {0} ({2})",
+                self.name,
+                list(declared),
+                list((1..=table.key.len()).map(|n| format!("d{n}")))
+            )
         };
         conn.execute_batch(&sql).doing(WHAT)
     }
@@ -97,6 +112,7 @@ impl Fingerprints {
                     if is_kept { ValueRef::Integer(number(&bytes)) } else { ValueRef::Null };
                 db::encode(value, &mut record);
             }
+            record.extend(self.declared_key.iter().flat_map(|at| cells[*at]));
             records.push(&record);
         }
         self.inserts.run(conn, records.len(), records.values()).doing(WHAT)

@@ -10,6 +10,7 @@
 
 mod emptied;
 mod fingerprints;
+mod keys;
 mod moved;
 mod order;
 mod records;
@@ -91,6 +92,8 @@ impl Undo {
                     origins,
                     sets_key: verb == Verb::Update && object.sets_key && !copy.flow.keeps_keys,
                     moves_rows: since::may_move_rows(plan, copy),
+                    // Earlier records need the former rowids back.
+                    key: if first == 0 { plan.unchanged_key(copy) } else { Vec::new() },
                 });
             }
         }
@@ -232,6 +235,15 @@ fn why_lost(conn: &Connection, ledger: &Ledger, pass: &Pass) -> Result<Option<St
             return Ok(Some(format!("table {table} was dropped")));
         }
     }
+    why_renumbered(conn, ledger, pass)
+}
+
+/// Why the hidden rowids of a pass no longer tell which row is which.
+fn why_renumbered(
+    conn: &Connection,
+    ledger: &Ledger,
+    pass: &Pass,
+) -> Result<Option<String>, DbError> {
     let Shape { table: name, columns, guards, .. } = &pass.shape;
     // Whether each table with a hidden rowid has had an index ever since the switch.
     let mut indexed = Vec::new();
@@ -256,12 +268,30 @@ fn why_lost(conn: &Connection, ledger: &Ledger, pass: &Pass) -> Result<Option<St
     Ok(None)
 }
 
+/// Stops a rollback that cannot tell which row is which, because hidden rowids may have changed.
+pub(crate) fn check_rowids(conn: &Connection, id: &str, ledger: &Ledger) -> Result<()> {
+    for pass in moved::undo_of(ledger).iter().flat_map(|undo| &undo.passes) {
+        if why_renumbered(conn, ledger, pass)?.is_some() {
+            check_usable(conn, id, ledger, pass)?;
+        }
+    }
+    Ok(())
+}
+
 fn check_usable(conn: &Connection, id: &str, ledger: &Ledger, pass: &Pass) -> Result<()> {
     if let Some(why) = why_lost(conn, ledger, pass)? {
         let remedy = format!(
             "restore a backup, or end it with `dotfill forget {id} --db FILE`, which keeps the rows as they are"
         );
-        return Err(RunError::refused(id, format!("it cannot be rolled back: {why}"), remedy));
+        let problem = format!("it cannot be rolled back: {why}");
+        return Err(if why_renumbered(conn, ledger, pass)? == Some(why) {
+            RunError::Blocked {
+                at: format!("migration {id}"),
+                problem: format!("{problem}; {remedy}"),
+            }
+        } else {
+            RunError::refused(id, problem, remedy)
+        });
     }
     let name = &pass.shape.table;
     let has_columns =

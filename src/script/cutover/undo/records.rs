@@ -6,13 +6,14 @@ use rusqlite::{Connection, params_from_iter};
 
 use super::emptied::{Emptied, Stored};
 use super::fingerprints::{number, of_number};
-use crate::db::quote::{all, ident, list};
+use super::keys::{Place, is_as_stored};
+use crate::db::quote::{ident, list};
 use crate::db::{self, DbError, Position, Range, Splitter, Table};
 use crate::script::analyse::Verb;
 use crate::script::cutover::state::Pass;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::key::Key;
-use crate::script::undo::block::Block;
+use crate::script::undo::block::{Block, Shape};
 use crate::script::undo::emptied::Defaults;
 
 /// The rows that one record of the undo log covers at most.
@@ -46,13 +47,10 @@ impl Pass {
             Defaults::of(&table, &[&self.shape.guards[..], &self.shape.columns].concat());
         let defaults = db::encoded(defaults.values());
         let found = self.read(conn, &prints, (former.as_ref(), &origins), &range)?;
-        let mut uses = HashMap::<i64, u32>::new();
-        for row in found.iter() {
-            let written = rows::cells(row).nth(walked.scan.terms.len() + 1);
-            *uses
-                .entry(written.and_then(|(value, _)| value.as_i64().ok()).unwrap_or(0))
-                .or_default() += 1;
-        }
+        let uses = count_uses(&found, walked.scan.terms.len() + 1);
+        let places =
+            former.as_ref().map(|former| self.places(conn, [&table, &prints, former], &range));
+        let places = places.transpose()?.unwrap_or_default();
         for row in found.iter() {
             let (key, rest) = rows::split(row, walked.scan.terms.len());
             let (numbers, values) = rows::split(rest, 2);
@@ -64,21 +62,34 @@ impl Pass {
             let old = self.with_defaults(values, &defaults);
             let (key, own) =
                 (Key::at(&rows::position(key)), rows::split(&old, self.shape.guards.len()).1);
+            let place =
+                if let Key::Integer(rowid) = key { places.get(&rowid).copied() } else { None };
+            let key = place.map_or(key, Place::key);
             let (shape, fingerprint) = match (self.shape.verb, &emptied) {
                 (Verb::Insert, _) => (0, of_number(whole)),
                 (Verb::Delete, _) => (0, [0; 5]),
                 (Verb::Update, _) if number(&old) == written => continue,
+                // A row that was inserted again with any other cell may be another row. It gets a fingerprint that never fits.
+                (Verb::Update, _)
+                    if matches!(place, Some(Place::Other { .. }))
+                        && !is_as_stored(conn, &table, &key, whole)? =>
+                {
+                    (0, [0; 5])
+                }
                 (Verb::Update, None) => (0, of_number(written)),
                 (Verb::Update, Some(emptied)) => emptied
                     .fingerprint(conn, &key, (&old, others), stored)?
                     .map_or((0, of_number(written)), |fingerprint| (1, fingerprint)),
             };
-            block.push(
-                shape,
-                (key, None),
-                if self.shape.verb == Verb::Insert { &[] } else { own },
-                fingerprint,
-            );
+            if self.shape.verb == Verb::Update && matches!(place, Some(Place::Gone { .. })) {
+                let guards = rows::split(&old, self.shape.guards.len()).0;
+                let values = [guards, if shape == 0 { &[] } else { others }, own].concat();
+                let shape = without_guards(&mut block, shape);
+                block.push(shape, (key, None), &values, fingerprint);
+            } else {
+                let values = if self.shape.verb == Verb::Insert { &[] } else { own };
+                block.push(shape, (key, None), values, fingerprint);
+            }
         }
         Ok(Some((block, range.through)))
     }
@@ -116,10 +127,7 @@ impl Pass {
             }
             return Ok(whole);
         }
-        let same = |former: &Table| {
-            let pairs = prints.scan.terms.iter().zip(&former.scan.terms);
-            all(pairs.map(|(new, old)| format!("new.{} = old.{}{}", new.sql, old.sql, old.collate)))
-        };
+        let same = |former: &Table| self.is_pair(prints, former);
         let sql = match (self.shape.verb, former) {
             (Verb::Insert, _) | (_, None) => {
                 let (key, name) = (prints.scan.qualified("new"), prints.sql());
@@ -157,4 +165,26 @@ impl Pass {
         let mut rows = RowBuffer::default();
         rows.read(conn, &sql, params_from_iter(range.parameters())).map(|()| rows)
     }
+}
+
+/// How many of the rows have each fingerprint in their cell number `at`.
+fn count_uses(found: &RowBuffer, at: usize) -> HashMap<i64, u32> {
+    let mut uses = HashMap::new();
+    for row in found.iter() {
+        let written = rows::cells(row).nth(at).and_then(|(value, _)| value.as_i64().ok());
+        *uses.entry(written.unwrap_or(0)).or_default() += 1;
+    }
+    uses
+}
+
+/// The number of a shape that has the guards of shape `number` among its old values. A row that is gone can then be named,
+/// and found by its key if it returns.
+fn without_guards(block: &mut Block, number: usize) -> usize {
+    let plain = &block.shapes[number];
+    let columns = [&plain.guards[..], &plain.columns].concat();
+    let shape = Shape { columns, guards: Vec::new(), ..plain.clone() };
+    block.shapes.iter().position(|one| *one == shape).unwrap_or_else(|| {
+        block.shapes.push(shape);
+        block.shapes.len() - 1
+    })
 }

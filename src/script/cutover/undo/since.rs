@@ -3,6 +3,7 @@
 
 use rusqlite::{Connection, params_from_iter};
 
+use super::keys::Place;
 use super::moved::undo_of;
 use super::{Moved, WHAT, check_usable};
 use crate::db::quote::{all, ident, shown};
@@ -44,6 +45,7 @@ pub(crate) fn check_rows_are_known(conn: &Connection, id: &str, ledger: &Ledger)
         let mut siblings = passes.iter().filter(|other| other.shape.table == *table);
         // The rollback of a moved parent makes its own check, in its one transaction.
         if !siblings.clone().any(|other| other.moves_rows || other.sets_key)
+            || pass.shape.verb == Verb::Update && !pass.key.is_empty()
             || parents.iter().any(|parent| parent.table == *table)
         {
             continue;
@@ -87,9 +89,10 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
             runner.ledger.table("left")
         );
         runner.transact(|conn, _| Ok(conn.run(WHAT, &forget, [name])?))?;
+        let displaced = Displaced::find(runner.job.conn(), pass, &table, &prints)?;
         let mut ranges = Splitter::new(&table, RANGE_ROWS, None);
         while let Some(range) = ranges.next_range(runner.job.conn())? {
-            let keys = inserted_keys(runner.job.conn(), &table, &prints, &range)?;
+            let keys = inserted_keys(runner.job.conn(), &table, &prints, &range, &displaced)?;
             if keys.is_empty() {
                 continue;
             }
@@ -109,23 +112,73 @@ pub(crate) fn list_inserted(runner: &mut Runner<'_, '_>) -> Result<()> {
     Ok(())
 }
 
-/// The declared keys of the rows in a range of `table` that have no fingerprint.
+/// The rowids, in ascending order, that rows of the switch have left since, and those that they have taken.
+#[derive(Default)]
+struct Displaced {
+    left: Vec<i64>,
+    taken: Vec<i64>,
+}
+
+impl Displaced {
+    fn find(
+        conn: &Connection,
+        pass: &Pass,
+        table: &Table,
+        prints: &Table,
+    ) -> Result<Self, DbError> {
+        let mut found = Self::default();
+        let Some(former) = pass.former.as_ref().filter(|_| !pass.key.is_empty()) else {
+            return Ok(found);
+        };
+        let former = Table::read_to_index(conn, former)?;
+        let mut ranges = Splitter::new(&former, RANGE_ROWS, None);
+        while let Some(range) = ranges.next_range(conn)? {
+            for place in pass.places(conn, [table, prints, &former], &range)?.into_values() {
+                match place {
+                    Place::Same(_) => {}
+                    Place::Gone { last, .. } => found.left.push(last),
+                    Place::Other { last, now } => {
+                        found.left.push(last);
+                        found.taken.push(now);
+                    }
+                }
+            }
+        }
+        found.left.sort_unstable();
+        found.taken.sort_unstable();
+        Ok(found)
+    }
+}
+
+/// The declared keys of the rows in a range of `table` that the switch has not stored.
 fn inserted_keys(
     conn: &Connection,
     table: &Table,
     prints: &Table,
     range: &db::Range,
+    displaced: &Displaced,
 ) -> Result<Vec<Position>, DbError> {
     let pairs = prints.scan.terms.iter().zip(&table.scan.terms);
     let same = all(pairs.map(|(old, new)| format!("f.{} = t.{}{}", old.sql, new.sql, new.collate)));
+    let scan = table.scan.qualified("t");
     let sql = format!(
-        "SELECT {} FROM {} AS t WHERE {} AND NOT EXISTS (SELECT 1 FROM {} AS f WHERE {same})",
-        db::quote::list(table.key.iter().map(|key| format!("t.{}", ident(&key.name)))),
+        "SELECT {}, EXISTS (SELECT 1 FROM {} AS f WHERE {same}), {} FROM {} AS t WHERE {}",
+        scan.terms[0].sql,
+        prints.sql(),
+        db::quote::list(table.keys_of("t")),
         table.sql(),
-        table.scan.qualified("t").within(range),
-        prints.sql()
+        scan.within(range)
     );
-    conn.all(WHAT, &sql, params_from_iter(range.parameters()), |row| db::cells(row).map(Position))
+    let mut keys = Vec::new();
+    db::each_row(conn, (WHAT, &sql), params_from_iter(range.parameters()), &mut |row| {
+        let (rowid, has_fingerprint) = (row.get_ref(0)?.as_i64().ok(), row.get::<_, bool>(1)?);
+        let is_in = |rowids: &[i64]| rowid.is_some_and(|id| rowids.binary_search(&id).is_ok());
+        if (!has_fingerprint || is_in(&displaced.left)) && !is_in(&displaced.taken) {
+            keys.push(Position(db::cells(row)?.split_off(2)));
+        }
+        Ok(true)
+    })?;
+    Ok(keys)
 }
 
 impl Pass {

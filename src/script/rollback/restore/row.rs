@@ -10,7 +10,7 @@ use crate::db::{self, DbError, Doing, KeyKind, Sql, Table};
 use crate::script::analyse::Verb;
 use crate::script::key::{Key, bind, values};
 use crate::script::rollback::copies::Copies;
-use crate::script::undo::block::{Entry, Shape, fingerprint, read_rows};
+use crate::script::undo::block::{Entry, Shape, fingerprint, is_vacant, read_rows};
 use crate::script::undo::emptied::Defaults;
 
 const CHANGED: &str = "it has changed since";
@@ -39,6 +39,30 @@ impl Row<'_> {
         Ok(found)
     }
 
+    /// The declared key among the old values, if the row is missing and `key` does not name it for the user.
+    pub fn missing_key(&self, key: &Key) -> Result<Option<String>, DbError> {
+        let names = self.table.key.iter().map(|key| &key.name);
+        let Some(declared) = self.shape.old_values(self.old, names) else { return Ok(None) };
+        let is_missing = self.shape.verb == Verb::Delete
+            || self.table.key_kind == KeyKind::Rowid && self.read(key)?.is_none();
+        Ok(is_missing.then(|| declared.to_string()))
+    }
+
+    /// `key`, or for a vacant one the rowid of the row that has the old declared key.
+    fn locate(&self, key: &Key) -> Result<Key, DbError> {
+        let (table, names) = (self.table, self.table.key.iter().map(|key| &key.name));
+        let declared = is_vacant(table, key).then(|| self.shape.old_values(self.old, names));
+        let Some(declared) = declared.flatten() else { return Ok(key.clone()) };
+        let sql = format!(
+            "SELECT {} FROM main.{} WHERE {}",
+            table.scan.columns(),
+            table.sql(),
+            table.key_match_sql()
+        );
+        let rowid = self.conn.first(WHAT, &sql, params_from_iter(declared.0), |row| row.get(0))?;
+        Ok(rowid.map_or_else(|| key.clone(), Key::Integer))
+    }
+
     fn execute(&self, sql: &str, key: Option<&Key>, values: &[u8]) -> Result<Restored, DbError> {
         // A function that only the application has fails for the rows whose triggers call it.
         let mut statement =
@@ -58,7 +82,7 @@ impl Row<'_> {
 
     /// Inserts a deleted row, under its old rowid if that is free. Also returns whether it has got another.
     pub fn insert_again(&self, key: &Key) -> Result<(Restored, bool), DbError> {
-        let is_taken = self.read(key)?.is_some();
+        let is_taken = is_vacant(self.table, key) || self.read(key)?.is_some();
         if is_taken && self.table.key_kind != KeyKind::Rowid {
             return Ok((overtaken("its key has been taken by another row"), false));
         }
@@ -125,6 +149,7 @@ impl Row<'_> {
         key: &Key,
         defaults: &Defaults,
     ) -> Result<Restored, DbError> {
+        let key = &self.locate(key)?;
         let now = self.read(key)?;
         if now.as_deref().map(fingerprint) == Some(entry.fingerprint) {
             return self.write_old(key);
