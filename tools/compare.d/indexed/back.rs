@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use rusqlite::Connection;
 use serde::Serialize;
 
-use super::jobs::{JOBS, event_id, noise};
+use super::jobs::{JOBS, Job, event_id, noise};
 use super::{application, events, process};
 use crate::failed::{Failed, Outcome};
 use crate::interference::Other;
@@ -19,18 +19,32 @@ use crate::{fixture, sqlite};
 const LATER_WRITES: u64 = 10_000;
 const TURN_WRITES: u64 = 250;
 
-/// One trip there and back.
+/// The least that any log costs: one row of one byte for each write.
+const MINIMAL_LOG: &str = "CREATE TABLE log (op);
+    CREATE TRIGGER log_update AFTER UPDATE ON events BEGIN INSERT INTO log VALUES (2); END;
+    CREATE TRIGGER log_insert AFTER INSERT ON events BEGIN INSERT INTO log VALUES (1); END";
+
+/// The trips of a rebuild that keeps all values, and of one that loses a value in each row.
 #[derive(Debug, Serialize)]
 pub struct WayBack {
+    #[serde(flatten)]
+    exact: Trip,
+    lossy: Trip,
+    /// What differs from a database that has only had the writes.
+    pub difference: Option<String>,
+}
+
+/// One trip there and back.
+#[derive(Debug, Serialize)]
+struct Trip {
     up_seconds: f64,
     back_seconds: f64,
     /// Of the writer beside the rollback.
     wait_max_seconds: f64,
-    /// What one of the later writes takes without the log, and with it. An update changes one page, and an insert five.
-    update_seconds: [f64; 2],
-    insert_seconds: [f64; 2],
-    /// What differs from a database that has only had the writes.
-    pub difference: Option<String>,
+    /// What one of the later writes takes without the log, with it, and with [`MINIMAL_LOG`]. An update changes one page,
+    /// and an insert five.
+    update_seconds: [f64; 3],
+    insert_seconds: [f64; 3],
 }
 
 /// Measures it. The writer runs in both directions.
@@ -39,11 +53,31 @@ pub fn way_back(options: &Options) -> Outcome<WayBack> {
         .iter()
         .find(|job| job.id == "rebuild")
         .ok_or_else(|| Failed("no job rebuilds".into()))?;
-    let [file, mirror, ours] =
-        ["job.sql", "plain.db", "run.db"].map(|name| options.work.join(name));
-    std::fs::write(&file, job.sql())?;
-    let events = events(options)?;
-    [&mirror, &ours].into_iter().try_for_each(|db| fixture::copy(&events, db))?;
+    let (exact, first) = trip(options, job, &job.sql(), &["rollback"])?;
+    let lossy = job
+        .sql()
+        .replace("SELECT *", "SELECT id, account, email, upper(status), created, cents, body");
+    // The later inserts write the converted column. This down file says that the old version can read their values.
+    let down = options.work.join("job.down.sql");
+    std::fs::write(&down, "SELECT 1;")?;
+    let (lossy, second) =
+        trip(options, job, &lossy, &["rollback", "--down", &down.to_string_lossy()])?;
+    Ok(WayBack { exact, lossy, difference: first.or(second) })
+}
+
+/// Runs `sql`, writes, and goes back with the arguments `rollback`. Also returns what is wrong then.
+fn trip(
+    options: &Options,
+    job: &Job,
+    sql: &str,
+    rollback: &[&str],
+) -> Outcome<(Trip, Option<String>)> {
+    let [file, mirror, ours, floor] =
+        ["job.sql", "plain.db", "run.db", "floor.db"].map(|name| options.work.join(name));
+    std::fs::write(&file, sql)?;
+    let (events, databases) = (events(options)?, [&*mirror, &ours, &floor]);
+    databases.into_iter().try_for_each(|db| fixture::copy(&events, db))?;
+    sqlite::connect(&floor, None)?.execute_batch(MINIMAL_LOG)?;
     let beside_writer = |arguments: &[&str]| -> Outcome<(f64, u64)> {
         let mut command = Command::new(&options.dotfill);
         command.args(arguments).arg("--quiet").arg(&file).arg("--db").arg(&ours);
@@ -58,33 +92,30 @@ pub fn way_back(options: &Options) -> Outcome<WayBack> {
     };
     let (up_seconds, _) = beside_writer(&["run", "--reversible"])?;
     // The numbers of these writes are beyond those of the writer.
-    let update_seconds = write_later([&mirror, &ours], &|conn, n| {
+    let update_seconds = write_later(databases, &|conn, n| {
         application::write(conn, job, options.rows, n + (1 << 32))
     })?;
-    let insert_seconds = write_later([&mirror, &ours], &|conn, n| insert(conn, options.rows + n))?;
-    let (back_seconds, wait_max_us) = beside_writer(&["rollback"])?;
+    let insert_seconds = write_later(databases, &|conn, n| insert(conn, options.rows + n))?;
+    let (back_seconds, wait_max_us) = beside_writer(rollback)?;
     let damage = application::check_indexes(&ours).err().map(|Failed(why)| why);
     let difference = application::difference(&ours, &mirror)?.or(damage);
-    [&mirror, &ours].into_iter().try_for_each(|db| sqlite::remove(db))?;
+    databases.into_iter().try_for_each(sqlite::remove)?;
     let wait_max_seconds = Duration::from_micros(wait_max_us).as_secs_f64();
-    Ok(WayBack {
-        up_seconds,
-        back_seconds,
-        wait_max_seconds,
-        update_seconds,
-        insert_seconds,
+    Ok((
+        Trip { up_seconds, back_seconds, wait_max_seconds, update_seconds, insert_seconds },
         difference,
-    })
+    ))
 }
 
-/// Makes half of the later writes in both databases, each in its own transaction. The databases take turns, so that the
-/// machine's noise affects both alike. Returns the seconds of one write in each.
+/// Makes half of the later writes in all databases, each in its own transaction. The databases take turns, so that the
+/// machine's noise affects all alike. Returns the seconds of one write in each.
 fn write_later(
-    databases: [&Path; 2],
+    databases: [&Path; 3],
     write: &dyn Fn(&Connection, u64) -> rusqlite::Result<()>,
-) -> Outcome<[f64; 2]> {
-    let connections = [sqlite::connect(databases[0], None)?, sqlite::connect(databases[1], None)?];
-    let (writes, mut seconds) = (LATER_WRITES / 2, [0.0; 2]);
+) -> Outcome<[f64; 3]> {
+    let connections =
+        databases.iter().map(|db| sqlite::connect(db, None)).collect::<Outcome<Vec<_>>>()?;
+    let (writes, mut seconds) = (LATER_WRITES / 2, [0.0; 3]);
     for turn in 0..writes / TURN_WRITES {
         for (conn, seconds) in connections.iter().zip(&mut seconds) {
             let began = Instant::now();
@@ -105,29 +136,30 @@ fn insert(conn: &Connection, n: u64) -> rusqlite::Result<()> {
 impl WayBack {
     /// The figures beside their targets.
     pub fn table(&self) -> Table {
-        let mut table = Table::new(&["", "measured", "target"]);
-        let (up, back) = (self.up_seconds, self.back_seconds);
-        let cost = |[plain, logged]: [f64; 2]| {
+        let mut table = Table::new(&["", "values kept", "values lost", "target"]);
+        let cost = |seconds: [f64; 3], at: usize| {
+            let (plain, logged) = (seconds[0], seconds[at]);
             format!("{:.2} ({:.0} us, {:.0} us)", logged / plain, logged * 1e6, plain * 1e6)
         };
-        let rows = [
-            (
-                "the way back, over the way up",
-                format!("{:.2} ({back:.1} s, {up:.1} s)", back / up),
-                "at most 1",
-            ),
-            (
-                "the writer's longest wait",
-                format!("{:.0} ms", self.wait_max_seconds * 1e3),
-                "at most 100 ms",
-            ),
-            ("an update with the log, over one without", cost(self.update_seconds), "at most 1.15"),
-            ("an insert with the log, over one without", cost(self.insert_seconds), "at most 1.15"),
-            ("the result", self.difference.clone().unwrap_or_else(|| "right".into()), "right"),
-        ];
-        for (what, measured, target) in rows {
-            table.push(vec![what.into(), measured, target.into()]);
-        }
+        let mut row = |what: &str, target: &str, figure: &dyn Fn(&Trip) -> String| {
+            table.push(vec![what.into(), figure(&self.exact), figure(&self.lossy), target.into()]);
+        };
+        row("the way back, over the way up", "at most 1", &|trip| {
+            let (up, back) = (trip.up_seconds, trip.back_seconds);
+            format!("{:.2} ({back:.1} s, {up:.1} s)", back / up)
+        });
+        row("the writer's longest wait", "at most 100 ms", &|trip| {
+            format!("{:.0} ms", trip.wait_max_seconds * 1e3)
+        });
+        row("an update with the log, over one without", "at most 1.15", &|trip| {
+            cost(trip.update_seconds, 1)
+        });
+        row("the same with a minimal log", "", &|trip| cost(trip.update_seconds, 2));
+        row("an insert with the log, over one without", "at most 1.15", &|trip| {
+            cost(trip.insert_seconds, 1)
+        });
+        row("the same with a minimal log", "", &|trip| cost(trip.insert_seconds, 2));
+        row("the result", "right", &|_| self.difference.clone().unwrap_or_else(|| "right".into()));
         table
     }
 }
