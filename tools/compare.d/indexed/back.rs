@@ -36,6 +36,7 @@ pub struct WayBack {
 
 /// One trip there and back.
 #[derive(Debug, Serialize)]
+#[expect(clippy::struct_field_names, reason = "the keys of the JSON name their unit")]
 struct Trip {
     up_seconds: f64,
     back_seconds: f64,
