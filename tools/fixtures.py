@@ -109,6 +109,7 @@ WAY_BACK_DATABASES = {
 
 # Those releases also have shortcuts, which small tables take only with lowered thresholds.
 SHORTCUT_DATABASES = {
+    "shortcut-few-switched": ["INSERT INTO people VALUES (9, 'Bob');", "run prune.sql --batch-rows-max 4", ROW_WRITES],
     "shortcut-rebuild-half": [f"run require.sql {HALF}", ROW_WRITES],
     "shortcut-rebuild-prepared": [f"run require.sql {PREPARE}", ROW_WRITES],
 }

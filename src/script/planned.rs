@@ -29,6 +29,8 @@ pub struct ScriptPlan {
     pub copies: Vec<String>,
     /// The rebuilt tables that keep their stored rows, which are only checked. If a row would change, they are copied.
     pub kept_tables: Vec<String>,
+    /// The large tables in which the switch itself changes a few rows. If those turn out to be many, they are copied.
+    pub tables_changed_in_switch: Vec<String>,
     /// The free disk that the run needs.
     pub disk_bytes: u64,
     /// The time of the one transaction in which the file takes effect; `None` in place.

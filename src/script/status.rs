@@ -89,7 +89,8 @@ impl WayStatus {
 
 /// What the proof of the file's last cut-over has shown.
 pub(super) fn copy_proof(conn: &Connection, ledger: &Ledger) -> Result<CopyProof, DbError> {
-    let state = ledger.cutover.as_ref().filter(|state| !state.copies.is_empty());
+    let state =
+        ledger.cutover.as_ref().filter(|state| !state.copies.is_empty() || state.takes_shortcut);
     let record = match state.map(|state| (&state.proof, state.stage)) {
         None => Record::new(Outcome::NotNeeded, "no table is computed from slices"),
         Some((Some(record), _)) if !record.reason.is_empty() => record.clone(),

@@ -398,6 +398,10 @@ pub(super) fn run_at_one_moment(
     }
     match outcome? {
         Outcome::Switched => super::locked::afterwards::run(runner, steps),
+        Outcome::Impossible((step, why)) => {
+            let line = steps[step].statement.line;
+            run_locked(runner, steps, Some(line), &format!("line {line} has no online way: {why}"))
+        }
         Outcome::Overtaken => {
             let (step, why) = survey.why_overtaken();
             let line = steps[step].statement.line;

@@ -38,6 +38,7 @@ impl Scene {
             "archive.sql",
             "rebuild.sql",
             "require.sql",
+            "prune.sql",
             "index.sql",
             "shout.sql",
             "shout.down.sql",

@@ -80,6 +80,16 @@ fn a_rebuild_without_a_copy_is_finished_without_one() {
     }
 }
 
+#[test]
+fn rows_that_the_switch_has_deleted_come_back() {
+    each("shortcut-few-switched", "prune", |scene| {
+        assert_eq!(scene.rows(PEOPLE), UNMIGRATED);
+        scene.done("rollback prune.sql");
+        assert_eq!(scene.rows(PEOPLE), format!("{UNMIGRATED} 9:Bob"));
+        assert_eq!(scene.rows(INDEXES), "");
+    });
+}
+
 const UNSWITCHED: [&str; 3] = ["cut-half", "cut-prepared", "cut-small-prepared"];
 
 #[test]

@@ -200,6 +200,13 @@ fn way(plan: &ScriptPlan) -> Vec<(&'static str, String)> {
             ),
         ));
     }
+    if !plan.tables_changed_in_switch.is_empty() {
+        let tables = shown(&plan.tables_changed_in_switch.join(", "));
+        lines.push((
+            "no copy",
+            format!("the switch changes a few rows of {tables}, unless they turn out to be many"),
+        ));
+    }
     if let Some((time, disk)) = plan.proof_seconds.zip(plan.proof_bytes) {
         let (time, disk) = (units::seconds(time), units::bytes(disk));
         lines.push(("proof", format!("SQLite runs the file on a snapshot first: about {time}, and {disk} of temporary disk")));

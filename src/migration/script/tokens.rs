@@ -88,6 +88,16 @@ impl<'t> Tokens<'t> {
         (self.name(at), at + 1)
     }
 
+    /// The name of the column, if `span` is `column` or `table.column`.
+    pub fn column_name(&self, span: &Span) -> Option<String> {
+        let (name, end) = self.qualified_name(span.start);
+        let is_name =
+            self.word(end - 1).starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
+                && !self.is_any(end - 1, "null current_time current_date current_timestamp")
+                && !self.word(end - 1).ends_with('\'');
+        (end == span.end && is_name).then_some(name)
+    }
+
     /// The bytes that some tokens take, with the comments between them.
     pub fn bytes(&self, span: &Span) -> Range<usize> {
         let last =

@@ -16,7 +16,7 @@
 //! | [`mod@slice`] | runs the author's statements on some rows, in a private database |
 //! | [`tables`] | reads and writes the copies and the logs |
 //! | [`state`], [`pace`] | store how far the cut-over is, and obey the job's limits |
-//! | [`shortcut`] | reads a table instead of copying it, and gives that up if the rows do not allow it |
+//! | [`shortcut`] | says when a table may be read instead of copied, and why that was given up |
 //! | [`special`] | assigned ids, counters, inherited indexes, search indexes and UTF-16 |
 //!
 //! Until the switch no table of the application is written, and no constraint of the file can make its statements fail.

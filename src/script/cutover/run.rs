@@ -1,13 +1,16 @@
 //! Joins the stages of a cut-over, from its plan to the removal of the former rows.
 
 use super::analyse::file::PlannedFile;
+use super::analyse::plan::Obstacle;
 use super::analyse::survey::Survey;
 use super::begin::{self, Begun};
 use super::catch_up::checking::Checker;
 use super::catch_up::{CatchUp, duplicates, repeat};
 use super::shortcut::Shortcuts;
 use super::slice::SliceRunner;
-use super::special::{assigned_ids, dangling, inherited_indexes, kept_records, search_index};
+use super::special::{
+    assigned_ids, dangling, few_changes, inherited_indexes, kept_records, search_index,
+};
 use super::state::{self, Scope, Stage, Verification};
 use super::switch::{self, Around};
 use super::tables::CutoverTables;
@@ -28,6 +31,8 @@ pub(crate) enum Outcome {
     Switched,
     /// The application kept writing what the copies depend on. They are discarded.
     Overtaken,
+    /// A shortcut did not apply and is discarded, and the tables cannot be copied.
+    Impossible(Obstacle),
 }
 
 /// Runs `steps`, which are the ledger's next statements, as one cut-over.
@@ -47,12 +52,16 @@ pub(crate) fn run(
             if let Some(outcome) = attempt(runner, steps, survey, around)? {
                 match outcome {
                     Outcome::Switched => clean_up::tidy(runner)?,
-                    Outcome::Overtaken => clean_up::discard(runner)?,
+                    Outcome::Overtaken | Outcome::Impossible(_) => clean_up::discard(runner)?,
                 }
                 return Ok(outcome);
             }
             if let Some(why) = survey.plan.shortcut.why_abandoned() {
-                with_copies = Some(plan_copies(runner, steps, why)?);
+                let survey = plan_copies(runner, steps, why)?;
+                if let Some(obstacle) = survey.plan.obstacle {
+                    return Ok(Outcome::Impossible(obstacle));
+                }
+                with_copies = Some(survey);
             }
         }
     })
@@ -61,12 +70,14 @@ pub(crate) fn run(
 /// Discards a shortcut that does not apply, and plans `steps` without one.
 fn plan_copies(runner: &mut Runner<'_, '_>, steps: &[Step], why: &str) -> Result<Survey> {
     let needed = format!("a table must be copied after all, because {why}");
-    runner.job.monitor.note(&needed);
     clean_up::discard(runner)?;
     let (conn, ledger, options) = (runner.job.conn(), &runner.ledger, runner.job.options);
     let survey = Survey::new(conn, None, ledger, steps, options, Shortcuts::Forbidden, None)?;
-    let obstacle = survey.plan.obstacle.clone().map(|(_, why)| why);
-    match obstacle.or(survey.why_not_now(conn, ledger)?) {
+    if survey.plan.obstacle.is_some() {
+        return Ok(survey);
+    }
+    runner.job.monitor.note(&needed);
+    match survey.why_not_now(conn, ledger)? {
         None => Ok(survey),
         Some(why) => Err(RunError::Blocked {
             at: place(runner.job.migration, &steps[0].statement),
@@ -95,6 +106,9 @@ fn attempt(
     runner.job.pace.store_progress_by(None);
     if tables.inherited.is_abandoned() && file.plan.keeps_records() {
         file.plan.shortcut.abandon("an index does not fit its rows");
+    }
+    if matches!(outcome, Err(RunError::Statement { .. })) && !file.plan.narrowed.is_empty() {
+        file.plan.shortcut.abandon("a statement fails, and only slices can name the row");
     }
     match outcome {
         Ok(outcome) => Ok(Some(outcome)),
@@ -128,6 +142,8 @@ fn run_stages<'c>(
     copy::build_indexes(runner, tables)?;
     search_index::build_all(runner, slices, &tables.copies)?;
     dangling::build_indexes(runner.job, slices.plan, tables)?;
+    tables.candidates.search(runner.job, slices)?;
+    writer.counters.add_narrowed(runner.job.conn())?;
 
     let mut catch_up = CatchUp::new(state::of(runner), slices, writer.with_indexes(), checker);
     tables.inherited.verify(runner)?;
@@ -162,7 +178,9 @@ fn finish(
         catch_up.build_helper_indexes(runner.job)?;
     }
     let mut has_caught_up = duplicates::search(runner, &mut catch_up)?;
-    if has_caught_up && !catch_up.slices.plan.keeps_records() {
+    if has_caught_up && !catch_up.slices.plan.narrowed.is_empty() {
+        has_caught_up = few_changes::prove(runner, &mut catch_up)?;
+    } else if has_caught_up && !catch_up.slices.plan.keeps_records() {
         has_caught_up = prove::prove(runner, &mut catch_up, &mut answers)?;
     } else if prepares {
         verify::verify_rows(runner, &mut catch_up)?;

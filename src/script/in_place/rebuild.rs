@@ -108,7 +108,7 @@ pub(crate) fn run(runner: &mut Runner<'_, '_>, steps: &[Step], part: &Part) -> R
     };
     match cutover::run(runner, group, &survey, Some(&around))? {
         Outcome::Switched => Ok(group.len()),
-        Outcome::Overtaken => Err(RunError::Blocked {
+        Outcome::Overtaken | Outcome::Impossible(_) => Err(RunError::Blocked {
             at: place(migration, &copy.statement),
             problem: format!(
                 "the copy cannot catch up with the application's writes: {}; repeat the command while the application writes less",

@@ -87,7 +87,7 @@ pub(crate) struct State {
     /// Whether `--prepare` has begun it, so that the switch may be long in coming.
     #[serde(default)]
     pub waits: bool,
-    /// Whether it only reads its tables: see `cutover/shortcut.rs`. `copies` then says how far they are read.
+    /// Whether it only reads its tables: see `cutover/shortcut.rs`. `copies` then says how far rebuilt ones are read.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub takes_shortcut: bool,
     /// The tables that no other migration may change meanwhile.

@@ -88,6 +88,8 @@ impl Tried<'_> {
             plan.bytes_written += cost.bytes_written();
             plan.bytes_written_beside_writers += cost.bytes_written();
         }
+        plan.tables_changed_in_switch =
+            survey.plan.narrowed_tables().into_iter().map(str::to_owned).collect();
         for copy in &survey.plan.copies {
             let names = if copy.kept.is_some() { &mut plan.kept_tables } else { &mut plan.copies };
             names.push(copy.name.clone());

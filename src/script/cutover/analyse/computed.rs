@@ -65,6 +65,7 @@ impl Plan {
         let mut found: Vec<ObjectId> = Vec::new();
         for (at, operation) in self.operations.iter().enumerate() {
             match &operation.role {
+                _ if self.narrows(operation.step) || self.deletes_duplicates_of(at) => {}
                 Role::Rows(rows) if !self.is_internal(rows) => {
                     // Slices repeat what the switch does to small tables, so that must give the same values.
                     let differs = (self.volatile.contains(&at) || rows.ids_vary)
@@ -136,6 +137,7 @@ impl Plan {
             _ => false,
         };
         self.computed.is_empty()
+            && self.narrowed.is_empty()
             && self.prebuilt.is_empty()
             && self.references.iter().all(Reference::is_cheap)
             && !self.operations.iter().any(drops_much)

@@ -24,6 +24,7 @@ use crate::script::cutover::index_types::{CopyId, ObjectId, SourceId, StepId};
 use crate::script::cutover::shortcut::{self, Shortcuts};
 use crate::script::cutover::special::assigned_ids;
 use crate::script::cutover::special::dangling::Reference;
+use crate::script::cutover::special::few_changes::{self, Narrowed};
 use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::kept_records::{self, KeptRecords};
 use crate::script::cutover::tables::storage::{Index, Storage};
@@ -108,6 +109,8 @@ pub(crate) struct Plan {
     /// The tables whose rows come from slices: see [`super::computed`].
     pub(crate) computed: BTreeSet<ObjectId>,
     pub copies: TiVec<CopyId, CopyPlan>,
+    /// The statements on large tables that run in the switch. A plan that has any has no copies.
+    pub(crate) narrowed: Vec<Narrowed>,
     pub(crate) all_checks: Vec<Check>,
     pub(crate) skips_errors: bool,
     pub(crate) prebuilt: Vec<Prebuilt>,
@@ -137,17 +140,19 @@ pub(crate) struct PlanInput<'i> {
     /// Whether the former rows of every table that the file writes are kept.
     pub is_reversible: bool,
     pub shortcuts: Shortcuts,
+    /// See [`shortcut::switch_rows_max`].
+    pub switch_rows_max: u64,
 }
 
 impl Plan {
     /// Tables of at most `small` rows are changed in the switch itself.
     pub(crate) fn new(input: &PlanInput<'_>, small: u64, sizes: &mut Sizes) -> Result<Self> {
-        let plan = Self::with(input, small, sizes, IdPolicy::Keep)?;
-        if assigned_ids::can_be_kept(&plan) {
-            Ok(plan)
-        } else {
-            Self::with(input, small, sizes, IdPolicy::ComputeWhole)
+        let mut plan = Self::with(input, small, sizes, IdPolicy::Keep, Vec::new())?;
+        if !assigned_ids::can_be_kept(&plan) {
+            plan = Self::with(input, small, sizes, IdPolicy::ComputeWhole, Vec::new())?;
         }
+        let mut replan = |narrowed| Self::with(input, small, sizes, IdPolicy::Keep, narrowed);
+        Ok(few_changes::narrow(&plan, input, &mut replan)?.unwrap_or(plan))
     }
 
     fn with(
@@ -155,6 +160,7 @@ impl Plan {
         small: u64,
         sizes: &mut Sizes,
         policy: IdPolicy,
+        narrowed: Vec<Narrowed>,
     ) -> Result<Self> {
         let (what, schema) = ("copy the schema", input.schema.unwrap_or(input.live));
         let sql = "SELECT type, name, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL AND name NOT GLOB '_dotfill*' ORDER BY rowid";
@@ -190,6 +196,7 @@ impl Plan {
             numberings,
             computed,
             copies,
+            narrowed,
             all_checks: Vec::new(),
             skips_errors: input.skips_errors,
             prebuilt,
@@ -233,7 +240,7 @@ impl Plan {
 
     /// Whether it reads tables that another plan for the same file would copy.
     pub(crate) fn takes_shortcut(&self) -> bool {
-        self.keeps_records()
+        self.keeps_records() || !self.narrowed.is_empty()
     }
 
     /// The table of the one root of a copy that keeps its keys.
@@ -300,7 +307,8 @@ impl Plan {
                 node.keys.iter().map(|key| key.to.clone()).chain(filter.cloned()).collect(),
             )
         });
-        for (at, mut expressions) in unique.chain(nodes) {
+        let narrowed = self.narrowed.iter().map(|one| (one.source, Vec::new()));
+        for (at, mut expressions) in unique.chain(narrowed).chain(nodes) {
             let source = &self.sources[at];
             expressions.push(source.table.scan.columns());
             let text = expressions.join(", ");

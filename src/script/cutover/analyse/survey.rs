@@ -19,7 +19,7 @@ use crate::job::thresholds::thresholds;
 use crate::script::analyse::rehearse::Step;
 use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{ObjectId, StepId};
-use crate::script::cutover::shortcut::Shortcuts;
+use crate::script::cutover::shortcut::{self, Shortcuts};
 use crate::script::cutover::special::inherited_indexes;
 use crate::script::cutover::state::{self, UnchangedIndexes};
 use crate::script::cutover::verify::prove;
@@ -170,6 +170,7 @@ impl Survey {
             waits,
             skips_errors: options.sql.skip_errors,
             is_reversible: ledger.is_reversible,
+            switch_rows_max: shortcut::switch_rows_max(options),
             shortcuts,
         };
         let plan = Plan::new(&input, small, &mut sizes)?;
@@ -208,7 +209,10 @@ impl Survey {
             .objects
             .keys()
             .filter(|at| plan.computed.contains(at) || plan.objects[*at].is_dropped && is_read(at));
-        replaced.filter_map(|at| plan.objects[at].former_name.as_deref()).collect()
+        replaced
+            .filter_map(|at| plan.objects[at].former_name.as_deref())
+            .chain(plan.narrowed_tables())
+            .collect()
     }
 
     /// Whether step number `at` runs on copies, and not in the switch.

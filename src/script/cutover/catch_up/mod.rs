@@ -99,7 +99,9 @@ impl<'c> CatchUp<'c> {
         self.ids.spent.record(runner, &affected.spent)?;
         self.checker.check_writes(runner, &affected.images)?;
         for images in affected.images {
-            let batch = if tables.unique.are_on(&images.log.source.table.name) { 64 } else { 1024 };
+            let is_probed = tables.unique.are_on(&images.log.source.table.name)
+                || !slices.plan.narrowed.is_empty();
+            let batch = if is_probed { 64 } else { 1024 };
             while pace::transact(runner.job, |conn| remove_images(tables, conn, images, batch))? {}
         }
         // Longer transactions are the only way to gain on an application that is as fast as the rounds are.

@@ -6,6 +6,7 @@
 //! | [`autoincrement`] | the file raises, reads or sets a counter in `sqlite_sequence` |
 //! | [`counters`] | a statement that runs in slices must report how many rows it has written |
 //! | [`dangling`] | the file drops a table to which a foreign key refers |
+//! | [`few_changes`] | a statement changes so few rows of a large table that it runs in the switch |
 //! | [`inherited_indexes`] | a copy takes over an index instead of building it |
 //! | [`kept_records`] | a rebuild changes no stored value, so its table is only checked |
 //! | [`search_index`] | the copy is an FTS5 table |
@@ -15,6 +16,7 @@ pub(super) mod assigned_ids;
 pub(super) mod autoincrement;
 pub(super) mod counters;
 pub(super) mod dangling;
+pub(super) mod few_changes;
 pub(super) mod inherited_indexes;
 pub(super) mod kept_records;
 pub(super) mod search_index;

@@ -76,7 +76,7 @@ fn try_switch(
             let mut switch = Switch::new(conn, tables, file, &mut running);
             switch.run(ledger)?.map_or(Ok(()), |back| back.finish(conn))?;
             switch.record(ledger, options)?;
-            counters.complete(conn)?;
+            counters.complete(conn, &switch.written)?;
             let now = conn.value(WHAT, "SELECT strftime('%Y-%m-%dT%H:%M:%fZ')", [])?;
             if let Some(state) = &mut ledger.cutover {
                 (state.switched_at, state.switch_seconds) =

@@ -41,6 +41,8 @@ pub(super) struct Switch<'s> {
     /// The step that is running, which an error names.
     running: &'s mut StepId,
     heirs: Vec<Heir>,
+    /// For each step, the rows that it has written here if it is narrowed.
+    pub written: Vec<u64>,
 }
 
 impl<'s> Switch<'s> {
@@ -50,7 +52,7 @@ impl<'s> Switch<'s> {
         file: PlannedFile<'s>,
         running: &'s mut StepId,
     ) -> Self {
-        Self { conn, tables, file, running, heirs: Vec::new() }
+        Self { conn, tables, file, running, heirs: Vec::new(), written: vec![0; file.steps.len()] }
     }
 
     /// Returns what is left to do if the file is the way back from another.
@@ -81,6 +83,9 @@ impl<'s> Switch<'s> {
                 plan.operations.iter().enumerate().filter(|(_, one)| one.step == at).collect();
             if operations.iter().any(|(_, one)| plan.is_late(one)) {
                 late.push(at);
+            } else if let Some(step) = self.tables.candidates.narrow(conn, at, step)? {
+                self.written[at.index()] =
+                    statement::run_whole(conn, ledger, &step, (&mut counts, is_undoable))?;
             } else if !self.replace_step(ledger, step, &operations, &highest)? {
                 statement::run_whole(conn, ledger, step, (&mut counts, is_undoable))?;
             }

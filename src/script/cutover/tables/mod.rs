@@ -19,6 +19,7 @@ use self::write_log::SourceLog;
 use super::analyse::plan::{CopyPlan, Plan};
 use super::index_types::CopyId;
 use super::special::assigned_ids::KeptIds;
+use super::special::few_changes::Candidates;
 use super::special::inherited_indexes::InheritedIndexes;
 use super::special::kept_records;
 use super::state::{Rollback, State};
@@ -40,6 +41,7 @@ pub(crate) struct CutoverTables<'p> {
     pub prebuilt: Vec<NewIndex>,
     pub inherited: InheritedIndexes<'p>,
     pub unique: UniqueIndexes<'p>,
+    pub candidates: Candidates<'p>,
     pub kept_ids: KeptIds,
     pub skipped: SkippedRows,
     pub activity: Activity,
@@ -72,7 +74,8 @@ impl<'p> CutoverTables<'p> {
                 ours: twin.name.clone(),
                 step,
             };
-            uniques.extend(one.index.is_unique.then_some(unique));
+            let is_checked = one.index.is_unique && !plan.deletes_duplicates_of(one.operation);
+            uniques.extend(is_checked.then_some(unique));
             prebuilt.push(twin);
         }
         let mut copy_indexes = Vec::new();
@@ -105,6 +108,7 @@ impl<'p> CutoverTables<'p> {
         let (logs, suspects) =
             (plan.tracked().into_iter().map(log).collect(), Suspects(format!("{prefix}suspects")));
         Self {
+            candidates: Candidates::new(plan, &prefix),
             skipped: SkippedRows::new(&prefix, ledger),
             activity: Activity::of(ledger.n),
             prefix,

@@ -25,6 +25,7 @@ use crate::script::cutover::tables::rows::RowChange;
 use crate::script::cutover::tables::skipped::Heading;
 use crate::script::cutover::tables::writer::Purpose;
 use crate::script::ledger::Ledger;
+use crate::script::locked;
 use crate::script::runner::Runner;
 
 /// The counters of all statements that copies stand for, as they were last committed.
@@ -32,6 +33,8 @@ use crate::script::runner::Runner;
 pub(crate) struct Counters<'c> {
     file: PlannedFile<'c>,
     statements: Vec<StatementCounters>,
+    /// The counters of narrowed statements, which only the switch stores.
+    narrowed: Vec<ChangeRow>,
 }
 
 #[derive(Clone)]
@@ -46,7 +49,7 @@ struct StatementCounters {
 
 impl<'c> Counters<'c> {
     pub fn new(file: PlannedFile<'c>, state: &State) -> Self {
-        Self { file, statements: statements::list_counters(file, state) }
+        Self { file, statements: statements::list_counters(file, state), narrowed: Vec::new() }
     }
 
     /// The counters that an earlier run has stored.
@@ -56,7 +59,7 @@ impl<'c> Counters<'c> {
             let row = stored.iter().find(|row| row.position == new.row.position)?.clone();
             Some(StatementCounters { row, ..new })
         });
-        Ok(Self { file, statements: all.collect() })
+        Ok(Self { file, statements: all.collect(), narrowed: Vec::new() })
     }
 
     /// Stores new counters. Those of an earlier attempt are removed, with the rows that it has skipped.
@@ -169,7 +172,12 @@ impl<'c> Counters<'c> {
     /// Continues with the `committed` counters, and adds the difference to the rows that this process has written.
     pub fn adopt(&mut self, runner: &mut Runner<'_, '_>, committed: Self) {
         let sum = |all: &Self| {
-            all.statements.iter().map(|one| one.row.counters.rows_written).sum::<u64>()
+            all.statements
+                .iter()
+                .map(|one| &one.row)
+                .chain(&all.narrowed)
+                .map(|row| row.counters.rows_written)
+                .sum::<u64>()
         };
         runner.rows_written = (runner.rows_written + sum(&committed)).saturating_sub(sum(self));
         *self = committed;
@@ -222,8 +230,20 @@ impl<'c> Counters<'c> {
         counters.try_for_each(|one| conn.run("count a row", sql, (one.row.n, rows)).map(drop))
     }
 
-    /// Marks the counters as complete, inside the switch.
-    pub fn complete(&mut self, conn: &Connection) -> Result<(), DbError> {
+    /// Counts the rows of the tables that narrowed statements write.
+    pub fn add_narrowed(&mut self, conn: &Connection) -> Result<(), DbError> {
+        let PlannedFile { plan, steps, migration } = self.file;
+        let steps: Vec<_> = plan.narrowed.iter().map(|one| steps[one.step].clone()).collect();
+        self.narrowed = locked::counters(conn, migration.id.as_str(), &steps)?;
+        Ok(())
+    }
+
+    /// Marks the counters as complete, inside the switch. Narrowed steps have `written` so many rows there.
+    pub fn complete(&mut self, conn: &Connection, written: &[u64]) -> Result<(), DbError> {
+        if !self.narrowed.is_empty() {
+            let file = (self.file.migration.id.as_str(), self.file.steps);
+            locked::record(conn, file, &mut self.narrowed, written)?;
+        }
         for StatementCounters { row, .. } in &mut self.statements {
             (row.filled, row.phase) = (true, Phase::Following);
             read_stored(conn, row)?;

@@ -1,13 +1,16 @@
 //! Checks the rows of the tables that keep their records: all of them by ranges, and later those that the application writes.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use rusqlite::{Connection, ToSql};
 
 use super::KeptRecords;
 use crate::db::crdt::reader;
-use crate::db::{Doing, Position, Range, Sql, Table};
+use crate::db::{Doing, Position, Range, Splitter, Sql, Table};
 use crate::job::btree::{self, schema::Object};
 use crate::job::error::Result;
 use crate::job::monitor;
+use crate::job::ordered::{HandOut, Ordered, ordered};
 use crate::script::cutover::analyse::plan::CopyPlan;
 use crate::script::cutover::index_types::CopyId;
 use crate::script::cutover::slice::SliceRunner;
@@ -17,7 +20,7 @@ use crate::script::cutover::state::{self, Stage, Verification, Work};
 use crate::script::cutover::tables::copy_table::CopyTable;
 use crate::script::cutover::tables::rows::{self, RowBuffer};
 use crate::script::cutover::tables::writer::CopyWriter;
-use crate::script::cutover::{copy, shortcut};
+use crate::script::cutover::{copy, pace};
 use crate::script::runner::Runner;
 
 const WHAT: &str = "check the rows of a rebuilt table";
@@ -65,24 +68,58 @@ fn check_table(
     let Some(kept) = copy.kept.as_ref().filter(|_| progress.by_ranges) else {
         return Err(plan.shortcut.abandon("its rows cannot be checked in slices"));
     };
-    let ranges = shortcut::Ranges {
-        table: plan.root_table(copy),
-        after: progress.checkpoint.as_deref().and_then(Position::from_text),
-        rows_max: copy::root_rows(runner.job, plan, copy)?,
+    let (table, after) =
+        (plan.root_table(copy), progress.checkpoint.as_deref().and_then(Position::from_text));
+    let (rows, limit) = (range_rows(runner, slices, copy)?, SliceLimit::default());
+    let cut = |hand_out: HandOut<'_, Range>| {
+        let splitter = Splitter::new(table, rows, after.clone()).weighing(8);
+        slices.readers.split(splitter, hand_out).map(drop)
     };
     let slices = &slices.for_first_copy(copy);
-    let work = |range: &Range, limit: &SliceLimit| {
-        check_range(slices, copy_table, kept, range, limit).map(|()| RowBuffer::default())
+    let work = |range: Range| {
+        // The splitter may only have estimated them.
+        let rows = slices.readers.read(|conn| Ok(range.count(conn, table)?))?;
+        check_range(slices, copy_table, kept, &range, &limit).map(|()| Range { rows, ..range })
     };
-    ranges.scan(runner, slices, &work, &mut |runner, range, _| {
-        writer.counters.transact(runner, at, |_, _, tally| {
-            tally.pass_unchanged(range, slices.steps.len());
-            Ok(())
-        })
+    let threads = runner.job.threads_beside_writers();
+    std::thread::scope(|scope| {
+        let mut checked = ordered(scope, (threads, threads + 2), &cut, &work)?;
+        let saved = save_checkpoints(runner, writer, at, slices.steps.len(), &mut checked);
+        limit.leave.store(true, Relaxed);
+        saved
     })?;
     writer.counters.update_progress(runner, at, |progress| {
         (progress.is_copied, progress.rows_total) = (true, progress.rows_done);
     })
+}
+
+/// The rows of a range. They count against `--stage` and `--rows-per-second` all at once.
+fn range_rows(runner: &Runner<'_, '_>, slices: &SliceRunner<'_>, copy: &CopyPlan) -> Result<u64> {
+    let (tuning, most) =
+        (runner.job.pace.tuning(), copy::root_rows(runner.job, slices.plan, copy)?);
+    let percent = tuning.stage_percent.map(|_| state::of(runner).rows().1 / 100);
+    let bounds = [percent, tuning.rows_per_second.map(|rows| rows / 10)];
+    Ok(bounds.into_iter().flatten().fold(most, u64::min).max(1))
+}
+
+fn save_checkpoints(
+    runner: &mut Runner<'_, '_>,
+    writer: &mut CopyWriter<'_>,
+    at: CopyId,
+    steps: usize,
+    checked: &mut Ordered<Range>,
+) -> Result<()> {
+    loop {
+        pace::await_next(runner.job, checked)?;
+        let Some(range) = checked.next().transpose()? else { return Ok(()) };
+        runner.job.turn()?;
+        let done = writer.counters.transact(runner, at, |_, _, tally| {
+            tally.pass_unchanged(&range, steps);
+            Ok(())
+        })?;
+        runner.job.pace.after_transaction(done, range.rows);
+        copy::count_passed(runner, range.rows);
+    }
 }
 
 fn check_range(

@@ -194,13 +194,10 @@ fn stores_alike(old: &TableShape, new: &TableShape) -> bool {
             && old.collation == new.collation
             && (old.affinity == new.affinity || is_number(old) && is_number(new))
     };
-    let is_ordinary = |one: &Column| {
-        !one.is_generated && ["BINARY", "NOCASE", "RTRIM"].contains(&one.collation.as_str())
-    };
     let key = |shape: &TableShape| (shape.table.key_kind, shape.table.scan.order());
     key(old) == key(new)
         && old.table.columns.len() <= new.table.columns.len()
-        && old.columns.iter().chain(&new.columns).all(is_ordinary)
+        && old.columns.iter().chain(&new.columns).all(Column::is_ordinary)
         && old.columns.iter().zip(&new.columns).take(old.table.columns.len()).all(is_alike)
 }
 
@@ -244,19 +241,9 @@ fn match_values(
             read = first.clone();
             filled.push(at);
         }
-        (old.position(&column_name(&tokens, &read)?) == Some(at)).then_some(())?;
+        (old.position(&tokens.column_name(&read)?) == Some(at)).then_some(())?;
     }
     Some(filled)
-}
-
-/// The name in `column` or `table.column`.
-fn column_name(tokens: &Tokens<'_>, span: &Span) -> Option<String> {
-    let (name, end) = tokens.qualified_name(span.start);
-    let is_name =
-        tokens.word(end - 1).starts_with(|c: char| c.is_alphabetic() || "_\"`[".contains(c))
-            && !tokens.is_any(end - 1, "null current_time current_date current_timestamp")
-            && !tokens.word(end - 1).ends_with('\'');
-    (end == span.end && is_name).then_some(name)
 }
 
 /// Whether a record that lacks column number `at` shows what an `INSERT` of `value` stores there. `SQLite` converts the two

@@ -144,6 +144,11 @@ pub(crate) struct Column {
 }
 
 impl Column {
+    /// Whether it is not generated, and has one of `SQLite`'s own collations.
+    pub fn is_ordinary(&self) -> bool {
+        !self.is_generated && ["BINARY", "NOCASE", "RTRIM"].contains(&self.collation.as_str())
+    }
+
     /// Whether `REPLACE` stores its default in place of a NULL.
     pub fn takes_default(&self) -> bool {
         self.is_not_null && self.default.is_some()

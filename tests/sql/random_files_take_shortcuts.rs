@@ -1,4 +1,4 @@
-//! Random rebuilds on both sides of the condition under which a table is not copied. An application with an older `SQLite`
+//! Random files on both sides of the conditions under which a table is not copied. An application with an older `SQLite`
 //! writes after the commits, and some runs are interrupted. The model gets the same writes, and then the file in one go.
 //! `DOTFILL_TEST_FILES=N` tries more seeds.
 
@@ -19,7 +19,7 @@ const INDEXES: [&str; 5] = [
 ];
 
 /// Returns a table of [`TABLES`], and a schema in which it has 5,000 rows.
-pub fn schema(dice: &mut Dice) -> (&'static str, String) {
+fn schema(dice: &mut Dice) -> (&'static str, String) {
     let table = dice.pick(&TABLES);
     let schema = format!(
         "CREATE TABLE t {}; {} CREATE TABLE p (id INTEGER PRIMARY KEY);
@@ -48,7 +48,7 @@ fn random_write(dice: &mut Dice) -> String {
 
 /// Runs `sql` beside `write`, and compares the result with the model. Returns `shortcut`, `copy`, or `failure` if
 /// the file fails.
-pub fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -> String {
+fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -> String {
     let (mut dice, sql) = (Dice(!seed), format!("{sql} CREATE VIEW switched AS SELECT 1;"));
     let mut scene = Scene::new(schema, &sql);
     (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (1500, true);
@@ -78,6 +78,7 @@ pub fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> Strin
     drop(writes);
     // A later write may have corrected the row.
     let ended = ended.or_else(|_| scene.try_run());
+    let before = contents(&plain);
     let expected = connect(&plain).execute_batch(&format!("BEGIN; {sql} COMMIT"));
     let outcome = match (ended, expected) {
         (Ok(report), Ok(())) if report.outcome == Outcome::Complete => {
@@ -90,11 +91,15 @@ pub fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> Strin
         other => panic!("seed {seed}: {schema}\n{sql}\n{other:?}"),
     };
     assert!(contents(&scene.db) == contents(&plain), "seed {seed}: {schema}\n{sql}");
+    if outcome == "shortcut" && !sql.contains("DROP TABLE") {
+        scene.rollback();
+        assert!(contents(&scene.db) == before, "rollback of seed {seed}: {schema}\n{sql}");
+    }
     outcome
 }
 
 /// Checks some seeds, which must reach every outcome of [`compare`].
-pub fn check_seeds(check: fn(u64) -> String) {
+fn check_seeds(check: fn(u64) -> String) {
     let seeds =
         std::env::var("DOTFILL_TEST_FILES").map_or(24, |seeds| seeds.parse().expect("a number"));
     let outcomes: Vec<String> = (0..seeds).map(check).collect();
@@ -105,7 +110,7 @@ pub fn check_seeds(check: fn(u64) -> String) {
     }
 }
 
-fn check(seed: u64) -> String {
+fn rebuild(seed: u64) -> String {
     let mut dice = Dice(seed);
     let (table, mut schema) = schema(&mut dice);
     let a = dice.pick(&[
@@ -143,6 +148,58 @@ fn check(seed: u64) -> String {
 }
 
 #[test]
-fn whatever_its_key_its_constraints_and_its_indexes() {
-    check_seeds(check);
+fn rebuilds_keep_their_records() {
+    check_seeds(rebuild);
+}
+
+/// Moves a row into or out of the conditions and the groups of [`few_changes`].
+fn write_near_changes(dice: &mut Dice) -> String {
+    let (k, a, b) = (dice.below(5200), dice.below(30), dice.below(6));
+    match dice.below(7) {
+        0 => format!("UPDATE OR REPLACE t SET k = {k} WHERE a = {a}"),
+        1 => format!("REPLACE INTO t (k, a, b) VALUES ({k}, {a}, {b})"),
+        2 => format!("UPDATE OR REPLACE t SET a = nullif({a} % 9, 0) WHERE k = {k}"),
+        3 => format!("UPDATE t SET b = {b} WHERE k = {k}"),
+        4 => format!("UPDATE t SET b = 50 WHERE a = {a}"),
+        5 => format!("UPDATE OR IGNORE t SET a = {k} WHERE a = {a} AND b > 5"),
+        _ => format!("DELETE FROM t WHERE a = {a} AND b > {b}"),
+    }
+}
+
+fn few_changes(seed: u64) -> String {
+    let mut dice = Dice(seed);
+    let (table, schema) = schema(&mut dice);
+    let mut sql = String::new();
+    for _ in 0..dice.below(3) {
+        let head = dice.pick(&[
+            "UPDATE t SET b = b + 1",
+            "UPDATE t SET a = -k, b = 3",
+            "DELETE FROM t",
+            "UPDATE t SET b = abs(b << 63)",
+        ]);
+        let condition = dice.pick(&[
+            "b = 2",
+            "b = '3' OR a IS NULL",
+            "t.a < 20",
+            "b IN (0, 4)",
+            "b < 12",
+            "b > 9",
+        ]);
+        sql = format!("{sql} {head} WHERE {condition};");
+    }
+    if sql.is_empty() {
+        let id = if table.contains("WITHOUT") { "k" } else { "rowid" };
+        let (kept, group) = (dice.pick(&["min", "max"]), dice.pick(&["a", "a", "b, a", "b"]));
+        let unique = dice.pick(&[group, group, group, "a"]);
+        sql = format!(
+            "DELETE FROM t WHERE {id} NOT IN (SELECT {kept}({id}) FROM t GROUP BY {group}); CREATE UNIQUE INDEX u ON t ({unique});"
+        );
+    }
+    sql += dice.pick(&["", "ALTER TABLE t RENAME b TO c;", "CREATE INDEX n ON t (b, k);"]);
+    compare(seed, &schema, &sql, write_near_changes)
+}
+
+#[test]
+fn few_changes_run_in_the_switch() {
+    check_seeds(few_changes);
 }

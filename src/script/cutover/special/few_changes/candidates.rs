@@ -1,0 +1,208 @@
+//! The rows that narrowed statements may change.
+//!
+//! # Invariant
+//! A row that a statement would select is a candidate, or the log has a write to it or to another row of its group. So
+//! the candidates are complete when the last round has emptied the log. Further candidates do no harm.
+
+use std::collections::BTreeSet;
+
+use parking_lot::Mutex;
+use rusqlite::Connection;
+
+use super::{Narrowed, select, within};
+use crate::db::crdt::reader;
+use crate::db::quote::{all, chain, ident};
+use crate::db::{Doing, Sql, Table};
+use crate::job::Job;
+use crate::job::error::Result;
+use crate::job::progress::listen;
+use crate::migration::script::ParsedSql;
+use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::analyse::plan::Plan;
+use crate::script::cutover::catch_up::{CatchUp, repeat};
+use crate::script::cutover::index_types::{SourceId, StepId};
+use crate::script::cutover::slice::SliceRunner;
+use crate::script::cutover::tables::rows::{self, RowBuffer};
+use crate::script::cutover::{pace, state};
+use crate::script::ledger::proof::{Outcome, Record};
+use crate::script::runner::Runner;
+
+const WHAT: &str = "find the rows that a statement changes";
+const TOO_MANY: &str = "the file changes more than fits into the switch";
+
+/// The most bytes of the rows that a switch changes.
+const BYTES_MAX: u64 = 2 << 20;
+
+/// The rowids of the candidates of each narrowed statement.
+pub(crate) struct Candidates<'p> {
+    plan: &'p Plan,
+    prefix: String,
+    statements: Vec<(&'p Narrowed, Mutex<BTreeSet<i64>>)>,
+}
+
+impl<'p> Candidates<'p> {
+    pub fn new(plan: &'p Plan, prefix: &str) -> Self {
+        let statements = plan.narrowed.iter().map(|one| (one, Mutex::default())).collect();
+        Self { plan, prefix: prefix.to_owned(), statements }
+    }
+
+    /// Searches all rows. The logs and the new indexes must exist.
+    pub fn search(&self, job: &mut Job<'_>, slices: &SliceRunner<'_>) -> Result<()> {
+        for (statement, found) in &self.statements {
+            let sql = self.query(statement, None);
+            *found.lock() = pace::read_long(job, |limit| {
+                slices.read_within(limit, |conn| self.read(conn, statement, &sql, None))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Decides again about the rows of `source` that have `keys`, in the transaction that takes them from the log.
+    pub fn follow(&self, conn: &Connection, source: SourceId, keys: &RowBuffer) -> Result<()> {
+        for (statement, found) in self.statements.iter().filter(|(one, _)| one.source == source) {
+            let sql = self.query(statement, Some(&self.table(statement).scan.is_at()));
+            let mut found = found.lock();
+            for id in keys.iter().filter_map(rows::first_integer) {
+                let rows = self.read(conn, statement, &sql, Some(id))?;
+                found.remove(&id);
+                if statement.duplicates.is_none() || rows.len() > 1 {
+                    found.extend(rows);
+                }
+                if found.len() as u64 > statement.rows_max {
+                    return Err(self.plan.shortcut.abandon(TOO_MANY));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// What the switch runs in place of `step`, which has the number `at`; `None` if it runs as written.
+    pub fn narrow(&self, conn: &Connection, at: StepId, step: &Step) -> Result<Option<Step>> {
+        let Some(statement) = self.plan.narrowed.iter().find(|one| one.step == at) else {
+            return Ok(None);
+        };
+        let (table, rows) = (self.table(statement), self.of_table(statement.source));
+        let sql = format!("{} WHERE {}", statement.head, statement.condition_within(table, &rows));
+        // SQLite prefers a scan if outdated statistics call the table small.
+        let explain = format!(
+            "EXPLAIN QUERY PLAN {}",
+            select(table, &statement.condition_within(table, &rows))
+        );
+        let loops = conn.all(WHAT, &explain, [], |row| row.get::<_, String>(3))?;
+        if !rows.is_empty() && loops.iter().any(|line| line.starts_with("SCAN")) {
+            return Err(self.plan.shortcut.abandon("SQLite would read all rows in the switch"));
+        }
+        let sizes =
+            table.columns.iter().map(|one| format!("total(octet_length({}))", ident(&one.name)));
+        let weigh = format!(
+            "SELECT {} > ?1 FROM main.{} WHERE {}",
+            chain(sizes, " + "),
+            table.sql(),
+            within(table, &rows)
+        );
+        if conn.value(WHAT, &weigh, [BYTES_MAX / self.statements.len() as u64])? {
+            return Err(self.plan.shortcut.abandon(TOO_MANY));
+        }
+        Ok(Some(Step { sql: ParsedSql::new(sql), ..step.clone() }))
+    }
+
+    fn table(&self, statement: &Narrowed) -> &'p Table {
+        &self.plan.sources[statement.source].table
+    }
+
+    /// The candidates of all statements on a table: one may make a row meet the condition of the next.
+    fn of_table(&self, source: SourceId) -> BTreeSet<i64> {
+        let own = self.statements.iter().filter(|(one, _)| one.source == source);
+        own.flat_map(|(_, found)| found.lock().clone()).collect()
+    }
+
+    /// The query for all candidates, or for those that the `row` with this condition gives. For duplicates, that is its group.
+    fn query(&self, statement: &Narrowed, row: Option<&str>) -> String {
+        let table = self.table(statement);
+        let Some(duplicates) = &statement.duplicates else {
+            return select(table, &format!("{} AND ({})", row.unwrap_or("1"), statement.condition));
+        };
+        let (name, columns) = (table.sql(), duplicates.columns.join(", "));
+        let by = format!("INDEXED BY {}index{}", self.prefix, duplicates.index);
+        let groups = match row {
+            Some(row) => format!("WHERE {row}"),
+            None => format!("{by} GROUP BY {columns} HAVING count(*) > 1"),
+        };
+        format!(
+            "SELECT t.{} FROM (SELECT {columns} FROM main.{name} {groups}) AS g CROSS JOIN main.{name} AS t {by} WHERE {}",
+            table.scan.columns(),
+            all(duplicates.columns.iter().map(|column| format!("t.{column} IS g.{column}")))
+        )
+    }
+
+    /// The rowids that `sql` selects. Abandons the shortcut if they are too many, or if it fails for a row.
+    fn read(
+        &self,
+        conn: &Connection,
+        statement: &Narrowed,
+        sql: &str,
+        id: Option<i64>,
+    ) -> Result<BTreeSet<i64>> {
+        let sql = format!("{sql} LIMIT {}", statement.rows_max + 1);
+        match conn.all(WHAT, &sql, rusqlite::params_from_iter(id), |row| row.get(0)) {
+            Ok(rows) if rows.len() as u64 > statement.rows_max => {
+                Err(self.plan.shortcut.abandon(TOO_MANY))
+            }
+            Err(error) if error.is_row_error() => {
+                Err(self.plan.shortcut.abandon("a condition fails for a row"))
+            }
+            rows => Ok(BTreeSet::from_iter(rows?)),
+        }
+    }
+
+    /// Abandons the shortcut unless each condition, as it is written, selects the same rows as when it is narrowed.
+    fn compare(&self, snapshot: &Connection) -> Result<()> {
+        for statement in &self.plan.narrowed {
+            let table = self.table(statement);
+            let rows =
+                |condition: &str| self.read(snapshot, statement, &select(table, condition), None);
+            let narrowed = statement.condition_within(table, &self.of_table(statement.source));
+            if rows(&statement.condition)? != rows(&narrowed)? {
+                return Err(self
+                    .plan
+                    .shortcut
+                    .abandon("the proof has found a write that no trigger saw"));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Proves the caught-up candidates on a snapshot of all rows. The values need no proof: `SQLite` computes them in the
+/// switch, from the real rows. Returns false if the candidates never had every write.
+pub(crate) fn prove(runner: &mut Runner<'_, '_>, catch_up: &mut CatchUp<'_>) -> Result<bool> {
+    let (tables, mut record) =
+        (catch_up.tables, Record::new(Outcome::Skipped, "--no-proof asks for that"));
+    if !runner.job.options.sql.no_proof {
+        let mut snapshot = reader(&runner.job.db)?;
+        catch_up.slices.equipment.equip(&snapshot)?;
+        record = Record::new(
+            Outcome::Passed,
+            "the switch runs each statement on the rows that it selects among all rows",
+        );
+        let has_caught_up = repeat::converge(runner, catch_up, |runner, catch_up| {
+            pace::transact(runner.job, |conn| {
+                let is_complete = catch_up.last_round(conn)?;
+                if is_complete {
+                    record.rows_before = tables.activity.caught_up(conn)?;
+                    snapshot.execute_batch("BEGIN").doing(WHAT)?;
+                    snapshot.setting::<i64>("schema_version")?;
+                }
+                Ok(is_complete)
+            })
+        })?;
+        if !has_caught_up {
+            return Ok(false);
+        }
+        pace::read_long(runner.job, move |limit| {
+            listen(&mut snapshot, Some(&limit.leave))?;
+            tables.candidates.compare(&snapshot)
+        })?;
+    }
+    state::update(runner, |state| state.proof = Some(record)).map(|()| true)
+}

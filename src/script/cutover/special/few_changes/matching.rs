@@ -1,0 +1,316 @@
+//! Recognises the files whose statements on large tables can all be narrowed.
+//!
+//! Candidates are found among the rows before the file. That is enough if a condition reads only its own row, no rowid
+//! changes, and only narrowed statements write the table: a row is then either unchanged, or a candidate already. The
+//! order of the rows must not matter, and each must cost little, which rules out unique columns, children and most triggers.
+
+use std::collections::BTreeSet;
+
+use rusqlite::Connection;
+
+use super::{Duplicates, Narrowed, select};
+use crate::db::foreign_keys::ForeignKey;
+use crate::db::quote::ident;
+use crate::db::{self, DbError, Sql};
+use crate::job::error::Result;
+use crate::migration::script::ParsedSql;
+use crate::migration::script::clauses::Body;
+use crate::migration::script::tokens::{Span, Tokens};
+use crate::script::analyse::counts;
+use crate::script::analyse::fallible::index_may_fail;
+use crate::script::analyse::rehearse::Step;
+use crate::script::cutover::analyse::lineage::{Column, Operation, Role, TableShape, Use};
+use crate::script::cutover::analyse::plan::{Plan, PlanInput};
+use crate::script::cutover::index_types::ObjectId;
+use crate::script::cutover::shortcut::Shortcuts;
+use crate::script::cutover::tables::storage::{Index, Storage};
+
+const WHAT: &str = "estimate how many rows a statement changes";
+
+/// The most rows that a switch changes, and the most entries of tables and indexes.
+const ROWS_MAX: u64 = 1000;
+const ENTRIES_MAX: u64 = 3000;
+/// How many entries a trigger that maintains a search index counts for.
+const SEARCH_ENTRIES: usize = 4;
+const SAMPLE_ROWS: u32 = 2000;
+
+/// The functions that are cheap and give the same value each time, and the tokens that a parenthesis may follow.
+const CHEAP: &str = "abs coalesce date datetime hex ifnull iif instr json json_extract json_insert json_remove \
+    json_replace json_set json_type json_valid julianday length lower ltrim max min nullif replace round rtrim strftime \
+    substr substring time trim typeof unixepoch upper _dotfill_now \
+    and between case cast else in is like not or then values when where ( , = < > <> != <= >= || + - * / %";
+
+/// The plan that narrows the statements for which `copying` has copies, if there is one. `replan` makes it.
+pub(crate) fn narrow(
+    copying: &Plan,
+    input: &PlanInput<'_>,
+    replan: &mut dyn FnMut(Vec<Narrowed>) -> Result<Plan>,
+) -> Result<Option<Plan>> {
+    let counts = input.steps.iter().any(|step| counts::first_call(&step.sql).is_some());
+    if input.shortcuts == Shortcuts::Forbidden
+        || input.switch_rows_max == 0
+        || counts
+        || copying.too_wide().is_some()
+    {
+        return Ok(None);
+    }
+    let mut all = Vec::new();
+    for (at, operation) in copying.operations.iter().enumerate() {
+        if copying.is_computed(operation) {
+            let Some(one) = read_statement(copying, input, at)? else { return Ok(None) };
+            all.push(one);
+        }
+    }
+    let count = all.len() as u64;
+    for one in &mut all {
+        one.rows_max /= count;
+    }
+    // In a preview of a folder, an earlier file may add a column.
+    let is_few = |one: &Narrowed| {
+        input.shortcuts == Shortcuts::Begun || seems_few(copying, input.live, one).unwrap_or(false)
+    };
+    if all.is_empty() || !all.iter().all(is_few) {
+        return Ok(None);
+    }
+    Ok(Some(replan(all)?).filter(|plan| {
+        plan.computed.is_empty()
+            && plan.obstacle.is_none()
+            && plan.narrowed.iter().all(|one| has_its_index(plan, one))
+    }))
+}
+
+/// Operation number `at`, if it can be narrowed.
+fn read_statement(
+    plan: &Plan,
+    input: &PlanInput<'_>,
+    at: usize,
+) -> Result<Option<Narrowed>, DbError> {
+    let (id, schema) = (plan.operations[at].step, input.schema.unwrap_or(input.live));
+    let (step, clauses) = (&input.steps[id], input.steps[id].sql.clauses());
+    let (filter, sets) = match &clauses.body {
+        Body::Update { sets, from: None, filter } => (filter, &sets[..]),
+        Body::Delete(filter) => (filter, &[][..]),
+        _ => return Ok(None),
+    };
+    let is_target = |name: &String| name.eq_ignore_ascii_case(&clauses.table);
+    let object = plan.objects.position(|one| one.former_name.as_ref().is_some_and(is_target));
+    let (tokens, source) = (step.sql.tokens(), object.and_then(|at| plan.objects[at].source));
+    let (Some(object), Some(source), Some(condition), Some(end)) =
+        (object, source, &filter.condition, tokens.find(tokens.all(), "where"))
+    else {
+        return Ok(None);
+    };
+    // Without the shortcut, a file with an obstacle runs locked.
+    let is_wanted = input.shortcuts.allow(plan.sources[source].rows) || plan.obstacle.is_some();
+    if !is_wanted || !is_plain(step) || !is_as_before(plan, at, object) {
+        return Ok(None);
+    }
+    let shape = TableShape::read(schema, &plan.sources[source].table.name)?;
+    let set: Vec<&str> = sets.iter().flat_map(|one| &one.columns).map(String::as_str).collect();
+    let duplicates = read_duplicates(plan, object, &shape, condition).filter(|_| set.is_empty());
+    let is_own = |index: usize| duplicates.as_ref().is_some_and(|one| one.index == index);
+    let indexes_fit = plan.operations.iter().enumerate().all(|(index, one)| match one.role {
+        Role::CreateIndex { object: on, is_unique, .. } if on == object => {
+            !index_may_fail(&one.sql) && (!is_unique || is_own(index))
+        }
+        _ => true,
+    });
+    if !indexes_fit || duplicates.is_none() && !is_local(&tokens, tokens.all()) {
+        return Ok(None);
+    }
+    Ok(entries_per_row(plan, schema, step, &shape, &set)?.map(|entries| Narrowed {
+        step: id,
+        source,
+        head: tokens.text(0..end).to_owned(),
+        condition: condition.clone(),
+        duplicates,
+        rows_max: (ENTRIES_MAX / entries as u64).min(ROWS_MAX).min(input.switch_rows_max),
+    }))
+}
+
+fn is_plain(step: &Step) -> bool {
+    let clauses = step.sql.clauses();
+    clauses.with.is_empty()
+        && clauses.conflict.is_none()
+        && clauses.alias.is_none()
+        && !step.sql.has_clause("indexed returning order limit")
+        && !step.calls_functions
+        && step.statement.settings.pragmas.iter().all(|(_, value, default)| value == default)
+}
+
+/// Whether operation number `at` finds `table` with the definition, the indexes and the triggers that it has now.
+fn is_as_before(plan: &Plan, at: usize, table: ObjectId) -> bool {
+    let changes = |one: &Operation| match one.role {
+        Role::Define { object, .. } | Role::CreateIndex { object, .. } => object == table,
+        Role::Create(Use::Trigger(_)) | Role::DropTable { .. } => true,
+        _ => false,
+    };
+    plan.objects[table].lasts()
+        && !plan.is_small(table)
+        && !plan.operations[..at].iter().any(changes)
+}
+
+/// Whether some tokens read no other row, and call only what is [`CHEAP`].
+fn is_local(tokens: &Tokens<'_>, mut span: Span) -> bool {
+    span.all(|at| match tokens.call(at) {
+        Some(_) => tokens.is_any(at, CHEAP),
+        None => !tokens.is_any(at, "select in match regexp"),
+    })
+}
+
+/// Reads `condition` as the search for the duplicates in a table that nothing else writes, and that gets a unique index.
+fn read_duplicates(
+    plan: &Plan,
+    table: ObjectId,
+    shape: &TableShape,
+    condition: &str,
+) -> Option<Duplicates> {
+    let (tokens, rowid) = (Tokens::new(condition).ok()?, shape.rowid()?);
+    let column = |at: usize| shape.position(&tokens.column_name(&(at..at + 1))?);
+    let has_form = tokens.skip(1, "not in ( select") == 5
+        && tokens.is_any(5, "min max")
+        && tokens.is(6, "(")
+        && [0, 7].map(column) == [Some(rowid); 2]
+        && tokens.skip(8, ") from") == 10
+        && tokens.name(10).eq_ignore_ascii_case(&shape.table.name)
+        && tokens.skip(11, "group by") == 13
+        && tokens.close(3) + 1 == tokens.all().end;
+    let writes =
+        |one: &&Operation| matches!(&one.role, Role::Rows(rows) if rows.writes.contains(&table));
+    if !has_form || plan.operations.iter().filter(writes).count() > 1 {
+        return None;
+    }
+    let name = |item: &Span| Some(shape.column_sql(shape.position(&tokens.column_name(item)?)?));
+    let is_unique = |one: &Operation| matches!(one.role, Role::CreateIndex { object, is_unique: true, is_on_source: true, .. } if object == table);
+    Some(Duplicates {
+        head: tokens.text(0..11).to_owned(),
+        columns: tokens.items(13..tokens.close(3)).iter().map(name).collect::<Option<_>>()?,
+        index: plan.operations.iter().position(is_unique)?,
+    })
+}
+
+/// Whether the unique index after a search for duplicates has exactly its groups.
+fn has_its_index(plan: &Plan, statement: &Narrowed) -> bool {
+    let Some(duplicates) = &statement.duplicates else { return true };
+    let source = &plan.sources[statement.source];
+    let grouped =
+        (0..source.columns.len()).filter(|at| duplicates.columns.contains(&source.column_sql(*at)));
+    let term = |at: usize| {
+        format!("{} COLLATE {}", source.column_sql(at), ident(&source.columns[at].collation))
+    };
+    let wanted: BTreeSet<String> = grouped.map(|at| term(at).to_ascii_lowercase()).collect();
+    plan.prebuilt.iter().any(|one| {
+        let terms = one.index.terms.iter().map(|(sql, _)| sql.to_ascii_lowercase());
+        one.operation == duplicates.index
+            && one.index.condition.is_none()
+            && wanted == terms.collect()
+    })
+}
+
+/// The entries that `step` writes for one row, in which it sets the columns `set`, or which it deletes if there are none.
+/// `None` unless that number is bounded, and the rows are independent of each other.
+fn entries_per_row(
+    plan: &Plan,
+    schema: &Connection,
+    step: &Step,
+    shape: &TableShape,
+    set: &[&str],
+) -> Result<Option<usize>, DbError> {
+    let (table, deletes) = (&shape.table.name, set.is_empty());
+    let is_written = |sql: &str| deletes || ParsedSql::new(sql).mentions(set);
+    let mut indexes = Storage::read(schema, shape)?.indexes;
+    indexes.retain(|Index { name, terms, condition, .. }| {
+        !name.starts_with("_dotfill")
+            && terms.iter().map(|(sql, _)| sql).chain(condition).any(|sql| is_written(sql))
+    });
+    let has_children = |key: &ForeignKey| key.parent.eq_ignore_ascii_case(table);
+    // A parent key is the rowid or unique, so no `UPDATE` that passes here has children either.
+    let affects_others = if deletes {
+        step.statement.foreign_keys && ForeignKey::all(schema)?.iter().any(has_children)
+    } else {
+        indexes.iter().any(|index| index.is_unique)
+            || set.iter().any(|name| shape.position(name) == shape.rowid())
+    };
+    if affects_others || shape.rowid().is_none() || !shape.columns.iter().all(Column::is_ordinary) {
+        return Ok(None);
+    }
+    let mut entries = 1 + indexes.len() * if deletes { 1 } else { 2 };
+    let triggers = plan
+        .definitions
+        .iter()
+        .filter(|one| one.kind == "trigger" && one.table.eq_ignore_ascii_case(table));
+    for tokens in triggers.map(|one| one.sql.tokens()) {
+        let Some(event) = tokens.find(tokens.all(), "insert update delete") else {
+            return Ok(None);
+        };
+        let columns = event..tokens.find(tokens.all(), "on").unwrap_or(event);
+        let fires = tokens.is(event, if deletes { "delete" } else { "update" })
+            && (!tokens.is(event + 1, "of") || is_written(tokens.text(columns)));
+        if fires && !only_maintains_search(schema, &tokens)? {
+            return Ok(None);
+        }
+        entries += usize::from(fires) * SEARCH_ENTRIES;
+    }
+    Ok(Some(entries))
+}
+
+/// Whether each statement of a trigger writes one entry of an FTS5 table, by its rowid.
+fn only_maintains_search(schema: &Connection, tokens: &Tokens<'_>) -> Result<bool, DbError> {
+    let Some(begin) = tokens.find(tokens.all(), "begin") else { return Ok(false) };
+    let mut start = begin + 1;
+    for end in tokens.all().filter(|at| tokens.is(*at, ";")) {
+        let verbs = ["insert into", "delete from", "update"].into_iter();
+        let target = verbs.fold(start, |at, words| tokens.skip(at, words));
+        let is_one_entry = if tokens.is(start, "insert") {
+            // Any other text may be a command that reads the whole index.
+            let is_command =
+                |at: usize| tokens.word(at).starts_with('\'') && !tokens.is_any(at, "'delete' ''");
+            tokens.is(target + 1, "(")
+                && tokens.inside(target + 1).any(|at| tokens.is(at, "rowid"))
+                && is_local(tokens, tokens.close(target + 1)..end)
+                && !(target..end).any(is_command)
+        } else {
+            let is_last = |words| tokens.skip(end.saturating_sub(6), words) + 1 == end;
+            ["where rowid = old .", "where rowid = new ."].into_iter().any(is_last)
+                && tokens.find(target..end, "from").is_none()
+                && is_local(tokens, target..end)
+        };
+        let definition = db::relation(schema, &tokens.name(target))?;
+        if !is_one_entry
+            || !definition.is_some_and(|[.., sql]| ParsedSql::new(sql).has_phrase("using fts5"))
+        {
+            return Ok(false);
+        }
+        start = end + 1;
+    }
+    Ok(tokens.is(start, "end") && is_local(tokens, 0..begin))
+}
+
+/// Whether a sample from the whole table leaves it possible that the statement changes few rows. If the file would
+/// otherwise run locked, which `plan` must announce, all rows decide.
+fn seems_few(plan: &Plan, live: &Connection, statement: &Narrowed) -> Result<bool, DbError> {
+    let table = &plan.sources[statement.source].table;
+    let count = |condition: &str| {
+        let sql =
+            format!("SELECT count(*) FROM ({} LIMIT {SAMPLE_ROWS})", select(table, condition));
+        live.value::<u64>(WHAT, &sql, [])
+    };
+    if plan.obstacle.is_some() {
+        let candidates_per_row = 1 + u64::from(statement.duplicates.is_some());
+        return Ok(count(&statement.condition)? * candidates_per_row <= statement.rows_max);
+    }
+    // Multiples of the golden ratio spread evenly, and follow no period of the data.
+    let (id, name) = (table.scan.columns(), table.sql());
+    let sql = format!(
+        "WITH RECURSIVE _dotfill_n(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM _dotfill_n LIMIT {SAMPLE_ROWS}) \
+         SELECT (SELECT min({id}) FROM main.{name} WHERE {id} >= _dotfill_at) FROM ( \
+         SELECT low + (1.0 * high - low) * (n * 618033 % 1000000) / 1e6 AS _dotfill_at FROM _dotfill_n, \
+         (SELECT min({id}) AS low FROM main.{name}), (SELECT max({id}) AS high FROM main.{name}))"
+    );
+    let sample = live.all(WHAT, &sql, [], |row| row.get::<_, Option<i64>>(0))?;
+    let sample: BTreeSet<i64> = sample.into_iter().flatten().collect();
+    let found = count(&statement.condition_within(table, &sample))?;
+    let at_least = found.saturating_sub(2 * found.isqrt());
+    Ok(at_least == 0
+        || at_least * table.count_rows(live)? <= statement.rows_max * sample.len() as u64)
+}

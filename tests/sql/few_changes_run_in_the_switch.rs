@@ -1,0 +1,167 @@
+//! Which statements on a large table run in the switch without a copy, and that each ends as in one go.
+
+use dotfill::engine;
+use rusqlite::config::DbConfig;
+
+use crate::a_rebuild_keeps_its_records::{ROOT, is_kept};
+use crate::program::Program;
+use crate::scene::{AfterCommit, Scene, connect, contents};
+
+const SCHEMA: &str =
+    "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT CHECK (n < 9000), note TEXT COLLATE NOCASE);
+    WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c WHERE x < 5000)
+    INSERT INTO t SELECT x, x, iif(x > 4980, 'WORD', 'word') || nullif(x % 4980, 3) FROM c;";
+const UPDATE: &str = "UPDATE t SET n = -n WHERE n % 500 = 0;";
+const DELETE: &str = "DELETE FROM t WHERE n % 500 = 0;";
+const DUPLICATES: &str = "DELETE FROM t WHERE id NOT IN (SELECT min(id) FROM t GROUP BY note); CREATE UNIQUE INDEX u ON t (note);";
+const SEARCH: &str = "CREATE VIRTUAL TABLE s USING fts5(note, content = t, content_rowid = id); INSERT INTO s (s) VALUES ('rebuild');
+    CREATE TRIGGER added AFTER INSERT ON t BEGIN INSERT INTO s (rowid, note) VALUES (new.id, new.note); END;
+    CREATE TRIGGER gone AFTER DELETE ON t BEGIN INSERT INTO s (s, rowid, note) VALUES ('delete', old.id, old.note); END;
+    CREATE TRIGGER changed AFTER UPDATE OF note ON t BEGIN INSERT INTO s (s, rowid, note) VALUES ('delete', old.id, old.note);
+        INSERT INTO s (rowid, note) VALUES (new.id, new.note); END;";
+
+fn scene(more: &str, sql: &str) -> Scene {
+    let mut scene = Scene::new(&format!("{SCHEMA} {more}"), sql);
+    (scene.options.tuning.batch_rows_max, scene.options.sql.atomic) = (2000, true);
+    scene
+}
+
+#[test]
+fn the_listed_statements_need_no_copy_and_roll_back() {
+    for (more, sql) in [
+        ("", &*format!("{UPDATE} ALTER TABLE t RENAME n TO m")),
+        (
+            "ANALYZE",
+            &format!("{UPDATE} DELETE FROM t WHERE n < -2000; UPDATE t SET n = 0 WHERE id = 7"),
+        ),
+        ("", "UPDATE t SET n = 0 WHERE n <= 1000"),
+        ("", "DELETE FROM t WHERE n > unixepoch('now') -- none"),
+        ("CREATE INDEX i ON t (n)", DELETE),
+        ("CREATE TABLE c (t REFERENCES t)", UPDATE),
+        ("", DUPLICATES),
+        ("ANALYZE", &DUPLICATES.replace("min(id)", "max(rowid)")),
+    ] {
+        let scene = scene(more, sql);
+        let before = contents(&scene.db);
+        assert!(is_kept(&scene), "{more}; {sql}");
+        scene.rollback();
+        assert!(contents(&scene.db) == before, "{more}; {sql}");
+    }
+}
+
+#[test]
+fn anything_else_is_copied() {
+    let trigger = "CREATE TRIGGER g AFTER UPDATE OF n ON t BEGIN UPDATE t SET note = 'x' WHERE id = new.id; END;";
+    for (more, sql) in [
+        ("", "UPDATE t SET n = 0 WHERE n <= 1001"),
+        ("", "UPDATE t SET id = -id WHERE n < 9"),
+        ("", "DELETE FROM t WHERE n = (SELECT max(n) FROM t)"),
+        ("CREATE TABLE l AS SELECT 7", "DELETE FROM t WHERE n IN l"),
+        ("", &format!("INSERT INTO t VALUES (9000, 500, 'new'); {UPDATE}")),
+        ("", &format!("ALTER TABLE t RENAME n TO m; ALTER TABLE t ADD n; {UPDATE}")),
+        ("", &format!("{UPDATE} CREATE UNIQUE INDEX u ON t (n)")),
+        ("", &format!("UPDATE t SET note = 'same' WHERE n > 4000 AND n < 4009; {DUPLICATES}")),
+        ("", &DUPLICATES.replace("(note)", "(note COLLATE RTRIM)")),
+        ("", &format!("{trigger} {UPDATE}")),
+        (trigger, UPDATE),
+        ("CREATE UNIQUE INDEX i ON t (n)", UPDATE),
+        ("CREATE TABLE c (t REFERENCES t)", DELETE),
+        ("UPDATE t SET note = zeroblob(3000000) WHERE id = 500", UPDATE),
+        ("UPDATE t SET note = id / 2 WHERE id < 1100", DUPLICATES),
+    ] {
+        assert!(!is_kept(&scene(more, sql)), "{more}; {sql}");
+    }
+}
+
+#[test]
+fn a_failure_names_its_row() {
+    for sql in
+        ["UPDATE t SET n = 9999 WHERE n = 4000", "DELETE FROM t WHERE json(iif(n = 4000, '{', 0))"]
+    {
+        let scene = scene("", sql);
+        let before = contents(&scene.db);
+        scene.fails(&["row (4000)"]);
+        scene.rollback();
+        assert!(contents(&scene.db) == before, "{sql}");
+    }
+}
+
+/// Runs the file, and makes `write` once the candidates have been searched.
+fn run_beside(scene: &Scene, write: &str, fires_triggers: bool) -> String {
+    let (conn, mut write) = (connect(&scene.db), Some(write));
+    conn.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, fires_triggers).unwrap();
+    let monitor = AfterCommit(parking_lot::Mutex::new(move || {
+        let sql =
+            "SELECT 1 FROM _dotfill_scripts WHERE state ->> '$.cutover.stage' = 'catching_up'";
+        if let Some(write) = write.take_if(|_| conn.query_row(sql, [], |_| Ok(())).is_ok()) {
+            conn.execute_batch(write).unwrap();
+        }
+    }));
+    engine::run(&scene.db, &scene.migration(), &scene.options, &monitor).unwrap();
+    scene.read("SELECT state ->> '$.way.way' FROM _dotfill_scripts")
+}
+
+#[test]
+fn the_proof_finds_a_write_that_the_log_lacks() {
+    for (sql, is_logged) in
+        [(DELETE, true), (DELETE, false), (DUPLICATES, true), (DUPLICATES, false)]
+    {
+        let scene = scene("", sql);
+        let root = scene.read(ROOT);
+        run_beside(&scene, "UPDATE t SET n = 500, note = 'word99' WHERE id = 77", is_logged);
+        assert_eq!(scene.read("SELECT count(*) FROM t WHERE id IN (77, 99)"), "1", "{sql}");
+        assert_eq!(scene.read(ROOT) == root, is_logged, "{sql}");
+    }
+}
+
+#[test]
+fn triggers_keep_a_search_index_current() {
+    let check = "INSERT INTO s (s, rank) VALUES ('integrity-check', 1)";
+    for (sql, write, way, found) in [
+        (DUPLICATES, "INSERT INTO t VALUES (9000, 1, 'word99')", "cut-over", "4979"),
+        (
+            "UPDATE t SET note = 'other' WHERE n % 500 = 0",
+            "UPDATE t SET n = 0 WHERE id = 1",
+            "cut-over",
+            "4987",
+        ),
+        (DELETE, "UPDATE t SET n = 0 WHERE id > 3000", "locked", "2993"),
+        ("DELETE FROM t WHERE n > 3000", "", "locked", "2999"),
+    ] {
+        let mut scene = scene(SEARCH, sql);
+        scene.options.sql.max_lock = Some(std::time::Duration::from_secs(50));
+        assert_eq!(run_beside(&scene, write, true), way, "{sql}");
+        assert_eq!(scene.read("SELECT count(*) FROM s('word*')"), found, "{sql}");
+        scene.write(check);
+        scene.rollback();
+        assert_eq!(
+            scene.read("SELECT count(*) FROM s('word*') WHERE rowid <= 5000"),
+            "4998",
+            "{sql}"
+        );
+        scene.write(check);
+    }
+}
+
+#[test]
+fn commands_name_it_and_some_flags_copy() {
+    let program = Program::new(&format!("PRAGMA journal_mode = WAL; {SCHEMA}"));
+    program.write("m.sql", DUPLICATES);
+    let before = contents(&program.path("a.db"));
+    program.ends(0, "plan m.sql").says(&["no copy", "the switch changes a few rows of t"]);
+    assert_eq!(program.ends(0, "plan m.sql --json").json()["tables_changed_in_switch"][0], "t");
+    for (flag, code) in [("", 0), ("--prepare", 4), ("--stage 50", 4), ("--reversible", 0)] {
+        let root = program.ask(ROOT);
+        let mut report = program.ends(code, &format!("run m.sql --json {flag}")).json();
+        if code == 4 {
+            report = program.ends(0, "run m.sql --json").json();
+        } else {
+            assert_eq!(report["rows_written"], 20, "{flag}");
+        }
+        assert_eq!(report["copy_proof"], "passed", "{flag}");
+        assert_eq!(program.ask(ROOT) == root, flag.is_empty(), "{flag}");
+        program.ends(0, "verify m.sql");
+        program.ends(0, "rollback m.sql");
+        assert!(contents(&program.path("a.db")) == before, "{flag}");
+    }
+}
