@@ -367,6 +367,15 @@ pub(super) fn run_at_one_moment(
                 "--stage stops before a file that runs locked".to_owned(),
             )));
         }
+        // An earlier run with other options may have begun a shortcut.
+        if runner
+            .ledger
+            .cutover
+            .as_ref()
+            .is_some_and(|state| state.is_open() && state.takes_shortcut)
+        {
+            cutover::discard(runner)?;
+        }
         return run_locked(runner, steps, choice.line, &choice.reason);
     };
     let has_begun = runner.ledger.cutover.as_ref().is_some_and(cutover::State::is_open);

@@ -1,5 +1,7 @@
 //! Which statements on a large table run in the switch without a copy, and that each ends as in one go.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use dotfill::engine;
 use rusqlite::config::DbConfig;
 
@@ -129,6 +131,7 @@ fn triggers_keep_a_search_index_current() {
         ("DELETE FROM t WHERE n > 3000", "", "locked", "2999"),
     ] {
         let mut scene = scene(SEARCH, sql);
+        scene.options.tuning.batch_rows_max = 10;
         scene.options.sql.max_lock = Some(std::time::Duration::from_secs(50));
         assert_eq!(run_beside(&scene, write, true), way, "{sql}");
         assert_eq!(scene.read("SELECT count(*) FROM s('word*')"), found, "{sql}");
@@ -141,6 +144,22 @@ fn triggers_keep_a_search_index_current() {
         );
         scene.write(check);
     }
+}
+
+#[test]
+fn a_locked_run_removes_what_an_interrupted_one_has_left() {
+    let mut scene = scene(SEARCH, DUPLICATES);
+    let (expected, ours) =
+        (scene.in_one_go(), "SELECT name FROM sqlite_schema WHERE name GLOB '_dotfill_cut*'");
+    let stop = || scene.options.cancel.store(!scene.read(ours).is_empty(), Relaxed);
+    let stop = AfterCommit(parking_lot::Mutex::new(stop));
+    let report = engine::run(&scene.db, &scene.migration(), &scene.options, &stop).unwrap();
+    assert_eq!(report.outcome, engine::Outcome::Interrupted);
+    scene.options.cancel.store(false, Relaxed);
+    scene.options.sql.skip_errors = true;
+    scene.run();
+    assert_eq!(scene.read(ours), "");
+    assert!(Some(contents(&scene.db)) == expected);
 }
 
 #[test]

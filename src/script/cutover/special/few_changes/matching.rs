@@ -118,13 +118,15 @@ fn read_statement(
     if !indexes_fit || duplicates.is_none() && !is_local(&tokens, tokens.all()) {
         return Ok(None);
     }
+    // The locked way would not keep to the size of a batch either.
+    let batch = if plan.obstacle.is_some() { ROWS_MAX } else { input.switch_rows_max };
     Ok(entries_per_row(plan, schema, step, &shape, &set)?.map(|entries| Narrowed {
         step: id,
         source,
         head: tokens.text(0..end).to_owned(),
         condition: condition.clone(),
         duplicates,
-        rows_max: (ENTRIES_MAX / entries as u64).min(ROWS_MAX).min(input.switch_rows_max),
+        rows_max: (ENTRIES_MAX / entries as u64).min(ROWS_MAX).min(batch),
     }))
 }
 

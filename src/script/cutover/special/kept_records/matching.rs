@@ -177,7 +177,7 @@ fn cut_insert(step: &Step, target: &TableShape) -> Option<(RowByRow, Vec<usize>)
             && select.filter == Filter::default()
             && !step.calls_functions;
     let (names, count) = (Tokens::new(columns).ok()?, target.table.columns.len());
-    let mut filled = Vec::from_iter(0..count);
+    let mut filled: Vec<usize> = (0..count).collect();
     if !columns.is_empty() {
         let number =
             |item: &Span| target.position(&names.name(item.start)).filter(|at| *at < count);
