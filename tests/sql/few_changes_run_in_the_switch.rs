@@ -147,6 +147,16 @@ fn triggers_keep_a_search_index_current() {
 }
 
 #[test]
+fn a_small_indexed_table_runs_locked_if_it_may() {
+    for (seconds, way) in [(50, "locked"), (0, "cut-over")] {
+        let mut scene = scene(&format!("DELETE FROM t WHERE id > 1000; {SEARCH}"), DELETE);
+        scene.options.sql.max_lock = Some(std::time::Duration::from_secs(seconds));
+        assert_eq!(run_beside(&scene, "", true), way);
+        assert_eq!(scene.read("SELECT count(*) FROM s('word*')"), "997");
+    }
+}
+
+#[test]
 fn a_locked_run_removes_what_an_interrupted_one_has_left() {
     let mut scene = scene(SEARCH, DUPLICATES);
     let (expected, ours) =

@@ -2,6 +2,7 @@
 //! [`super::layout`] make its decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use rusqlite::Connection;
 use typed_index_collections::TiVec;
@@ -142,6 +143,7 @@ pub(crate) struct PlanInput<'i> {
     pub shortcuts: Shortcuts,
     /// See [`shortcut::switch_rows_max`].
     pub switch_rows_max: u64,
+    pub max_lock: Duration,
 }
 
 impl Plan {

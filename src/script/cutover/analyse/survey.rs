@@ -171,6 +171,7 @@ impl Survey {
             skips_errors: options.sql.skip_errors,
             is_reversible: ledger.is_reversible,
             switch_rows_max: shortcut::switch_rows_max(options),
+            max_lock: options.sql.effective_max_lock(),
             shortcuts,
         };
         let plan = Plan::new(&input, small, &mut sizes)?;

@@ -100,8 +100,9 @@ fn read_statement(
     else {
         return Ok(None);
     };
-    // Without the shortcut, a file with an obstacle runs locked.
-    let is_wanted = input.shortcuts.allow(plan.sources[source].rows) || plan.obstacle.is_some();
+    // Without the shortcut, a file with an obstacle runs locked, which `--max-lock 0s` forbids for any table.
+    let is_wanted = input.shortcuts.allow(plan.sources[source].rows)
+        || plan.obstacle.is_some() && input.max_lock.is_zero();
     if !is_wanted || !is_plain(step) || !is_as_before(plan, at, object) {
         return Ok(None);
     }
