@@ -58,8 +58,10 @@ pub(super) fn proof(proof: &CopyProof) -> Option<String> {
     let Some(rows) = proof.rows_after else {
         return Some(format!("{outcome}, because {}", shown(proof.reason.as_deref()?)));
     };
-    let mut parts =
-        vec![format!("{outcome}: SQLite gives the same rows when it runs the file in one go")];
+    // A proof without a scratch database has not run the file.
+    let claim = proof.reason.as_deref().filter(|_| proof.scratch_bytes.is_none());
+    let claim = claim.unwrap_or("SQLite gives the same rows when it runs the file in one go");
+    let mut parts = vec![format!("{outcome}: {}", shown(claim))];
     parts.extend(
         (!proof.left_out.is_empty())
             .then(|| format!("not compared: {}", shown(&proof.left_out.join(", ")))),

@@ -193,4 +193,5 @@ fn commands_name_it_and_some_flags_copy() {
         program.ends(0, "rollback m.sql");
         assert!(contents(&program.path("a.db")) == before, "{flag}");
     }
+    program.ends(0, "run m.sql").says(&["passed: the switch runs each statement on the rows"]);
 }
