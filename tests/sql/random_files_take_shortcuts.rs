@@ -10,6 +10,7 @@ use crate::older::Older;
 use crate::random_files_end_as_in_one_go::{Dice, TABLES};
 use crate::scene::{AfterCommit, Scene, connect, contents};
 
+const CHECK: &str = "PRAGMA integrity_check(1)";
 const INDEXES: [&str; 5] = [
     "",
     "CREATE UNIQUE INDEX i ON t (a);",
@@ -56,13 +57,15 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
     std::fs::copy(&scene.db, &plain).expect("a copy");
     let (mut application, model) = (Older::open(&scene.db), connect(&plain));
     let (cancel, last, mut commits) = (&scene.options.cancel, dice.below(40), 0);
+    let db = &scene.db;
     let writes = AfterCommit(parking_lot::Mutex::new(move || {
         commits += 1;
         cancel.fetch_or(commits == last, Relaxed);
         let is_switched =
             application.ask("SELECT count(*) FROM sqlite_schema WHERE name = 'switched'") == "1";
         if is_switched && commits % 4 == 0 {
-            assert_eq!(application.ask("PRAGMA integrity_check(1)"), "ok", "seed {seed}");
+            let verdict = connect(db).query_row(CHECK, [], |row| row.get::<_, String>(0));
+            assert_eq!(verdict.expect(CHECK), "ok", "seed {seed}");
         } else if !is_switched && commits < 50 {
             let write = write(&mut dice);
             application.ask(&format!("{write}; SELECT 1"));
@@ -77,7 +80,7 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
     };
     drop(writes);
     // A later write may have corrected the row.
-    let ended = ended.or_else(|_| scene.try_run());
+    let ended = if let Err(RunError::Statement { .. }) = ended { scene.try_run() } else { ended };
     let before = contents(&plain);
     let expected = connect(&plain).execute_batch(&format!("BEGIN; {sql} COMMIT"));
     let outcome = match (ended, expected) {
@@ -91,6 +94,8 @@ fn compare(seed: u64, schema: &str, sql: &str, write: fn(&mut Dice) -> String) -
         other => panic!("seed {seed}: {schema}\n{sql}\n{other:?}"),
     };
     assert!(contents(&scene.db) == contents(&plain), "seed {seed}: {schema}\n{sql}");
+    // SQLite 3.40 reports NULLs that are not there in some `WITHOUT ROWID` tables, also after the file in one go.
+    assert_eq!(Older::open(db).ask(CHECK), Older::open(&plain).ask(CHECK), "seed {seed}");
     if outcome == "shortcut" && !sql.contains("DROP TABLE") {
         scene.rollback();
         assert!(contents(&scene.db) == before, "rollback of seed {seed}: {schema}\n{sql}");
