@@ -57,7 +57,7 @@ pub(super) fn with_copies(
             kept.columns.iter().any(|(_, own)| own.eq_ignore_ascii_case(&columns[*at]))
         };
         let mut all = Summing::new(&subject.compared(&none));
-        let mut some = Summing::new(&Vec::from_iter((0..columns.len()).filter(is_kept)));
+        let mut some = Summing::new(&(0..columns.len()).filter(is_kept).collect::<Vec<_>>());
         copies.read(subject, &none, &mut |row| {
             all.add(row);
             some.add(row);
