@@ -73,8 +73,9 @@ struct Stat {
     started: i64,
 }
 
+/// Asks about the main thread: under QEMU, `/proc/PID/stat` tells a process another start than it tells the others.
 fn stat(pid: i64) -> Option<Stat> {
-    parse(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
+    parse(&fs::read_to_string(format!("/proc/{pid}/task/{pid}/stat")).ok()?)
 }
 
 /// Field 3 is the state and field 22 the start; the name in field 2 may hold anything.
