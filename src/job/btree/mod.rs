@@ -28,6 +28,7 @@ pub(crate) mod schema;
 mod sort;
 #[cfg(test)]
 mod tests;
+pub(crate) mod twin;
 mod write_log;
 
 pub(crate) use batch::transact;

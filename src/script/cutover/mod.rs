@@ -44,7 +44,6 @@ pub(crate) use run::{Outcome, run};
 pub(crate) use shortcut::Shortcuts;
 pub(crate) use state::{Scope, Stage, State};
 pub(crate) use tables::activity::Activity;
-pub(super) use tables::storage::{Index, swapped};
 pub(crate) use tables::write_log::backlog;
 pub(crate) use undo::complete_log;
 pub(super) use undo::{

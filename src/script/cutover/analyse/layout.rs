@@ -10,6 +10,7 @@ use super::plan::{CopyLayout, CopyPlan, Plan, Prebuilt};
 use crate::db::quote::ident;
 use crate::db::{self, Doing};
 use crate::job::btree::schema;
+use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::migration::script::ParsedSql;
 use crate::script::analyse::rehearse::copy_schema;
@@ -17,7 +18,7 @@ use crate::script::connection::Equipment;
 use crate::script::cutover::index_types::{ObjectId, StepId};
 use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::{assigned_ids, search_index};
-use crate::script::cutover::tables::storage::{Index, Storage};
+use crate::script::cutover::tables::storage::Storage;
 
 impl Plan {
     pub(crate) fn add_copies(

@@ -16,6 +16,7 @@ use super::lineage::{
 };
 use crate::db::{self, Doing, Sql, Table};
 use crate::function::Remembered;
+use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::migration::script::tokens::Tokens;
 use crate::migration::script::{ParsedSql, Temporary};
@@ -28,7 +29,7 @@ use crate::script::cutover::special::dangling::Reference;
 use crate::script::cutover::special::few_changes::{self, Narrowed};
 use crate::script::cutover::special::inherited_indexes::Inheritance;
 use crate::script::cutover::special::kept_records::{self, KeptRecords};
-use crate::script::cutover::tables::storage::{Index, Storage};
+use crate::script::cutover::tables::storage::Storage;
 
 /// The most rows of a table that a statement may go through in the switch.
 pub(crate) const SMALL_ROWS_MAX: u64 = crate::job::thresholds::Thresholds::USUAL.small_rows;

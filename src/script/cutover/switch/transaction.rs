@@ -13,6 +13,7 @@ use super::WHAT;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Doing, Sql};
 use crate::job::btree::schema::{self, Object};
+use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::job::options::RunOptions;
 use crate::job::track;
@@ -29,7 +30,7 @@ use crate::script::cutover::special::{autoincrement, dangling, kept_records, sea
 use crate::script::cutover::state::{Rollback, Stage, Undo};
 use crate::script::cutover::tables::CutoverTables;
 use crate::script::cutover::tables::copy_table::CopyTable;
-use crate::script::cutover::tables::storage::{Heir, Index, retire};
+use crate::script::cutover::tables::storage::{Heir, retire};
 use crate::script::ledger::Ledger;
 use crate::script::locked::statement;
 use crate::script::way_back::SwitchBack;

@@ -6,9 +6,9 @@
 use rusqlite::{Connection, params_from_iter};
 
 use super::rows::{self, RowBuffer};
-use super::storage::Index;
 use crate::db::quote::{all, ident, list};
 use crate::db::{self, DbError, Position, Sql, Table};
+use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::script::cutover::analyse::file::PlannedFile;
 use crate::script::cutover::index_types::{CopyId, StepId};

@@ -6,9 +6,9 @@ use super::WHAT;
 use crate::db::quote::{all, ident, list};
 use crate::db::{Datum, DbError, Sql, Table};
 use crate::job::btree::schema::Object;
+use crate::job::btree::twin::Index;
 use crate::migration::script::tokens::Tokens;
 use crate::script::analyse::Verb;
-use crate::script::cutover::Index;
 use crate::script::key::{Key, values};
 use crate::script::undo::block::Shape;
 

@@ -6,7 +6,7 @@ use rusqlite::Connection;
 use super::WHAT;
 use crate::db::{DbError, Doing};
 use crate::job::btree::schema::{self, Object};
-use crate::script::cutover::swapped;
+use crate::job::btree::twin::swapped;
 use crate::script::ledger::way_back::Patched;
 
 /// The table that holds the indexes meanwhile.

@@ -31,8 +31,8 @@ use super::scratch::Scratch;
 use crate::db::quote::ident;
 use crate::db::{self, Affinity, DbError, KeyKind, Table};
 use crate::job::btree::schema::Object;
+use crate::job::btree::twin::Index;
 use crate::migration::script::tokens::Tokens;
-use crate::script::cutover::Index;
 use crate::script::ledger::way_back::Patched;
 
 const WHAT: &str = "apply later writes to the former rows";

@@ -12,6 +12,7 @@ use super::{Duplicates, Narrowed, select};
 use crate::db::foreign_keys::ForeignKey;
 use crate::db::quote::ident;
 use crate::db::{self, DbError, Sql};
+use crate::job::btree::twin::Index;
 use crate::job::error::Result;
 use crate::migration::script::ParsedSql;
 use crate::migration::script::clauses::Body;
@@ -23,7 +24,7 @@ use crate::script::cutover::analyse::lineage::{Column, Operation, Role, TableSha
 use crate::script::cutover::analyse::plan::{Plan, PlanInput};
 use crate::script::cutover::index_types::ObjectId;
 use crate::script::cutover::shortcut::Shortcuts;
-use crate::script::cutover::tables::storage::{Index, Storage};
+use crate::script::cutover::tables::storage::Storage;
 
 const WHAT: &str = "estimate how many rows a statement changes";
 

@@ -22,9 +22,10 @@ pub(crate) use self::matching::{KeptRecords, mark};
 use crate::db::DbError;
 use crate::job::btree::NewIndex;
 use crate::job::btree::schema::{self, Object};
+use crate::job::btree::twin::{Index, swapped};
 use crate::script::cutover::analyse::plan::{CopyPlan, Plan};
 use crate::script::cutover::tables::CutoverTables;
-use crate::script::cutover::tables::storage::{Heir, Index, swapped};
+use crate::script::cutover::tables::storage::Heir;
 
 impl Plan {
     /// Whether its tables keep their records. Either all of them do or none, because the proof needs all copies.

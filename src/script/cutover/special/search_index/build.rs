@@ -8,6 +8,7 @@ use super::levels::{self, BUILT_LEVEL};
 use crate::db::full_text::{FTS5_TABLES, fts5_tables};
 use crate::db::{self, DbError, Doing, Splitter, Table};
 use crate::job::btree::schema::{self, Object};
+use crate::job::btree::twin::swapped;
 use crate::job::btree::{self};
 use crate::job::cancellable::run_cancellable;
 use crate::job::error::{Result, RunError};
@@ -22,7 +23,6 @@ use crate::script::cutover::slice::{Capacity, SliceRunner};
 use crate::script::cutover::state::{self, Stage};
 use crate::script::cutover::tables::copy_table::{CopyTable, CopyTables};
 use crate::script::cutover::tables::rows::{self, RowBuffer};
-use crate::script::cutover::tables::storage::swapped;
 use crate::script::key::bind;
 use crate::script::runner::Runner;
 
