@@ -57,12 +57,12 @@ pages! {
     alembic: "one call makes `alembic upgrade` run online",
     rails: "one gem makes `db:migrate` run online",
     node: "run migrations from Node.js at startup, and make Knex run online",
-    recipes: "call dotfill from a deploy script or from Node.js",
+    recipes: "call dotfill from a deploy script",
 
     sql: "run a SQL file online: the three ways, long locks, and how a file is read",
     guarantees: "what you can rely on, and the limits that can cost data",
     inplace: "a file runs in batches: what happens to rows that the application writes meanwhile",
-    cutover: "a file takes effect at one moment: stages, disk, catching up, and assigned ids",
+    cutover: "a file takes effect at one moment: stages, disk, shortcuts, and catching up",
     proof: "how SQLite confirms a cut-over before it switches",
     rollback: "undo a file: what is restored, and what stays",
     reversible: "undo a deploy without losing what was written since, also after drops",
@@ -83,6 +83,7 @@ pages! {
     upgrading: "move to a new release; scripts and programs written for an earlier one",
 
     constructs: "which SQL runs online: each construct with its way, the reason and a remedy",
+    differences: "the rare cases of a cut-over: assigned ids, failures, and few changes",
     versions: "an application with another SQLite than dotfill: indexes, syntax, and numbers as text",
     commands: "every command with all its flags",
     results: "exit codes and JSON output",
